@@ -19,7 +19,7 @@ from bench.peers.systems import sprawl, sprawl_binary
 from bench.runner import Benchmark, run_benchmarks
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 PUBLISHER = Principal("bench", publish=("audit.>", "billing.*", "orders.*"))
 PATH = ("--path", "/v1/topics/orders.eu/messages")

@@ -46,7 +46,7 @@ from sprawl.limits import (
     SEGMENT_GROUP_ROWS_MAX,
     WORKER_NICENESS,
 )
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 MIB = 1 << 20
 MESSAGE_BYTES = 128

@@ -36,7 +36,7 @@ from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run
 from bench.peers.process import Launch, Server, memory_bytes
 from bench.peers.rows import BATCH, WINDOW
 from bench.runner import Benchmark, run_benchmarks
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 NODES = 10
 FORM_S_MAX = 120.0

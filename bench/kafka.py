@@ -22,9 +22,9 @@ import psutil
 
 from bench.peers.process import memory_bytes
 from sprawl.testing import Node
-from tests.kafka.apache import TOOLS, apache_kafka, java_command
-from tests.kafka.wire import LIST_OFFSETS, Wire
-from tests.ports import free_port
+from tests.support.kafka.apache import TOOLS, apache_kafka, java_command
+from tests.support.kafka.wire import LIST_OFFSETS, Wire
+from tests.support.ports import free_port
 
 TOPIC, PARTITIONS = "bench", 6
 CREATE_TOPICS = 19

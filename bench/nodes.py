@@ -14,7 +14,7 @@ from typing import Any
 from bench.peers.process import CpuTime, Launch, Server
 from bench.peers.systems import sprawl_binary, sprawl_disk
 from sprawl.cluster.placement import PlacedNode, placement_of
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 MIB = 1 << 20
 

@@ -41,7 +41,7 @@ from sprawl.predictor.storage import SAMPLES, write_atomically
 from sprawl.predictor.training import train_model
 from sprawl.predictor.work import PredictorWork
 from sprawl.worker.work import Call
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 MIB = 1 << 20
 POINTS = 10_000

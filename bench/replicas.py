@@ -25,7 +25,7 @@ from bench.peers.measure import LOAD_CORE, SERVER_CORE, binary_of, check, load_c
 from bench.peers.process import Launch, Server, returns_200
 from bench.peers.systems import SYSTEMS, create_stream
 from bench.runner import Benchmark, run_benchmarks
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 PUBLISHERS = 64
 ROUNDS = 5

@@ -26,7 +26,7 @@ from statistics import median
 from bench.peers.process import Launch, Server, on_core
 from bench.peers.systems import SYSTEMS, nchan_stored, sprawl
 from sprawl.security.authority import create_authority, issue
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 SUITE = ("TLS_AES_256_GCM_SHA384", "TLSv1.3", 256)
 TARGET = 1.0

@@ -22,9 +22,14 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import shared_memory
-from tests.faults.fork_server import ForkServer
-from tests.needs import FINDERS
+from tests.support.needs import FINDERS
+from tests.support.nodes.fork_server import ForkServer
+from tests.support.system import shared_memory
+
+# Show the operands when an assertion fails in a helper, as pytest does in test modules.
+pytest.register_assert_rewrite(
+    *(f"tests.support.{package}" for package in ("api", "cloud", "fakes", "kafka", "storage"))
+)
 
 _SELECTION = os.environ.get("SPRAWL_TESTS", "all")
 _SHORT_SEEDS_COUNT = 3

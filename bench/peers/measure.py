@@ -21,7 +21,7 @@ from bench.peers.process import CpuTime, Launch, NotReady, Server, on_core
 from bench.peers.rows import NODE, Row
 from bench.peers.systems import ROOT, SYSTEMS, VENV, System
 from sprawl.limits import WRITE_BUFFER_BYTES_MAX
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 SERVER_CORE, LOAD_CORE = 0, 1
 LOAD_TARGET = ROOT / "build" / "cargo-load"

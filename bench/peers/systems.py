@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.peers.process import Launch, accepts, returns_200
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 VENV = ROOT / "build" / "bench-venv"

@@ -14,7 +14,7 @@ from bench.peers.measure import Invalid, Missing
 from bench.peers.process import Launch, Server
 from bench.peers.systems import sprawl_binary
 from sprawl._native import slot_of
-from tests.ports import free_port, free_ports
+from tests.support.ports import free_port, free_ports
 
 CORES = tuple(os.sched_getaffinity(0))
 REQUEST_S = 20

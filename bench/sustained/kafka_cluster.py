@@ -12,10 +12,10 @@ from bench.peers.measure import Invalid, Missing
 from bench.peers.process import Launch, NotReady, Server, accepts
 from bench.sustained.meter import BOTH_CORES
 from bench.sustained.topic import NAME, Topic
-from tests import needs
-from tests.kafka.apache import java_command, run_tool
-from tests.kafka.wire import Wire
-from tests.ports import free_ports
+from tests.support import needs
+from tests.support.kafka.apache import java_command, run_tool
+from tests.support.kafka.wire import Wire
+from tests.support.ports import free_ports
 
 CLUSTER_ID = "c3ByYXdsLWJlbmNoLXBlZQ"
 # By default, Kafka would delete nothing for the first five minutes.

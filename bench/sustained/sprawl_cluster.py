@@ -13,7 +13,7 @@ from bench.peers.measure import Invalid, binary_of
 from bench.peers.process import Launch, Server, returns_200
 from bench.peers.systems import SYSTEMS
 from bench.sustained.topic import NAME, Topic
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 # Divided among the nodes.
 DISK_QUOTA_BYTES = 12 << 30

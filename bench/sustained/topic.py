@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from bench.nodes import until
 from bench.peers.measure import Invalid, run_load
 from bench.sustained.meter import Load
-from tests.kafka.wire import LIST_OFFSETS, Wire
+from tests.support.kafka.wire import LIST_OFFSETS, Wire
 
 NAME = "t"
 EARLIEST, LATEST = -2, -1

@@ -1,5 +1,5 @@
 """Fixtures of the accounting test."""
 
-from tests.cluster.conftest import nodes
+from tests.support.nodes.cluster import nodes
 
 __all__ = ["nodes"]

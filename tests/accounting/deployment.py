@@ -8,9 +8,9 @@ from typing import Any
 import httpx
 
 from tests.accounting.model import Violation
-from tests.cluster.conftest import Nodes
-from tests.cluster.sharded import start_sharded, until_settled
-from tests.faults.node import NodeProcess
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import start_sharded, until_settled
 
 DEADLINE_S = 90
 

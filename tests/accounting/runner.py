@@ -13,7 +13,7 @@ from tests.accounting.deployment import Deployment
 from tests.accounting.model import Message, Model, Subscription, Violation
 from tests.accounting.operations import OPERATIONS, Operation
 from tests.accounting.snapshot import Snapshot, take_snapshot
-from tests.cluster.conftest import Nodes
+from tests.support.nodes.cluster import Nodes
 
 CONVERGENCE_S = 60
 # Explaining costs the most, so a step covers only the changed messages and this many others.

@@ -7,7 +7,7 @@ import pytest
 
 from tests.accounting import operations as op
 from tests.accounting.runner import run
-from tests.cluster.conftest import Nodes
+from tests.support.nodes.cluster import Nodes
 
 _FIRST = int(os.environ.get("SPRAWL_ACCOUNTING_FIRST", "0"))
 _SEEDS = range(_FIRST, _FIRST + int(os.environ.get("SPRAWL_ACCOUNTING_SEEDS", "2")))

@@ -7,8 +7,8 @@ import httpx
 import lmdb
 
 from sprawl.log.store.entry_parser import HEADER_BYTES, header_of, is_intact
-from tests.cluster.conftest import until
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 # Byte positions in a log entry.
 LENGTH, SLOT, SEQUENCE, TOPIC_ID, PAYLOAD = 0, 6, 24, 32, -2
@@ -80,7 +80,7 @@ def read_all(node: NodeProcess, topic: str) -> tuple[list[str], list[tuple[int, 
     payloads, gaps, place, is_done = [], [], "earliest", False
     while not is_done:
         path = f"/v1/topics/{topic}/messages?from={place}"
-        page = until(lambda path=path: get(node, path), REPAIR_S)
+        page = until(lambda path=path: get(node, path), timeout_s=REPAIR_S)
         payloads += [message["payload"] for message in page["messages"]]
         gaps += [(gap["from"], gap["to"], gap["reason"]) for gap in page.get("gaps", ())]
         place, is_done = f"cursor:{page['cursor']}", page["up_to_date"]
@@ -89,14 +89,21 @@ def read_all(node: NodeProcess, topic: str) -> tuple[list[str], list[tuple[int, 
 
 def problems(node: NodeProcess) -> dict[str, str]:
     """Return the detail of each of the cluster's problems, by code."""
-    found = until(lambda: get(node, "/v1/cluster?load=true"), REPAIR_S)["problems"]
+    found = until(lambda: get(node, "/v1/cluster?load=true"), timeout_s=REPAIR_S)["problems"]
     return {problem["code"]: problem["detail"] for problem in found}
 
 
 def until_recovered(cluster: Sequence[NodeProcess], *remaining: str) -> None:
     """Wait until no node has a quarantined log, and only these problems remain."""
     for node in cluster:
-        until(lambda node=node: not (node.directory / "log.damaged").exists(), REPAIR_S)
+        until(lambda node=node: not (node.directory / "log.damaged").exists(), timeout_s=REPAIR_S)
     for node in cluster:
-        until(lambda node=node: not (node.directory / "copied").exists(), REPAIR_S)
-        until(lambda node=node: problems(node).keys() == set(remaining), REPAIR_S)
+        until(lambda node=node: not (node.directory / "copied").exists(), timeout_s=REPAIR_S)
+        until(lambda node=node: problems(node).keys() == set(remaining), timeout_s=REPAIR_S)
+
+
+def corrupt_message(node: NodeProcess) -> None:
+    """Corrupt one byte of every copy of a message in a stopped node's log."""
+    for name in ("journal", "data.mdb"):
+        file = node.directory / "log" / name
+        file.write_bytes(file.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))

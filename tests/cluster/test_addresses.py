@@ -4,9 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, store, until, until_all_vote
-from tests.faults.node import NodeProcess
-from tests.faults.spaces import Network
+from tests.support.api.calls import ask, payloads, store
+from tests.support.nodes.cluster import DISKLESS, Nodes, until_all_vote
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
+from tests.support.system.namespaces import Network
 
 SECRET = {"SPRAWL_CLUSTER_SECRET": "of the tests of addresses"}
 

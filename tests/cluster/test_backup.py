@@ -11,59 +11,15 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-from tests.cluster.backups import create_backup, move_to, restore_and_start, sprawlctl
-from tests.cluster.conftest import (
-    DISKLESS,
-    Nodes,
-    ask,
-    payloads,
-    retry_unavailable,
-    store,
-    until,
-    until_all_vote,
-)
-from tests.cluster.sharded import make_node, start_sharded, until_settled
-from tests.faults.bucket import BUCKET, settings_of
-from tests.nginx import nginx_proxy
-from tests.unit.cloud import servers
-
-JOBS = [f"job-{number}" for number in range(10)]
-
-
-def call(node, method, path, body=None):
-    response = retry_unavailable(
-        lambda: httpx.request(method, node.url + path, json=body, timeout=60)
-    )
-    assert response.is_success, response.text
-    return response.json() if response.content else None
-
-
-def pull(node, count):
-    body = {"max": count, "wait_s": 20}
-    return call(node, "POST", "/v1/subscriptions/workers:pull", body)["messages"]
-
-
-def fill(node):
-    call(node, "PUT", "/v1/topics/empty", {"partitions": 3})
-    store(node, "deleted", "x")
-    call(node, "DELETE", "/v1/topics/deleted")
-    for job in JOBS:
-        store(node, "jobs", job, headers={"Idempotency-Key": job})
-    call(node, "PUT", "/v1/subscriptions/workers", {"topics": ["jobs"], "from": "earliest"})
-    ack_ids = [pull(node, 1)[0]["ack_id"] for _ in range(4)]
-    call(node, "POST", "/v1/subscriptions/workers:ack", {"ack_ids": ack_ids})
-
-
-def assert_filled(node):
-    url = f"{node.url}/v1/topics/jobs/messages"
-    repeated = retry_unavailable(
-        lambda: httpx.post(url, content=JOBS[0], headers={"Idempotency-Key": JOBS[0]}, timeout=60)
-    )
-    assert repeated.json()["duplicate"]
-    assert payloads(node, "jobs") == JOBS
-    assert ask(node, "/v1/topics/empty")["config"]["partitions"] == 3
-    assert httpx.get(f"{node.url}/v1/topics/deleted").status_code == 404
-    assert [pull(node, 1)[0]["payload"] for _ in JOBS[4:]] == JOBS[4:]
+from tests.cluster.backup_workload import assert_filled, bucket_options, fill
+from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
+from tests.support.api.calls import ask, payloads, store
+from tests.support.cloud import servers
+from tests.support.cloud.queries import BUCKET, settings_of
+from tests.support.nodes.cluster import DISKLESS, Nodes, until_all_vote
+from tests.support.nodes.sharded import make_node, start_sharded, until_settled
+from tests.support.polling import until
+from tests.support.programs.nginx import nginx_proxy
 
 
 def files_in(folder):
@@ -193,10 +149,6 @@ def test_a_log_file_published_through_nginx_survives_backup_and_restore(nodes, t
     with nginx_proxy([node.url]) as url:
         read = sprawlctl("sub", "logs", "--from", "earliest", "--end", "-o", "raw", "-n", url)
     assert read.stdout.split("\n") == [*lines, ""]
-
-
-def bucket_options(objects):
-    return "--s3-endpoint", f"file://{objects}", "--s3-bucket", BUCKET
 
 
 def test_cloud_objects_are_restored_without_touching_the_source_prefix(nodes, tmp_path):

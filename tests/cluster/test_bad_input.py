@@ -8,8 +8,10 @@ from random import Random
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, loads, payloads, publish, store, until
-from tests.faults.node import NodeProcess, StartFailed
+from tests.support.api.calls import ask, loads, payloads, publish, store
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.polling import until
 
 NOWHERE = "nowhere.invalid"
 # Fails to resolve even without a DNS server.

@@ -6,9 +6,11 @@ import json
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until
-from tests.cluster.test_replicas import replicas
-from tests.cluster.test_two_nodes import ctl
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.cluster_status import replicas
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sprawlctl import ctl
+from tests.support.polling import until
 
 
 @pytest.mark.long

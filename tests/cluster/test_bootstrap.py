@@ -7,8 +7,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.conftest import DISKLESS, ask, payloads, publish, retry_unavailable, store, until
-from tests.ports import free_ports
+from tests.support.api.calls import ask, payloads, publish, retry_unavailable, store
+from tests.support.nodes.cluster import DISKLESS
+from tests.support.polling import until
+from tests.support.ports import free_ports
 
 MANIFEST = Path(__file__).parents[2] / "deploy/kubernetes/sprawl.yaml"
 

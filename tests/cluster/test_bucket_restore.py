@@ -6,23 +6,18 @@ import httpx
 import pytest
 
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
-from tests.cluster.conftest import ask, payloads, publish, retry_unavailable, until, until_all_vote
-from tests.cluster.test_cloud_replicas import move, restore
-from tests.contract.test_cloud_tier import minio_place, to_cloud
-from tests.contract.test_cloud_tier import settings_of as s3_settings
-from tests.contract.test_tier_restore import restored, tier
-from tests.contract.tier_calls import partition
-from tests.faults.bucket import settings_of
-from tests.unit.cloud.credentials_server import credentials_server, restricted_credentials
+from tests.cluster.uploads import move, restore
+from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable
+from tests.support.api.tiers import partition
+from tests.support.cloud.credentials_server import credentials_server, restricted_credentials
+from tests.support.cloud.queries import settings_of
+from tests.support.cloud.tier import minio_place, restored, to_cloud
+from tests.support.cloud.tier import settings_of as s3_settings
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sprawlctl import ctl_tier
+from tests.support.polling import until
 
 __all__ = ["minio_place"]  # fixture
-
-
-def call(node, method, path, **body):
-    url = f"{node.url}/v1/{path}"
-    response = retry_unavailable(lambda: httpx.request(method, url, json=body or None, timeout=60))
-    assert response.is_success, response.text
-    return response
 
 
 def topics(node):
@@ -161,7 +156,7 @@ def test_node_and_cli_work_with_a_role_and_the_minimal_policy(nodes, tmp_path, m
         to_cloud(node, "a")
         assert node.stop() == 0
         assert "degraded" not in node.log.read_text()
-        assert json.loads(tier(settings, "verify").stdout)["faults"] == 0
+        assert json.loads(ctl_tier(settings, "verify").stdout)["faults"] == 0
         node = nodes.make("restored", **settings)
         assert restored(settings, node.directory, node.bind_port)["metadata"]
         node.start()

@@ -10,12 +10,13 @@ import pytest
 from aiokafka import AIOKafkaProducer
 
 from sprawl.tls import client_context
-from tests import pki
-from tests.cluster.conftest import payloads, store, until
-from tests.cluster.sharded import start_sharded
-from tests.faults.node import StartFailed
-from tests.ports import free_port
-from tests.tls import returns_ok
+from tests.support.api.calls import payloads, store
+from tests.support.nodes.process import StartFailed
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import until
+from tests.support.ports import free_port
+from tests.support.security import pki
+from tests.support.security.tls import returns_ok
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("openssl")]
 

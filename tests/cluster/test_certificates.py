@@ -4,9 +4,11 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until
-from tests.faults.node import NodeProcess
-from tests.receiver import Authority
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
+from tests.support.programs.push_receiver import Authority
 
 
 def is_refused(node: NodeProcess, why: str) -> bool:

@@ -1,7 +1,7 @@
 """A node that starts empty because its cluster port changed names the previous data directory."""
 
-from tests.faults.node import NodeProcess
-from tests.ports import free_port
+from tests.support.nodes.process import NodeProcess
+from tests.support.ports import free_port
 
 
 def test_a_new_directory_warns_about_stopped_siblings_only(nodes, fork_server, tmp_path):

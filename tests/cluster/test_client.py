@@ -3,7 +3,8 @@
 import asyncio
 
 from sprawl.client import Client
-from tests.cluster.conftest import DEADLINE_S, Nodes, loads, payloads
+from tests.support.api.calls import DEADLINE_S, loads, payloads
+from tests.support.nodes.cluster import Nodes
 
 
 async def test_publishes_go_directly_to_the_leader_and_fail_over(

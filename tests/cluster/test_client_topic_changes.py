@@ -4,7 +4,8 @@ import pytest
 
 from sprawl import errors
 from sprawl.client.sync import Client, Outgoing
-from tests.cluster.conftest import until, until_all_vote
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.polling import until
 
 
 @pytest.mark.long

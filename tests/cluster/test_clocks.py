@@ -5,8 +5,10 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, publish, until
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import ask, publish
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 
 def replicas(node: NodeProcess) -> set[int]:

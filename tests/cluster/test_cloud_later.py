@@ -7,12 +7,12 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.changelog import start
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_replicate
-from tests.cluster.test_bucket_restore import call
-from tests.cluster.test_key_compaction import write
-from tests.faults.bucket import BUCKET, rows_of, settings_of
-from tests.faults.node import NodeProcess, StartFailed
+from tests.support.api.calls import ask, call, payloads, publish
+from tests.support.api.compaction import start, write
+from tests.support.cloud.queries import BUCKET, rows_of, settings_of
+from tests.support.nodes.cluster import Nodes, until_both_replicate
+from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.needs("duckdb"), pytest.mark.timeout(300)]
 _OFF = {"SPRAWL_STORAGE_CLOUD_ENABLED": "false"}

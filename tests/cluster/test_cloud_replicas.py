@@ -4,20 +4,15 @@ import signal
 import subprocess
 from pathlib import Path
 
-import httpx
 import pytest
 
-from sprawl._native import SegmentManifest
-from sprawl.clock import SystemClock
-from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
-from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import parse_location
-from sprawl.errors import ObjectDamaged
-from sprawl.node.restore import restore_directory
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_replicate
-from tests.cluster.moving import Moving
-from tests.faults.bucket import settings_of
-from tests.faults.node import NodeProcess, StartFailed
+from tests.cluster.uploads import move, restore
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.cloud.queries import settings_of
+from tests.support.cloud.uploading_cluster import Moving
+from tests.support.nodes.cluster import Nodes, until_both_replicate
+from tests.support.nodes.process import StartFailed
+from tests.support.polling import until
 
 
 @pytest.mark.needs("duckdb")
@@ -58,43 +53,6 @@ def test_a_new_cluster_with_a_cloud_tier_replicates_immediately(
         until(node.is_ready)
     # Nothing was published: the cluster claims the bucket on first contact.
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(made[0], "/v1/slots")["slots"]))
-
-
-def restore(node: NodeProcess) -> None:
-    """Restore the directory of a new node from its bucket."""
-    settings, clock = node.settings, SystemClock()
-    endpoint, name = settings["MINIO_ENDPOINT"], settings["SPRAWL_STORAGE_CLOUD_BUCKET"]
-    store = FolderStore(parse_location(endpoint, bucket=name, region=""))
-
-    def fault(key: str, why: str) -> None:
-        raise ObjectDamaged(f"{key}: {why}")
-
-    restore_directory(
-        Bucket(store, choose_cluster(store, clock, "", endpoint), clock),
-        str(node.directory),
-        bind_port=node.bind_port,
-        node_id="",
-        version="1",
-        clock=clock,
-        fault=fault,
-    )
-
-
-def move(coordinator: NodeProcess, objects: Path, count: int) -> None:
-    """Wait until the messages are in the bucket and the coordinator has recorded the upload."""
-
-    def is_moved() -> bool:
-        httpx.post(
-            f"{coordinator.url}/store/tiers", json={"topic": "a", "tier": "cloud"}, timeout=60
-        )
-        copies = [path.read_bytes() for path in objects.rglob("_sprawl/manifest/*/*")]
-        tiers = {tier["tier"]: tier for tier in ask(coordinator, "/v1/tiers")["tiers"]}
-        return (tiers["cloud"]["segments"], count) == (
-            len(copies),
-            sum(SegmentManifest(copy).records for copy in copies),
-        )
-
-    until(is_moved)
 
 
 @pytest.mark.long

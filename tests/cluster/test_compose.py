@@ -11,10 +11,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, publish, store, until
-from tests.compose import Compose
-from tests.faults.node import NodeProcess
-from tests.ports import free_ports
+from tests.support.api.calls import ask, payloads, publish, store
+from tests.support.compose import Compose
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
+from tests.support.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 COMPOSE = Compose(ROOT / "deploy/compose.yaml")

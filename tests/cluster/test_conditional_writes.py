@@ -6,10 +6,11 @@ import pytest
 
 from sprawl.cli.ctl.app import main
 from sprawl.log.stats import NON_ATOMIC_FENCING
-from tests.cluster.conftest import ask, payloads, store, until
-from tests.cluster.sharded import start_sharded
-from tests.faults.s3_proxy import Rule, S3Proxy, condition_ignored, status
-from tests.unit.cloud import servers
+from tests.support.api.calls import ask, payloads, store
+from tests.support.cloud import servers
+from tests.support.cloud.s3_proxy import Rule, S3Proxy, condition_ignored, status
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("minio"), pytest.mark.timeout(600)]
 
@@ -40,7 +41,7 @@ def test_fencing_is_reported_as_atomic_or_not(nodes, tmp_path, capsys, count, is
             store(last, "orders", "hello")
             until(lambda: all(cloud_tier(node)["atomic_fencing"] is is_atomic for node in cluster))
             until(lambda: main(["tier", "move", "orders", "--to", "cloud", "-n", last.url]) == 0)
-            until(lambda: any(cloud_tier(node)["segments"] for node in cluster), 180)
+            until(lambda: any(cloud_tier(node)["segments"] for node in cluster), timeout_s=180)
             assert payloads(last, "orders") == ["hello"]
             assert all(rule.hits for rule in faults)
 

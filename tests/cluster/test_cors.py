@@ -6,8 +6,9 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
 from sprawl._native import CorsFilter
-from tests.cluster.conftest import Nodes, store, until_all_vote
-from tests.contract.wire import chunked, request
+from tests.support.api.calls import store
+from tests.support.api.raw_http import chunked, request
+from tests.support.nodes.cluster import Nodes, until_all_vote
 
 APP = "https://app.test"
 OTHER = "https://app.test.other.test"

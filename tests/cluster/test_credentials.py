@@ -10,9 +10,11 @@ import pytest
 from sprawl.cli.ctl.app import main
 from sprawl.security.auth_file import create_token, revoke_token
 from sprawl.security.principal import Principal
-from tests.cluster.conftest import DISKLESS, retry_unavailable, until
-from tests.faults.node import StartFailed
-from tests.issuer import Issuer
+from tests.support.api.calls import retry_unavailable
+from tests.support.nodes.cluster import DISKLESS
+from tests.support.nodes.process import StartFailed
+from tests.support.polling import until
+from tests.support.security.issuer import Issuer
 
 SECRET = {"SPRAWL_CLUSTER_SECRET": "s" * 32}
 MESSAGES = "/v1/topics/orders/messages"

@@ -2,13 +2,14 @@
 
 import pytest
 
-from tests.cluster.conftest import ask, publish, retry_unavailable, until, until_all_vote
-from tests.cluster.test_delivery import NAMES, topic_of
-from tests.contract.test_delayed_delivery import HOUR_S, labeled, receive
-from tests.contract.test_many_retries import check_only_new_jobs_arrive, fail_jobs
-from tests.contract.test_queue_combinations import Queue
-from tests.contract.test_queue_log_format import log_format
-from tests.contract.tier_calls import publish_lines, put
+from tests.support.api.calls import ask, publish, retry_unavailable
+from tests.support.api.delays import HOUR_S, labeled, receive
+from tests.support.api.queues import Queue
+from tests.support.api.retries import check_only_new_jobs_arrive, fail_jobs
+from tests.support.api.tiers import log_format, publish_lines, put
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.three_nodes import NAMES, topic_of
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 

@@ -7,76 +7,18 @@ from typing import Any
 import httpx
 import pytest
 
-from sprawl._native import slot_of
 from sprawl.delivery.groups.offsets import slot_of_group
-from sprawl.limits import SLOTS_COUNT
-from tests.cluster.conftest import (
-    Nodes,
-    ask,
-    payloads,
-    publish,
-    retry_unavailable,
-    until,
-    until_all_vote,
+from tests.support.api.calls import ask, payloads, publish, retry_unavailable
+from tests.support.api.subscriptions import pull, respond, subscribe, texts
+from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.three_nodes import (
+    NAMES,
+    start_spread,
+    start_three,
+    topic_of,
 )
-from tests.faults.node import NodeProcess
-
-# In slot leadership order.
-NAMES = ("one", "three", "two")
-
-
-def start(nodes: Nodes, program: str = "sprawl") -> dict[str, NodeProcess]:
-    """Start three replicas. The first is the coordinator."""
-    first = nodes.make("one")
-    made = {"one": first} | {name: nodes.make(name, first) for name in ("two", "three")}
-    for node in made.values():
-        node.program = program
-        node.start()
-    until(lambda: all(len(row["replicas"]) == 3 for row in ask(first, "/v1/slots")["slots"]))
-    until_all_vote(made.values())
-    return made
-
-
-def topic_of(leader: str, prefix: str) -> str:
-    """Return a topic that this node leads once leadership is spread evenly."""
-    names = (f"{prefix}{number}" for number in range(100))
-    return next(name for name in names if NAMES[slot_of(name, 0) % 3] == leader)
-
-
-def subscribe(node: NodeProcess, *topics: str, name: str = "work", **settings: object) -> None:
-    body = {"topics": topics, "from": "earliest", "order": "none"} | settings
-    url = f"{node.url}/v1/subscriptions/{name}"
-    response = retry_unavailable(lambda: httpx.put(url, json=body, timeout=60))
-    assert response.status_code == 201, response.text
-
-
-def pull(node: NodeProcess, count: int, name: str = "work") -> list[dict[str, Any]]:
-    """Pull the given number of messages and return them by payload."""
-    found: list[dict[str, Any]] = []
-
-    def is_all() -> bool:
-        url = f"{node.url}/v1/subscriptions/{name}:pull"
-        try:
-            response = httpx.post(url, json={"wait_s": 1}, timeout=60)
-        except httpx.TransportError:
-            return False
-        assert response.status_code in {200, 503, 504}, response.text
-        found.extend(response.json().get("messages", ()))
-        return len(found) >= count
-
-    until(is_all)
-    return sorted(found, key=lambda message: str(message["payload"]))
-
-
-def judge(node: NodeProcess, verb: str, *messages: dict[str, Any], name: str = "work") -> None:
-    ids = {"ack_ids": [message["ack_id"] for message in messages]}
-    url = f"{node.url}/v1/subscriptions/{name}:{verb}"
-    response = retry_unavailable(lambda: httpx.post(url, json=ids, timeout=60))
-    assert response.json() == {"results": ["ok"] * len(messages)}
-
-
-def texts(messages: list[dict[str, Any]]) -> list[str]:
-    return [message["payload"] for message in messages]
+from tests.support.polling import until
 
 
 def commit_and_seek(node: NodeProcess, topic: str, job: str) -> None:
@@ -98,7 +40,7 @@ def _is_answered(node: NodeProcess, path: str, body: dict[str, Any], status: int
 
 @pytest.mark.long
 def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Nodes) -> None:
-    made = start(nodes, "spread")
+    made = start_three(nodes, "spread")
     coordinator, other = made["one"], made["two"]
     topics = [topic_of(name, "jobs.") for name in NAMES]
     letters = topic_of("three", "letters")
@@ -108,8 +50,8 @@ def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Node
         assert publish(other, topic, str(number)).status_code == 201
     given = pull(other, 6)
     assert texts(given) == list("012345")
-    judge(other, "ack", *given[:3])
-    judge(other, "term", given[3])
+    respond(other, "ack", *given[:3])
+    respond(other, "term", given[3])
     until(lambda: letters in {topic["name"] for topic in ask(other, "/v1/topics")["topics"]})
     until(lambda: payloads(other, letters) == ["3"])
     asked = {"topic": topic_of("two", "made.by.asking")}
@@ -124,19 +66,19 @@ def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Node
 @pytest.mark.long
 def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
     """Covers acks, attempts, dead letters and TTLs, all through followers."""
-    coordinator, two, three = start(nodes).values()
+    coordinator, two, three = start_three(nodes).values()
     for payload in ("acked", "again", "dead"):
         assert publish(two, "jobs", payload).status_code == 201
     assert publish(two, "jobs", "short", headers={"Sprawl-TTL": "5"}).status_code == 201
     ends_s = time.monotonic() + 5
     subscribe(two, "jobs", dead_letter="jobs.dead")
     acked, again, dead, _ = pull(two, 4)
-    judge(three, "ack", acked)
-    judge(three, "nack", again)
-    judge(three, "term", dead)
+    respond(three, "ack", acked)
+    respond(three, "nack", again)
+    respond(three, "term", dead)
     (second,) = pull(two, 1)
     assert (second["payload"], second["attempt"]) == ("again", 2)
-    judge(two, "nack", second)
+    respond(two, "nack", second)
     # The response is sent before the dead letter is stored, which creates the topic.
     until(lambda: httpx.get(f"{three.url}/v1/topics/jobs.dead/messages", timeout=60).is_success)
     until(lambda: payloads(three, "jobs.dead") == ["dead"])
@@ -144,7 +86,7 @@ def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
     until(lambda: time.monotonic() > ends_s)
     (third,) = pull(three, 1)
     assert (third["payload"], third["attempt"]) == ("again", 3)
-    judge(three, "ack", third)
+    respond(three, "ack", third)
     for node in (two, three):
         assert payloads(node, "jobs") == ["acked", "again", "dead"]
         assert payloads(node, "jobs.dead") == ["dead"]
@@ -153,7 +95,7 @@ def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
 
 
 def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: Nodes) -> None:
-    made = start(nodes)
+    made = start_three(nodes)
     coordinator, other = made["one"], made["two"]
     for topic in ("jobs", "free"):
         kept = {"retention": {"count": 2}}
@@ -165,7 +107,7 @@ def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: N
     for number in range(6):
         for topic in ("jobs", "free"):
             assert publish(coordinator, topic, str(number)).status_code == 201
-    judge(coordinator, "ack", *pull(coordinator, 6)[:2])
+    respond(coordinator, "ack", *pull(coordinator, 6)[:2])
     coordinator.kill()
     until(lambda: payloads(other, "free") == ["4", "5"])
     assert payloads(other, "jobs")[-4:] == list("2345")
@@ -175,7 +117,7 @@ def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: N
 def test_a_dead_letter_of_any_content_type_reaches_a_remote_topic(
     nodes: Nodes,
 ) -> None:
-    coordinator = start(nodes, "spread")["one"]
+    coordinator = start_three(nodes, "spread")["one"]
     until(
         lambda: len({row["leader"] for row in ask(coordinator, "/v1/slots")["slots"]}) == len(NAMES)
     )
@@ -186,21 +128,8 @@ def test_a_dead_letter_of_any_content_type_reaches_a_remote_topic(
         response = httpx.post(url, content=kind, headers={"Content-Type": kind}, timeout=60)
         assert response.status_code == 201
     subscribe(coordinator, "jobs", dead_letter=dead)
-    judge(coordinator, "term", *pull(coordinator, 2))
+    respond(coordinator, "term", *pull(coordinator, 2))
     until(lambda: sorted(payloads(coordinator, dead)) == ["text/plain", "x"])
-
-
-def spread(nodes: Nodes) -> dict[str, NodeProcess]:
-    """Three nodes, each of which leads a third of the slots."""
-    made = start(nodes, "spread")
-    for node in made.values():
-        until(partial(_has_three_leaders, node))
-    return made
-
-
-def _has_three_leaders(node: NodeProcess) -> bool:
-    rows = ask(node, "/v1/slots")["slots"]
-    return [row["leader"] for row in rows] == [NAMES[at % 3] for at in range(SLOTS_COUNT)]
 
 
 def served_count(node: NodeProcess) -> int:
@@ -215,7 +144,7 @@ def served_count(node: NodeProcess) -> int:
 def test_a_leader_failure_affects_only_its_own_subscriptions(
     nodes: Nodes,
 ) -> None:
-    made = spread(nodes)
+    made = start_spread(nodes)
     coordinator, other = made["one"], made["two"]
     names = {leader: topic_of(leader, "of") for leader in NAMES}
     jobs = topic_of("two", "jobs")
@@ -226,7 +155,7 @@ def test_a_leader_failure_affects_only_its_own_subscriptions(
         assert publish(coordinator, jobs, payload).status_code == 201
     given = {name: pull(made["three"], 2, name) for name in names.values()}
     for name, (first, _) in given.items():
-        judge(coordinator, "ack", first, name=name)
+        respond(coordinator, "ack", first, name=name)
     for node in made.values():
         listed = ask(node, "/v1/subscriptions")["subscriptions"]
         assert [one["name"] for one in listed] == sorted(names.values())
@@ -237,7 +166,7 @@ def test_a_leader_failure_affects_only_its_own_subscriptions(
         # The lease is still valid, so the message is not redelivered.
         shown = ask(other, f"/v1/subscriptions/{names[leader]}")
         assert (shown["in_flight"], shown["backlog"]) == (1, 1)
-    judge(other, "nack", given[names["one"]][1], name=names["one"])
+    respond(other, "nack", given[names["one"]][1], name=names["one"])
     assert texts(pull(other, 1, names["one"])) == ["2"]
     listed = ask(other, "/v1/subscriptions")["subscriptions"]
     assert [one["name"] for one in listed] == sorted(names.values())
@@ -246,7 +175,7 @@ def test_a_leader_failure_affects_only_its_own_subscriptions(
 
 @pytest.mark.long
 def test_consumers_keep_their_leases_during_a_rolling_restart(nodes: Nodes) -> None:
-    made = list(start(nodes).values())
+    made = list(start_three(nodes).values())
     subscribe(made[0], "jobs", lease_s=600)
     for payload in "012":
         assert publish(made[0], "jobs", payload).status_code == 201
@@ -258,8 +187,8 @@ def test_consumers_keep_their_leases_during_a_rolling_restart(nodes: Nodes) -> N
             retry_unavailable(partial(httpx.post, url, json={}, timeout=60)).json()["messages"]
             == []
         )
-        judge(other, "extend", message)
-        judge(other, "ack", message)
+        respond(other, "extend", message)
+        respond(other, "ack", message)
         node.start()
         until_all_vote(made)
     assert ask(made[0], "/v1/subscriptions/work")["backlog"] == 0
@@ -267,7 +196,7 @@ def test_consumers_keep_their_leases_during_a_rolling_restart(nodes: Nodes) -> N
 
 @pytest.mark.long
 def test_groups_live_on_their_slot_leaders_and_are_served_by_any_node(nodes: Nodes) -> None:
-    made = spread(nodes)
+    made = start_spread(nodes)
     coordinator, other = made["one"], made["two"]
     groups = {NAMES[slot_of_group(f"g:{number}") % 3]: f"g:{number}" for number in range(30)}
     jobs = topic_of("one", "jobs")

@@ -4,11 +4,12 @@ import re
 
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, store, until
-from tests.cluster.test_delivery import start
-from tests.cluster.test_leaders import leaders
-from tests.cluster.test_replicas import replicas
-from tests.cluster.test_two_nodes import ctl
+from tests.support.api.calls import ask, payloads, publish, store
+from tests.support.api.cluster_status import leaders, replicas
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sprawlctl import ctl
+from tests.support.nodes.three_nodes import start_three
+from tests.support.polling import until
 
 
 @pytest.mark.long
@@ -42,7 +43,7 @@ def test_failover_skips_a_drained_node(nodes: Nodes) -> None:
 
 @pytest.mark.long
 def test_a_stopping_node_retries_leadership_transfer(nodes: Nodes) -> None:
-    made = start(nodes, "hesitant")
+    made = start_three(nodes, "hesitant")
     store(made["one"], "t", "before")
     assert leaders(made["two"]) == {"one"}
     assert made["one"].stop() == 0

@@ -2,10 +2,11 @@
 
 import pytest
 
-from tests.cluster.conftest import ask, payloads, until
-from tests.cluster.sharded import SETTLE_S, make_node, start_sharded, until_settled
 from tests.compat.cases import call, local_messages
-from tests.faults.bucket import rows_of, settings_of
+from tests.support.api.calls import ask, payloads
+from tests.support.cloud.queries import rows_of, settings_of
+from tests.support.nodes.sharded import SETTLE_S, make_node, start_sharded, until_settled
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
@@ -19,7 +20,7 @@ def used_bytes(cluster):
 
 def until_three_copies(cluster):
     until_settled(cluster)
-    until(lambda: sum(map(local_messages, cluster)) == 3 * COUNT, SETTLE_S)
+    until(lambda: sum(map(local_messages, cluster)) == 3 * COUNT, timeout_s=SETTLE_S)
     assert {topic: payloads(cluster[0], topic) for topic in SENT} == SENT
 
 
@@ -60,6 +61,6 @@ def test_windows_with_dropped_slots_are_uploaded_once(nodes, tmp_path):
     call(cluster[0], "POST", "/store/tiers", {"topic": "t0", "tier": "cloud"})
     query = 'select count(*), count(distinct (topic_id, "offset")) from messages'
     until(lambda: any(ask(node, "/v1/tiers")["tiers"][2]["messages"] for node in cluster))
-    until(lambda: rows_of(tmp_path / "objects", query)[0][1] == COUNT, SETTLE_S)
+    until(lambda: rows_of(tmp_path / "objects", query)[0][1] == COUNT, timeout_s=SETTLE_S)
     assert rows_of(tmp_path / "objects", query)[0][0] == COUNT
     until_three_copies(cluster)

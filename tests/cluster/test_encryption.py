@@ -3,8 +3,10 @@
 import pytest
 
 from sprawl.client.sync import Client
-from tests.cluster.conftest import DEADLINE_S, ask, until, until_all_vote
-from tests.encryption import key_pair
+from tests.support.api.calls import DEADLINE_S, ask
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.polling import until
+from tests.support.security.encryption import key_pair
 
 
 @pytest.mark.long

@@ -8,10 +8,12 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, publish, until, until_all_vote
-from tests.cluster.sharded import slot_rows, start_sharded
-from tests.cluster.test_replicas import replicas
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.cluster_status import replicas
+from tests.support.nodes.cluster import DISKLESS, Nodes, until_all_vote
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import slot_rows, start_sharded
+from tests.support.polling import until
 
 
 def pair(nodes: Nodes) -> tuple[NodeProcess, NodeProcess]:
@@ -198,7 +200,7 @@ def test_topics_with_a_live_leader_or_majority_stay_available_when_two_of_five_n
     def takes_all() -> bool:
         return all(publish(first, topic, "after").is_success for topic in topics)
 
-    until(takes_all, 120)
+    until(takes_all, timeout_s=120)
 
 
 @pytest.mark.long

@@ -3,21 +3,28 @@
 Nodes run the janitor every second and with no grace period, so only fencing protects the bucket.
 """
 
-import json
 import shutil
 from pathlib import Path
 
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, store, until, until_all_vote
-from tests.cluster.test_cloud_replicas import restore
-from tests.cluster.test_two_nodes import ctl
-from tests.contract.test_cloud_tier import settings_of as s3_settings
-from tests.contract.test_tier_restore import tier
-from tests.faults.bucket import BUCKET, settings_of
-from tests.faults.node import NodeProcess
-from tests.unit.cloud import servers
+from tests.cluster.uploads import (
+    cloud_status,
+    fork,
+    request_move,
+    restore,
+    until_cloud_state,
+    upload,
+    verified_records,
+)
+from tests.support.api.calls import ask, payloads, store
+from tests.support.cloud import servers
+from tests.support.cloud.queries import BUCKET, settings_of
+from tests.support.cloud.tier import settings_of as s3_settings
+from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.nodes.sprawlctl import ctl
+from tests.support.polling import until
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -41,54 +48,15 @@ def make(nodes: Nodes, objects: Path):
     return make_node
 
 
-def cloud(node: NodeProcess):
-    return ask(node, "/v1/tiers")["tiers"][-1]
-
-
-def wait_for(state: str, *nodes: NodeProcess) -> None:
-    until(lambda: all(cloud(node)["state"] == state for node in nodes))
-
-
-def request_move(node: NodeProcess) -> httpx.Response:
-    return httpx.post(f"{node.url}/store/tiers", json={"topic": "a", "tier": "cloud"}, timeout=60)
-
-
-def upload(node: NodeProcess, payload: str, segments: int) -> None:
-    """Publish one message and wait until it is in the bucket as the given segment."""
-    store(node, "a", payload)
-    until(lambda: request_move(node).is_success and cloud(node)["segments"] == segments)
-    endpoint = node.settings["MINIO_ENDPOINT"]
-    if endpoint.startswith("file://"):
-        top = Path(endpoint.removeprefix("file://"), BUCKET, cloud(node)["prefix"])
-        until(
-            lambda: (
-                sum(p.read_text().count(".parquet") for p in top.glob("_sprawl/inventory/*"))
-                == segments
-            )
-        )
-
-
 def contents(folder: Path, pattern: str = "*") -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in folder.rglob(pattern) if path.is_file()}
-
-
-def fork(node: NodeProcess) -> str:
-    done = ctl(node, "tier", "fork", "-o", "json")
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)["prefix"]
-
-
-def verified_records(node: NodeProcess) -> int:
-    done = tier(node.settings, "verify", "--cluster", cloud(node)["prefix"].split("/")[1])
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)["records"]
 
 
 def start_all(nodes) -> None:
     for node in nodes:
         node.spawn()
     for node in nodes:
-        until(node.is_ready, 120)
+        until(node.is_ready, timeout_s=120)
 
 
 def stopped_original_and_copy(make, **settings):
@@ -110,7 +78,7 @@ def test_stale_copy_is_fenced_and_changes_nothing(make, objects, has_generations
         shutil.rmtree(next(objects.rglob("owner")))
     before = contents(objects)
     copy.start()
-    wait_for("fenced", copy)
+    until_cloud_state("fenced", copy)
     store(copy, "a", "diverged")
     assert request_move(copy).status_code == 503
     assert payloads(copy, "a") == ["1", "diverged"]
@@ -134,7 +102,7 @@ def test_three_stale_copies_can_fork_and_the_newer_data_can_be_adopted(make, obj
     start_all(cluster)
     upload(first, "2", 2)
     upload(first, "3", 3)
-    old_prefix = cloud(first)["prefix"]
+    old_prefix = cloud_status(first)["prefix"]
     for node in cluster:
         node.stop()
         assert "fenced" not in node.log.read_text()
@@ -145,14 +113,14 @@ def test_three_stale_copies_can_fork_and_the_newer_data_can_be_adopted(make, obj
     restore(adopter)
 
     start_all(cluster)
-    wait_for("fenced", *cluster)
+    until_cloud_state("fenced", *cluster)
     status = ctl(first, "tier", "status").stdout
     assert all(text in status for text in ("fenced", "tier fork", "tier restore"))
     leads = {m["node_id"]: m["leads"] for m in ask(first, "/v1/cluster")["members"]}
     follower, _, coordinator = sorted(cluster, key=lambda node: leads[node.name])
     new_prefix = fork(follower)
-    wait_for("ok", *cluster)
-    assert {cloud(node)["prefix"] for node in cluster} == {new_prefix} != {old_prefix}
+    until_cloud_state("ok", *cluster)
+    assert {cloud_status(node)["prefix"] for node in cluster} == {new_prefix} != {old_prefix}
     upload(follower, "forked", 2)
     until_all_vote(cluster)
     coordinator.kill()
@@ -186,7 +154,7 @@ def test_up_to_date_copy_loses_to_the_original(make, objects, starts_first):
     if starts_first == "copy":
         until(lambda: any(objects.rglob("probe")))
         live.start()
-    wait_for("fenced", copy)
+    until_cloud_state("fenced", copy)
     assert contents(objects, "*.parquet") == before
     upload(live, "2", 2)
     assert payloads(live, "a") == ["1", "2"]
@@ -204,12 +172,12 @@ def test_moved_directory_takes_over_and_the_original_can_fork(make, tmp_path):
         copy.start()
         upload(copy, "moved", 2)
         live.start()
-        wait_for("fenced", live)
+        until_cloud_state("fenced", live)
         prefix = fork(live)
         live.kill()
         live.start()
         upload(live, "forked", 2)
-        assert cloud(live)["prefix"] == prefix != cloud(copy)["prefix"]
+        assert cloud_status(live)["prefix"] == prefix != cloud_status(copy)["prefix"]
         assert payloads(live, "a") == ["1", "forked"]
         assert payloads(copy, "a") == ["1", "moved"]
         assert verified_records(live) == verified_records(copy) == 2
@@ -222,7 +190,7 @@ def test_restore_from_the_bucket_does_not_displace_a_running_cluster(make):
     upload(live, "1", 1)
     restore(drill)
     drill.start()
-    wait_for("fenced", drill)
+    until_cloud_state("fenced", drill)
     upload(live, "2", 2)
     fork(drill)
     upload(drill, "drill", 2)

@@ -9,8 +9,10 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from tests.cluster.conftest import ask, payloads, retry_unavailable, store, until, until_all_vote
-from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.api.calls import ask, payloads, retry_unavailable, store
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
@@ -59,7 +61,7 @@ def until_replicated(survivors):
         return row["leader"] and len(row["replicas"]) == min(3, len(names))
 
     for node in survivors:
-        until(lambda node=node: all(map(is_replicated, slot_rows(node))), 240)
+        until(lambda node=node: all(map(is_replicated, slot_rows(node))), timeout_s=240)
         assert {m["node_id"] for m in ask(node, "/v1/cluster")["members"]} == names
 
 

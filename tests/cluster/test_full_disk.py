@@ -7,8 +7,9 @@ from contextlib import suppress
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, retry_unavailable, store, until
-from tests.cluster.sharded import make_node, partition_row, until_settled
+from tests.support.api.calls import ask, payloads, retry_unavailable, store
+from tests.support.nodes.sharded import make_node, partition_row, until_settled
+from tests.support.polling import until
 
 TOPICS = [f"t.{number}" for number in range(12)]
 

@@ -17,11 +17,12 @@ from sprawl.cluster.links.handshake import Dialer, KeyMaterial, take_greeting
 from sprawl.cluster.links.hello import Identity
 from sprawl.cluster.links.link import Link
 from sprawl.security import KeyRing
-from tests.cluster.conftest import Nodes, ask, payloads, publish
-from tests.faults.node import NodeProcess
 from tests.fuzz.good import SEEDS
 from tests.fuzz.mutations import changed
 from tests.fuzz.targets import TARGETS
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
 
 SECRET: Final = "a secret of the cluster"
 RING: Final = KeyRing([SECRET.encode()])

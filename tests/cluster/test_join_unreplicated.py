@@ -1,6 +1,6 @@
 """Joining a diskless node that already has messages, and therefore does not replicate."""
 
-from tests.cluster.conftest import payloads, store
+from tests.support.api.calls import payloads, store
 
 DISKLESS = {"SPRAWL_STORAGE_DISK_ENABLED": "false"}
 

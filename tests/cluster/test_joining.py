@@ -11,8 +11,10 @@ import pytest
 
 from sprawl.model import first_start
 from sprawl.node.directory import open_directory
-from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, publish, store, until
-from tests.faults.node import NodeProcess, StartFailed
+from tests.support.api.calls import ask, payloads, publish, store
+from tests.support.nodes.cluster import DISKLESS, Nodes
+from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.polling import until
 
 
 def together(made: list[NodeProcess]) -> list[NodeProcess]:

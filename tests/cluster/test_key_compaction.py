@@ -4,27 +4,22 @@ import httpx
 import pytest
 
 from sprawl._native import encode_batch
-from tests.cluster.backups import create_backup, restore_and_start
-from tests.cluster.changelog import Changelog, compact, crash_during_compaction, read, send, start
-from tests.cluster.conftest import ask, publish, store, until, until_all_vote
-from tests.cluster.test_bucket_restore import call
-from tests.contract.tier_calls import flip_in_indexes, metric, tiers, to_disk
 from tests.models.compaction import table
-
-
-def write(node, topic, *changes, producer=None):
-    """Publish one batch of ``key=value`` changes. A bare key is a tombstone."""
-    pairs = [change.encode().partition(b"=") for change in changes]
-    return send(
-        node,
-        topic,
-        encode_batch([(key, value or None, None, 1) for key, _, value in pairs], 0, producer),
-    )
-
-
-def offsets_after_compaction(node, topic):
-    compact(node)
-    return [offset for offset, _, _ in read(node, topic)]
+from tests.support.api.backups import create_backup, restore_and_start
+from tests.support.api.calls import ask, call, publish, store
+from tests.support.api.compaction import (
+    Changelog,
+    compact,
+    crash_during_compaction,
+    offsets_after_compaction,
+    read,
+    send,
+    start,
+    write,
+)
+from tests.support.api.tiers import flip_in_indexes, metric, tiers, to_disk
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.polling import until
 
 
 def test_compaction_matches_the_model_and_frees_space(nodes):

@@ -1,59 +1,29 @@
 """Key compaction of the bucket, against MinIO."""
 
 import shutil
-from dataclasses import replace
 
 import pytest
 
-from sprawl.clock import SystemClock
-from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
-from sprawl.cloud.store.worker import open_store
-from sprawl.cloud.tools.verify import verify
 from sprawl.log.catalogue.revision_keys import next_revision_key
-from tests.cluster.backups import create_backup
-from tests.cluster.changelog import Changelog, compact, crash_during_compaction, start
-from tests.cluster.conftest import ask, until, until_all_vote
-from tests.cluster.test_bucket_restore import call
-from tests.cluster.test_key_compaction import offsets_after_compaction, write
-from tests.contract.test_cloud_tier import minio_place, settings_of
-from tests.contract.test_tier_restore import restored
-from tests.contract.tier_calls import post, tiers
-from tests.faults.bucket import settings_of as folder_settings
-from tests.unit.cloud.servers import new_bucket
+from tests.support.api.backups import create_backup
+from tests.support.api.calls import ask, call
+from tests.support.api.compaction import (
+    Changelog,
+    compact,
+    crash_during_compaction,
+    offsets_after_compaction,
+    start,
+    write,
+)
+from tests.support.api.tiers import tiers
+from tests.support.cloud.compacted_topic import cloud, upload
+from tests.support.cloud.queries import settings_of as folder_settings
+from tests.support.cloud.tier import minio_place, restored
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.polling import until
 
-__all__ = ["minio_place"]  # fixture
+__all__ = ["cloud", "minio_place"]  # fixture
 pytestmark = pytest.mark.needs("minio")
-
-
-class Cloud:
-    def __init__(self, place):
-        self._place = place
-        self.settings = settings_of(place.url, place.bucket, place.access_key, place.secret_key)
-
-    def bucket(self):
-        store, clock = open_store(self._place), SystemClock()
-        return Bucket(store, choose_cluster(store, clock, "", ""), clock)
-
-    def sizes(self, prefix="data/"):
-        return [info.size_bytes for info in self.bucket().objects(prefix)]
-
-    def verify(self):
-        return verify(self.bucket(), lambda key, why: pytest.fail(f"{key}: {why}"))
-
-
-@pytest.fixture
-def cloud(minio_place):
-    return Cloud(replace(minio_place, bucket=new_bucket()))
-
-
-def upload(*cluster):
-    def is_uploaded(node):
-        post(node, "/store/tiers", {"topic": "state", "tier": "cloud"})
-        found = tiers(node)
-        return found["memory"]["messages"] == found["disk"]["messages"] == 0
-
-    for node in cluster:
-        until(lambda node=node: is_uploaded(node))
 
 
 def test_segments_shrink_and_other_topics_keep_their_rows(nodes, cloud):

@@ -2,8 +2,9 @@
 
 import httpx
 
-from tests.cluster.conftest import payloads, store, until
-from tests.contract.tier_calls import to_disk
+from tests.support.api.calls import payloads, store
+from tests.support.api.tiers import to_disk
+from tests.support.polling import until
 
 
 def test_the_ttl_of_a_compacted_topic_cannot_shrink(nodes):

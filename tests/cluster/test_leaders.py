@@ -7,8 +7,11 @@ import time
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import payloads, publish
+from tests.support.api.cluster_status import leaders
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 _TOPICS = tuple(f"t{number}" for number in range(12))
 # Long enough for several leadership transfers.
@@ -25,11 +28,6 @@ def three(nodes: Nodes) -> list[NodeProcess]:
         node.start()
     until(lambda: len(leaders(made[0])) > 1)
     return made
-
-
-def leaders(node: NodeProcess) -> set[str]:
-    """Return the leaders in this node's slot table."""
-    return {row["leader"] for row in ask(node, "/v1/slots")["slots"] if row["leader"]}
 
 
 class Publisher:

@@ -6,9 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cluster.conftest import DISKLESS, Nodes, ask, payloads, publish, until
-from tests.cluster.test_replicas import Publisher, coordinator, replicas
-from tests.faults.node import NodeProcess
+from tests.cluster.publisher import Publisher
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.cluster_status import coordinator, replicas
+from tests.support.nodes.cluster import DISKLESS, Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 
 def lose_memory(node: NodeProcess) -> None:

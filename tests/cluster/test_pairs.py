@@ -13,21 +13,14 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import (
-    Nodes,
-    Pair,
-    ask,
-    payloads,
-    publish,
-    store,
-    until,
-    until_both_replicate,
-)
 from tests.cluster.corruption import flip_values, read_all
 from tests.faults.checker import check
 from tests.faults.history import History, read_records
-from tests.faults.node import NodeProcess
 from tests.faults.workload import Plan, Workload
+from tests.support.api.calls import ask, payloads, publish, store
+from tests.support.nodes.cluster import Nodes, Pair, until_both_replicate
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 
 @pytest.fixture
@@ -259,7 +252,7 @@ def test_the_follower_continues_after_the_leader_is_removed(pair: Pair, asked: i
     assert publish(left, "t", "a").status_code == 201
     response = httpx.post(f"{pair[asked].url}/v1/cluster/members/{leader}:remove", timeout=60)
     assert response.status_code == 200, response.text
-    until(lambda: publish(left, "t", "b").status_code == 201, 10)
+    until(lambda: publish(left, "t", "b").status_code == 201, timeout_s=10)
     assert gone.wait(60) == 1
     assert payloads(left, "t") == ["a", "b"]
 

@@ -12,8 +12,10 @@ from websockets.exceptions import WebSocketException
 from websockets.sync.client import connect
 
 from sprawl._native import encode_batch
-from tests.cluster.conftest import Nodes, ask, payloads, until
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import ask, payloads
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 _TOPIC: Final = "spread"
 _PARTITIONS: Final = 12

@@ -15,10 +15,13 @@ from websockets.sync.client import connect
 from websockets.typing import Subprotocol
 
 from sprawl._native import decode_batches
-from tests.cluster.conftest import DEADLINE_S, Nodes, ask, payloads, publish, until
-from tests.cluster.test_delivery import start, subscribe
-from tests.cluster.test_replicas import stored
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import DEADLINE_S, ask, payloads, publish
+from tests.support.api.cluster_status import stored
+from tests.support.api.subscriptions import subscribe
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.three_nodes import start_three
+from tests.support.polling import until
 
 _MESSAGES: Final = "/v1/topics/t/messages"
 _EVENTS: Final = "text/event-stream"
@@ -84,7 +87,7 @@ def freeze(node: NodeProcess) -> None:
 def test_proxied_readers_see_only_a_pause_during_failover(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
-    made = start(nodes)
+    made = start_three(nodes)
     coordinator, others = made.pop("one"), list(made.items())
 
     def send(topic: str, payload: str) -> None:
@@ -154,7 +157,7 @@ def batches(node: NodeProcess, path: str, go_on: threading.Event) -> Iterator[di
 def test_a_multi_partition_binary_websocket_survives_leader_loss(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
-    made = start(nodes)
+    made = start_three(nodes)
     coordinator, others = made.pop("one"), list(made.values())
     assert httpx.put(
         f"{coordinator.url}/v1/topics/t", json={"partitions": 4}, timeout=60
@@ -186,7 +189,7 @@ def test_a_multi_partition_binary_websocket_survives_leader_loss(
 
 
 def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
-    made = start(nodes)
+    made = start_three(nodes)
     coordinator, other = made["one"], made["two"]
     until(lambda: publish(other, "t", "0").status_code < 300)
     # Make sure that the node knows the topic.
@@ -209,7 +212,7 @@ def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
 
 @pytest.mark.long
 def test_a_consumer_that_reads_nothing_is_disconnected_at_any_node(nodes: Nodes) -> None:
-    made = start(nodes)
+    made = start_three(nodes)
     coordinator, other = made["one"], made["two"]
     subscribe(coordinator, "t", on_full="disconnect", max_in_flight=8, lease_s=0.5)
     for _ in range(8):

@@ -3,8 +3,9 @@
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, store, until
-from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.api.calls import ask, payloads, store
+from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.polling import until
 
 
 def decommission(node, name, query=""):

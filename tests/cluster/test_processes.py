@@ -8,9 +8,10 @@ import httpx
 import psutil
 import pytest
 
-from tests.cluster.conftest import ask, payloads, store, until
-from tests.cluster.sharded import SETTLE_S, slot_rows
-from tests.ports import free_port, free_ports
+from tests.support.api.calls import ask, payloads, store
+from tests.support.nodes.sharded import SETTLE_S, slot_rows
+from tests.support.polling import until
+from tests.support.ports import free_port, free_ports
 
 TOPICS = [f"t{at}" for at in range(12)]
 
@@ -42,7 +43,7 @@ class Host:
                 totals = [sum(m[key] for m in members) for key in ("leads", "replicas", "incoming")]
                 return len(members) == count and totals == [4_096, copies * 4_096, 0]
 
-        until(is_settled, SETTLE_S)
+        until(is_settled, timeout_s=SETTLE_S)
 
     def children(self):
         return psutil.Process(self.process.pid).children()

@@ -3,8 +3,9 @@
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, publish, retry_unavailable, store, until
-from tests.cluster.sharded import start_sharded
+from tests.support.api.calls import ask, payloads, publish, retry_unavailable, store
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import until
 
 LIMIT = {
     "SPRAWL_STORAGE_DISK_MAX_SIZE": str(24 << 20),

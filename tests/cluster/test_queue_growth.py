@@ -3,15 +3,17 @@
 import pytest
 
 from sprawl._native import slot_of
-from tests.cluster.conftest import ask, until, until_all_vote
-from tests.cluster.test_delivery import NAMES, topic_of
-from tests.contract.test_queue_combinations import (
+from tests.support.api.calls import ask
+from tests.support.api.queues import (
     KEYS,
     Queue,
     check_delivered_in_rounds,
     check_missing_dead_letter_topic,
 )
-from tests.contract.tier_calls import put
+from tests.support.api.tiers import put
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.three_nodes import NAMES, topic_of
+from tests.support.polling import until
 
 
 @pytest.mark.long

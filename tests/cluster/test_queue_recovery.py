@@ -4,11 +4,11 @@ import httpx
 import pytest
 
 from sprawl.limits import PAYLOAD_BYTES_MAX
-from tests.cluster.conftest import until
-from tests.cluster.sharded import start_sharded, until_settled
-from tests.contract import dead_letter_scenarios as scenarios
-from tests.contract.queue_calls import Queue
-from tests.contract.tier_calls import WAIT_S, post, put
+from tests.support.api import dead_letters as scenarios
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import WAIT_S, post, put
+from tests.support.nodes.sharded import start_sharded, until_settled
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 KEYS = "abcdefghijklmnop"

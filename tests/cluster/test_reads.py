@@ -8,9 +8,11 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, publish, until
-from tests.cluster.test_replicas import replicas
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import ask, publish
+from tests.support.api.cluster_status import replicas
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 READ = "/v1/topics/t/messages?read=follower"
 

@@ -5,10 +5,11 @@ import time
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, retry_unavailable, store, until
-from tests.cluster.sharded import start_sharded
-from tests.kafka.wire import FETCH, Wire, fetch_request, values
-from tests.ports import free_port
+from tests.support.api.calls import ask, payloads, retry_unavailable, store
+from tests.support.kafka.wire import FETCH, Wire, fetch_request, values
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 PARTITIONS, COUNT = 16, 64
 READS = (
@@ -76,7 +77,7 @@ def test_reads_are_not_complete_until_the_leaders_have_committed(nodes, tmp_path
         node.settings.update(HOLD_ACKS=str(hold), SPRAWL_KAFKA_PORT=str(free_port()))
         node.spawn()
     for node in cluster:
-        until(lambda node=node: node.is_ready() and _has_leaders(node), 120)
+        until(lambda node=node: node.is_ready() and _has_leaders(node), timeout_s=120)
     for node in cluster:
         assert not list(_wrong_responses(node, cursor))
 

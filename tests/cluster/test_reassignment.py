@@ -7,8 +7,9 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, until
-from tests.faults.node import NodeProcess
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 _SLOTS_COUNT = 4_096
 _TOPICS = tuple(f"t{number}" for number in range(6))

@@ -5,10 +5,10 @@ import shutil
 import httpx
 import pytest
 
-from tests.cluster.backups import create_backup, restore_and_start, sprawlctl
-from tests.cluster.conftest import payloads, store
-from tests.cluster.test_fencing import cloud, fork, upload, verified_records, wait_for
-from tests.faults.bucket import settings_of
+from tests.cluster.uploads import cloud_status, fork, until_cloud_state, upload, verified_records
+from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
+from tests.support.api.calls import payloads, store
+from tests.support.cloud.queries import settings_of
 
 
 @pytest.mark.long
@@ -26,7 +26,7 @@ def test_a_deleted_topic_survives_a_fork_and_both_kinds_of_restore(nodes, tmp_pa
     shutil.rmtree(node.directory)
     (tmp_path / "copy").rename(node.directory)
     node.start()
-    wait_for("fenced", node)
+    until_cloud_state("fenced", node)
     fork(node)
     upload(node, "2", 2)
     httpx.delete(f"{node.url}/v1/topics/a", timeout=60).raise_for_status()
@@ -43,7 +43,7 @@ def test_a_deleted_topic_survives_a_fork_and_both_kinds_of_restore(nodes, tmp_pa
     upload(node, "5", 4)
     assert payloads(node, renamed) == ["1", "2"]
     assert verified_records(node) == 5
-    cluster_id = cloud(node)["prefix"].split("/")[1]
+    cluster_id = cloud_status(node)["prefix"].split("/")[1]
     node.stop()
 
     node = nodes.make("from-bucket", **settings)

@@ -8,8 +8,10 @@ import pytest
 from sprawl._native import slot_of
 from sprawl.client.sync import Client
 from sprawl.errors import Conflict
-from tests.cluster.conftest import ask, payloads, store, until
-from tests.cluster.test_delivery import judge, pull, spread, subscribe, texts, topic_of
+from tests.support.api.calls import ask, payloads, store
+from tests.support.api.subscriptions import pull, respond, subscribe, texts
+from tests.support.nodes.three_nodes import start_spread, topic_of
+from tests.support.polling import until
 
 NAME = topic_of("two", "work")
 
@@ -24,7 +26,7 @@ TOPIC, LETTERS = spread_topic("jobs", [0, 1, 2]), spread_topic("letters", [2, 0,
 
 def start_queue(nodes, messages_count):
     """Return the nodes, of which the second owns the subscription, and its leased messages."""
-    one, two, three = spread(nodes).values()
+    one, two, three = start_spread(nodes).values()
     with Client(one.url) as client:
         for topic in (TOPIC, LETTERS):
             client.topics().put(topic, partitions=3)
@@ -45,12 +47,12 @@ def test_every_node_serves_redrive_explain_and_purge(nodes):
     messages = originals
     for node in cluster:
         assert states(node, originals) == {"leased"}
-        judge(node, "term", *messages, name=NAME)
+        respond(node, "term", *messages, name=NAME)
         with Client(node.url) as client:
             assert client.dead_letters(NAME).redrive().messages == 6
         messages = pull(node, 6, NAME)
         assert texts(messages) == texts(originals)
-    judge(cluster[0], "term", *messages, name=NAME)
+    respond(cluster[0], "term", *messages, name=NAME)
     until(lambda: states(cluster[2], originals) == {"dead_lettered"})
     with Client(cluster[2].url) as client:
         job = client.dead_letters(NAME).purge()
@@ -59,7 +61,7 @@ def test_every_node_serves_redrive_explain_and_purge(nodes):
 
         client.topics().put(LETTERS, max_message_bytes=1)
         store(cluster[0], TOPIC, "too large", params={"partition": 2})
-        judge(cluster[0], "term", *pull(cluster[0], 1, NAME), name=NAME)
+        respond(cluster[0], "term", *pull(cluster[0], 1, NAME), name=NAME)
         with pytest.raises(Conflict, match="too_large"):
             client.subscriptions().seek(NAME, "latest")
 
@@ -67,7 +69,7 @@ def test_every_node_serves_redrive_explain_and_purge(nodes):
 @pytest.mark.long
 def test_job_resumes_after_its_owner_fails(nodes):
     (one, owner, three), messages = start_queue(nodes, 60)
-    judge(one, "term", *messages, name=NAME)
+    respond(one, "term", *messages, name=NAME)
     with Client(three.url) as client:
         letters = client.dead_letters(NAME)
         assert letters.redrive(rate=10, wait=False).state == "running"

@@ -6,16 +6,6 @@ import httpx
 import pytest
 
 from tests.cluster import corruption
-from tests.cluster.backups import sprawlctl
-from tests.cluster.conftest import (
-    ask,
-    publish,
-    retry_unavailable,
-    store,
-    until,
-    until_all_vote,
-    until_both_replicate,
-)
 from tests.cluster.corruption import (
     REPAIR_S,
     erase,
@@ -25,7 +15,11 @@ from tests.cluster.corruption import (
     read_all,
     until_recovered,
 )
-from tests.cluster.sharded import partition_row, start_sharded
+from tests.support.api.backups import sprawlctl
+from tests.support.api.calls import ask, publish, retry_unavailable, store
+from tests.support.nodes.cluster import until_all_vote, until_both_replicate
+from tests.support.nodes.sharded import partition_row, start_sharded
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 SENT = [f"message {number:02d} of t" for number in range(12)]
@@ -201,7 +195,7 @@ def test_slots_wait_until_an_operator_accepts_the_loss(nodes, is_readable):
         else:
             unreadable_state(node)
     start_all(cluster)
-    until(lambda: "log_corrupt" in problems(stale), REPAIR_S)
+    until(lambda: "log_corrupt" in problems(stale), timeout_s=REPAIR_S)
     until(lambda: "accept-data-loss" in sprawlctl("doctor", "-n", stale.url, status=1).stdout)
     assert publish(stale, "t", "too early").status_code == 503
     if is_readable:
@@ -212,7 +206,7 @@ def test_slots_wait_until_an_operator_accepts_the_loss(nodes, is_readable):
     payloads, _ = read_all(stale, "t")
     if is_readable:
         assert payloads == SENT[:-1]
-        until(lambda: "log_corrupt" not in problems(stale), REPAIR_S)
+        until(lambda: "log_corrupt" not in problems(stale), timeout_s=REPAIR_S)
         assert next_offset(stale) >= len(SENT)
     else:
         assert payloads == SENT[:STALE_END]
@@ -224,9 +218,9 @@ def test_removing_the_last_intact_replica_does_not_elect_a_stale_one(nodes):
     corrupt, lost, stale = with_stale_replica(nodes)
     unreadable_state(corrupt)
     start_all([corrupt, stale])
-    until(lambda: "node_down" in problems(stale), REPAIR_S)
+    until(lambda: "node_down" in problems(stale), timeout_s=REPAIR_S)
     sprawlctl("cluster", "remove", lost.name, "--force", "--yes", "-n", stale.url)
-    until(lambda: "log_corrupt" in problems(stale), REPAIR_S)
+    until(lambda: "log_corrupt" in problems(stale), timeout_s=REPAIR_S)
     assert publish(stale, "t", "too early").status_code == 503
     sprawlctl("cluster", "accept-data-loss", "--yes", "-n", stale.url)
     assert read_all(stale, "t")[0] == SENT[:STALE_END]

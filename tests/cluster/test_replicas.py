@@ -9,14 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_all_vote
-from tests.cluster.corruption import until_recovered
-from tests.faults.node import NodeProcess
-
-
-def replicas(node: NodeProcess) -> set[int]:
-    """Return the replica count in this node's slot table."""
-    return {len(row["replicas"]) for row in ask(node, "/v1/slots")["slots"]}
+from tests.cluster.corruption import corrupt_message, until_recovered
+from tests.cluster.publisher import Publisher
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.cluster_status import coordinator, replicas, stored
+from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 
 @pytest.fixture
@@ -30,50 +29,10 @@ def three(nodes: Nodes) -> list[NodeProcess]:
     return made
 
 
-def stored(node: NodeProcess) -> int:
-    """Return the number of messages on the node's disk."""
-    count: int = ask(node, "/store")["disk"]["stored_messages"]
-    return count
-
-
-def starts(node: NodeProcess) -> dict[str, int]:
-    """Return each member's latest start count as this node sees it."""
-    return {member["node_id"]: member["starts"] for member in ask(node, "/v1/cluster")["members"]}
-
-
-def coordinator(node: NodeProcess) -> str | None:
-    """Return the leader of slot 0 as this node sees it."""
-    leader: str | None = ask(node, "/v1/slots")["slots"][0]["leader"]
-    return leader
-
-
 def live_coordinator(node: NodeProcess, killed: str) -> str | None:
     """Return the coordinator once it differs from the killed node."""
     name = coordinator(node)
     return None if name == killed else name
-
-
-class Publisher:
-    """Publishes numbers with retries and tracks which were acknowledged."""
-
-    def __init__(self) -> None:
-        self.sent = ["before"]
-        self._numbers = itertools.count()
-
-    def publish(self, node: NodeProcess) -> bool:
-        """Publish the next number with an idempotency key and return True if it was acknowledged."""
-        number = str(next(self._numbers))
-        key = {"Idempotency-Key": number}
-
-        def is_taken() -> bool:
-            try:
-                return publish(node, "t", number, headers=key).status_code in {200, 201}
-            except httpx.TransportError:
-                return False
-
-        until(is_taken)
-        self.sent.append(number)
-        return True
 
 
 def test_a_publish_is_acked_once_a_majority_has_it(three: list[NodeProcess]) -> None:
@@ -495,20 +454,13 @@ def test_a_corrupt_replica_resyncs(three: list[NodeProcess]) -> None:
     until(lambda: stored(three[2]) == stored(three[0]))
     until(lambda: "Another node has all of this log" in three[2].log.read_text())
     three[2].kill()
-    damage(three[2])
+    corrupt_message(three[2])
     three[2].start()
     assert "is damaged: this node will repair its log" in three[2].log.read_text()
     until_recovered(three)
     takes_part(three, publisher, three[2])
     assert payloads(three[2], "t") == publisher.sent
     assert payloads(three[2], "other") == ["here it is damaged"]
-
-
-def damage(node: NodeProcess) -> None:
-    """Corrupt one byte of every copy of a message in a stopped node's log."""
-    for name in ("journal", "data.mdb"):
-        file = node.directory / "log" / name
-        file.write_bytes(file.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))
 
 
 @pytest.mark.long

@@ -8,10 +8,12 @@ import httpx
 import pytest
 
 from sprawl._native import cursor_decode, cursor_encode
-from tests.cluster.backups import create_backup, move_to, restore_and_start, sprawlctl
-from tests.cluster.conftest import ask, retry_unavailable, store, until, until_all_vote
-from tests.cluster.sharded import start_sharded
-from tests.faults.bucket import settings_of
+from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
+from tests.support.api.calls import ask, retry_unavailable, store
+from tests.support.cloud.queries import settings_of
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import until
 
 READ = "/v1/topics/t/messages"
 BATCH = "application/x-sprawl-batch"

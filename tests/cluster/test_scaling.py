@@ -6,8 +6,9 @@ from statistics import fmean
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, retry_unavailable, until
-from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.api.calls import ask, payloads, retry_unavailable
+from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 

@@ -5,8 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_all_vote
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 OLD, NEW = "the first secret\n", "the next secret\n"
 

@@ -14,9 +14,9 @@ import pytest
 from sprawl.cli.ctl.app import main
 from sprawl.client import Client
 from sprawl.errors import NotAllowed
-from tests.cluster.conftest import until
-from tests.ports import free_ports
-from tests.tls import returns_ok
+from tests.support.polling import until
+from tests.support.ports import free_ports
+from tests.support.security.tls import returns_ok
 
 ENVIRONMENT = {name: text for name, text in os.environ.items() if not name.startswith("SPRAWL_")}
 ENVIRONMENT["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"

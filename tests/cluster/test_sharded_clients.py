@@ -11,10 +11,12 @@ from confluent_kafka.admin import AdminClient
 from sprawl.client import Client
 from sprawl.testing.ports import reserve_port
 from tests.cluster.access.conftest import Secured
-from tests.cluster.conftest import DEADLINE_S, Nodes, until
-from tests.cluster.sharded import make_node, until_settled
-from tests.kafka.groups.deployment import Member, eventually
-from tests.receiver import OK, Receiver
+from tests.support.api.calls import DEADLINE_S
+from tests.support.kafka.deployment import Member, eventually
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import make_node, until_settled
+from tests.support.polling import until
+from tests.support.programs.push_receiver import OK, Receiver
 
 pytestmark = pytest.mark.long
 

@@ -6,12 +6,14 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from tests.cluster.backups import create_backup, move_to, restore_and_start, sprawlctl
-from tests.cluster.changelog import Changelog, compact, read
-from tests.cluster.conftest import Nodes, ask, payloads, store, until
-from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
-from tests.cluster.test_backup import assert_filled, bucket_options, call, fill, pull
-from tests.faults.bucket import rows_of, settings_of
+from tests.cluster.backup_workload import assert_filled, bucket_options, call, fill, pull
+from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
+from tests.support.api.calls import ask, payloads, store
+from tests.support.api.compaction import Changelog, compact, read
+from tests.support.cloud.queries import rows_of, settings_of
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("duckdb"), pytest.mark.timeout(600)]
 
@@ -53,7 +55,7 @@ class Sharded:
         before = set(self.objects.rglob("*.parquet"))
         call(self.coordinator, "POST", "/store/tiers", {"topic": topic, "tier": "cloud"})
         for node in self.cluster:
-            until(lambda node=node: not local_messages(node), 120)
+            until(lambda node=node: not local_messages(node), timeout_s=120)
         return set(self.objects.rglob("*.parquet")) - before
 
 
@@ -98,7 +100,7 @@ def test_leaders_compact_their_partitions_in_the_bucket(sharded):
             compact(member)
         return [read(node, "state", partition) for partition in (0, 1)] == expected
 
-    until(is_compacted, 120)
+    until(is_compacted, timeout_s=120)
     log.check(node)
 
 
@@ -158,12 +160,12 @@ def test_a_new_coordinator_uploads_but_deletes_nothing_while_slots_lack_a_quorum
         httpx.post(f"{survivor.url}/store/tiers", json=body, timeout=60)
         return not local_messages(survivor)
 
-    until(is_committed, 120)
+    until(is_committed, timeout_s=120)
     assert (sharded.rows(healthy), sharded.rows(purged)) == (1, 1)
     for node in victims:
         node.start()
     until_settled(sharded.cluster)
-    until(lambda: not segment.exists(), 120)
+    until(lambda: not segment.exists(), timeout_s=120)
     assert [sharded.rows(topic) for topic in (stranded, healthy, purged)] == [1, 1, 0]
     assert payloads(survivor, stranded) == ["x"]
 

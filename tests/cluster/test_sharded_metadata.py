@@ -4,8 +4,10 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from tests.cluster.conftest import Nodes, ask, publish, retry_unavailable, store, until
-from tests.cluster.sharded import partition_row, slot_rows, start_sharded, until_settled
+from tests.support.api.calls import ask, publish, retry_unavailable, store
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import partition_row, slot_rows, start_sharded, until_settled
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 

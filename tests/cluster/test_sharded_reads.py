@@ -13,8 +13,10 @@ import pytest
 from websockets.sync.client import connect
 
 from sprawl._native import cursor_decode, cursor_encode, decode_batches, slot_of
-from tests.cluster.conftest import Nodes, ask, payloads, retry_unavailable, until
-from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.api.calls import ask, payloads, retry_unavailable
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 

@@ -9,17 +9,11 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.delivery.groups.offsets import slot_of_group
-from tests.cluster.conftest import (
-    Nodes,
-    ask,
-    payloads,
-    retry_unavailable,
-    store,
-    until,
-    until_all_vote,
-)
-from tests.cluster.sharded import make_node, slot_rows, start_sharded, until_settled
-from tests.cluster.test_delivery import judge, pull, subscribe, texts
+from tests.support.api.calls import ask, payloads, retry_unavailable, store
+from tests.support.api.subscriptions import pull, respond, subscribe, texts
+from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
@@ -67,7 +61,7 @@ def fill(node, topic, messages, **params):
 def consume(node, name, expected):
     messages = pull(node, len(expected), name)
     assert texts(messages) == sorted(expected)
-    judge(node, "ack", *messages, name=name)
+    respond(node, "ack", *messages, name=name)
 
 
 def test_start_positions_seeks_and_statistics(cluster):
@@ -131,8 +125,8 @@ def test_dead_letters_are_explained_and_redriven(cluster):
     subscribe(node, topic, name="failing", dead_letter=letters)
     fill(node, topic, "ab")
     bad, good = pull(node, 2, "failing")
-    judge(node, "term", bad, name="failing")
-    judge(node, "ack", good, name="failing")
+    respond(node, "term", bad, name="failing")
+    respond(node, "ack", good, name="failing")
     until(lambda: ask(node, path)["dead_letters"] == 1)
     assert ask(node, f"{path}/messages/{bad['id']}")["state"] == "dead_lettered"
     assert ask(node, f"{path}/messages/{good['id']}")["reason"] == "it was acknowledged"

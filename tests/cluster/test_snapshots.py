@@ -5,10 +5,12 @@ import re
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, store, until, until_both_replicate
-from tests.cluster.corruption import flip_values
-from tests.cluster.sharded import make_node, partition_row, start_sharded, until_settled
-from tests.cluster.test_replicas import damage, starts
+from tests.cluster.corruption import corrupt_message, flip_values
+from tests.support.api.calls import ask, payloads, store
+from tests.support.api.cluster_status import starts
+from tests.support.nodes.cluster import until_both_replicate
+from tests.support.nodes.sharded import make_node, partition_row, start_sharded, until_settled
+from tests.support.polling import until
 
 TOPICS = [f"t{number}" for number in range(30)]
 
@@ -80,7 +82,7 @@ def test_a_leader_repairs_a_corrupt_batch_without_a_snapshot(nodes):
     (leader,) = (node for node in cluster if node.name == partition_row(node, "t")["leader"])
     evict(leader, "t")
     assert leader.stop() == 0
-    damage(leader)
+    corrupt_message(leader)
     leader.start()
     until_settled(cluster)
     # The first read detects the corruption.

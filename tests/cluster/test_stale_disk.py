@@ -9,18 +9,13 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.conftest import (
-    DISKLESS,
-    Nodes,
-    ask,
-    payloads,
-    publish,
-    until,
-    until_both_replicate,
-)
-from tests.cluster.resync_crash_node import STEPS
-from tests.cluster.test_replicas import Publisher, starts
-from tests.faults.node import NodeProcess
+from tests.cluster.publisher import Publisher
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.cluster_status import starts
+from tests.support.nodes.cluster import DISKLESS, Nodes, until_both_replicate
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.variants.resync_crash import STEPS
+from tests.support.polling import until
 
 pytestmark = pytest.mark.timeout(180)
 

@@ -4,9 +4,10 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from tests.cluster.conftest import ask, payloads, retry_unavailable, store, until
-from tests.cluster.sharded import slot_rows, start_sharded, until_settled
-from tests.faults.bucket import settings_of
+from tests.support.api.calls import ask, payloads, retry_unavailable, store
+from tests.support.cloud.queries import settings_of
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
+from tests.support.polling import until
 
 TOPICS = [f"t{number}" for number in range(12)]
 

@@ -14,9 +14,12 @@ from sprawl.clock import SystemClock
 from sprawl.delivery.state.records import by_slot, progress_of
 from sprawl.log.index.checkpoint import load_subscriptions
 from sprawl.log.store.log_store import LogStore
-from tests.cluster.conftest import Nodes, ask, publish, store, until
-from tests.cluster.test_delivery import NAMES, judge, pull, spread, subscribe, texts, topic_of
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import ask, publish, store
+from tests.support.api.subscriptions import pull, respond, subscribe, texts
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.three_nodes import NAMES, start_spread, topic_of
+from tests.support.polling import until
 
 # Each of the three partitions has a different leader. Node one owns the subscription.
 _TOPIC = next(
@@ -41,7 +44,7 @@ def _fill(node: NodeProcess, *marks: str) -> None:
 
 
 def _begin(nodes: Nodes, **settings: object) -> dict[str, NodeProcess]:
-    made = spread(nodes)
+    made = start_spread(nodes)
     url = f"{made['one'].url}/v1/topics/{_TOPIC}"
     assert httpx.put(url, json={"partitions": 3}, timeout=60).status_code == 201
     _fill(made["one"], "a", "b")
@@ -71,7 +74,7 @@ def test_leases_and_acks_fail_over_with_their_partition(nodes: Nodes) -> None:
     assert sorted(texts(given)) == ["0a", "0b", "1a", "1b", "2a", "2b"]
     until(lambda: [_in_flight(node) for node in made.values()] == [2, 2, 2])
     by_text = {message["payload"]: message for message in given}
-    judge(other, "ack", *(by_text[f"{at}a"] for at in range(3)), name=_NAME)
+    respond(other, "ack", *(by_text[f"{at}a"] for at in range(3)), name=_NAME)
 
     url, accept = f"{head.url}/v1/subscriptions/{_NAME}:pull", {"Accept": "application/x-ndjson"}
     with httpx.stream("GET", url, headers=accept, timeout=60) as stream:
@@ -86,7 +89,7 @@ def test_leases_and_acks_fail_over_with_their_partition(nodes: Nodes) -> None:
         (1, 2),
         (1, 1),
     ]
-    judge(other, "nack", by_text["1b"], name=_NAME)
+    respond(other, "nack", by_text["1b"], name=_NAME)
     (again,) = pull(other, 1, _NAME)
     assert (again["payload"], again["attempt"]) == ("1b", 2)
 
@@ -115,13 +118,13 @@ def test_credit_seeks_and_updates_apply_across_all_leaders(nodes: Nodes) -> None
         messages = _messages(stream.iter_lines())
         first = list(islice(messages, 3))
         assert ask(head, f"/v1/subscriptions/{_NAME}")["in_flight"] == 3
-        judge(head, "ack", *first, name=_NAME)
+        respond(head, "ack", *first, name=_NAME)
         second = list(islice(messages, 3))
     assert sorted(texts(first + second)) == ["0a", "0b", "1a", "1b", "2a", "2b"]
     # The request was forwarded by another node, which must not retry it.
     until(lambda: not ask(head, f"/v1/subscriptions/{_NAME}")["consumers"])
 
-    judge(head, "term", *second, name=_NAME)
+    respond(head, "term", *second, name=_NAME)
     offsets = [{"topic": _TOPIC, "partition": at, "offset": 1} for at in range(3)]
     assert _call(other, "seek", offsets=offsets)["dead_letters"] == 3
     assert _call(head, "ack", ack_ids=[one["ack_id"] for one in second])["results"] == ["stale"] * 3

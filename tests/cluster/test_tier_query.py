@@ -3,9 +3,10 @@
 import httpx
 import pytest
 
-from tests.cluster.conftest import payloads, retry_unavailable, store, until
-from tests.cluster.sharded import start_sharded
-from tests.faults.bucket import readable_rows, rows_of, settings_of
+from tests.support.api.calls import payloads, retry_unavailable, store
+from tests.support.cloud.queries import readable_rows, rows_of, settings_of
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import until
 
 _MESSAGES = 'select topic, decode(value) from messages order by topic, "offset"'
 

@@ -6,9 +6,9 @@ import httpx
 import pytest
 
 from sprawl.limits import PARTITIONS_MAX
-from tests.cluster.conftest import ask, payloads, until, until_all_vote
-from tests.cluster.test_replicas import replicas
-from tests.contract.topic_reads import (
+from tests.support.api.calls import ask, payloads
+from tests.support.api.cluster_status import replicas
+from tests.support.api.topic_reads import (
     STREAMS,
     drain,
     open_stream,
@@ -17,6 +17,8 @@ from tests.contract.topic_reads import (
     resize,
     take,
 )
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.polling import until
 
 
 def leaders(cluster):

@@ -13,17 +13,10 @@ import httpx
 import pytest
 from websockets.sync.client import connect
 
-from tests.cluster.conftest import (
-    Nodes,
-    Pair,
-    ask,
-    loads,
-    payloads,
-    publish,
-    until,
-    until_both_replicate,
-)
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import ask, loads, payloads, publish
+from tests.support.nodes.cluster import Nodes, Pair, until_both_replicate
+from tests.support.nodes.sprawlctl import ctl
+from tests.support.polling import until
 
 
 @pytest.fixture(scope="module")
@@ -157,12 +150,6 @@ def test_each_node_reports_the_load_of_both(pair: Pair) -> None:
         assert (second["messages_received"], first["requests_forwarded"]) == (0, 0)
         assert second["requests_forwarded"] > 0
         assert min(first["memory_bytes"], second["memory_bytes"]) > 0
-
-
-def ctl(node: NodeProcess, *words: str) -> "subprocess.CompletedProcess[str]":
-    """Run ``sprawlctl`` against the node."""
-    command = [sys.executable, "-m", "sprawl.cli.ctl", "-n", node.url, *words]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
 
 
 def test_sprawlctl_lists_all_nodes_through_any_node(pair: Pair) -> None:

@@ -8,9 +8,11 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until
-from tests.faults.bucket import rows_of, settings_of
-from tests.faults.node import NodeProcess
+from tests.support.api.calls import ask, payloads, publish
+from tests.support.cloud.queries import rows_of, settings_of
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 NAMES = ("a", "b", "c")
 # One for each node.

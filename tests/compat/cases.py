@@ -6,9 +6,9 @@ from pathlib import Path
 
 import httpx
 
-from tests.cluster.conftest import retry_unavailable
-from tests.faults.bucket import settings_of
-from tests.ports import free_port
+from tests.support.api.calls import retry_unavailable
+from tests.support.cloud.queries import settings_of
+from tests.support.ports import free_port
 
 FROZEN = Path(__file__).with_name("frozen")
 RELEASES = {"0.1.0": "7a31de9f", "0.2.0": "2f444edf"}

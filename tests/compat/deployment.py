@@ -3,8 +3,8 @@
 import json
 import tarfile
 
-from tests.cluster.conftest import until
 from tests.compat.cases import call, is_formed, read
+from tests.support.polling import until
 
 
 def unpack(archive, folder):

@@ -8,10 +8,10 @@ import time
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from sprawl._native import encode_batch
-from tests.cluster.conftest import until
 from tests.compat.cases import call, pull, read
 from tests.compat.deployment import assert_matches
-from tests.kafka.brokers import committed_offsets
+from tests.support.kafka.brokers import committed_offsets
+from tests.support.polling import until
 
 _LONG_DELAY_S = 365 * 86_400
 _OFFSETS = {0: 2, 1: 1}

@@ -21,13 +21,14 @@ from pathlib import Path
 import httpx
 
 from sprawl.log.store.log_store import FORMAT_STATE, counter_of, first_states
-from tests.cluster.changelog import compact, crash_during_compaction
-from tests.cluster.conftest import Nodes, until
-from tests.cluster.sharded import SETTLE_S, make_node, until_settled
 from tests.compat.cases import CASES, FROZEN, RELEASES, call, is_formed, pull, read
 from tests.compat.features import write_features
 from tests.compat.http_names import http_names, kafka_names, start_sampled_node
 from tests.compat.resource_names import resource_names
+from tests.support.api.compaction import compact, crash_during_compaction
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
+from tests.support.polling import until
 
 TOPICS = {"orders": 8, "audit.eu": 1}
 
@@ -42,7 +43,7 @@ def _start(case, nodes, folder, release):
             node.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "1"
         node.start()
     for node in nodes.all:
-        until(lambda node=node: is_formed(node, case.nodes), 180)
+        until(lambda node=node: is_formed(node, case.nodes), timeout_s=180)
     return nodes.all[0]
 
 
@@ -197,7 +198,10 @@ def _run_later_release(case, nodes, folder, release):
     if case.hook == "floors":
         _grow(case, nodes, folder, release, case.nodes)
         old = nodes.all[:-1]
-        until(lambda: all(first_states(node.directory, [b"floor:"])[0] for node in old), SETTLE_S)
+        until(
+            lambda: all(first_states(node.directory, [b"floor:"])[0] for node in old),
+            timeout_s=SETTLE_S,
+        )
     if case.backup:
         _run(
             release, "-m", "sprawl.cli.ctl", "backup", "create", folder / "backup", "-n", first.url

@@ -6,9 +6,9 @@ import httpx
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.compat.cases import call
-from tests.faults.bucket import settings_of
-from tests.kafka.wire import Wire
-from tests.ports import free_port
+from tests.support.cloud.queries import settings_of
+from tests.support.kafka.wire import Wire
+from tests.support.ports import free_port
 
 # The OpenAPI document does not describe every field, so real responses are sampled too.
 _REQUESTS = (

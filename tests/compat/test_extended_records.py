@@ -7,10 +7,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.conftest import until, until_both_replicate
 from tests.compat.cases import RELEASES
-from tests.kafka.listener.conftest import KafkaNodes, connect, http
-from tests.kafka.listener.extended_records import MANY, ODD, fetch_all, produce, raw_batch
+from tests.support.kafka.extended_records import MANY, ODD, fetch_all, produce, raw_batch
+from tests.support.kafka.nodes import KafkaNodes, connect, http
+from tests.support.nodes.cluster import until_both_replicate
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
 

@@ -6,9 +6,6 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.changelog import compact
-from tests.cluster.conftest import Nodes, until
-from tests.cluster.sharded import SETTLE_S, make_node, until_settled
 from tests.compat.cases import CASES, call, local_messages, pull, read
 from tests.compat.deployment import (
     assert_matches,
@@ -19,8 +16,13 @@ from tests.compat.deployment import (
     unpack,
 )
 from tests.compat.features import check_features, check_messages
-from tests.contract.test_tier_restore import ctl, restored
-from tests.faults.bucket import settings_of
+from tests.support.api.compaction import compact
+from tests.support.cloud.queries import settings_of
+from tests.support.cloud.tier import restored
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
+from tests.support.nodes.sprawlctl import ctl_offline
+from tests.support.polling import until
 
 
 def _is_short(case):
@@ -60,7 +62,7 @@ def _is_uploaded(case, nodes, count):
 def _until_three_copies(nodes, expected):
     until_settled(nodes)
     count = sum(map(len, expected["messages"].values()))
-    until(lambda: sum(map(local_messages, nodes)) == 3 * count, SETTLE_S)
+    until(lambda: sum(map(local_messages, nodes)) == 3 * count, timeout_s=SETTLE_S)
     for node in nodes:
         until(lambda node=node: _disk_faults(node) == 0)
 
@@ -90,7 +92,7 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
         assert_readable(node, expected)
 
     if case.log_format < 5 and case.nodes > 1:
-        result = ctl({}, "cluster", "upgrade", "--finish", "-n", node.url, "-o", "json")
+        result = ctl_offline({}, "cluster", "upgrade", "--finish", "-n", node.url, "-o", "json")
         # The coordinator has already upgraded the subscription layout, or is about to.
         assert json.loads(result.stdout)["status"] == "finished"
         assert not call(node, "POST", "/v1/cluster:upgrade")["changed"]
@@ -131,7 +133,7 @@ def test_migration_to_another_placement_survives_kills(expected, nodes):
                 node.spawn()
         return not any("COMPAT_KILL_AT" in node.settings for node in nodes)
 
-    until(have_all_died, SETTLE_S)
+    until(have_all_died, timeout_s=SETTLE_S)
     _until_three_copies(nodes, expected)
     for node in nodes:
         assert_readable(node, expected)
@@ -164,7 +166,7 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path):
         node = cluster.make("restored", **settings)
         target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
         for arguments in (("verify", backup), ("restore", backup, *target)):
-            result = ctl(settings, "backup", *arguments)
+            result = ctl_offline(settings, "backup", *arguments)
             assert result.returncode == 0, result.stderr
         node.start()
         for topic, messages in expected["messages"].items():

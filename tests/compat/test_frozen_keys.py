@@ -6,9 +6,9 @@ import httpx
 import pytest
 
 from sprawl.client.encryption import Encryption
-from tests.cluster.conftest import Nodes
 from tests.compat.cases import FROZEN
 from tests.compat.deployment import unpack
+from tests.support.nodes.cluster import Nodes
 
 
 @pytest.fixture

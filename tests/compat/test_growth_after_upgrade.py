@@ -5,10 +5,11 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.conftest import Nodes, until
-from tests.cluster.sharded import SETTLE_S, make_node, until_settled
 from tests.compat.cases import CASES, pull
 from tests.compat.deployment import assert_readable, pending_ids, unpack
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
+from tests.support.polling import until
 
 _NAMES = ("1-mid-upload", "2-killed-format-4", "3-cloud")
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import Nodes
 from tests.compat.cases import FROZEN, RELEASES
 from tests.compat.http_names import http_names, kafka_names, start_sampled_node
 from tests.compat.python_names import python_names
 from tests.compat.resource_names import resource_names
+from tests.support.nodes.cluster import Nodes
 
 
 def _assert_present(version, file, current):

@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, store, until
-from tests.cluster.sharded import SETTLE_S, make_node, until_settled
 from tests.compat.cases import RELEASES, call
 from tests.compat.traffic import Traffic
-from tests.faults.bucket import settings_of
-from tests.ports import free_port
+from tests.support.api.calls import ask, payloads, store
+from tests.support.cloud.queries import settings_of
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
 
@@ -39,7 +41,7 @@ def nodes(tmp_path):
 def _until_healthy(cluster):
     """Wait for the state in which ``sprawlctl doctor`` passes and leadership is spread again."""
     until_settled(cluster)
-    until(lambda: not any(ask(node, "/health")["problems"] for node in cluster), SETTLE_S)
+    until(lambda: not any(ask(node, "/health")["problems"] for node in cluster), timeout_s=SETTLE_S)
 
 
 def _administer(cluster, step, *, has_bucket):

@@ -4,10 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.conftest import Nodes, until
-from tests.cluster.sharded import make_node, until_settled
 from tests.compat.cases import CASES, call, pull
 from tests.compat.deployment import pending_ids, spawn, unpack
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import make_node, until_settled
+from tests.support.polling import until
 
 
 @pytest.mark.long

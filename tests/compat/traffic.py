@@ -9,9 +9,9 @@ from contextlib import closing, suppress
 import httpx
 from confluent_kafka import Consumer, KafkaException, Producer
 
-from tests.cluster.conftest import until
 from tests.compat.cases import call, read
-from tests.kafka.brokers import committed_offsets
+from tests.support.kafka.brokers import committed_offsets
+from tests.support.polling import until
 
 PARTITIONS = 8
 _PAUSE_S = 0.05
@@ -91,7 +91,7 @@ class Traffic:
                     client.result()
             return condition()
 
-        until(holds, _DEADLINE_S)
+        until(holds, timeout_s=_DEADLINE_S)
 
     def _post(self, http, node, path, **options):
         """Return the body of a successful response, or None if the request must be repeated."""

@@ -3,9 +3,9 @@
 import pytest
 
 from sprawl.testing import Node
-from tests.browser import open_browser
 from tests.console.api import Api
 from tests.console.page import Page
+from tests.support.programs.browser import open_browser
 
 
 @pytest.fixture(scope="module")

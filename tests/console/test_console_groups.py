@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.kafka.groups.deployment import deploy, eventually
+from tests.support.kafka.deployment import deploy, eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
 

@@ -5,8 +5,8 @@ from urllib.parse import quote
 import pytest
 
 from sprawl.client.sync import Client
-from tests.awkward_values import IDS, KEYS, TIMESTAMPS, produce
-from tests.kafka.groups.deployment import deploy
+from tests.support.awkward_values import IDS, KEYS, TIMESTAMPS, produce
+from tests.support.kafka.deployment import deploy
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
 

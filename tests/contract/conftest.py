@@ -11,10 +11,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.contract.tier_calls import START, Start
-from tests.faults.fork_server import ForkServer
-from tests.faults.node import NodeProcess
-from tests.ports import free_port
+from tests.support.api.tiers import START, Start
+from tests.support.nodes.fork_server import ForkServer
+from tests.support.nodes.process import NodeProcess
+from tests.support.ports import free_port
 
 START_TIMEOUT_S = 60
 

@@ -19,8 +19,8 @@ import pytest
 from sprawl._native import decode_batches, encode_batch
 from sprawl.limits import PAYLOAD_BYTES_MAX
 from tests.contract.conftest import RunningNode
-from tests.contract.wire import Wire, exchange, json_of, next_response, request
 from tests.models.batch import CHECKED_FROM, Record, crc32c, encode
+from tests.support.api.raw_http import Wire, exchange, json_of, next_response, request
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 ID = r"[a-z2-7]{13}-0-0"

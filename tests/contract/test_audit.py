@@ -7,8 +7,8 @@ import httpx
 import pytest
 
 from sprawl.edge.endpoints import ENDPOINTS
-from tests.cluster.conftest import until
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 # Kept apart from the node's own list, so that exempting a route takes two deliberate changes.
 EXEMPT = "publish original_publish pull ack nack extend term post_ai_predictions post_ai_anomalies create_ticket".split()

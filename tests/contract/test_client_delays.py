@@ -8,9 +8,9 @@ from sprawl.client import Outgoing
 from sprawl.client.delay import batch_marker
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest
-from tests.contract.test_delayed_delivery import DELAY_S, HOUR_S, after, labeled, receive
-from tests.contract.test_queue_combinations import Queue
-from tests.contract.test_sprawlctl import ctl
+from tests.support.api.delays import DELAY_S, HOUR_S, after, labeled, receive
+from tests.support.api.queues import Queue
+from tests.support.nodes.sprawlctl import ctl_at
 
 
 def test_every_publish_method_delays(node):
@@ -61,6 +61,6 @@ def test_only_batches_with_delays_are_marked_for_older_nodes():
 def test_sprawlctl_pub_delays(node):
     queue = Queue(node, "ctl-delays")
     for option in ("--delay=1h", f"--at={after(HOUR_S)}"):
-        done = ctl(node.url, "pub", queue.name, "x", option)
+        done = ctl_at(node.url, "pub", queue.name, "x", option)
         assert done.returncode == 0, done.stderr
     assert (queue.pull(), queue.stat("delayed")) == ([], 2)

@@ -11,10 +11,11 @@ from sprawl.client import Client, Outgoing, sync
 from sprawl.client.encryption import Encryption
 from sprawl.errors import Closed, Conflict, DecryptionFailed, InvalidRequest, TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
-from tests.contract.test_cloud_tier import to_cloud
-from tests.contract.tier_calls import to_disk, until
-from tests.encryption import key_pair
-from tests.faults import bucket
+from tests.support.api.tiers import to_disk
+from tests.support.cloud import queries
+from tests.support.cloud.tier import to_cloud
+from tests.support.polling import until
+from tests.support.security.encryption import key_pair
 
 PAIR = key_pair()
 KEYS = PAIR.encryption()
@@ -51,7 +52,7 @@ def payloads(client, topic):
 
 
 def dead_letters(plain, name, count):
-    until("dead letters", lambda: plain.subscriptions().get(name).dead_letters == count)
+    until(lambda: plain.subscriptions().get(name).dead_letters == count, "dead letters")
     return list(plain.read(f"{name}.dead", limit=count))
 
 
@@ -198,7 +199,7 @@ def test_exception_text_does_not_reach_the_node(client, plain, topic):
 def test_no_tier_or_log_contains_the_plaintext(start, tmp_path):
     secret, control = uuid.uuid4().hex.encode(), uuid.uuid4().hex.encode()
     objects = tmp_path / "objects"
-    node = start(**bucket.settings_of(objects), SPRAWL_LOG_LEVEL="debug")
+    node = start(**queries.settings_of(objects), SPRAWL_LOG_LEVEL="debug")
 
     def check(*stored):
         """Search the data. Finding the unencrypted header shows that the search works."""
@@ -221,6 +222,6 @@ def test_no_tier_or_log_contains_the_plaintext(start, tmp_path):
                 assert payloads(client, name) == [secret]
     node.stop()
     # Parquet is compressed, so also search the decoded rows.
-    rows = repr(bucket.rows_of(objects, "SELECT * FROM messages")).encode()
+    rows = repr(queries.rows_of(objects, "SELECT * FROM messages")).encode()
     check(rows)
     check(rows, *files())

@@ -16,7 +16,7 @@ import pytest
 
 from sprawl import errors
 from sprawl.client import Client, sync
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 
 class Program:

@@ -10,12 +10,12 @@ from sprawl.client import Client, Outgoing, sync
 from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.client.pure import record_batch
-from tests.cluster.changelog import send
-from tests.unit.wire.test_batch_oracle import written
+from tests.support.api.compaction import send
+from tests.support.kafka.batches import encode_with_aiokafka
 
 HEADERS = [(b"null", None), (b"empty", b""), (b"null", None)]
 RECORDS = [(None, b"x", [], 1), (None, b"x", [(b"\x02", b"idempotency key"), *HEADERS], 1)]
-BATCH = written(DefaultRecordBatchBuilder, RECORDS, 0, (-1, -1, -1))
+BATCH = encode_with_aiokafka(DefaultRecordBatchBuilder, RECORDS, 0, (-1, -1, -1))
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])

@@ -6,7 +6,7 @@ from itertools import count
 from typing import Any, Final
 
 from sprawl.client import Client, Delivery
-from tests.contract.tier_calls import WAIT_S, Start
+from tests.support.api.tiers import WAIT_S, Start
 
 CRASHES: Final = 3
 

@@ -6,7 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from sprawl.client import Client, LeasedMessage
 from sprawl.client import sync as threads
-from tests.contract.tier_calls import WAIT_S, Start, publish_lines, until
+from tests.support.api.tiers import WAIT_S, Start, publish_lines
+from tests.support.polling import until
 
 KEYS = 10
 MANY = 300
@@ -110,10 +111,10 @@ def test_failing_message_is_dead_lettered(start: Start) -> None:
                     if message.attempt == 2:
                         break
         until(
-            "the dead letter topic exists",
             lambda: "work.dead" in {t.name for t in client.topics().list()},
+            "the dead letter topic exists",
         )
-        until("the dead letter is stored", lambda: any(client.read("work.dead", follow=False)))
+        until(lambda: any(client.read("work.dead", follow=False)), "the dead letter is stored")
         (letter,) = client.read("work.dead", follow=False)
         assert (letter.text, letter.headers["dead-letter-attempts"]) == ("poison", "2")
         assert letter.headers["dead-letter-reason"] == "ValueError: no such item"
@@ -121,8 +122,8 @@ def test_failing_message_is_dead_lettered(start: Start) -> None:
             client.publish("jobs", "no order", key="a")
             assert next(jobs).term("no such order")
         until(
-            "both dead letters are stored",
             lambda: len(list(client.read("work.dead", follow=False))) == 2,
+            "both dead letters are stored",
         )
         *_, letter = client.read("work.dead", follow=False)
         assert letter.headers["dead-letter-cause"] == "terminated"
@@ -154,7 +155,7 @@ def test_threads_handle_every_message_across_a_crash(start: Start) -> None:
             publish_lines(node, "jobs", lines)
             node.kill()
             node.start()
-        until("all messages are handled", lambda: len(handled) == MANY)
+        until(lambda: len(handled) == MANY, "all messages are handled")
         jobs.drain()
         for each in handling:
             each.result(WAIT_S)

@@ -23,7 +23,7 @@ import sprawl
 from sprawl import _native
 from sprawl.client.codec import CODECS
 from sprawl.client.sync import Client
-from tests.contract.shell import ROOT
+from tests.support.programs.shell import ROOT
 
 PROJECT = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
 DEPENDENCIES = [re.match(r"[\w-]+", line)[0] for line in PROJECT["dependencies"]]

@@ -15,8 +15,8 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.errors import Conflict, InvalidRequest, NotFound
 from sprawl.testing import Cluster, Node
-from tests.kafka.programs import wait_for
-from tests.ports import free_port
+from tests.support.ports import free_port
+from tests.support.programs.child_process import wait_for
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ from sprawl.log.index.checkpoint import start_offset_states
 from sprawl.log.index.windows import window_of
 from sprawl.log.store.log_store import FORMAT, LogStore, counter
 from sprawl.node.directory import open_directory
-from tests.contract.tier_calls import (
+from tests.support.api.tiers import (
     START,
     Start,
     ask,
@@ -48,64 +48,14 @@ from tests.contract.tier_calls import (
     read,
     tiers,
     to_disk,
-    until,
 )
-from tests.faults.node import NodeProcess, StartFailed
-from tests.faults.s3_proxy import Rule, S3Proxy, held, reset_at, status
-from tests.unit.cloud import servers
+from tests.support.cloud import servers
+from tests.support.cloud.s3_proxy import Rule, S3Proxy, held, reset_at, status
+from tests.support.cloud.tier import KINDS, cloud, minio_place, s3s_place, settings_of, to_cloud
+from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.polling import until
 
-KINDS = [
-    "folder",
-    pytest.param("minio", marks=pytest.mark.needs("minio")),
-    pytest.param("s3s", marks=pytest.mark.needs("s3s-fs")),
-]
-
-
-@pytest.fixture(scope="module")
-def minio_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
-    with servers.minio(tmp_path_factory.mktemp("minio")) as place:
-        yield place
-
-
-@pytest.fixture(scope="module")
-def s3s_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
-    with servers.s3s(tmp_path_factory.mktemp("s3s") / "server") as place:
-        yield place
-
-
-@pytest.fixture
-def cloud(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, str]:
-    """Provide cloud tier settings with a dedicated bucket."""
-    bucket = servers.new_bucket()
-    if kind == "folder":
-        return settings_of(f"file://{tmp_path}/objects", bucket)
-    place: StoreLocation = request.getfixturevalue(f"{kind}_place")
-    return settings_of(place.url, bucket, place.access_key, place.secret_key)
-
-
-def settings_of(endpoint: str, bucket: str, access: str = "", secret: str = "") -> dict[str, str]:
-    keys = {"MINIO_ACCESS_KEY": access, "MINIO_SECRET_KEY": secret} if access else {}
-    return {
-        "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
-        "MINIO_ENDPOINT": endpoint,
-        "SPRAWL_STORAGE_CLOUD_BUCKET": bucket,
-        **keys,
-    }
-
-
-def to_cloud(node: NodeProcess, topic: str) -> None:
-    """Move the topic to the cloud tier and wait until reads are served from there."""
-    response = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
-    assert response.json() == {"status": "success", "tier": "cloud", "topic": topic}
-
-    def is_there() -> bool:
-        held = [p["tiers"] for p in ask(node, f"/v1/topics/{topic}")["partitions"]]
-        return not any(h["memory"]["messages"] or h["disk"]["messages"] for h in held)
-
-    until(f"{topic} is in the cloud tier", is_there)
-    # Messages count as cloud messages a few commits before their local window is deleted. Until
-    # then, reads use the window.
-    until("all windows are deleted", lambda: not tiers(node)["disk"]["bytes"])
+__all__ = ["cloud", "minio_place", "s3s_place"]  # fixtures
 
 
 def require_rejected_move(node: NodeProcess, topic: str, why: str = "") -> None:
@@ -180,7 +130,7 @@ def test_partly_cleaned_window_uploads_remaining_messages(start: Start, tmp_path
         assert offsets(node, "busy") == list(range(290, 300))
         assert offsets(node, "quiet") == [0]
         to_cloud(node, "busy")
-        until("topic quiet is uploaded too", lambda: counts(node) == (0, 0, 11))
+        until(lambda: counts(node) == (0, 0, 11), "topic quiet is uploaded too")
     assert "damaged" not in node.log.read_text()
 
 
@@ -195,7 +145,7 @@ def test_upload_preserves_content_and_offsets(start: Start, cloud: dict[str, str
     before = everything(node, "a")
     one = ask(node, f"/v1/messages/{first['message_id']}")
     to_cloud(node, "a")
-    until("topic b is uploaded too", lambda: counts(node) == (0, 0, 2011))
+    until(lambda: counts(node) == (0, 0, 2011), "topic b is uploaded too")
     assert everything(node, "a") == before
     assert ask(node, f"/v1/messages/{first['message_id']}") == one
     found = ask(node, f"/messages/{first['message_id']}")
@@ -239,7 +189,7 @@ def test_requested_move_completes_during_publishing(
             (held,) = ask(node, "/v1/topics/a")["partitions"]
             return bool(held["tiers"][tier]["messages"] == 100)
 
-        until(f"topic a is in the {tier} tier", is_there)
+        until(is_there, f"topic a is in the {tier} tier")
     assert offsets(node, "a") == list(range(100))
 
 
@@ -273,12 +223,12 @@ def test_age_thresholds_move_message_through_all_tiers(start: Start, tmp_path: P
         return counts(node)[2] >= 7
 
     # Continuous publishing must not keep older messages from moving.
-    until("the oldest messages are uploaded", moves_on)
-    until("all messages are uploaded", lambda: counts(node) == (0, 0, sent))
+    until(moves_on, "the oldest messages are uploaded")
+    until(lambda: counts(node) == (0, 0, sent), "all messages are uploaded")
     assert offsets(node, "a") == list(range(sent))
     # An idle node stops uploading: records of a move do not trigger another move.
     segments = tiers(node)["cloud"]["segments"]
-    until("all windows are deleted", lambda: tiers(node)["disk"]["windows"] == 0)
+    until(lambda: tiers(node)["disk"]["windows"] == 0, "all windows are deleted")
     assert tiers(node)["cloud"]["segments"] == segments
 
 
@@ -295,8 +245,8 @@ def test_full_disk_tier_uploads_oldest_messages_early(start: Start, tmp_path: Pa
         return response.status_code == 200
 
     for _ in range(24):
-        until("a publish is accepted", is_taken)
-    until("the oldest messages are uploaded", lambda: counts(node)[2] > 0)
+        until(is_taken, "a publish is accepted")
+    until(lambda: counts(node)[2] > 0, "the oldest messages are uploaded")
     assert sum(counts(node)) == 24 == len(everything(node, "a"))
 
 
@@ -332,7 +282,7 @@ def test_retention_and_ttl_apply_to_cloud_tier(start: Start, tmp_path: Path) -> 
         to_cloud(node, "a")
     publish(node, "a", 3)
     put(node, "a", retention={"count": 11})
-    until("the oldest messages are removed", lambda: offsets(node, "a") == list(range(12, 23)))
+    until(lambda: offsets(node, "a") == list(range(12, 23)), "the oldest messages are removed")
     assert read(node, "a", "offset:11").status_code == 410
     assert counts(node) == (3, 0, 8)
     # This waits for a maintenance round, and thus until the log start offset is synced.
@@ -344,8 +294,8 @@ def test_retention_and_ttl_apply_to_cloud_tier(start: Start, tmp_path: Path) -> 
     put(node, "b", ttl_s=1)
     publish(node, "b", 9)
     to_cloud(node, "b")
-    until("the messages expire", lambda: offsets(node, "b") == [])
-    until("counts exclude expired messages", lambda: sum(counts(node)) == 11)
+    until(lambda: offsets(node, "b") == [], "the messages expire")
+    until(lambda: sum(counts(node)) == 11, "counts exclude expired messages")
 
 
 @pytest.mark.long
@@ -360,7 +310,7 @@ def test_cloud_message_is_found_by_publisher_id(start: Start, tmp_path: Path) ->
         return response.headers.get("Sprawl-Duplicate") != "true"
 
     assert is_stored_again()
-    until("the deduplication window ends", is_stored_again)
+    until(is_stored_again, "the deduplication window ends")
     for _ in range(2):
         found = ask(node, "/messages/mine")
         assert (found["payload"], found["storage_tier"]) == ("one", "cloud")
@@ -377,13 +327,13 @@ def test_oldest_cloud_timestamp_belongs_to_readable_message(start: Start, tmp_pa
     def oldest() -> object:
         return tiers(node)["cloud"]["oldest"]
 
-    until("the first two messages expire", lambda: oldest() == since[2])
+    until(lambda: oldest() == since[2], "the first two messages expire")
     put(node, "a", retention={"count": 2})
-    until("the next two messages are removed", lambda: oldest() == since[4])
-    until("the log start offset is synced", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
+    until(lambda: oldest() == since[4], "the next two messages are removed")
+    until(lambda: metric(node, "sprawl_unsynced_bytes") == 0, "the log start offset is synced")
     node.kill()
     node.start()
-    until("the timestamp is recovered", lambda: oldest() == since[4])
+    until(lambda: oldest() == since[4], "the timestamp is recovered")
 
 
 @pytest.mark.parametrize("is_orderly", [True, False])
@@ -394,19 +344,19 @@ def test_counts_with_per_message_ttl_survive_restart(
     publish_lines(node, "a", [{"payload": "x", "ttl_s": ttl_s} for ttl_s in (0, 1, 3600) * 10])
     to_cloud(node, "a")
     live = [offset for offset in range(30) if offset % 3 != 1]
-    until("a third of the messages expire", lambda: counts(node) == (0, 0, 20))
+    until(lambda: counts(node) == (0, 0, 20), "a third of the messages expire")
     held = partition(node, "a")["tiers"]["cloud"]
     if is_orderly:
         assert node.stop() == 0
     else:
         node.kill()
     node.start()
-    until("counts exclude expired messages", lambda: counts(node) == (0, 0, 20))
+    until(lambda: counts(node) == (0, 0, 20), "counts exclude expired messages")
     assert partition(node, "a")["tiers"]["cloud"] == held
     assert offsets(node, "a") == live
     # The newest readable messages are retained. Expired ones do not count toward the limit.
     put(node, "a", retention={"count": 7})
-    until("the oldest messages are removed", lambda: offsets(node, "a") == live[-7:])
+    until(lambda: offsets(node, "a") == live[-7:], "the oldest messages are removed")
     assert counts(node) == (0, 0, 7)
 
 
@@ -450,8 +400,8 @@ def test_store_outage_degrades_tier_while_node_serves(start: Start) -> None:
     shown = ask(node, "/store")["cloud"]
     assert (shown["enabled"], shown["degraded"], shown["messages"]) == (True, True, 0)
     until(
-        "the error is reported",
         lambda: "refused" in ask(node, "/store")["cloud"].get("last_error", ""),
+        "the error is reported",
     )
     assert counts(node) == (0, 10, 0)
     assert offsets(node, "a") == list(range(10))
@@ -536,7 +486,7 @@ def test_tier_recovers_after_store_outage(start: Start, minio_place: StoreLocati
         assert ask(node, "/store")["cloud"]["degraded"]
         assert read(node, "a", "offset:300").status_code == 200
         proxy.clear()
-        until("the tier recovers", lambda: not ask(node, "/store")["cloud"]["degraded"])
+        until(lambda: not ask(node, "/store")["cloud"]["degraded"], "the tier recovers")
         to_cloud(node, "a")
         assert counts(node) == (0, 0, 320)
         assert offsets(node, "a") == list(range(320))
@@ -703,7 +653,7 @@ def test_missing_bucket_is_awaited_and_not_recreated(
         # This fails if anything was written there.
         bucket.rmdir()
     (tmp_path / "kept").rename(bucket)
-    until("the tier recovers", lambda: tiers(node)["cloud"]["state"] == "ok")
+    until(lambda: tiers(node)["cloud"]["state"] == "ok", "the tier recovers")
     assert offsets(node, "a") == list(range(10))
     to_cloud(node, "b")
     assert offsets(node, "b") == list(range(5))
@@ -731,8 +681,8 @@ def test_foreign_objects_found_after_startup_degrade_tier(
         assert tiers(node)["cloud"]["state"] == "degraded"
         proxy.clear()
         until(
-            "the foreign log is detected",
             lambda: "another log" in tiers(node)["cloud"]["last_error"],
+            "the foreign log is detected",
         )
         assert offsets(node, "a") == list(range(10))
         assert node.stop() == 0
@@ -752,7 +702,7 @@ def test_foreign_bucket_is_not_reported_as_corruption(start: Start, tmp_path: Pa
     assert tiers(node)["cloud"]["damaged_count"] == 0
     for path, data in kept.items():
         path.write_bytes(data)
-    until("the tier recovers", lambda: tiers(node)["cloud"]["state"] == "ok")
+    until(lambda: tiers(node)["cloud"]["state"] == "ok", "the tier recovers")
     assert offsets(node, "a") == list(range(10))
 
 
@@ -876,10 +826,10 @@ def test_obsolete_segments_are_deleted(tmp_path: Path) -> None:
             kept = list((tmp_path / "objects").rglob("*.parquet"))
             return tiers(node)["cloud"]["segments"] == len(kept) == 1
 
-        until("the segments of a and short are gone", is_removed)
+        until(is_removed, "the segments of a and short are gone")
         assert offsets(node, "a") == [11]
         assert offsets(node, "b") == list(range(10))
-        until("the log is synced", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
+        until(lambda: metric(node, "sprawl_unsynced_bytes") == 0, "the log is synced")
         node.kill()
         node.start()
         assert tiers(node)["cloud"]["segments"] == 1
@@ -900,7 +850,7 @@ def test_partly_recorded_upload_is_recovered_at_startup(tmp_path: Path) -> None:
         assert node.wait(60) == -9
         node.program = "sprawl"
         node.start()
-        until("the upload state is recovered", lambda: counts(node) == (0, 0, 110))
+        until(lambda: counts(node) == (0, 0, 110), "the upload state is recovered")
         # Nothing was uploaded again, because the log's record of the bucket is trusted.
         assert metric(node, "sprawl_cloud_uploaded_bytes_total") == 0
         assert tiers(node)["cloud"]["segments"] == 1
@@ -909,6 +859,6 @@ def test_partly_recorded_upload_is_recovered_at_startup(tmp_path: Path) -> None:
         # If the recovered state is not yet persisted, the next startup recovers it again.
         node.kill()
         node.start()
-        until("the upload state is recovered", lambda: counts(node) == (0, 0, 110))
+        until(lambda: counts(node) == (0, 0, 110), "the upload state is recovered")
         assert metric(node, "sprawl_cloud_uploaded_bytes_total") == 0
         assert len(everything(node, "a")) == 100

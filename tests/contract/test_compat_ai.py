@@ -4,40 +4,22 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import httpx
 import psutil
 import pytest
 
 from tests.contract.conftest import RunningNode
-from tests.contract.tier_calls import Start
-from tests.faults.node import NodeProcess
+from tests.contract.predictor_calls import PATIENCE_S, await_predictor
+from tests.support.api.tiers import Start
+from tests.support.nodes.process import NodeProcess
 
 RESOURCES = ["cpu", "memory", "disk", "network", "message_rate"]
 ERROR_FIELDS = ["error", "code", "status", "retryable", "outcome"]
 SUCCESS = ["error", "success", *ERROR_FIELDS[1:]]
 WAIT_S = 60
-PATIENCE_S = 200
-
-
-def await_predictor(ask: Callable[[], httpx.Response]) -> Any:
-    """Retry until the predictor responds. It runs on spare CPU time, which may be scarce."""
-    deadline = time.monotonic() + PATIENCE_S
-    while True:
-        try:
-            response = ask()
-        except httpx.ReadTimeout as error:
-            shown = str(error)
-        else:
-            if response.status_code == 200:
-                return response.json()
-            shown = response.text
-            assert response.status_code in (409, 503), shown
-        assert time.monotonic() < deadline, shown
-        time.sleep(0.1)
 
 
 def test_overview_lists_endpoints_and_current_load(http: httpx.Client) -> None:

@@ -18,9 +18,9 @@ from websockets.sync.client import connect
 from sprawl.limits import MEMORY_BYTES_MIN
 from tests.contract.conftest import RunningNode as SharedNode
 from tests.contract.outside.running_node import RunningNode, until
-from tests.contract.test_compat_ai import await_predictor
-from tests.contract.wire import Wire, chunked, exchange, request
-from tests.ports import free_ports
+from tests.contract.predictor_calls import await_predictor
+from tests.support.api.raw_http import Wire, chunked, exchange, request
+from tests.support.ports import free_ports
 
 StartNode = Callable[..., RunningNode]
 

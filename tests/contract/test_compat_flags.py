@@ -21,7 +21,7 @@ import pytest
 from sprawl.cli.node import main
 from sprawl.settings import TABLE
 from tests.contract.outside.running_node import RunningNode, until
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 Run = Callable[..., tuple[int, str, str]]
 

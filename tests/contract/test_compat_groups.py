@@ -5,8 +5,8 @@ from typing import Any
 
 import httpx
 
-from tests.contract.tier_calls import WAIT_S, Start, publish, put
-from tests.faults.node import NodeProcess
+from tests.support.api.tiers import WAIT_S, Start, publish, put
+from tests.support.nodes.process import NodeProcess
 
 
 def _call(node: NodeProcess, method: str, path: str, body: object = None) -> tuple[int, Any]:

@@ -17,7 +17,7 @@ import pytest
 from sprawl.limits import PAYLOAD_BYTES_MAX
 from tests.contract.conftest import RunningNode
 from tests.contract.outside.running_node import RunningNode as NodeOfItsOwn
-from tests.contract.wire import Wire, chunked, exchange, json_of, next_response, request
+from tests.support.api.raw_http import Wire, chunked, exchange, json_of, next_response, request
 
 ID = r"[a-z2-7]{13}-0-\d+"
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"

@@ -15,8 +15,8 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
 from tests.contract.conftest import RunningNode
-from tests.contract.test_compat_ai import await_predictor
-from tests.contract.wire import Wire, chunked, exchange, json_of, request
+from tests.contract.predictor_calls import await_predictor
+from tests.support.api.raw_http import Wire, chunked, exchange, json_of, request
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 NUMBER = r"-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?"

@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
-from tests.browser import open_browser
-from tests.contract.shell import ROOT, blocks_of
-from tests.tls import TlsNode
+from tests.support.programs.browser import open_browser
+from tests.support.programs.shell import ROOT, blocks_of
+from tests.support.security.tls import TlsNode
 
 PRELUDE = """
 const [node, token, ticket] = arguments;

@@ -7,10 +7,10 @@ from sprawl._native import encode_batch
 from sprawl.client.reserved_headers import IDEMPOTENCY_KEY
 from sprawl.limits import MIB, PAYLOAD_BYTES_MAX
 from sprawl.log.store.log_store import FORMAT_EXTRA_HEADERS, FORMAT_STATE, counter_of, first_states
-from tests.contract import dead_letter_scenarios as scenarios
-from tests.contract.queue_calls import Queue
-from tests.contract.tier_calls import WAIT_S, to_disk
-from tests.faults.node import NodeProcess
+from tests.support.api import dead_letters as scenarios
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import WAIT_S, to_disk
+from tests.support.nodes.process import NodeProcess
 
 
 @pytest.fixture(scope="module")

@@ -7,8 +7,8 @@ from sprawl.client.codec import decode_batches, encode_batch
 from sprawl.client.pure import record_batch
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest
-from tests.contract.test_queue_combinations import Queue
-from tests.contract.tier_calls import ask, post, read
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import ask, post, read
 
 
 @pytest.mark.parametrize("name", ["sprawl-delay", "sprawl-at"])

@@ -2,65 +2,28 @@
 
 import json
 import time
-from datetime import UTC, datetime, timedelta
 
 import httpx
 import pytest
 from websockets.sync.client import connect
 
-from tests.contract.test_cloud_tier import settings_of, to_cloud
-from tests.contract.test_queue_combinations import Queue
-from tests.contract.tier_calls import WAIT_S, ask, offsets, post, put, to_disk, until
-from tests.faults.node import NodeProcess
 from tests.models.batch import decode
-from tests.receiver import OK, Receiver
-from tests.unit.cloud import servers
+from tests.support.api.delays import DELAY_S, HOUR_S, after, broker, labeled, receive
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import WAIT_S, ask, offsets, post, put, to_disk
+from tests.support.cloud import servers
+from tests.support.cloud.tier import settings_of, to_cloud
+from tests.support.polling import until
+from tests.support.programs.push_receiver import OK, Receiver
 
-DELAY_S = 0.4
-HOUR_S = 3600
+__all__ = ["broker"]  # fixtures
+
 BATCH = {"Content-Type": "application/vnd.sprawl.messages+json"}
-
-
-@pytest.fixture(scope="module")
-def broker(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("delays")
-    with NodeProcess(folder / "data", folder / "log", {"SPRAWL_PUSH_ALLOW": "127.0.0.1"}) as node:
-        node.start()
-        yield node
 
 
 def send(queue, headers, query="", **body):
     url = f"{queue.node.url}/v1/topics/{queue.name}/messages{query}"
     return httpx.post(url, headers=headers, timeout=WAIT_S, **body)
-
-
-def after(seconds):
-    return datetime.now(UTC) + timedelta(seconds=seconds)
-
-
-def labeled(**when):
-    """Return publish fields that repeat ``delay_s`` or ``at`` in a header, for ``check_due``."""
-    return {**when, "headers": {name: str(value) for name, value in when.items()}}
-
-
-def check_due(message):
-    """Assert that a message that just arrived is not early. Node time may differ slightly."""
-    headers = message.get("headers", {})
-    start = datetime.fromisoformat(headers.get("at", message["timestamp"]))
-    assert after(0.01 - float(headers.get("delay_s", 0))) >= start, message
-
-
-def receive(queue, count):
-    """Acknowledge ``count`` messages as they become due, and return their payloads."""
-    payloads = []
-    while len(payloads) < count:
-        messages = queue.pull(wait_s=WAIT_S / 2, max=min(1000, count - len(payloads)))
-        assert messages, f"received only {payloads}"
-        for message in messages:
-            check_due(message)
-        queue.respond("ack", messages)
-        payloads += [message["payload"] for message in messages]
-    return payloads
 
 
 def test_every_publish_format_delays_without_blocking_its_key(broker):
@@ -150,7 +113,7 @@ def test_streams_and_webhooks_wake_when_a_message_is_due(broker):
         queue.publish("soon", delay_s=DELAY_S)
         line = next(line for line in stream.iter_lines() if "ack_id" in line)
         assert "soon" in line and time.time() >= due_s
-        until("the webhook is called", lambda: arrivals)
+        until(lambda: arrivals, "the webhook is called")
         assert receiver.texts == ["soon"] and arrivals[0] >= due_s
 
 

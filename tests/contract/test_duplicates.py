@@ -6,10 +6,10 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.contract.test_cloud_tier import settings_of, to_cloud
-from tests.contract.tier_calls import Start, ask, put, to_disk
-from tests.faults.node import NodeProcess
-from tests.unit.cloud import servers
+from tests.support.api.tiers import Start, ask, put, to_disk
+from tests.support.cloud import servers
+from tests.support.cloud.tier import settings_of, to_cloud
+from tests.support.nodes.process import NodeProcess
 
 
 def send(node: NodeProcess, topic: str, body: bytes, **headers: str) -> httpx.Response:

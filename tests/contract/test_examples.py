@@ -9,9 +9,9 @@ import pytest
 
 from sprawl.client.sync import Client
 from sprawl.testing import Node
-from tests.browser import open_browser
-from tests.contract.shell import ROOT, Workspace, blocks_of
-from tests.ports import free_port
+from tests.support.ports import free_port
+from tests.support.programs.browser import open_browser
+from tests.support.programs.shell import ROOT, Workspace, blocks_of
 
 PYTHON = f"exec {shlex.quote(sys.executable)} -u -Werror"
 MANUAL = (ROOT / "docs/client.md").read_text()

@@ -8,9 +8,9 @@ import pytest
 
 from sprawl.client.sync import Client
 from sprawl.errors import Expired, NotFound
-from tests.contract.test_queue_combinations import Queue
-from tests.contract.test_redrive import fail
-from tests.contract.tier_calls import put, to_disk, until
+from tests.support.api.queues import Queue, fail
+from tests.support.api.tiers import put, to_disk
+from tests.support.polling import until
 
 
 @pytest.fixture
@@ -146,7 +146,7 @@ def test_states_are_known_after_a_restart_without_a_pull(start):
         queue.respond("nack", [first], delay_s=600)
         queue.respond("ack", [last])
         to_disk(node, "jobs")
-        until("the message is on disk", lambda: client.explain(ids[0]).tier == "disk")
+        until(lambda: client.explain(ids[0]).tier == "disk", "the message is on disk")
         node.kill()
         node.start()
         states = [state_of(client, one, "jobs") for one in ids]

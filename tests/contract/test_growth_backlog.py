@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from tests.contract.test_queue_combinations import Queue
-from tests.contract.tier_calls import put, to_disk
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import put, to_disk
 
 
 @pytest.mark.long

@@ -6,8 +6,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.contract.test_cloud_tier import settings_of, to_cloud
-from tests.contract.tier_calls import (
+from tests.support.api.tiers import (
     WAIT_S,
     Start,
     ask,
@@ -18,9 +17,10 @@ from tests.contract.tier_calls import (
     publish,
     put,
     to_disk,
-    until,
 )
-from tests.faults.node import NodeProcess
+from tests.support.cloud.tier import settings_of, to_cloud
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 IN_MEMORY = {"SPRAWL_STORAGE_DISK_ENABLED": "false"}
 COUNT = 6
@@ -51,7 +51,7 @@ def _retained(node: NodeProcess, topic: str) -> None:
     """Wait for a retention pass, detected when a topic without a hold is trimmed to two messages."""
     publish(node, topic, 3)
     end = partition(node, topic)["high_offset"]
-    until(f"{topic} has two messages", lambda: offsets(node, topic) == [end - 2, end - 1])
+    until(lambda: offsets(node, topic) == [end - 2, end - 1], f"{topic} has two messages")
 
 
 @pytest.mark.parametrize("tier", ["memory", "disk", "cloud"])
@@ -70,7 +70,7 @@ def test_retention_removes_only_settled_messages(tier: str, start: Start, tmp_pa
         if tier != "memory":
             {"disk": to_disk, "cloud": to_cloud}[tier](node, topic)
     every = list(range(COUNT))
-    until("the topic without a hold is trimmed", lambda: offsets(node, "free") == every[-2:])
+    until(lambda: offsets(node, "free") == every[-2:], "the topic without a hold is trimmed")
     assert offsets(node, "jobs") == every
     if tier != "memory":
         node.kill()
@@ -80,7 +80,7 @@ def test_retention_removes_only_settled_messages(tier: str, start: Start, tmp_pa
     messages = _pull(node, "work")
     assert [message["offset"] for message in messages] == every
     _ack(node, "work", [messages[at] for at in (0, 1, 3, 5)])
-    until("the first two messages are removed", lambda: offsets(node, "jobs") == every[2:])
+    until(lambda: offsets(node, "jobs") == every[2:], "the first two messages are removed")
     if tier != "memory":
         node.kill()
         node.start()
@@ -92,7 +92,7 @@ def test_retention_removes_only_settled_messages(tier: str, start: Start, tmp_pa
         _ack(node, "work", messages)
     else:
         _ack(node, "work", [messages[at] for at in (2, 4)])
-    until("two are left", lambda: offsets(node, "jobs") == every[-2:])
+    until(lambda: offsets(node, "jobs") == every[-2:], "two are left")
     assert ask(node, "/v1/subscriptions/work")["lost"] == 0
 
 
@@ -112,9 +112,9 @@ def test_hold_survives_pause_and_is_released_by_delete_or_update(start: Start) -
     _retained(node, "free")
     assert offsets(node, "jobs") == every, "a paused subscription must keep its hold"
     assert post(node, "/v1/subscriptions/paused:seek", {"from": "latest"}).status_code == 200
-    until("the fully settled message is removed", lambda: offsets(node, "jobs") == every[1:])
+    until(lambda: offsets(node, "jobs") == every[1:], "the fully settled message is removed")
     _subscribe(node, "changed", hold_retention=False)
-    until("the hold is released", lambda: offsets(node, "jobs") == every[-2:])
+    until(lambda: offsets(node, "jobs") == every[-2:], "the hold is released")
 
 
 def test_hold_overrides_age_retention_but_not_ttl(start: Start) -> None:
@@ -131,7 +131,7 @@ def test_hold_overrides_age_retention_but_not_ttl(start: Start) -> None:
     # The setting applies to messages published afterward.
     put(node, "jobs", retention={"age_s": 3600}, ttl_s=2)
     publish(node, "jobs", 1)
-    until("the message expires", lambda: offsets(node, "jobs") == [0])
+    until(lambda: offsets(node, "jobs") == [0], "the message expires")
 
 
 def test_lagging_subscription_is_flagged_before_retention_removes_messages(start: Start) -> None:
@@ -141,11 +141,11 @@ def test_lagging_subscription_is_flagged_before_retention_removes_messages(start
     _subscribe(node, "work", hold_retention=False)
     publish(node, "jobs", 60)
     name = "sprawl_subscription_time_to_loss_seconds"
-    until("the near-loss gauge is set", lambda: metric(node, "sprawl_subscriptions_near_loss") == 1)
+    until(lambda: metric(node, "sprawl_subscriptions_near_loss") == 1, "the near-loss gauge is set")
     assert 0 < metric(node, name + '{subscription="work"}') <= 1_800
     assert 0 < ask(node, "/v1/subscriptions/work")["time_to_loss_s"] <= 1_800
     assert ask(node, "/v1/subscriptions/held")["time_to_loss_s"] is None
     assert b"subscription work is behind" in node.log.read_bytes()
     _ack(node, "work", _pull(node, "work"))
-    until("the near-loss gauge clears", lambda: metric(node, "sprawl_subscriptions_near_loss") == 0)
+    until(lambda: metric(node, "sprawl_subscriptions_near_loss") == 0, "the near-loss gauge clears")
     assert ask(node, "/v1/subscriptions/work")["time_to_loss_s"] is None

@@ -6,9 +6,10 @@ import time
 import pytest
 
 from sprawl.client.sync import Client
-from tests.contract.queue_calls import Queue
-from tests.contract.tier_calls import WAIT_S, until
-from tests.faults.node import NodeProcess
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import WAIT_S
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 
 @pytest.fixture(scope="module")
@@ -88,6 +89,6 @@ def test_worker_keeps_its_job_through_a_restart_longer_than_the_lease(broker):
             assert queue.pull(wait_s=9) == []
         finally:
             finish.set()
-            until("the job is acknowledged", lambda: not queue.stat("backlog"))
+            until(lambda: not queue.stat("backlog"), "the job is acknowledged")
             worker.stop()
             thread.join()

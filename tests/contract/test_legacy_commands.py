@@ -14,8 +14,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.contract.shell import Workspace, with_needs
-from tests.unit.cloud import servers
+from tests.support.cloud import servers
+from tests.support.programs.shell import Workspace, with_needs
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -9,8 +9,8 @@ import subprocess
 
 import pytest
 
-from tests.contract.shell import ROOT, blocks_of
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
+from tests.support.programs.shell import ROOT, blocks_of
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 

@@ -6,7 +6,7 @@ from contextlib import closing
 import httpx
 import pytest
 
-from tests.contract.shell import ROOT, Workspace, blocks_of
+from tests.support.programs.shell import ROOT, Workspace, blocks_of
 
 pytestmark = pytest.mark.needs("curl")
 

@@ -1,6 +1,5 @@
 """Tens of thousands of nacked messages do not block new ones, and survive a crash."""
 
-import random
 import time
 
 import pytest
@@ -8,52 +7,10 @@ import pytest
 from sprawl.delivery.state.records import key_in_slot, slot_of_subscription
 from sprawl.limits import DISK_VALUE_BYTES_MAX
 from sprawl.log.store.log_store import first_states
-from tests.contract.test_cloud_tier import settings_of, to_cloud
-from tests.contract.test_queue_combinations import Queue
-from tests.contract.tier_calls import WAIT_S, ask, publish_lines, to_disk
-
-HOUR_S = 3600
-STEP = 1000
-
-
-def lease(queue, count):
-    messages = []
-    while len(messages) < count:
-        more = queue.pull(max=count - len(messages), wait_s=WAIT_S / 2)
-        assert more, f"received only {len(messages)} of {count} messages"
-        messages += more
-    return messages
-
-
-def fail_jobs(queue, count, delay_s):
-    """Publish jobs, ack a tenth and nack the rest. Return the earliest retry time by offset.
-
-    Random TTLs shorten a delay of over an hour, which gives each job its own retry time.
-    """
-    due = {}
-    for first in range(0, count, STEP):
-        rng = random.Random(first)
-        jobs = [
-            {"payload": "job", "key": str(first + n), "ttl_s": rng.randrange(HOUR_S, 12 * HOUR_S)}
-            for n in range(STEP)
-        ]
-        publish_lines(queue.node, queue.name, jobs)
-        messages = lease(queue, STEP)
-        rng.shuffle(messages)
-        done, failed = messages[: STEP // 10], messages[STEP // 10 :]
-        due |= dict.fromkeys((message["offset"] for message in failed), time.time() + delay_s)
-        queue.respond("nack", failed, delay_s=delay_s)
-        queue.respond("ack", done)
-    return due
-
-
-def check_only_new_jobs_arrive(queue, waiting):
-    queue.publish("new")
-    messages = lease(queue, 1)
-    assert [message["payload"] for message in messages + queue.pull()] == ["new"]
-    queue.respond("ack", messages)
-    stats = ask(queue.node, queue.path)
-    assert (stats["waiting"], stats["backlog"], stats["lost"]) == (waiting, waiting, 0)
+from tests.support.api.queues import Queue
+from tests.support.api.retries import HOUR_S, STEP, check_only_new_jobs_arrive, fail_jobs
+from tests.support.api.tiers import to_disk
+from tests.support.cloud.tier import settings_of, to_cloud
 
 
 def test_retries_do_not_block_new_jobs(node):

@@ -6,7 +6,7 @@ from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
 from sprawl.client import Client, Outgoing
 from sprawl.client.pure import record_batch
-from tests.unit.wire.test_batch_oracle import written
+from tests.support.kafka.batches import encode_with_aiokafka
 
 KEYS = [letter * length for letter in "aé" for length in range(10)]
 PARTITIONS = list(range(7))
@@ -32,7 +32,9 @@ async def test_every_publish_path_chooses_kafkas_partition(node, http):
 @pytest.mark.parametrize("codec", [1, 2, 3, 4])
 def test_repetitive_record_is_accepted_with_every_codec(http, codec):
     value = b"a" * 200_000
-    batch = written(DefaultRecordBatchBuilder, [(None, value, None, 1)], codec, (-1, -1, -1))
+    batch = encode_with_aiokafka(
+        DefaultRecordBatchBuilder, [(None, value, None, 1)], codec, (-1, -1, -1)
+    )
     path = f"/v1/topics/repetitive.{codec}/messages"
     assert http.post(path, content=batch, headers=BATCH).status_code == 200
     assert http.get(f"{path}?from=earliest").json()["messages"][0]["payload"] == value.decode()

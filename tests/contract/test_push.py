@@ -11,9 +11,10 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.contract.tier_calls import WAIT_S, Start, ask, metric, publish_lines, until
-from tests.faults.node import NodeProcess
-from tests.receiver import OK, Authority, Received, Receiver, answer
+from tests.support.api.tiers import WAIT_S, Start, ask, metric, publish_lines
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
+from tests.support.programs.push_receiver import OK, Authority, Received, Receiver, answer
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 ALLOWED = {"SPRAWL_PUSH_ALLOW": "127.0.0.0/8"}
@@ -62,7 +63,7 @@ def test_push_preserves_message_and_identifies_source(start: Start, tmp_path: Pa
             headers={"Content-Type": "image/x", "CE-Type": "order.created", "Sprawl-Header-A": "b"},
             timeout=WAIT_S,
         ).json()
-        until("all messages are settled", lambda: _is_done(node))
+        until(lambda: _is_done(node), "all messages are settled")
         (request,) = receiver.requests
         assert request.body == b"\x00\xff" and _is_signed(request, SECRET)
         assert not _is_signed(request, SECRET[::-1])
@@ -92,17 +93,17 @@ def test_only_unacknowledged_pushes_are_redelivered_after_crash(start: Start) ->
     with Receiver(lambda request: None if request.text == "2" else OK) as receiver:
         assert _put(node, receiver.url()).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}, {"payload": "2"}])
-        until("one message is in flight", lambda: _details(node)["backlog"] == 1)
-        until("both messages arrive", lambda: sorted(receiver.texts) == ["1", "2"])
+        until(lambda: _details(node)["backlog"] == 1, "one message is in flight")
+        until(lambda: sorted(receiver.texts) == ["1", "2"], "both messages arrive")
         # The response implies that this write and all earlier acks are on disk.
         publish_lines(node, "other", [{"payload": "x"}])
         node.kill()
         receiver.respond = lambda _: OK
         node.start()
-        until("all messages are settled", lambda: _is_done(node))
+        until(lambda: _is_done(node), "all messages are settled")
         assert sorted(receiver.texts) == ["1", "2", "2"]
         publish_lines(node, "jobs", [{"payload": "3"}])
-        until("delivery resumes", lambda: _is_done(node))
+        until(lambda: _is_done(node), "delivery resumes")
         assert receiver.texts[-1] == "3"
 
 
@@ -112,7 +113,7 @@ def test_dropped_messages_are_logged_once(start: Start) -> None:
     with Receiver(lambda _: OK) as receiver:
         made = _put(node, receiver.url(), on_full="drop_oldest", max_in_flight=2)
         assert made.status_code == 201, made.text
-        until("all messages are settled", lambda: _is_done(node))
+        until(lambda: _is_done(node), "all messages are settled")
         assert sorted(receiver.texts) == ["3", "4"]
     assert _details(node)["dropped"] == 3
     (line,) = [line for line in node.log.read_text().splitlines() if "skipped a gap" in line]
@@ -124,12 +125,12 @@ def test_adding_topic_by_legacy_route_resets_circuit_breaker(start: Start) -> No
     with Receiver(lambda _: answer(503, **{"Retry-After": "3600"})) as receiver:
         assert _put(node, receiver.url()).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}])
-        until("the circuit opens", lambda: _details(node)["endpoint"]["circuit"] == "open")
+        until(lambda: _details(node)["endpoint"]["circuit"] == "open", "the circuit opens")
         receiver.respond = lambda _: OK
         added = httpx.post(f"{node.url}/subscribe", json={"id": "work", "topic": "more"})
         assert added.json()["topics"] == ["jobs", "more"]
         publish_lines(node, "more", [{"payload": "2"}])
-        until("all messages are settled", lambda: _is_done(node))
+        until(lambda: _is_done(node), "all messages are settled")
         assert sorted(receiver.texts) == ["1", "1", "2"]
 
 
@@ -138,7 +139,7 @@ def test_shutdown_settles_in_flight_pushes(start: Start) -> None:
     with Receiver(lambda _: None) as receiver, ThreadPoolExecutor(1) as pool:
         assert _put(node, receiver.url()).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}])
-        until("both messages arrive", lambda: receiver.texts == ["1"])
+        until(lambda: receiver.texts == ["1"], "both messages arrive")
         stopped = pool.submit(node.stop)
         receiver.release(OK)
         assert stopped.result(WAIT_S) == 0
@@ -151,7 +152,7 @@ def test_failing_endpoint_produces_dead_letters_with_reason(start: Start) -> Non
     with Receiver(lambda _: answer(307, Location="http://127.0.0.1/")) as receiver:
         assert _put(node, receiver.url(), max_attempts=2).status_code == 201
         publish_lines(node, "jobs", [{"payload": "1"}])
-        until("the dead letter is stored", lambda: _is_done(node))
+        until(lambda: _is_done(node), "the dead letter is stored")
         (letter,) = ask(node, "/v1/topics/work.dead/messages")["messages"]
         assert receiver.texts == ["1", "1"] and letter["payload"] == "1"
         why = "answered 307, and redirects are not followed"

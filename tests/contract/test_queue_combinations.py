@@ -8,11 +8,19 @@ import pytest
 from sprawl.broker.dead_letters.loop_detection import HOPS_MAX
 from sprawl.client.sync import Client
 from sprawl.limits import REASON_LENGTH_MAX
-from tests.contract.queue_calls import Queue
-from tests.contract.tier_calls import WAIT_S, post, publish_lines, put, until
-from tests.faults.node import NodeProcess
+from tests.support.api.queues import (
+    KEYS,
+    Queue,
+    broker,
+    check_delivered_in_rounds,
+    check_missing_dead_letter_topic,
+    payloads,
+)
+from tests.support.api.tiers import WAIT_S, post, publish_lines, put
+from tests.support.polling import until
 
-KEYS = list("abcdefgh")
+__all__ = ["broker"]  # fixtures
+
 WORKER = """
 import os, signal, sys
 from sprawl.client.sync import Client
@@ -28,20 +36,6 @@ with Client(url) as client, client.subscription(name) as jobs:
 """
 
 
-@pytest.fixture(scope="module")
-def broker(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("queues")
-    with NodeProcess(
-        folder / "data", folder / "log", {"SPRAWL_AUTO_CREATE_TOPICS": "false"}
-    ) as node:
-        node.start()
-        yield node
-
-
-def payloads(messages):
-    return [message["payload"] for message in messages]
-
-
 @pytest.mark.parametrize("crash", ["raises", pytest.param("killed", marks=pytest.mark.long)])
 def test_only_the_message_that_crashes_the_worker_is_dead_lettered(broker, crash):
     queue = Queue(broker, crash, max_attempts=3, lease_s=1, retry=[0])
@@ -50,7 +44,7 @@ def test_only_the_message_that_crashes_the_worker_is_dead_lettered(broker, crash
         command = [sys.executable, "-c", WORKER, broker.url, crash]
         worker = subprocess.run(command, capture_output=True, timeout=WAIT_S, check=False)
         assert worker.returncode == -9 or b"ValueError: poison" in worker.stderr
-    until("the poison message is dead", lambda: queue.stat("dead_letters"))
+    until(lambda: queue.stat("dead_letters"), "the poison message is dead")
     while queue.stat("backlog"):
         queue.respond("ack", queue.pull(wait_s=10, lease_s=60))
     (letter,) = queue.dead_letters()
@@ -65,15 +59,6 @@ def test_a_long_reason_is_truncated(broker, verb):
     queue.respond(verb, queue.pull(), reason=reason)
     (letter,) = queue.dead_letters()
     assert letter["headers"]["dead-letter-reason"] == reason[:REASON_LENGTH_MAX]
-
-
-def check_missing_dead_letter_topic(node, name, **config):
-    queue = Queue(node, name, **config)
-    queue.publish("first")
-    queue.publish("second")
-    queue.respond("term", queue.pull(wait_s=20))
-    assert payloads(queue.pull(wait_s=20)) == ["second"]
-    assert payloads(queue.dead_letters()) == ["first"]
 
 
 def test_a_missing_dead_letter_topic_is_created(broker):
@@ -154,15 +139,6 @@ def test_order_holds_for_a_producer_that_learns_of_growth_late(broker):
             put(broker, "late", partitions=4)
     queue.publish("3", KEYS)
     check_delivered_in_rounds(queue, "123")
-
-
-def check_delivered_in_rounds(queue, rounds):
-    for payload in rounds:
-        batch = []
-        while len(batch) < len(KEYS) and (more := queue.pull(wait_s=20)):
-            batch += more
-        assert payloads(batch + queue.pull()) == [payload] * len(KEYS)
-        queue.respond("ack", batch)
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])

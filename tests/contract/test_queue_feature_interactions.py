@@ -7,14 +7,15 @@ from sprawl.cli.ctl.dlq import letters
 from sprawl.client import Client
 from sprawl.client.http import Request
 from sprawl.limits import SUBSCRIPTION_OPEN_MAX
-from tests.contract.test_delayed_delivery import HOUR_S, broker  # noqa: F401
-from tests.contract.test_queue_combinations import Queue, payloads
-from tests.contract.test_redrive import failed_queue, keys_of
-from tests.contract.tier_calls import WAIT_S, ask, post, publish_lines, read
+from tests.support.api.delays import HOUR_S, broker
+from tests.support.api.queues import Queue, failed_queue, keys_of, payloads
+from tests.support.api.tiers import WAIT_S, ask, post, publish_lines, read
+
+__all__ = ["broker"]  # fixtures
 
 
 @pytest.fixture
-def node(broker):  # noqa: F811
+def node(broker):
     return broker
 
 

@@ -2,10 +2,9 @@
 
 import pytest
 
-from sprawl.log.store.log_store import FORMAT_STATE, counter_of, first_states
-from tests.contract.test_redrive import failed_queue
-from tests.contract.tier_calls import post
-from tests.faults.node import NodeProcess
+from tests.support.api.queues import failed_queue
+from tests.support.api.tiers import log_format, post
+from tests.support.nodes.process import NodeProcess
 
 RELEASED_FORMAT = 5
 FEATURES = {
@@ -14,11 +13,6 @@ FEATURES = {
     "purge": lambda queue: post(queue.node, "/v1/topics/jobs:purge", {}),
     "redrive": lambda queue: post(queue.node, f"{queue.path}:redrive", {}),
 }
-
-
-def log_format(node):
-    (state,) = first_states(node.directory, [FORMAT_STATE])
-    return state and counter_of(*state)
 
 
 @pytest.mark.parametrize("feature", FEATURES)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.contract.test_queue_combinations import Queue, payloads
-from tests.contract.tier_calls import put, to_disk
-from tests.faults.node import NodeProcess
+from tests.support.api.queues import Queue, payloads
+from tests.support.api.tiers import put, to_disk
+from tests.support.nodes.process import NodeProcess
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,14 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.contract.shell import ROOT, Running, Workspace, blocks_of, commands_of, with_needs
+from tests.support.programs.shell import (
+    ROOT,
+    Running,
+    Workspace,
+    blocks_of,
+    commands_of,
+    with_needs,
+)
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -6,11 +6,11 @@ from aiokafka.record.default_records import DefaultRecordBatchBuilder
 from aiokafka.record.memory_records import MemoryRecords
 
 from sprawl.client import Client
-from tests.cluster.changelog import BATCH, send
-from tests.contract.test_cloud_tier import to_cloud
-from tests.contract.tier_calls import read, to_disk
-from tests.faults.bucket import settings_of
-from tests.unit.wire.test_batch_oracle import written
+from tests.support.api.compaction import BATCH, send
+from tests.support.api.tiers import read, to_disk
+from tests.support.cloud.queries import settings_of
+from tests.support.cloud.tier import to_cloud
+from tests.support.kafka.batches import encode_with_aiokafka
 
 RECORDS = [
     (b"", b"", [], 1_700_000_000_000),
@@ -33,7 +33,7 @@ def fetch(node, offset):
 
 def test_records_round_trip_through_every_tier(start, tmp_path):
     node = start(**settings_of(tmp_path / "objects"))
-    send(node, "t", written(DefaultRecordBatchBuilder, RECORDS, 0, (-1, -1, -1)))
+    send(node, "t", encode_with_aiokafka(DefaultRecordBatchBuilder, RECORDS, 0, (-1, -1, -1)))
     for move in (None, to_disk, to_cloud):
         if move:
             move(node, "t")

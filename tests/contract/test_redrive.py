@@ -9,12 +9,15 @@ import pytest
 
 from sprawl.client.sync import Client
 from sprawl.errors import Conflict, InvalidRequest, NotFound
-from tests.contract.test_queue_combinations import Queue, broker  # noqa: F401
-from tests.contract.tier_calls import WAIT_S, ask, offsets, post, put, read, to_disk, until
+from tests.support.api.queues import Queue, broker, fail, failed_queue, keys_of
+from tests.support.api.tiers import WAIT_S, ask, offsets, post, put, read, to_disk
+from tests.support.polling import until
+
+__all__ = ["broker"]  # fixtures
 
 
 @pytest.fixture
-def node(broker):  # noqa: F811
+def node(broker):
     return broker
 
 
@@ -22,24 +25,6 @@ def node(broker):  # noqa: F811
 def client(node):
     with Client(node.url) as client:
         yield client
-
-
-def failed_queue(node, name, keys="abc", **config):
-    """Return a queue that has dead-lettered one message per key."""
-    queue = Queue(node, name, **config)
-    queue.publish("job", keys)
-    fail(queue, queue.pull(max=1000))
-    return queue
-
-
-def fail(queue, messages, **body):
-    queue.respond("term", messages, **body)
-    # A seek stores pending dead letters at once. This one moves no partition.
-    post(queue.node, f"{queue.path}:seek", {"offsets": []}).raise_for_status()
-
-
-def keys_of(messages):
-    return [message["key"] for message in messages]
 
 
 def sprawlctl(node, *arguments):
@@ -113,7 +98,7 @@ def test_filters_and_limit_leave_the_rest_for_later(node, client):
         assert sorted(keys_of(queue.pull())) == list(keys)
     for _ in range(2):
         post(node, f"{queue.path}:redrive", {"limit": 1, "id": "retried"}).raise_for_status()
-        until("the job ends", lambda: letters.status().state == "done")
+        until(lambda: letters.status().state == "done", "the job ends")
     assert letters.redrive().messages == 2
     assert sorted(keys_of(queue.pull())) == list("efg")
 
@@ -141,7 +126,7 @@ def test_job_ignores_dead_letters_from_after_its_start(node, client):
         messages = queue.pull(wait_s=30)
         assert keys_of(messages) == [key]
         fail(queue, messages)
-    until("the job ends", lambda: letters.status().state == "done")
+    until(lambda: letters.status().state == "done", "the job ends")
     assert (letters.status().messages, queue.pull(), len(list(letters.list()))) == (3, [], 3)
 
 
@@ -159,7 +144,7 @@ def test_private_topics_are_protected_and_cleaned_up(node, client):
     queue.respond("ack", queue.pull())
     client.subscriptions().seek("private", "earliest")
     assert keys_of(queue.pull()) == list("abc")
-    until("settled copies are removed", lambda: not client.topics().get(copies).messages)
+    until(lambda: not client.topics().get(copies).messages, "settled copies are removed")
     client.subscriptions().delete("private")
     assert list(client.topics().list(copies)) == []
 
@@ -185,7 +170,7 @@ def test_expired_and_missing_dead_letters_end_the_job(node, client):
     put(node, "ttl.dead", ttl_s=1)
     queue.publish("job", "b")
     fail(queue, queue.pull())
-    until("the last letter expires", lambda: offsets(node, "ttl.dead") == [0])
+    until(lambda: offsets(node, "ttl.dead") == [0], "the last letter expires")
     assert client.dead_letters("ttl").redrive().messages == 1
 
 
@@ -216,8 +201,8 @@ def test_job_resumes_after_a_crash(start):
     httpx.post(node.url + path, json={"rate": 20, "limit": 35}, timeout=WAIT_S).raise_for_status()
     node.kill()
     node.start()
-    until("the job resumes by itself", lambda: queue.stat("backlog") >= 35)
-    until("the job ends", lambda: ask(node, path)["state"] == "done")
+    until(lambda: queue.stat("backlog") >= 35, "the job resumes by itself")
+    until(lambda: ask(node, path)["state"] == "done", "the job ends")
     assert ask(node, path)["messages"] == 35
     assert keys_of(queue.pull()) == keys[:35]
     assert keys_of(ask(node, f"{queue.path}/dead-letters")["messages"]) == keys[35:]

@@ -3,12 +3,11 @@
 import pytest
 
 from sprawl.client.sync import Client
-from tests.contract.dead_letter_scenarios import listed, run_job
-from tests.contract.queue_calls import Queue
-from tests.contract.test_cloud_tier import cloud, minio_place, to_cloud
-from tests.contract.test_redrive import failed_queue, keys_of
-from tests.contract.test_tier_restore import another, restored
-from tests.contract.tier_calls import offsets, until
+from tests.support.api.dead_letters import listed, run_job
+from tests.support.api.queues import Queue, failed_queue, keys_of
+from tests.support.api.tiers import offsets
+from tests.support.cloud.tier import cloud, minio_place, node_in_directory, restored, to_cloud
+from tests.support.polling import until
 
 __all__ = ["cloud", "minio_place"]  # fixtures
 
@@ -27,16 +26,16 @@ def test_redrive_and_purge_survive_a_restore_from_the_bucket(start, cloud, tmp_p
         assert client.topics().purge("jobs").messages == 0
     assert node.stop() == 0
 
-    with another(node, tmp_path / "again") as new:
+    with node_in_directory(node, tmp_path / "again") as new:
         restored(cloud, new.directory, new.bind_port)
         new.start()
         queue.node = new
         with Client(new.url) as client:
             letters = client.dead_letters("jobs")
             letters.redrive(wait=False)
-            until("the job ends", lambda: letters.status().state == "done")
+            until(lambda: letters.status().state == "done", "the job ends")
             keys = []
-            until("all copies arrive", lambda: keys.extend(keys_of(queue.pull())) or len(keys) >= 3)
+            until(lambda: keys.extend(keys_of(queue.pull())) or len(keys) >= 3, "all copies arrive")
             assert (keys, offsets(new, "jobs")) == (list("bac"), [])
             assert letters.purge().state == "done"
             assert offsets(new, "jobs.dead") == []

@@ -9,10 +9,10 @@ import pytest
 
 from sprawl import limits
 from tests.contract.outside.running_node import RunningNode, until
-from tests.contract.outside.wire import Wire
-from tests.kafka.wire import Wire as KafkaWire
-from tests.ports import free_ports
-from tests.tls import TlsNode, returns_ok
+from tests.support.api.raw_socket import Wire
+from tests.support.kafka.wire import Wire as KafkaWire
+from tests.support.ports import free_ports
+from tests.support.security.tls import TlsNode, returns_ok
 
 OVERSIZE = bytes(limits.BODY_BYTES_MAX + limits.MIB)
 PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\n"

@@ -16,7 +16,8 @@ from typing import Any
 import pytest
 
 from sprawl.client.sync import Client
-from tests.ports import free_port
+from tests.support.nodes.sprawlctl import ctl_at
+from tests.support.ports import free_port
 
 
 @pytest.fixture(scope="module")
@@ -52,18 +53,11 @@ def _await_ready(node: "subprocess.Popen[bytes]", port: int, log: Path) -> None:
             time.sleep(0.05)
 
 
-def ctl(url: str, *arguments: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
-    return subprocess.run(
-        [sys.executable, "-m", "sprawl.cli.ctl", "-n", url, *arguments],
-        input=stdin, capture_output=True, text=True, check=False, timeout=120,
-    )  # fmt: skip
-
-
 def test_the_readme_commands(url: str) -> None:
-    done = ctl(url, "subscribe", "-t", "my-topic")
+    done = ctl_at(url, "subscribe", "-t", "my-topic")
     assert (done.returncode, done.stderr) == (0, "")
     assert re.fullmatch(rf"Subscribed to my-topic on {url} \(ID: [\w-]+\)\n", done.stdout)
-    done = ctl(url, "publish", "-t", "my-topic", "-m", "Hello, World!")
+    done = ctl_at(url, "publish", "-t", "my-topic", "-m", "Hello, World!")
     assert (done.returncode, done.stderr) == (0, "")
     identifier, last = done.stdout.splitlines()
     assert last == "Published 1 messages (0 failures)"
@@ -72,13 +66,13 @@ def test_the_readme_commands(url: str) -> None:
 
 
 def test_publish_without_waiting(url: str) -> None:
-    done = ctl(url, "publish", "-t", "lazy", "-w=false", "-c", "3", "-i", "1ms")
+    done = ctl_at(url, "publish", "-t", "lazy", "-w=false", "-c", "3", "-i", "1ms")
     assert done.returncode == 0
     assert done.stdout.splitlines()[-1] == "Published 3 messages (0 failures)"
 
 
 def test_the_integration_tests_pass(url: str) -> None:
-    done = ctl(url, "test", "-c", "50")
+    done = ctl_at(url, "test", "-c", "50")
     assert done.returncode == 0, done.stdout + done.stderr
     lines = done.stdout.splitlines()
     assert lines[0] == "Running integration tests..."
@@ -93,12 +87,12 @@ def test_the_integration_tests_pass(url: str) -> None:
 
 
 def test_diagnose_checks_every_endpoint(url: str) -> None:
-    done = ctl(url, "diagnose")
+    done = ctl_at(url, "diagnose")
     assert done.returncode == 0, done.stdout
     assert done.stdout.count("... OK") == 6
     for name in ("Node ID: ", "HTTP Port: ", "Address: ", "Cluster Members: 1"):
         assert f"  {name}" in done.stdout
-    dead = ctl("http://127.0.0.1:1", "diagnose")
+    dead = ctl_at("http://127.0.0.1:1", "diagnose")
     assert dead.returncode == 1
     assert dead.stdout.count("... FAILED\n  Error: ") == 6
 
@@ -110,7 +104,7 @@ def test_a_following_subscriber_prints_what_is_published(url: str) -> None:
     ) as follower:  # fmt: skip
         assert follower.stdout is not None
         subscription = follower.stdout.readline().rpartition("(ID: ")[2].rstrip(")\n")
-        assert ctl(url, "publish", "-t", "news", "-m", "first").returncode == 0
+        assert ctl_at(url, "publish", "-t", "news", "-m", "first").returncode == 0
         assert follower.stdout.readline().endswith("] first\n")
         follower.send_signal(signal.SIGINT)
         assert follower.wait(60) == 130
@@ -122,30 +116,30 @@ def test_a_following_subscriber_prints_what_is_published(url: str) -> None:
 
 
 def test_topic_lifecycle(url: str) -> None:
-    assert ctl(url, "topic", "create", "p3", "--partitions", "3").returncode == 0
-    shown = json.loads(ctl(url, "topic", "show", "p3", "-o", "json").stdout)
+    assert ctl_at(url, "topic", "create", "p3", "--partitions", "3").returncode == 0
+    shown = json.loads(ctl_at(url, "topic", "show", "p3", "-o", "json").stdout)
     assert [partition["partition"] for partition in shown["partitions"]] == [0, 1, 2]
     names = [
-        json.loads(t)["name"] for t in ctl(url, "topic", "ls", "-o=ndjson").stdout.splitlines()
+        json.loads(t)["name"] for t in ctl_at(url, "topic", "ls", "-o=ndjson").stdout.splitlines()
     ]
     assert "p3" in names
-    assert ctl(url, "topic", "delete", "p3").returncode == 2
-    assert ctl(url, "topic", "delete", "p3", "--dry-run").returncode == 0
-    assert ctl(url, "topic", "show", "p3").returncode == 0
-    assert ctl(url, "topic", "delete", "p3", "--yes").returncode == 0
-    assert ctl(url, "topic", "show", "p3").returncode == 3
-    assert ctl(url, "topic", "undelete", "p3").returncode == 0
-    assert ctl(url, "topic", "show", "p3").returncode == 0
+    assert ctl_at(url, "topic", "delete", "p3").returncode == 2
+    assert ctl_at(url, "topic", "delete", "p3", "--dry-run").returncode == 0
+    assert ctl_at(url, "topic", "show", "p3").returncode == 0
+    assert ctl_at(url, "topic", "delete", "p3", "--yes").returncode == 0
+    assert ctl_at(url, "topic", "show", "p3").returncode == 3
+    assert ctl_at(url, "topic", "undelete", "p3").returncode == 0
+    assert ctl_at(url, "topic", "show", "p3").returncode == 0
 
 
 def test_pub_preserves_all_message_fields(url: str) -> None:
-    done = ctl(
+    done = ctl_at(
         url, "pub", "things", "-", "--key", "Ключ", "-H", "Upper=Grüße", "--content-type",
         "application/json", "-o", "json", stdin='{"a":1}',
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     receipt = json.loads(done.stdout)
-    read = ctl(url, "sub", "things", "--from", "earliest", "-e", "-o", "ndjson")
+    read = ctl_at(url, "sub", "things", "--from", "earliest", "-e", "-o", "ndjson")
     message = json.loads(read.stdout)
     assert message["id"] == receipt["id"]
     assert message["key"] == "Ключ"
@@ -156,39 +150,39 @@ def test_pub_preserves_all_message_fields(url: str) -> None:
 
 def test_lines_of_stdin_are_read_back_from_a_cursor(url: str) -> None:
     text = "".join(f"line {n}\n" for n in range(2_000))
-    assert ctl(url, "pub", "lines", "--lines", "-o", "raw", stdin=text).returncode == 0
-    first = ctl(
+    assert ctl_at(url, "pub", "lines", "--lines", "-o", "raw", stdin=text).returncode == 0
+    first = ctl_at(
         url, "sub", "lines", "--from=earliest", "-e", "-o=raw", "--limit=700", "--show-cursor"
     )
-    rest = ctl(url, "sub", "lines", "--from", first.stderr.strip(), "-e", "-o", "raw")
+    rest = ctl_at(url, "sub", "lines", "--from", first.stderr.strip(), "-e", "-o", "raw")
     assert first.stdout + rest.stdout == text
 
 
 def test_node_health_and_doctor(url: str) -> None:
-    assert json.loads(ctl(url, "node", "-o", "json").stdout)["version"]
-    assert ctl(url, "health").returncode == 0
-    assert ctl(url, "doctor").returncode == 0
+    assert json.loads(ctl_at(url, "node", "-o", "json").stdout)["version"]
+    assert ctl_at(url, "health").returncode == 0
+    assert ctl_at(url, "doctor").returncode == 0
 
 
 def test_offline_node_does_not_hide_other_nodes(url: str) -> None:
     dead = f"http://127.0.0.1:{free_port()}"
-    done = ctl(f"{dead},{url}", "node")
+    done = ctl_at(f"{dead},{url}", "node")
     missing, there = json.loads(done.stdout)
     assert (done.returncode, missing["node"], missing["state"]) == (1, dead, "failed")
     assert missing["detail"]
     assert (there["node"], there["state"]) == (url, "ready")
-    done = ctl(f"{url},{dead}", "tier", "status")
+    done = ctl_at(f"{url},{dead}", "tier", "status")
     head, *rows = done.stdout.splitlines()
     assert (done.returncode, head.split()[:3]) == (1, ["NODE", "TIER", "STATE"])
     assert [row.split()[:2] for row in rows[:2]] == [[url, "memory"], [url, "disk"]]
     assert rows[2].split()[:3] == [dead, "-", "failed"]
-    alone = ctl(dead, "tier", "status")
+    alone = ctl_at(dead, "tier", "status")
     assert (alone.returncode, alone.stdout) == (1, "")
 
 
 def test_node_clock_is_shown_and_accepted(url: str) -> None:
     for arguments in ((), ("--accept",)):
-        done = ctl(url, "node", "clock", *arguments, "-o", "json")
+        done = ctl_at(url, "node", "clock", *arguments, "-o", "json")
         assert done.returncode == 0, done.stderr
         (clock,) = json.loads(done.stdout)
         assert not clock["suspect"]
@@ -203,72 +197,72 @@ def _json(done: "subprocess.CompletedProcess[str]") -> Any:
 @pytest.mark.long
 def test_subscription_lifecycle(url: str) -> None:
     create = ("subscription", "create", "work", "tasks.>", "--from", "earliest")
-    made = _json(ctl(url, *create, "--retry=0", "--retry", "1m", "-H", "kind=x", "-o", "json"))
+    made = _json(ctl_at(url, *create, "--retry=0", "--retry", "1m", "-H", "kind=x", "-o", "json"))
     assert made["config"]["retry"] == [0, 60]
     assert made["config"]["filter"] == {"headers": {"kind": "x"}}
     assert not made["config"]["hold_retention"]
-    assert ctl(url, *create).returncode == 1, "the name is already in use"
-    replaced = ctl(url, *create, "--replace", "--hold-retention", "-o=json")
+    assert ctl_at(url, *create).returncode == 1, "the name is already in use"
+    replaced = ctl_at(url, *create, "--replace", "--hold-retention", "-o=json")
     assert replaced.returncode == 0
     assert replaced.stderr.startswith("warning: --replace reset retry")
     changed = json.loads(replaced.stdout)["config"]
     assert (changed["retry"], changed["hold_retention"]) == ([1, 5, 30, 120], True)
     where = ("--push", "https://127.0.0.1/", "--push-secret", "none")
-    rejected = ctl(url, "subscription", "create", "hook", "tasks.>", *where)
+    rejected = ctl_at(url, "subscription", "create", "hook", "tasks.>", *where)
     assert rejected.returncode == 1 and "pushSecretsDir" in rejected.stderr
-    assert ctl(url, "subscription", "create", "hook", "tasks.>", *where[2:]).returncode == 2
-    assert "work" in [one["name"] for one in _json(ctl(url, "subscription", "ls", "-o", "json"))]
-    assert _json(ctl(url, "subscription", "pause", "work", "-o", "json"))["paused"]
-    assert not _json(ctl(url, "subscription", "resume", "work", "-o", "json"))["paused"]
-    ctl(url, "pub", "tasks.new", "--lines", stdin="a\nb\nc\n")
-    given = ctl(url, "pull", "work", "--limit", "2", "--max-wait", "60s", "-o", "raw")
+    assert ctl_at(url, "subscription", "create", "hook", "tasks.>", *where[2:]).returncode == 2
+    assert "work" in [one["name"] for one in _json(ctl_at(url, "subscription", "ls", "-o", "json"))]
+    assert _json(ctl_at(url, "subscription", "pause", "work", "-o", "json"))["paused"]
+    assert not _json(ctl_at(url, "subscription", "resume", "work", "-o", "json"))["paused"]
+    ctl_at(url, "pub", "tasks.new", "--lines", stdin="a\nb\nc\n")
+    given = ctl_at(url, "pull", "work", "--limit", "2", "--max-wait", "60s", "-o", "raw")
     assert given.stdout == "a\nb\n"
     # Without --ack the messages are redelivered as if new. With --ack they are not.
-    taken = _json(ctl(url, "pull", "work", "--limit", "2", "--ack", "-o", "json"))
+    taken = _json(ctl_at(url, "pull", "work", "--limit", "2", "--ack", "-o", "json"))
     assert sorted(message["payload"] for message in taken) == ["a", "b"]
     assert {message["attempt"] for message in taken} == {1}
-    assert ctl(url, "pull", "work", "-o", "raw", "--ack").stdout == "c\n"
-    assert ctl(url, "pull", "work", "-o", "json").stdout == "[]\n"
-    assert ctl(url, "subscription", "seek", "work", "earliest").returncode == 0
-    assert ctl(url, "pull", "work", "-o", "raw", "--ack").stdout == "a\nb\nc\n"
-    assert ctl(url, "subscription", "delete", "work").returncode == 2
-    assert ctl(url, "subscription", "delete", "work", "--dry-run").returncode == 0
-    assert ctl(url, "subscription", "delete", "work", "--yes").returncode == 0
+    assert ctl_at(url, "pull", "work", "-o", "raw", "--ack").stdout == "c\n"
+    assert ctl_at(url, "pull", "work", "-o", "json").stdout == "[]\n"
+    assert ctl_at(url, "subscription", "seek", "work", "earliest").returncode == 0
+    assert ctl_at(url, "pull", "work", "-o", "raw", "--ack").stdout == "a\nb\nc\n"
+    assert ctl_at(url, "subscription", "delete", "work").returncode == 2
+    assert ctl_at(url, "subscription", "delete", "work", "--dry-run").returncode == 0
+    assert ctl_at(url, "subscription", "delete", "work", "--yes").returncode == 0
     for gone in (("subscription", "show", "work"), ("pull", "work"), ("dlq", "ls", "work")):
-        assert ctl(url, *gone).returncode == 3
+        assert ctl_at(url, *gone).returncode == 3
 
 
 @pytest.mark.long
 def test_dead_letters_are_shown_and_replayed_once(url: str) -> None:
-    ctl(url, "subscription", "create", "billing", "orders", "--from", "earliest")
-    assert _json(ctl(url, "dlq", "ls", "billing", "-o", "json")) == []
-    ctl(url, "pub", "orders", "poison", "--key", "k", "-H", "kind=x")
+    ctl_at(url, "subscription", "create", "billing", "orders", "--from", "earliest")
+    assert _json(ctl_at(url, "dlq", "ls", "billing", "-o", "json")) == []
+    ctl_at(url, "pub", "orders", "poison", "--key", "k", "-H", "kind=x")
     with Client(url) as client, client.subscription("billing") as jobs:
         assert next(jobs).term("no such order")
     deadline_s = time.monotonic() + 60
-    while not (listed := _json(ctl(url, "dlq", "ls", "billing", "-o", "json"))):
+    while not (listed := _json(ctl_at(url, "dlq", "ls", "billing", "-o", "json"))):
         assert time.monotonic() < deadline_s
     (letter,) = listed
     assert (letter["cause"], letter["reason"]) == ("terminated", "no such order")
-    shown = _json(ctl(url, "dlq", "show", letter["id"], "-o", "json"))
+    shown = _json(ctl_at(url, "dlq", "show", letter["id"], "-o", "json"))
     assert (shown["topic"], shown["payload"]) == ("billing.dead", "poison")
-    assert ctl(url, "message", "get", letter["origin"], "-o", "raw").stdout == "poison\n"
-    assert ctl(url, "message", "get", "aaaaaaaaaaaaa-0-0").returncode == 3
+    assert ctl_at(url, "message", "get", letter["origin"], "-o", "raw").stdout == "poison\n"
+    assert ctl_at(url, "message", "get", "aaaaaaaaaaaaa-0-0").returncode == 3
     replay = ("dlq", "replay", "billing", "-o", "json")
-    assert ctl(url, *replay).returncode == 2
-    assert _json(ctl(url, *replay, "--dry-run")) == listed
-    (first,) = _json(ctl(url, *replay, "--yes"))
-    (again,) = _json(ctl(url, *replay, letter["id"], "--yes"))
+    assert ctl_at(url, *replay).returncode == 2
+    assert _json(ctl_at(url, *replay, "--dry-run")) == listed
+    (first,) = _json(ctl_at(url, *replay, "--yes"))
+    (again,) = _json(ctl_at(url, *replay, letter["id"], "--yes"))
     assert (first["topic"], first["duplicate"]) == ("orders", False)
     assert (again["id"], again["duplicate"]) == (first["id"], True)
-    assert ctl(url, *replay, letter["origin"], "--yes").returncode == 1, "not a dead letter"
-    back = _json(ctl(url, "message", "get", first["id"], "-o", "json"))
+    assert ctl_at(url, *replay, letter["origin"], "--yes").returncode == 1, "not a dead letter"
+    back = _json(ctl_at(url, "message", "get", first["id"], "-o", "json"))
     assert (back["key"], back["headers"], back["payload"]) == ("k", {"kind": "x"}, "poison")
 
 
 @pytest.mark.parametrize("kind", ["pub", "sub", "pubsub", "latency", "queue"])
 def test_bench_counts_and_loses_nothing(url: str, kind: str) -> None:
-    done = ctl(
+    done = ctl_at(
         url, "bench", kind, "--duration", "500ms", "--warmup", "100ms", "--rate", "2000",
         "--clients", "2", "--batch", "50", "--json",
     )  # fmt: skip
@@ -284,19 +278,19 @@ def test_bench_counts_and_loses_nothing(url: str, kind: str) -> None:
 
 @pytest.mark.long
 def test_tiers_are_shown_and_topics_moved(url: str) -> None:
-    assert ctl(url, "publish", "-t", "moved", "-c", "3", "-i", "0").returncode == 0
-    done = ctl(url, "tier", "move", "moved", "--to", "disk", "-o", "json")
+    assert ctl_at(url, "publish", "-t", "moved", "-c", "3", "-i", "0").returncode == 0
+    done = ctl_at(url, "tier", "move", "moved", "--to", "disk", "-o", "json")
     assert (done.returncode, done.stderr) == (0, "")
     assert json.loads(done.stdout) == {"status": "success", "tier": "disk", "topic": "moved"}
-    shown = json.loads(ctl(url, "tier", "status", "-o", "json").stdout)
+    shown = json.loads(ctl_at(url, "tier", "status", "-o", "json").stdout)
     assert [row["tier"] for row in shown] == ["memory", "disk"]
     assert shown[1]["messages"] >= 3
-    head, *rows = ctl(url, "tier", "status").stdout.splitlines()
+    head, *rows = ctl_at(url, "tier", "status").stdout.splitlines()
     assert head.split()[:3] == ["TIER", "STATE", "MESSAGES"]
     assert [row.split()[0] for row in rows] == ["memory", "disk"]
-    both = ctl(f"{url},{url.replace('127.0.0.1', 'localhost')}", "tier", "status").stdout
+    both = ctl_at(f"{url},{url.replace('127.0.0.1', 'localhost')}", "tier", "status").stdout
     assert both.startswith("NODE") and len(both.splitlines()) == 5
-    rejected = ctl(url, "tier", "move", "nobody", "--to", "disk")
+    rejected = ctl_at(url, "tier", "move", "nobody", "--to", "disk")
     assert (rejected.returncode, rejected.stdout) == (3, "")
     assert rejected.stderr.startswith("sprawlctl: ") and rejected.stderr.count("\n") == 1
 
@@ -313,6 +307,6 @@ def test_bench_consumes_existing_backlog(url: str) -> None:
         "50",
         "--json",
     )
-    row = _json(ctl(url, "bench", "queue", *arguments))
+    row = _json(ctl_at(url, "bench", "queue", *arguments))
     assert row["errors"] == row["duplicates"] == row["lost"] == 0
     assert row["messages"] > 0 and row["latency_ms"] is None

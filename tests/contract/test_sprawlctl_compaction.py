@@ -2,7 +2,7 @@
 
 import json
 
-from tests.cluster.backups import sprawlctl
+from tests.support.api.backups import sprawlctl
 
 
 def test_compact_a_topic_from_the_command_line(start):

@@ -11,8 +11,8 @@ import pytest
 
 from sprawl.cli.ctl.app import main
 from sprawl.client.sync import Client
-from tests.contract.shell import ROOT, blocks_of
-from tests.contract.tier_calls import until
+from tests.support.polling import until
+from tests.support.programs.shell import ROOT, blocks_of
 
 COMMAND = [sys.executable, "-m", "sprawl.cli.ctl"]
 
@@ -88,7 +88,7 @@ def test_an_undecryptable_message_is_dead_lettered_and_replayed(ctl, node, topic
             result = ctl(f"{pull} {flag} --decrypt-with a.key", 1)
             assert result.out == "one\nthree\n"
             assert "no matching private key" in result.err
-        until("dead letter", lambda: client.subscriptions().get(topic).dead_letters)
+        until(lambda: client.subscriptions().get(topic).dead_letters, "dead letter")
     letter = ctl(f"dlq ls {topic} -o raw").out.strip()
     assert ctl(f"dlq show {letter} -o raw --decrypt-with b.key").out == "two\n"
     for is_duplicate in (False, True):
@@ -96,7 +96,7 @@ def test_an_undecryptable_message_is_dead_lettered_and_replayed(ctl, node, topic
         assert row["duplicate"] is is_duplicate
     assert ctl(f"{pull} --decrypt-with b.key").out == "two\n"
     assert "use --decrypt-with" in ctl(f"{pull} --ack", 1).err
-    until("second dead letter", lambda: len(ctl(f"dlq ls {topic} -o raw").out.split()) == 2)
+    until(lambda: len(ctl(f"dlq ls {topic} -o raw").out.split()) == 2, "second dead letter")
     ctl(f"dlq redrive {topic} --yes")
     assert ctl(f"{pull} --limit 1 --decrypt-with b.key").out == "two\n"
 

@@ -16,7 +16,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 Running = subprocess.Popen[str]
 

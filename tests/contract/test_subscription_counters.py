@@ -5,7 +5,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.contract.tier_calls import (
+from tests.support.api.tiers import (
     WAIT_S,
     Start,
     ask,
@@ -15,9 +15,9 @@ from tests.contract.tier_calls import (
     publish_lines,
     put,
     to_disk,
-    until,
 )
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 PATH = "/v1/subscriptions/work"
 
@@ -45,7 +45,7 @@ def counts(node: NodeProcess) -> tuple[int, int, int] | None:
 
 
 def until_readable(node: NodeProcess, count: int) -> None:
-    until(f"{count} messages remain", lambda: ask(node, "/v1/topics/jobs")["messages"] == count)
+    until(lambda: ask(node, "/v1/topics/jobs")["messages"] == count, f"{count} messages remain")
 
 
 def test_retention_is_counted_without_a_consumer_and_a_purge_is_not(start: Start) -> None:
@@ -54,7 +54,7 @@ def test_retention_is_counted_without_a_consumer_and_a_purge_is_not(start: Start
     publish(node, 5)
     assert len(pull(node, 4)) == 4
     put(node, "jobs", retention={"count": 3})
-    until("the metric grows", lambda: metric(node, "sprawl_subscription_lost_messages_total") == 2)
+    until(lambda: metric(node, "sprawl_subscription_lost_messages_total") == 2, "the metric grows")
     assert counts(node) == (3, 2, 2)
     assert post(node, "/v1/topics/jobs:purge", {}).is_success
     assert counts(node) == (0, 0, 2)
@@ -70,7 +70,7 @@ def test_unread_messages_that_expire_are_lost(start: Start, *, is_on_disk: bool)
     if is_on_disk:
         to_disk(node, "jobs")
     until_readable(node, 1)
-    until("they are counted", lambda: counts(node) == (0, 0, 3))
+    until(lambda: counts(node) == (0, 0, 3), "they are counted")
 
 
 def test_backlog_is_an_estimate_until_a_pull_reaches_the_expired_messages(start: Start) -> None:
@@ -85,7 +85,7 @@ def test_backlog_is_an_estimate_until_a_pull_reaches_the_expired_messages(start:
     assert counts(node) is None
     (message,) = pull(node)
     post(node, f"{PATH}:ack", {"ack_ids": [message["ack_id"]]})
-    until("it is counted", lambda: counts(node) == (0, 0, 1))
+    until(lambda: counts(node) == (0, 0, 1), "it is counted")
 
 
 def test_held_messages_are_counted_after_a_restart(start: Start) -> None:
@@ -96,7 +96,7 @@ def test_held_messages_are_counted_after_a_restart(start: Start) -> None:
     post(node, f"{PATH}:nack", {"ack_ids": [first["ack_id"]]})
     node.kill()
     node.start()
-    until("they are counted", lambda: counts(node) == (4, 0, 0))
+    until(lambda: counts(node) == (4, 0, 0), "they are counted")
     assert (ask(node, PATH)["held"], pull(node)) == (3, [])
 
 
@@ -109,7 +109,7 @@ def test_a_loss_is_not_counted_again_after_a_restart(start: Start) -> None:
     node.kill()
     node.start()
     put(node, "jobs", retention={"count": 2})
-    until("two are removed", lambda: partition(node, "jobs")["low_offset"] == 2)
+    until(lambda: partition(node, "jobs")["low_offset"] == 2, "two are removed")
     assert ask(node, PATH)["lost"] == 2
     node.stop()
     node.start()

@@ -12,7 +12,7 @@ import pytest
 import websockets
 
 from sprawl.limits import RECORD_HEADERS_COUNT_MAX, SUBSCRIPTION_HELD_MAX
-from tests.contract.tier_calls import (
+from tests.support.api.tiers import (
     START,
     WAIT_S,
     Start,
@@ -23,9 +23,9 @@ from tests.contract.tier_calls import (
     publish_lines,
     put,
     to_disk,
-    until,
 )
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 
 def _call(node: NodeProcess, method: str, path: str, body: object = None) -> httpx.Response:
@@ -187,7 +187,7 @@ def test_final_attempt_lease_survives_crash(start: Start) -> None:
     assert _stats(node, "work")["dead"] == 0
     assert _settle(node, "extend", "work", [left], lease_s=0.1) == ["ok"]
     path = "/v1/topics/work.dead/messages"
-    until("the message is dead-lettered", lambda: _texts(ask(node, path)["messages"]) == ["left"])
+    until(lambda: _texts(ask(node, path)["messages"]) == ["left"], "the message is dead-lettered")
 
 
 def test_catch_all_subscription_excludes_its_own_dead_letters(start: Start) -> None:
@@ -199,8 +199,8 @@ def test_catch_all_subscription_excludes_its_own_dead_letters(start: Start) -> N
     for name, messages in taken.items():
         assert _settle(node, "term", name, messages) == ["ok"]
         until(
-            "the dead letter is stored",
             lambda name=name: _dead_letters(node, f"{name}.dead") == ["a1"],
+            "the dead letter is stored",
         )
     publish_lines(node, "last", [{"payload": "last"}])
     assert {message["topic"] for message in _pull(node, "all")} == {"named.dead", "last"}
@@ -293,14 +293,14 @@ def test_failing_message_is_dead_lettered(start: Start) -> None:
     (after,) = _pull(node, "work", wait_s=WAIT_S)
     assert after["payload"] == "next" and _settle(node, "term", "work", [after]) == ["ok"]
     path = "/v1/topics/work.dead/messages"
-    until("both dead letters are stored", lambda: len(ask(node, path)["messages"]) == 2)
+    until(lambda: len(ask(node, path)["messages"]) == 2, "both dead letters are stored")
     first, second = ask(node, path)["messages"]
     headers = first["headers"]
     assert (first["base64"], first["key"], headers["of"]) == ("/w==", "a", "mine")
     assert headers["dead-letter-cause"] == "max_attempts" and headers["dead-letter-attempts"] == "2"
     assert ask(node, f"/v1/messages/{headers['dead-letter-origin']}")["topic"] == "jobs"
     assert second["headers"]["dead-letter-cause"] == "terminated"
-    until("all messages are settled", lambda: _stats(node, "work")["cursor"] == 2)
+    until(lambda: _stats(node, "work")["cursor"] == 2, "all messages are settled")
 
 
 def test_dead_letter_drops_excess_headers_and_is_stored_once(start: Start) -> None:
@@ -320,7 +320,7 @@ def test_dead_letter_drops_excess_headers_and_is_stored_once(start: Start) -> No
     assert _texts(letters) == ["many", "few"]
     assert letters[0]["headers"]["dead-letter-origin"] == first[0]["id"]
     assert _settle(node, "nack", "work", letters) == ["ok", "ok"]
-    until("all messages are settled", lambda: ask(node, "/v1/subscriptions/work")["backlog"] == 0)
+    until(lambda: ask(node, "/v1/subscriptions/work")["backlog"] == 0, "all messages are settled")
     assert len(ask(node, "/v1/topics/work.dead/messages")["messages"]) == 2
 
 
@@ -333,7 +333,7 @@ def test_dead_letter_is_stored_after_crash_without_pull(start: Start) -> None:
     node.kill()
     node.start()
     path = "/v1/topics/work.dead/messages"
-    until("the dead letter is stored", lambda: _texts(ask(node, path)["messages"]) == ["a1"])
+    until(lambda: _texts(ask(node, path)["messages"]) == ["a1"], "the dead letter is stored")
     assert _texts(_pull(node, "work")) == ["a2"]
 
 
@@ -356,7 +356,7 @@ def test_dead_letter_always_includes_reason(start: Start) -> None:
     full = {f"own-{number}": "" for number in range(RECORD_HEADERS_COUNT_MAX)}
     publish_lines(node, "jobs", [{"payload": "full", "headers": full}, {"payload": "next"}])
     assert _settle(node, "term", "work", _pull(node, "work"), reason="bad") == ["ok", "ok"]
-    until("all messages are settled", lambda: _stats(node, "work")["cursor"] == 2)
+    until(lambda: _stats(node, "work")["cursor"] == 2, "all messages are settled")
     first, second = ask(node, "/v1/topics/work.dead/messages")["messages"]
     assert (first["payload"], second["payload"]) == ("full", "next")
     assert "own-0" in first["headers"] and first["headers"]["dead-letter-reason"] == "bad"
@@ -384,8 +384,8 @@ def test_consumer_waits_for_new_messages_and_reads_evicted_ones(
         with ThreadPoolExecutor(1) as pool:
             waiting = pool.submit(client.send, pull)
             until(
-                "the consumer is waiting",
                 lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 1,
+                "the consumer is waiting",
             )
             publish_lines(node, "later.new", [{"payload": "hello"}])
             (message,) = waiting.result(WAIT_S).json()["messages"]
@@ -402,7 +402,7 @@ def test_new_messages_do_not_starve_disk_backlog(start: Start) -> None:
         _publish(node, ("", "newer"), ("", "newer"))
         return _texts(_pull(node, "work", max=1)) == ["cold"]
 
-    until("the message on disk is delivered", is_disk_message_delivered)
+    until(is_disk_message_delivered, "the message on disk is delivered")
 
 
 def test_start_time_survives_restart(start: Start) -> None:
@@ -428,11 +428,11 @@ def test_disconnected_long_poll_leases_nothing(start: Start, accept: str) -> Non
         body = json.dumps({"wait_s": WAIT_S})
         waiting.sendall(f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode())
         until(
-            "the consumer is waiting", lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 1
+            lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 1, "the consumer is waiting"
         )
     until(
-        "the consumer is disconnected",
         lambda: ask(node, "/v1/subscriptions/work")["consumers"] == 0,
+        "the consumer is disconnected",
     )
     _publish(node, ("a", "a1"))
     assert _texts(_pull(node, "work")) == ["a1"]
@@ -448,7 +448,7 @@ def test_subscription_and_its_deletion_survive_window_removal(start: Start) -> N
         assert len(_settle(node, "ack", name, _pull(node, name)[:1])) == 1
     assert _call(node, "DELETE", "gone").status_code == 204
     to_disk(node, "jobs")
-    until("the window is deleted", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
+    until(lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1, "the window is deleted")
     for _ in range(2):
         node.kill()
         node.start()
@@ -636,8 +636,8 @@ def test_unread_stream_is_disconnected(start: Start) -> None:
     with socket.create_connection(("127.0.0.1", node.port), timeout=WAIT_S) as stalled:
         stalled.sendall(request.encode())
         until(
-            "the consumer is disconnected",
             lambda: ask(node, "/v1/subscriptions/work")["disconnected"] == 1,
+            "the consumer is disconnected",
         )
         last = b""
         while data := stalled.recv(1 << 20):
@@ -685,8 +685,8 @@ def test_dropped_messages_are_reported_in_every_format(start: Start) -> None:
     details = ask(node, "/v1/subscriptions/pull")
     assert (details["dropped"], details["config"]["on_full"]) == (3, "drop_oldest")
     until(
-        "all are counted",
         lambda: metric(node, "sprawl_subscription_dropped_messages_total") == 9,
+        "all are counted",
     )
 
 
@@ -709,7 +709,7 @@ def test_retention_drops_are_counted_and_reported(start: Start) -> None:
     _subscribe(node, "work")
     for number in range(5):
         _publish(node, ("", f"{number}"))
-    until("the oldest messages are removed", lambda: partition(node, "jobs")["low_offset"] == 3)
+    until(lambda: partition(node, "jobs")["low_offset"] == 3, "the oldest messages are removed")
     response = _call(node, "POST", "work:pull", {}).json()
     assert _texts(response["messages"]) == ["3", "4"]
     (gap,) = response["gaps"]
@@ -764,7 +764,7 @@ def test_node_acknowledges_automatically_without_explicit_acks(start: Start) -> 
     for mode in ("auto", "none"):
         _subscribe(node, mode, ack=mode)
         assert _texts(_pull(node, mode)) + _texts(_pull(node, mode, wait_s=WAIT_S)) == ["a1", "a2"]
-        until("all messages are settled", lambda name=mode: _stats(node, name)["cursor"] == 2)
+        until(lambda name=mode: _stats(node, name)["cursor"] == 2, "all messages are settled")
     _publish(node, ("a", "a3"))
     assert _texts(_pull(node, "none")) == ["a3"]
     node.kill()
@@ -873,7 +873,7 @@ def test_legacy_routes_preserve_work_queue_config(start: Start) -> None:
     assert post(node, "/subscribe", {"topic": "orders.*"}).status_code == 200
     publish_lines(node, "orders.new", [{"payload": "x"}])
     line = b"Received message on topic orders.new: id="
-    until("the delivery is logged", lambda: line in node.log.read_bytes())
+    until(lambda: line in node.log.read_bytes(), "the delivery is logged")
 
 
 def test_subscription_reports_stats(start: Start) -> None:
@@ -894,10 +894,10 @@ def test_subscription_reports_stats(start: Start) -> None:
     put(node, "jobs", retention={"age_s": 3_600})
     assert 0 < ask(node, "/v1/subscriptions/work")["time_to_loss_s"] <= 3_600
     until(
-        "deliveries are counted", lambda: metric(node, "sprawl_subscription_deliveries_total") == 3
+        lambda: metric(node, "sprawl_subscription_deliveries_total") == 3, "deliveries are counted"
     )
-    until("the ack is counted", lambda: metric(node, "sprawl_subscription_acks_total") == 1)
-    until("the backlog is reported", lambda: metric(node, "sprawl_subscription_backlog") == 3)
+    until(lambda: metric(node, "sprawl_subscription_acks_total") == 1, "the ack is counted")
+    until(lambda: metric(node, "sprawl_subscription_backlog") == 3, "the backlog is reported")
     node.kill()
     node.start()
     # Messages blocked on a key are counted only after a pull has scanned them.

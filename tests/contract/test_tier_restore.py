@@ -1,18 +1,25 @@
 """Recover a lost node's uploaded messages from its bucket with ``sprawlctl tier restore``."""
 
 import json
-import os
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 
-from tests.contract.test_cloud_tier import KINDS, cloud, minio_place, s3s_place, to_cloud
-from tests.contract.tier_calls import WAIT_S, Start, ask, partition, post, publish, put, read, tiers
-from tests.faults.node import NodeProcess, StartFailed
+from tests.support.api.tiers import WAIT_S, Start, ask, partition, post, publish, put, read, tiers
+from tests.support.cloud.tier import (
+    KINDS,
+    cloud,
+    minio_place,
+    node_in_directory,
+    restored,
+    s3s_place,
+    to_cloud,
+)
+from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.nodes.sprawlctl import ctl_offline, ctl_tier
 
 __all__ = ["cloud", "minio_place", "s3s_place"]  # fixtures
 
@@ -20,36 +27,11 @@ LOST_OFFSETS = 1 << 24
 pytestmark = pytest.mark.parametrize("kind", KINDS)
 
 
-def ctl(cloud: dict[str, str], *arguments: str) -> "subprocess.CompletedProcess[str]":
-    kept = {k: v for k, v in os.environ.items() if not k.startswith(("SPRAWL_", "MINIO_"))}
-    return subprocess.run(
-        [sys.executable, "-m", "sprawl.cli.ctl", *arguments],
-        capture_output=True, text=True, check=False, timeout=120, env=kept | cloud,
-    )  # fmt: skip
-
-
-def tier(cloud: dict[str, str], *arguments: str) -> "subprocess.CompletedProcess[str]":
-    return ctl(cloud, "tier", *arguments, "-o", "json")
-
-
 def sub(node: NodeProcess, topic: str, *options: str) -> "subprocess.CompletedProcess[str]":
     """Read a whole topic, one line per message."""
-    return ctl({}, "sub", topic, "-n", node.url, "--from=earliest", "-e", "-o=ndjson", *options)
-
-
-def restored(cloud: dict[str, str], path: Path, port: int) -> dict[str, Any]:
-    done = tier(cloud, "restore", "--path", str(path), "--bindPort", str(port))
-    assert done.returncode == 0, done.stderr
-    found = json.loads(done.stdout)
-    assert isinstance(found, dict)
-    return found
-
-
-def another(node: NodeProcess, path: Path) -> NodeProcess:
-    """Start a node with the same settings and a different directory."""
-    other = NodeProcess(path, path.with_suffix(".log"), node.settings)
-    other.fork_server = node.fork_server
-    return other
+    return ctl_offline(
+        {}, "sub", topic, "-n", node.url, "--from=earliest", "-e", "-o=ndjson", *options
+    )
 
 
 def messages(node: NodeProcess, topic: str) -> list[dict[str, Any]]:
@@ -72,9 +54,9 @@ def test_uploaded_messages_are_restored_and_rest_is_a_gap(
     kept, config = messages(node, "a"), ask(node, "/v1/topics/a")["config"]
     publish(node, "b", 2)  # on disk but never uploaded
     node.kill()
-    assert tier(cloud, "verify").returncode == 0
+    assert ctl_tier(cloud, "verify").returncode == 0
 
-    with another(node, tmp_path / "again") as new:
+    with node_in_directory(node, tmp_path / "again") as new:
         report = restored(cloud, new.directory, new.bind_port)
         assert (report["records"], report["topics"], report["unfinished_builds"]) == (43, 2, 0)
         assert report["recovery_point"] >= max(message["timestamp"] for message in kept)[:19]
@@ -109,7 +91,7 @@ def test_restored_node_uploads_and_can_be_restored_again(
     to_cloud(node, "a")
     node.kill()
     for life in range(1, 3):
-        node = another(node, tmp_path / f"life-{life}")
+        node = node_in_directory(node, tmp_path / f"life-{life}")
         with node:
             report = restored(cloud, node.directory, node.bind_port)
             assert report["records"] == 10 * life
@@ -130,7 +112,7 @@ def test_restored_node_uploads_and_can_be_restored_again(
             publish(node, "a", 1)
             assert partition(node, "a")["high_offset"] == end + 1
             node.kill()
-        done = tier(cloud, "verify")
+        done = ctl_tier(cloud, "verify")
         assert done.returncode == 0, done.stderr
         assert json.loads(done.stdout)["records"] == 10 * (life + 1)
 
@@ -143,7 +125,10 @@ def test_first_restored_node_to_start_owns_bucket(
     publish(node, "a", 3)
     to_cloud(node, "a")
     assert node.stop() == 0
-    with another(node, tmp_path / "first") as first, another(node, tmp_path / "second") as second:
+    with (
+        node_in_directory(node, tmp_path / "first") as first,
+        node_in_directory(node, tmp_path / "second") as second,
+    ):
         for one in (first, second):
             restored(cloud, one.directory, one.bind_port)
         # A restore alone does not transfer bucket ownership.
@@ -176,7 +161,7 @@ def test_subscription_positions_are_restored(
     assert [message["offset"] for message in pulled(node, 2)] == [0, 1]
     to_cloud(node, "a")
     node.kill()
-    with another(node, tmp_path / "again") as new:
+    with node_in_directory(node, tmp_path / "again") as new:
         restored(cloud, new.directory, new.bind_port)
         new.start()
         assert ask(new, "/offsets/a/g")["committed_offset"] == 2

@@ -16,7 +16,7 @@ import pytest
 from sprawl.clock import SystemClock
 from sprawl.log.store.filesystem import file_system_warning
 from sprawl.log.store.log_store import FORMAT, LogStore, counter
-from tests.contract.tier_calls import (
+from tests.support.api.tiers import (
     Start,
     ask,
     content,
@@ -33,10 +33,10 @@ from tests.contract.tier_calls import (
     read,
     tiers,
     to_disk,
-    until,
 )
-from tests.faults.node import NodeProcess, StartFailed
-from tests.ports import free_port
+from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 
 def test_message_counts_in_one_tier_and_stats_survive_restart(start: Start) -> None:
@@ -158,7 +158,7 @@ def test_disk_retention_survives_crash(
         publish(node, "a", 5)
         to_disk(node, "a")
     put(node, "a", retention=retention)
-    until("the oldest messages are removed", lambda: offsets(node, "a") == left)
+    until(lambda: offsets(node, "a") == left, "the oldest messages are removed")
     held = partition(node, "a")
     assert (held["low_offset"], held["high_offset"]) == (left[0], 20)
     assert held["tiers"]["disk"]["messages"] == len(left) == ask(node, "/store")["disk"]["messages"]
@@ -167,7 +167,7 @@ def test_disk_retention_survives_crash(
     assert gone.json()["code"] == "offset_expired" and gone.json()["cursor"]
     # Relaxing retention does not bring back removed messages.
     put(node, "a", retention={"count": 0, "bytes": 0})
-    until("the log start offset is synced", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
+    until(lambda: metric(node, "sprawl_unsynced_bytes") == 0, "the log start offset is synced")
     assert node.stop() == 0
     node.start()
     assert offsets(node, "a") == left and read(node, "a", "offset:2").status_code == 410
@@ -188,8 +188,8 @@ def test_age_retention_deletes_all_windows(start: Start) -> None:
     to_disk(node, "keeps")
 
     # No 410 is returned, even if retention removes messages during a disk read.
-    until("nothing is left", lambda: offsets(node, "a") == [])
-    until("the window is deleted", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
+    until(lambda: offsets(node, "a") == [], "nothing is left")
+    until(lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1, "the window is deleted")
     assert ask(node, "/store")["disk"]["messages"] == 1
     publish(node, "a", 1)
     for _ in range(2):
@@ -211,7 +211,7 @@ def test_a_disk_tier_without_windows_has_no_bytes(start: Start) -> None:
     assert tiers(node)["disk"]["bytes"] > 0
     put(node, "a", retention={"age_s": 1})
     for _ in range(2):
-        until("all windows are deleted", lambda: tiers(node)["disk"]["windows"] == 0)
+        until(lambda: tiers(node)["disk"]["windows"] == 0, "all windows are deleted")
         held = tiers(node)["disk"]
         assert (held["messages"], held["bytes"], held["windows"]) == (0, 0, 0)
         assert ask(node, "/store")["disk"]["used_bytes"] == 0
@@ -225,8 +225,8 @@ def test_windows_of_expired_messages_are_deleted(start: Start) -> None:
     publish(node, "a", 20)
     to_disk(node, "a")
     assert ask(node, "/store")["disk"]["messages"] == 20
-    until("the messages expire", lambda: ask(node, "/store")["disk"]["messages"] == 0)
-    until("the window is deleted", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
+    until(lambda: ask(node, "/store")["disk"]["messages"] == 0, "the messages expire")
+    until(lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1, "the window is deleted")
     node.kill()
     node.start()
     assert offsets(node, "a") == []
@@ -241,8 +241,8 @@ def test_oldest_disk_timestamp_belongs_to_readable_message(start: Start) -> None
     since = publish_separately(node, "a", [1, 1, 3600])
     to_disk(node, "a")
     until(
-        "the first two messages expire",
         lambda: partition(node, "a")["tiers"]["disk"]["oldest"] == since[2],
+        "the first two messages expire",
     )
 
 
@@ -255,7 +255,7 @@ def test_idle_topic_does_not_pin_data_removed_by_retention(start: Start) -> None
         to_disk(node, "busy")
         assert partition(node, "quiet")["tiers"]["disk"]["messages"] == number + 1
     # Disk statistics lag by up to a second.
-    until("disk statistics are updated", lambda: tiers(node)["disk"]["stored_bytes"] > 1_000_000)
+    until(lambda: tiers(node)["disk"]["stored_bytes"] > 1_000_000, "disk statistics are updated")
     before = ask(node, "/store")["disk"]
     put(node, "busy", retention={"count": 10})
     assert post(node, "/store/compact", {}).status_code == 200
@@ -289,7 +289,7 @@ def test_idle_topic_does_not_pin_expired_data(start: Start) -> None:
         return shown["messages"] == 1 and shown["used_bytes"] < 100_000
 
     for _ in range(2):
-        until("the space of expired messages is reclaimed", is_clean)
+        until(is_clean, "the space of expired messages is reclaimed")
         assert offsets(node, "quiet") == [0]
         assert offsets(node, "busy") == []
         node.kill()
@@ -329,11 +329,11 @@ def test_expired_messages_are_not_counted_after_restart(start: Start, is_orderly
             assert node.stop() == 0
         else:
             node.kill()
-        until("the first messages expire", lambda: time.time() > over_s)  # noqa: B023
+        until(lambda: time.time() > over_s, "the first messages expire")  # noqa: B023
         node.start()
         live += [first + 1, first + 2, first + 4]
         wanted = {len(live)}
-        until("counts exclude expired messages", lambda: counts(node, "a") == wanted)  # noqa: B023
+        until(lambda: counts(node, "a") == wanted, "counts exclude expired messages")  # noqa: B023
         assert offsets(node, "a") == live
     assert partition(node, "a")["low_offset"] == 0
 
@@ -346,8 +346,8 @@ def test_topic_ttl_at_publish_time_survives_crash(start: Start) -> None:
         publish(node, "a", 1)
     node.kill()
     node.start()
-    until("the middle message expires", lambda: offsets(node, "a") == [0, 2])
-    until("counts exclude expired messages", lambda: counts(node, "a") == {2})
+    until(lambda: offsets(node, "a") == [0, 2], "the middle message expires")
+    until(lambda: counts(node, "a") == {2}, "counts exclude expired messages")
     # A later crash does not bring the message back either.
     node.kill()
     node.start()
@@ -361,7 +361,7 @@ def test_expired_messages_do_not_count_toward_retention(start: Start, tier: str)
     publish_lines(node, "a", publish_with_ttls(0, 0, 0, 0, 1, 1, 1))
     if tier == "disk":
         to_disk(node, "a")
-    until("three messages expire", lambda: counts(node, "a") == {4})
+    until(lambda: counts(node, "a") == {4}, "three messages expire")
     if tier == "disk":
         node.kill()
         node.start()
@@ -370,7 +370,7 @@ def test_expired_messages_do_not_count_toward_retention(start: Start, tier: str)
     assert post(node, "/store/compact", {}).status_code == 200
     assert offsets(node, "a") == [0, 1, 2, 3, 7, 8, 9]
     publish(node, "a", 2)
-    until("the oldest messages are removed", lambda: offsets(node, "a") == [2, 3, 7, 8, 9, 10, 11])
+    until(lambda: offsets(node, "a") == [2, 3, 7, 8, 9, 10, 11], "the oldest messages are removed")
     assert counts(node, "a") == {7}
 
 
@@ -382,7 +382,7 @@ def test_read_from_earliest_starts_at_first_retained_message(start: Start) -> No
     with ThreadPoolExecutor(1) as threads:
         url = f"{node.url}/v1/topics/a/messages?from=earliest&key=k&wait=30"
         response = threads.submit(httpx.get, url, timeout=60)
-        until("the read is waiting", lambda: metric(node, "sprawl_fetch_requests_total") > reads)
+        until(lambda: metric(node, "sprawl_fetch_requests_total") > reads, "the read is waiting")
         plain: dict[str, object] = {"payload": "x"}
         publish_lines(node, "a", [*[plain] * 9, {"payload": "x", "key": "k"}])
         assert response.result().status_code == 200, response.result().text
@@ -398,7 +398,7 @@ def test_small_read_skips_long_run_of_expired_messages(start: Start) -> None:
         url = f"{node.url}/v1/topics/a/messages?from=offset:1&limit=1"
         return [message["offset"] for message in httpx.get(url).json()["messages"]]
 
-    until("the messages expire", lambda: found() != [1])
+    until(lambda: found() != [1], "the messages expire")
     assert found() == [2_501]
 
 
@@ -449,16 +449,16 @@ def fill(node: NodeProcess, topic: str, count: int) -> int | None:
 def test_full_disk_tier_rejects_publishes_until_space_is_freed(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_MAX_SIZE=BOUND)
     put(node, "a", retention={"count": 0})
-    until("publishes are rejected", lambda: fill(node, "a", 4) == 507)
+    until(lambda: fill(node, "a", 4) == 507, "publishes are rejected")
     assert tiers(node)["disk"]["state"] == "refusing"
     until(
-        "the rejection is logged", lambda: "publishes are rejected with 507" in node.log.read_text()
+        lambda: "publishes are rejected with 507" in node.log.read_text(), "the rejection is logged"
     )
     assert read(node, "a").status_code == 200
     assert metric(node, "sprawl_disk_refuses") == 1
     put(node, "a", retention={"count": 1})
     to_disk(node, "a")
-    until("a publish is accepted", lambda: fill(node, "a", 1) is None)
+    until(lambda: fill(node, "a", 1) is None, "a publish is accepted")
     assert tiers(node)["disk"]["state"] == "ok"
     assert "the disk tier has space again" in node.log.read_text()
 
@@ -476,7 +476,7 @@ def test_fast_publisher_cannot_exceed_size_limit(start: Start) -> None:
         return float(tiers(node)["disk"]["stored_bytes"]) / int(BOUND)
 
     # Disk statistics lag by up to a second.
-    until("disk statistics are updated", lambda: stored() >= 0.95)
+    until(lambda: stored() >= 0.95, "disk statistics are updated")
     assert stored() < 1
 
 
@@ -504,7 +504,7 @@ def test_topic_can_drop_oldest_at_size_limit(start: Start) -> None:
         assert fill(node, "a", 8) in (None, 503, 507)
         return metric(node, "sprawl_disk_windows_dropped_total") > 0
 
-    until("the oldest are dropped", dropped)
+    until(dropped, "the oldest are dropped")
     assert metric(node, "sprawl_evicted_messages_total") > 0
     low = partition(node, "a")["low_offset"]
     assert low > 0 and read(node, "a", "offset:0").status_code == 410

@@ -16,9 +16,9 @@ from sprawl.limits import RESERVE_CONNECTIONS_MAX
 from sprawl.node.port_owner import owner_line
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
-from tests.cluster.conftest import until
-from tests.contract.wire import request
-from tests.tls import Authority, TlsNode
+from tests.support.api.raw_http import request
+from tests.support.polling import until
+from tests.support.security.tls import Authority, TlsNode
 
 
 @pytest.fixture(scope="module")

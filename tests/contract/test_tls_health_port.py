@@ -4,8 +4,8 @@ import httpx
 
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
-from tests.cluster.conftest import until
-from tests.tls import TlsNode
+from tests.support.polling import until
+from tests.support.security.tls import TlsNode
 
 
 def plain_metrics_url(https):

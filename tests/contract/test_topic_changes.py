@@ -9,8 +9,8 @@ import httpx
 import pytest
 
 from sprawl.limits import PARTITIONS_MAX, READ_TOPICS_MAX
-from tests.contract.tier_calls import metric, to_disk, until
-from tests.contract.topic_reads import (
+from tests.support.api.tiers import metric, to_disk
+from tests.support.api.topic_reads import (
     ACCEPT,
     BATCH,
     STREAMS,
@@ -21,6 +21,7 @@ from tests.contract.topic_reads import (
     resize,
     take,
 )
+from tests.support.polling import until
 
 
 @pytest.fixture
@@ -99,7 +100,7 @@ def test_a_long_poll_wakes_for_a_new_partition(node, http, topic):
     before = metric(node, "sprawl_fetch_requests_total")
     with ThreadPoolExecutor(1) as pool:
         poll = pool.submit(httpx.get, f"{node.url}{path}?wait=30", timeout=60)
-        until("the poll waits", lambda: metric(node, "sprawl_fetch_requests_total") > before)
+        until(lambda: metric(node, "sprawl_fetch_requests_total") > before, "the poll waits")
         resize(http, topic, 4)
         http.post(f"{path}?partition=3", content="x")
         assert [message["partition"] for message in poll.result().json()["messages"]] == [3]
@@ -149,7 +150,7 @@ def test_a_legacy_subscription_logs_deliveries_of_a_recreated_topic(node, http, 
         return node.log.read_text().count(topic) > before
 
     before = node.log.read_text().count(topic)
-    until("a delivery is logged", is_logged)
+    until(is_logged, "a delivery is logged")
 
 
 def test_a_consumer_stream_follows_its_topic_and_ends_with_its_subscription(http, topic):

@@ -4,8 +4,9 @@ from uuid import uuid4
 
 import pytest
 
-from tests.contract.test_queue_combinations import Queue
-from tests.contract.tier_calls import ask, offsets, post, publish, put, to_disk, until
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import ask, offsets, post, publish, put, to_disk
+from tests.support.polling import until
 
 
 @pytest.fixture
@@ -54,7 +55,7 @@ def test_partial_purge_never_moves_back_and_retention_continues(node, topic):
         post(node, f"/v1/topics/{topic}:purge", {"below": [below]}).raise_for_status()
         assert offsets(node, topic) == [2, 3, 4]
     put(node, topic, retention={"count": 1})
-    until("retention applies", lambda: offsets(node, topic) == [4])
+    until(lambda: offsets(node, topic) == [4], "retention applies")
 
 
 @pytest.mark.parametrize(

@@ -8,11 +8,11 @@ import pytest
 
 from sprawl.client.routing import slot_of
 from sprawl.limits import TOPIC_BYTES_MAX
-from tests.contract.queue_calls import Queue
-from tests.contract.test_cloud_tier import settings_of, to_cloud
-from tests.contract.test_sprawlctl import ctl
-from tests.contract.tier_calls import to_disk
-from tests.contract.topic_reads import drain, publish_keyed, read_pages, resize
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import to_disk
+from tests.support.api.topic_reads import drain, publish_keyed, read_pages, resize
+from tests.support.cloud.tier import settings_of, to_cloud
+from tests.support.nodes.sprawlctl import ctl_at
 
 
 @pytest.fixture
@@ -84,11 +84,11 @@ def test_sprawlctl_restores_beside_the_new_topic(node, http, topic):
     old = publish_keyed(http, topic, "old", 2)
     delete(http, topic)
     publish_keyed(http, topic, "new", 1)
-    (row,) = json.loads(ctl(node.url, "topic", "ls", topic, "--deleted", "-o", "json").stdout)
-    rejected = ctl(node.url, "topic", "undelete", topic)
+    (row,) = json.loads(ctl_at(node.url, "topic", "ls", topic, "--deleted", "-o", "json").stdout)
+    rejected = ctl_at(node.url, "topic", "undelete", topic)
     assert rejected.returncode != 0
     assert "--rename" in rejected.stderr
-    done = ctl(
+    done = ctl_at(
         node.url, "topic", "undelete", topic, "--id", row["topic_id"], "--rename", "-o", "json"
     )
     name = json.loads(done.stdout)["name"]

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.contract.tier_calls import Start, until
+from tests.support.api.tiers import Start
+from tests.support.polling import until
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -18,7 +19,7 @@ def test_each_acknowledged_message_is_looked_up_by_receipt(
 
     node = start()
     with witness(node.port, "/v1/topics/t/messages") as seen:
-        until("some are acknowledged", lambda: len(seen.batches) >= 3)
+        until(lambda: len(seen.batches) >= 3, "some are acknowledged")
     assert seen.lost() == 0
     first, second, *_ = seen.batches
     first[min(first)] = "another text"

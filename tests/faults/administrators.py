@@ -16,7 +16,7 @@ from typing import Any, Final
 import httpx
 
 from tests.faults.history import Content, Event, History, now, outcome_of
-from tests.faults.spaces import Space
+from tests.support.system.namespaces import Space
 
 _CLIENTS_OF_NODE: Final = 2
 _PAUSE_S_MAX: Final = 0.2

@@ -9,8 +9,9 @@ import random
 import statistics
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -20,18 +21,19 @@ from typing import Any, Final, Self
 import httpx
 
 from sprawl._native import topic_id_parse
-from tests.cluster.sharded import until_settled
 from tests.faults.administration import CHANGES
 from tests.faults.administrators import Administrators
-from tests.faults.bucket import moved_offsets, settings_of
 from tests.faults.checker import EPOCHS, Report, check
-from tests.faults.files import Ranges, held_offsets
+from tests.faults.faults import Partition, Shape
 from tests.faults.harness import FORM, note_result
 from tests.faults.history import History, Publish, now, read_records
-from tests.faults.node import NodeProcess
 from tests.faults.resumption import pauses_s
-from tests.faults.spaces import Network, Space
 from tests.faults.workload import Plan, Workload
+from tests.support.cloud.queries import moved_offsets, settings_of
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import until_settled
+from tests.support.storage.files import Ranges, held_offsets
+from tests.support.system.namespaces import Network, Space
 
 LEVEL: Final = "quorum-disk"
 # Allows for elections and restarts on a busy machine.
@@ -56,6 +58,7 @@ _AGES: Final = ("SPRAWL_STORAGE_MEMORY_TO_DISK_AGE", "SPRAWL_STORAGE_DISK_TO_CLO
 _DEATHS: Final = ("was declared dead", "is connected but does not respond to gossip")
 _TRANSFERRING: Final = ("transferring", "transferring-fast-janitor")
 _RETURN: Final = "responds to gossip again"
+Cuts = Sequence[tuple[NodeProcess, Sequence[NodeProcess]]]
 
 
 class Cluster:
@@ -495,3 +498,14 @@ def held_by(copies: int, replicas: Iterable[Ranges]) -> Ranges:
         else:
             found.append((offset, offset + 1))
     return found
+
+
+@contextmanager
+def partitioned(cluster: Cluster, cuts: Cuts, shape: Shape = "silence") -> Iterator[None]:
+    """Partition each node from the peers listed with it."""
+    with ExitStack() as stack:
+        for node, others in cuts:
+            spaces = [cluster.spaces[other.name] for other in others]
+            fault = Partition(cluster.history, shape, spaces)
+            stack.enter_context(fault.active(cluster.spaces[node.name]))
+        yield

@@ -23,14 +23,14 @@ from typing import Final, Generic, Literal, TypeVar
 
 import psutil
 
-from tests.faults.command import run
 from tests.faults.history import History
-from tests.faults.node import NodeProcess
-from tests.faults.processor import new_quota
-from tests.faults.s3_proxy import Rule, S3Proxy
-from tests.faults.spaces import RESET, Space
-from tests.faults.volume import Volume
-from tests.needs import monotone_clock
+from tests.support.cloud.s3_proxy import Rule, S3Proxy
+from tests.support.needs import monotone_clock
+from tests.support.nodes.process import NodeProcess
+from tests.support.system.command import run
+from tests.support.system.cpu_quota import new_quota
+from tests.support.system.namespaces import RESET, Space
+from tests.support.system.volume import Volume
 
 # While another node is offline, removal is rejected until its replicas are reassigned.
 _REMOVAL_S: Final = 180

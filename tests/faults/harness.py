@@ -18,10 +18,10 @@ import httpx
 
 from sprawl._native import topic_id_parse
 from tests.faults.checker import Report, check
-from tests.faults.files import held_offsets
 from tests.faults.history import History, now, read_records
-from tests.faults.node import NodeProcess
 from tests.faults.workload import Plan, Workload
+from tests.support.nodes.process import NodeProcess
+from tests.support.storage.files import held_offsets
 
 FORM: Final = os.environ.get("SPRAWL_FAULTS", "test")
 LEVEL: Final = os.environ.get("SPRAWL_FAULTS_LEVEL", "disk")

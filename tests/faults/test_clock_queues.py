@@ -5,11 +5,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.contract.queue_calls import Queue
-from tests.contract.tier_calls import ask, until
 from tests.faults.faults import set_clock
-from tests.faults.node import NodeProcess
-from tests.needs import faked_clock, faketime
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import ask
+from tests.support.needs import faked_clock, faketime
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("faketime")]
 
@@ -38,7 +39,7 @@ def test_jobs_are_not_delivered_early_once_the_clock_is_corrected(tmp_path):
             assert node.stop() == 0
             set_clock(clock, offset_s)
             node.start()
-        until("the clock is suspect", lambda: ask(node, "/v1/node")["clock"]["suspect"])
+        until(lambda: ask(node, "/v1/node")["clock"]["suspect"], "the clock is suspect")
 
         queue.publish("later time", at=after(3_600))
         queue.publish("past", at=after(-60))

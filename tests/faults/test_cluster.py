@@ -31,9 +31,9 @@ from tests.faults.faults import (
 )
 from tests.faults.harness import FORM, note_result, per_form
 from tests.faults.history import Epochs, read_records
-from tests.faults.node import NodeProcess
 from tests.faults.planted import REPLICAS_BUGS
-from tests.faults.volume import Volume
+from tests.support.nodes.process import NodeProcess
+from tests.support.system.volume import Volume
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 

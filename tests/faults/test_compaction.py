@@ -18,13 +18,13 @@ from typing import Final
 import httpx
 import pytest
 
-from tests.contract.tier_calls import metric
 from tests.faults.checker import Report, check
 from tests.faults.faults import SyscallKill
 from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.history import History, Poll, Publish, Record, read_records
-from tests.faults.test_corruption import Kept
+from tests.faults.saved_directory import SavedDirectory
 from tests.faults.workload import Plan, Workload
+from tests.support.api.tiers import metric
 
 pytestmark = [
     pytest.mark.fault,
@@ -47,7 +47,7 @@ class Compaction:
     published_count = 100
     """Messages published in each case before the fault is armed."""
 
-    def __init__(self, kept: Kept) -> None:
+    def __init__(self, kept: SavedDirectory) -> None:
         self._kept = kept
         self._harness = kept.harness
         self._folder = kept.harness.folder
@@ -140,7 +140,7 @@ class Cleaning(Compaction):
     # Enough that the retained messages are a small part of their window.
     published_count = 800
 
-    def __init__(self, kept: Kept) -> None:
+    def __init__(self, kept: SavedDirectory) -> None:
         super().__init__(kept)
         self._cleaned = 0.0
         self._quiet: list[str] = []
@@ -165,7 +165,7 @@ class Cleaning(Compaction):
 class Move(Compaction):
     """A repeatable upload of a fixed directory to a bucket."""
 
-    def __init__(self, kept: Kept, bucket: Path) -> None:
+    def __init__(self, kept: SavedDirectory, bucket: Path) -> None:
         super().__init__(kept)
         self._bucket = bucket
         self._has_objects = False
@@ -214,7 +214,7 @@ def _require_newest(records: Iterable[Record], report: Report) -> None:
 
 
 def test_a_crash_at_any_syscall_of_a_compaction_loses_nothing(harness: Harness) -> None:
-    _die_everywhere(harness, Compaction(Kept(harness, is_clean=True)), "compaction")
+    _die_everywhere(harness, Compaction(SavedDirectory(harness, is_clean=True)), "compaction")
 
 
 def test_a_crash_at_any_syscall_of_a_cleaning_loses_nothing(harness: Harness) -> None:
@@ -222,14 +222,14 @@ def test_a_crash_at_any_syscall_of_a_cleaning_loses_nothing(harness: Harness) ->
     response = httpx.post(f"{harness.node.url}/publish", json={"topic": _QUIET, "payload": _QUIET})
     assert response.status_code == 200, response.text
     assert harness.node.stop() == 0
-    _die_everywhere(harness, Cleaning(Kept(harness, is_clean=True)), "cleaning")
+    _die_everywhere(harness, Cleaning(SavedDirectory(harness, is_clean=True)), "cleaning")
 
 
 def test_a_crash_at_any_syscall_of_an_upload_loses_nothing(harness: Harness) -> None:
     bucket = harness.folder / "objects"
     harness.node.settings["SPRAWL_STORAGE_CLOUD_ENABLED"] = "true"
     harness.node.settings["MINIO_ENDPOINT"] = f"file://{bucket}"
-    _die_everywhere(harness, Move(Kept(harness, is_clean=True), bucket), "move")
+    _die_everywhere(harness, Move(SavedDirectory(harness, is_clean=True), bucket), "move")
 
 
 def _die_everywhere(harness: Harness, compaction: Compaction, name_of_it: str) -> None:

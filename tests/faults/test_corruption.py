@@ -5,19 +5,13 @@ The node is alone; tests/cluster/test_repair.py covers repairs from other replic
 """
 
 import random
-import re
-import shutil
 import struct
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import chain
 from pathlib import Path
 
-import httpx
 import pytest
 
-from tests.faults.checker import WARNINGS, Report, check
 from tests.faults.faults import (
     BitFlip,
     Fault,
@@ -25,146 +19,27 @@ from tests.faults.faults import (
     Swap,
     Truncate,
     ZeroTail,
-    copy_sparse,
     written_ranges,
 )
-from tests.faults.files import live_ranges
 from tests.faults.harness import Harness, note_result, per_form
-from tests.faults.history import Event, History, read_events, record_of
-from tests.faults.node import NodeProcess, StartFailed
-from tests.faults.workload import Workload
+from tests.faults.saved_directory import (
+    SavedDirectory,
+)
+from tests.support.storage.files import live_ranges
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
-# The contents of these files are not read at startup.
-_UNREAD_FILES = frozenset({"LOCK", "lock.mdb"})
-# The programs that run the real broker, unlike the model.
-_BROKERS = frozenset({"sprawl", "scrub-at-start"})
 _PAGE_BYTES = 4_096
 _FLIPS_A_START = 20
-# Scrubbing this little data takes under a second.
-_LOOK_S = 20
-_COMPLAINT = re.compile(rb"Z (WARNING|ERROR) ")
 # Well below the journal's capacity, so that it does not wrap.
 _LAST_COMMITS = 20
 
 
-class Kept:
-    """A saved directory from a cleanly stopped node, with checks for the effects of corruption."""
-
-    def __init__(self, harness: Harness, *, is_clean: bool) -> None:
-        self.harness = harness
-        first = harness.begin()
-        first.wait_for(100)
-        first.stop()
-        assert harness.node.stop() == 0
-        # Copy from the previous run. Within one run, a stale copy is indistinguishable from a
-        # crash.
-        self.older = harness.folder / "older"
-        copy_tree(harness.directory, self.older)
-        harness.node.start()
-        self.workload = harness.clients()
-        self.workload.start()
-        self.workload.wait_for(1_000)
-        self.workload.stop()
-        if is_clean:
-            assert harness.node.stop() == 0
-        else:
-            harness.node.kill()
-        self.keep()
-
-    def keep(self) -> None:
-        """Save the current directory and history as the state that ``end`` restores."""
-        self.events: list[Event] = list(read_events(self.harness.history.path))
-        self.records = [record_of(event) for event in self.events]
-        self._whole = self.harness.folder / "whole"
-        shutil.rmtree(self._whole, ignore_errors=True)
-        copy_tree(self.harness.directory, self._whole)
-
-    def files(self) -> list[Path]:
-        """Return the files whose contents matter."""
-        found = sorted(p for p in self.harness.directory.rglob("*") if p.is_file())
-        return [p for p in found if p.name not in _UNREAD_FILES]
-
-    def old(self, file: Path) -> Path:
-        return self.older / file.relative_to(self.harness.directory)
-
-    def end(self, *faults: Fault[Path]) -> None:
-        """Stop the node, revert the faults and restore the directory, undoing any repairs."""
-        self.harness.node.close()
-        for fault in faults:
-            fault.stop()
-        shutil.rmtree(self.harness.directory)
-        copy_tree(self._whole, self.harness.directory)
-
-    def outcome(self) -> tuple[str, Report | None]:
-        """Classify the result as ``refused``, ``named`` (loss reported), ``whole`` or ``wrong``."""
-        node = self.harness.node
-        self._log_at = node.log.stat().st_size
-        refusal = start_failure(node)
-        if refusal is not None:
-            assert refusal.status not in (None, 0) and "Traceback" not in refusal.text, refusal
-            assert refusal.text.strip(), "a refusal says why"
-            return "refused", None
-        self._read.unlink(missing_ok=True)
-        with History(self._read) as history:
-            Workload(node.port, history, self.workload.plan).final_read()
-        found = list(read_events(self._read))
-        report = check(chain(self.records, map(record_of, found)), allows_damage=True)
-        if report.counts.keys() - WARNINGS:
-            return "wrong", report
-        is_named = any(gap[2] == "damaged" for e in found for gap in e["gaps"])
-        if is_named and node.program in _BROKERS:
-            # Doctor must fail whenever a reader gets such a gap.
-            problems = httpx.get(f"{node.url}/v1/cluster?load=true", timeout=60).json()["problems"]
-            assert {"data_lost", "disk_corrupt"} & {one["code"] for one in problems}, problems
-        return ("named" if is_named else "whole"), report
-
-    def served(self) -> set[str]:
-        """The messages that ``outcome`` has read."""
-        return {entry[1] for event in read_events(self._read) for entry in event["seen"]}
-
-    def is_reported(self) -> bool:
-        """Return True if the running node reports a problem by the end of its scrub."""
-        end = time.monotonic() + _LOOK_S
-        while time.monotonic() < end:
-            with self.harness.node.log.open("rb") as log:
-                log.seek(self._log_at)
-                if _COMPLAINT.search(log.read()):
-                    return True
-            time.sleep(0.05)
-        return False
-
-    @property
-    def _read(self) -> Path:
-        return self.harness.folder / "read.jsonl"
-
-
-def start_failure(node: NodeProcess) -> StartFailed | None:
-    """Start a node and return its startup error, or None once it is ready."""
-    try:
-        node.start()
-    except StartFailed as failed:
-        return failed
-    return None
-
-
-def copy_tree(source: Path, target: Path) -> None:
-    """Copy files, preserving holes."""
-    target.mkdir(parents=True)
-    for path in sorted(source.rglob("*")):
-        copy = target / path.relative_to(source)
-        if path.is_dir():
-            copy.mkdir()
-        elif path.is_file():
-            copy_sparse(path, copy)
-
-
 @pytest.fixture(params=["clean", "killed"])
-def kept(harness: Harness, request: pytest.FixtureRequest) -> Kept:
-    return Kept(harness, is_clean=request.param == "clean")
+def kept(harness: Harness, request: pytest.FixtureRequest) -> SavedDirectory:
+    return SavedDirectory(harness, is_clean=request.param == "clean")
 
 
-def harms(kept: Kept, file: Path) -> Iterator[tuple[str, Fault[Path]]]:
+def harms(kept: SavedDirectory, file: Path) -> Iterator[tuple[str, Fault[Path]]]:
     """Yield every B2 corruption for one file."""
     history, size = kept.harness.history, file.stat().st_size
     yield "cut at 0", Truncate(history, 0)
@@ -182,11 +57,11 @@ def harms(kept: Kept, file: Path) -> Iterator[tuple[str, Fault[Path]]]:
 
 
 @pytest.mark.B2
-def test_a_corrupt_file_is_rejected_repaired_or_reported(kept: Kept) -> None:
+def test_a_corrupt_file_is_rejected_repaired_or_reported(kept: SavedDirectory) -> None:
     harm_files(kept)
 
 
-def harm_files(kept: Kept) -> None:
+def harm_files(kept: SavedDirectory) -> None:
     """Apply each corruption to each file, one at a time."""
     outcomes: dict[str, str] = {}
     wrong: list[object] = []
@@ -208,7 +83,7 @@ def harm_files(kept: Kept) -> None:
 @pytest.mark.B1
 def test_a_bit_flip_in_the_journal_of_a_crashed_node_is_reported(harness: Harness) -> None:
     """Every second flip is in the last record, which is followed only by the end marker."""
-    kept = Kept(harness, is_clean=False)
+    kept = SavedDirectory(harness, is_clean=False)
     harness.node.start()
     for _ in range(_LAST_COMMITS):
         # The only producer idles after its first ack, so each of these is a separate commit.
@@ -253,7 +128,7 @@ def flip_bits(harness: Harness, count: int) -> Counter[str]:
     A flip is detected if a read reports its message as a gap, or the node fails to start or logs
     it.
     """
-    kept = Kept(harness, is_clean=True)
+    kept = SavedDirectory(harness, is_clean=True)
     if harness.node.program == "sprawl":
         # Scrub at startup.
         harness.node.program = "scrub-at-start"
@@ -310,7 +185,7 @@ def flip_bits(harness: Harness, count: int) -> Counter[str]:
 
 
 def message_bits(
-    file: Path, kept: Kept, draw: random.Random, count: int
+    file: Path, kept: SavedDirectory, draw: random.Random, count: int
 ) -> Iterator[tuple[int, str]]:
     """Choose one stored bit in each of several acked messages and return it with its message."""
     acked = [e["msg_id"] for e in kept.events if e.get("outcome") == "ok"]

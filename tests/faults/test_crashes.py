@@ -9,8 +9,8 @@ import pytest
 
 from tests.faults.faults import Fault, Kill9, PowerCut
 from tests.faults.harness import FORM, LEVEL, Harness, note_result, per_form
-from tests.faults.node import NodeProcess
-from tests.faults.volume import BYTES_MIN, Volume
+from tests.support.nodes.process import NodeProcess
+from tests.support.system.volume import BYTES_MIN, Volume
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
 # Maximum acks before each crash. The count varies so that crashes hit different states.

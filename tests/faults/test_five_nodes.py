@@ -7,7 +7,6 @@ import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import combinations
 from pathlib import Path
@@ -16,11 +15,11 @@ from typing import Final
 import httpx
 import pytest
 
-from tests.cluster.sharded import until_settled
-from tests.faults.cluster import REFUSES_S, RESUMES_S, Cluster, assert_in_time
-from tests.faults.faults import Kill9, Partition, Removal, Shape
+from tests.faults.cluster import REFUSES_S, RESUMES_S, Cluster, Cuts, assert_in_time, partitioned
+from tests.faults.faults import Kill9, Removal
 from tests.faults.harness import FORM, per_form
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import until_settled
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
@@ -32,8 +31,6 @@ _HOLD_S: Final = (1, 6)
 
 # Idle timeout of a peer connection.
 _NOTICED_S: Final = 4
-
-Cuts = Sequence[tuple[NodeProcess, Sequence[NodeProcess]]]
 
 
 @pytest.fixture
@@ -47,17 +44,6 @@ def five(tmp_path: Path, seed: int, program: str) -> Iterator[Cluster]:
         # Keep the total load the same as with three nodes.
         cluster.begin(producers=1, readers=2, topics=1, pace_s=0.04)
         yield cluster
-
-
-@contextmanager
-def cut(cluster: Cluster, cuts: Cuts, shape: Shape = "silence") -> Iterator[None]:
-    """Partition each node from the peers listed with it."""
-    with ExitStack() as stack:
-        for node, others in cuts:
-            spaces = [cluster.spaces[other.name] for other in others]
-            fault = Partition(cluster.history, shape, spaces)
-            stack.enter_context(fault.active(cluster.spaces[node.name]))
-        yield
 
 
 def halves(two: Sequence[NodeProcess], three: Sequence[NodeProcess]) -> Cuts:
@@ -80,7 +66,7 @@ def minority(cluster: Cluster, *, has_coordinator: bool) -> Cuts:
 
 def split(cluster: Cluster, cuts: Cuts) -> None:
     """Check that the majority continues and the minority rejects publishes."""
-    with cut(cluster, cuts):
+    with partitioned(cluster, cuts):
         # Each minority node may briefly assume that the other still reaches the majority.
         cluster.time_refusals([node for node, _ in cuts], watched_s=_NOTICED_S)
         cluster.wait_for(_ACKS, cuts[0][1])
@@ -93,7 +79,7 @@ def bridge(cluster: Cluster) -> None:
     # Nodes that lost their assignments in earlier partitions must be voters again.
     cluster.start_all()
     a, b, c, d, _ = cluster.draw.sample(cluster.nodes, 5)
-    with cut(cluster, halves([a, b], [c, d])):
+    with partitioned(cluster, halves([a, b], [c, d])):
         # Allow time to detect the partition. Until then, slots may still have a majority.
         time.sleep(_NOTICED_S)
         cluster.wait_for(_ACKS)
@@ -110,14 +96,14 @@ def hold(cluster: Cluster, cuts: Cuts) -> None:
 
     A slot leader may be unable to reach the Raft leader.
     """
-    with cut(cluster, cuts):
+    with partitioned(cluster, cuts):
         # Duration of the fault.
         time.sleep(cluster.draw.uniform(*_HOLD_S))
 
 
 def one_way(cluster: Cluster, node: NodeProcess) -> None:
     others = cluster.others(node)
-    with cut(cluster, [(node, others)], cluster.draw.choice(["mute", "deaf"])):
+    with partitioned(cluster, [(node, others)], cluster.draw.choice(["mute", "deaf"])):
         cluster.time_refusals([node], is_alone=True)
         cluster.wait_for(_ACKS, others)
         cluster.wait_until_refused(node, is_alone=True)
@@ -126,7 +112,7 @@ def one_way(cluster: Cluster, node: NodeProcess) -> None:
 def flap(cluster: Cluster) -> None:
     cuts = minority(cluster, has_coordinator=True)
     for _ in range(_FLAPS):
-        with cut(cluster, cuts):
+        with partitioned(cluster, cuts):
             # Flap the links once a second.
             time.sleep(1)
         time.sleep(1)
@@ -190,7 +176,7 @@ def test_concurrent_crashes_partitions_removal_and_replacement(five: Cluster) ->
         five.start_all()
         five.wait_for(_ACKS)
         gone, killed, lonely, *others = five.draw.sample(five.nodes, 5)
-        with cut(five, [(lonely, five.others(lonely))]), ThreadPoolExecutor() as threads:
+        with partitioned(five, [(lonely, five.others(lonely))]), ThreadPoolExecutor() as threads:
             removal = threads.submit(Removal(five.history, by=others[0]).start, gone)
             # Randomize the kill to fall before or after the removal commits.
             time.sleep(five.draw.uniform(0, 1))

@@ -8,7 +8,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.faults.fork_server import Forked, ForkServer
+from tests.support.nodes.fork_server import Forked, ForkServer
 
 
 def forked(fork_server: ForkServer, log: Path, code: str, *arguments: str, **env: str) -> Forked:

@@ -5,9 +5,9 @@ import pytest
 
 from tests.faults.faults import DiskFull
 from tests.faults.harness import Harness, per_form
-from tests.faults.node import NodeProcess
-from tests.faults.volume import Volume
 from tests.faults.workload import Workload
+from tests.support.nodes.process import NodeProcess
+from tests.support.system.volume import Volume
 
 pytestmark = [
     pytest.mark.fault,

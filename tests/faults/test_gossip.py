@@ -15,7 +15,7 @@ import pytest
 
 from sprawl.cluster.gossip import LAN, LOCAL, GossipTiming
 from tests.faults.harness import per_form
-from tests.unit.cluster.gossip.network import Network
+from tests.support.fakes.gossip_network import Network
 
 pytestmark = [pytest.mark.fault, pytest.mark.N3]
 

@@ -12,7 +12,7 @@ from tests.faults.cluster import RESUMES_S, Cluster, assert_in_time
 from tests.faults.faults import BitFlip, LostDisk, Removal
 from tests.faults.harness import per_form
 from tests.faults.history import Poll, Publish, read_records
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 

@@ -14,15 +14,15 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.sharded import until_settled
 from tests.compat.cases import call, local_messages
 from tests.faults.cluster import ASIDE, LEVEL, Cluster
-from tests.faults.command import run
 from tests.faults.consumers import Consumers
 from tests.faults.faults import Kill9, Partition
 from tests.faults.harness import per_form
-from tests.faults.node import NodeProcess
 from tests.faults.workload import Plan, Workload
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import until_settled
+from tests.support.system.command import run
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 

@@ -14,7 +14,7 @@ import pytest
 from tests.faults.cluster import Cluster
 from tests.faults.faults import LostDatagrams, Partition, Reset, SlowProcessor, put_text
 from tests.faults.harness import FORM, per_form
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 

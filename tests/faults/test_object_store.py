@@ -22,13 +22,13 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from sprawl.cloud.tools.verify import verify
-from tests.contract.tier_calls import post
-from tests.faults import s3_proxy as broken
 from tests.faults.faults import Kill9, StoreBroken
 from tests.faults.harness import Harness, note_result, per_form
-from tests.faults.s3_proxy import Fault, Rule, S3Proxy
 from tests.faults.workload import ANSWER_S, Workload
-from tests.unit.cloud import servers
+from tests.support.api.tiers import post
+from tests.support.cloud import s3_proxy as broken
+from tests.support.cloud import servers
+from tests.support.cloud.s3_proxy import Fault, Rule, S3Proxy
 
 pytestmark = [pytest.mark.fault, pytest.mark.needs("minio"), pytest.mark.timeout(3_600)]
 _ACKS = per_form(50, 100, 2_000)

@@ -15,9 +15,9 @@ import pytest
 from tests.faults import test_corruption, test_crashes, test_full_disk, test_syscalls
 from tests.faults.faults import Kill9, PowerCut
 from tests.faults.harness import FORM, PROGRAM, Harness
-from tests.faults.node import StartFailed
 from tests.faults.planted import MODEL_BUGS, PRODUCT_BUGS
-from tests.faults.volume import Volume
+from tests.support.nodes.process import StartFailed
+from tests.support.system.volume import Volume
 
 pytestmark = [
     pytest.mark.fault,
@@ -83,7 +83,7 @@ def _flips(folder: Path, program: str, bug: str, seed: int) -> None:
 
 def _harms(folder: Path, program: str, bug: str, seed: int) -> None:
     with Harness(folder, folder / "data", seed, program=program, planted=bug) as harness:
-        kept = test_corruption.Kept(harness, is_clean=True)
+        kept = test_corruption.SavedDirectory(harness, is_clean=True)
         test_corruption.harm_files(kept)
 
 

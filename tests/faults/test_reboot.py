@@ -9,9 +9,9 @@ import time
 import httpx
 import pytest
 
+from tests.faults.clock_node import Node
 from tests.faults.faults import Reboot
 from tests.faults.harness import Harness, note_result, per_form
-from tests.faults.test_clock import Node
 
 pytestmark = [
     pytest.mark.fault,

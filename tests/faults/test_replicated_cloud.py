@@ -7,9 +7,9 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.conftest import Nodes
-from tests.cluster.moving import Moving
 from tests.faults.harness import note_result, per_form
+from tests.support.cloud.uploading_cluster import Moving
+from tests.support.nodes.cluster import Nodes
 
 pytestmark = [pytest.mark.fault, pytest.mark.M6, pytest.mark.timeout(3_600)]
 

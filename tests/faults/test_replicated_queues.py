@@ -16,7 +16,7 @@ from tests.faults.cluster import Cluster
 from tests.faults.consumers import Consumers
 from tests.faults.faults import Kill9
 from tests.faults.harness import per_form
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
 
 pytestmark = [
     pytest.mark.fault,

@@ -4,10 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.cluster import REFUSES_S, Cluster, assert_in_time
+from tests.faults.cluster import REFUSES_S, Cluster, assert_in_time, partitioned
 from tests.faults.faults import Kill9
 from tests.faults.harness import FORM
-from tests.faults.test_five_nodes import cut
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
@@ -28,7 +27,9 @@ def test_each_of_seven_nodes_is_partitioned_and_killed_during_transfers(
         for node in seven.nodes * _ROUNDS:
             seven.wait_for(_ACKS)
             others = seven.others(node)
-            with cut(seven, [(node, others)], seven.draw.choice(["silence", "mute", "deaf"])):
+            with partitioned(
+                seven, [(node, others)], seven.draw.choice(["silence", "mute", "deaf"])
+            ):
                 seven.time_refusals([node], is_alone=True)
                 seven.wait_for(_ACKS, others)
                 seven.wait_until_refused(node, is_alone=True)

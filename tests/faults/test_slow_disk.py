@@ -7,7 +7,7 @@ import pytest
 
 from tests.faults.faults import SlowDisk
 from tests.faults.harness import Harness, note_result, per_form
-from tests.faults.volume import Volume
+from tests.support.system.volume import Volume
 
 pytestmark = [
     pytest.mark.fault,

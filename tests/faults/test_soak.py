@@ -13,7 +13,7 @@ import pytest
 from tests.faults.cluster import Cluster
 from tests.faults.faults import Kill9, Partition, Pause, Shape
 from tests.faults.harness import FORM
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
 
 # The test terminates at any configured length, because every wait has a deadline.
 pytestmark = [pytest.mark.fault, pytest.mark.X1, pytest.mark.timeout(0)]

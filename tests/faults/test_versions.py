@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from tests.faults.cluster import Cluster
-from tests.faults.files import held_offsets
-from tests.needs import OLDER
+from tests.support.needs import OLDER
+from tests.support.storage.files import held_offsets
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 

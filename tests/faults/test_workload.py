@@ -24,7 +24,7 @@ from tests.faults.harness import Harness
 from tests.faults.history import History, read_events, read_records
 from tests.faults.order import check_order
 from tests.faults.planted import PRODUCT_BUGS
-from tests.faults.volume import Volume
+from tests.support.system.volume import Volume
 
 _ROOT = Path(__file__).resolve().parents[2]
 

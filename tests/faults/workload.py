@@ -22,9 +22,9 @@ from typing import Any, Final, Self
 
 import httpx
 
-from tests.contract.outside.wire import Answer, Wire
 from tests.faults.history import Event, History, content_hash, now, outcome_of
 from tests.models.batch import HEADER
+from tests.support.api.raw_socket import Answer, Wire
 
 ANSWER_S: Final = 60
 _READ_COUNT: Final = 1_000

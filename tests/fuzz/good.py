@@ -58,7 +58,7 @@ from tests.fuzz.targets import (
     RECORD_KEYS,
     RING,
 )
-from tests.unit.cluster.control.test_golden import COMMANDS, FRAMES, KEY, MEMBER
+from tests.support.peer_messages import COMMANDS, FRAMES, KEY, MEMBER
 
 SEEDS: Final = Path(__file__).parent / "seeds"
 

@@ -62,7 +62,7 @@ from sprawl.log.index.slot_entries import Envelopes
 from sprawl.log.snapshot import messages as snapshot_pages
 from sprawl.model import Absence
 from sprawl.security import KeyRing
-from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
+from tests.support.peer_messages import COMMANDS, MEMBER
 
 T = TypeVar("T")
 

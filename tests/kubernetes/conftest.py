@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from tests import needs
 from tests.kubernetes.control_plane import ControlPlane, wait_for
 from tests.kubernetes.kubelet import IMAGE, Kubelet
 from tests.kubernetes.resources import CHART, CORE, CUSTOM, Cluster
-from tests.ports import free_port, free_ports
+from tests.support import needs
+from tests.support.ports import free_port, free_ports
 
 
 @pytest.fixture(scope="session")

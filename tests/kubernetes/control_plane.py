@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 import httpx
 
 from sprawl.security.authority import create_authority, issue
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 _CONTROLLERS = (
     "statefulset,deployment,replicaset,disruption,garbagecollector,"

@@ -12,7 +12,7 @@ from sprawl.security.authority import KeyPair, create_authority, issue, reissue
 from sprawl.security.rules import TOKEN_PREFIX, hash_token
 from tests.kubernetes.control_plane import wait_for
 from tests.kubernetes.resources import CORE
-from tests.unit.cloud import servers
+from tests.support.cloud import servers
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("kubernetes"), pytest.mark.timeout(900)]
 

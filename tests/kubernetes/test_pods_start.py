@@ -6,16 +6,16 @@ import pytest
 import yaml
 
 from sprawl.security.rules import TOKEN_PREFIX, hash_token
-from tests import pki
-from tests.cluster.conftest import until
-from tests.kubernetes.local_pod import ROOT, render, running
-from tests.ports import free_ports
-from tests.unit.cloud import servers
-from tests.unit.cloud.credentials_server import (
+from tests.support.cloud import servers
+from tests.support.cloud.credentials_server import (
     ROLE_ARN,
     credentials_server,
     restricted_credentials,
 )
+from tests.support.polling import until
+from tests.support.ports import free_ports
+from tests.support.programs.local_pod import ROOT, render, running
+from tests.support.security import pki
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("openssl")]
 AUTH_FILE = f"token shop publish=orders sha256={hash_token(TOKEN_PREFIX + 'a' * 43)}\n"

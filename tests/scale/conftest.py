@@ -15,7 +15,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from tests.models.bucket import CLUSTER, FolderBucket, filled
-from tests.unit.cloud import servers
+from tests.support.cloud import servers
 
 DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "scale-out.md"
 BUCKET = "sprawl-messages"

@@ -25,12 +25,12 @@ from sprawl.delivery.subscriptions.live import LiveSubscription, not_leader_erro
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.log.read.pages import Want
 from sprawl.model import COORDINATOR_SLOT
-from tests.legacy_layouts import LegacyOwnership
 from tests.sim import slots
 from tests.sim.calls import Calls
 from tests.sim.loop import Loop
 from tests.sim.watched import watched_subscriptions
-from tests.unit.cluster.gossip.network import MS
+from tests.support.fakes.gossip_network import MS
+from tests.support.storage.legacy_layouts import LegacyOwnership
 
 if TYPE_CHECKING:
     from tests.sim.host import Host

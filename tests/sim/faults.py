@@ -27,7 +27,7 @@ from sprawl.cluster.control.commands import (
     change_slots,
 )
 from sprawl.cluster.control.state_machine import Outcome
-from tests.unit.cluster.gossip.network import MS
+from tests.support.fakes.gossip_network import MS
 
 if TYPE_CHECKING:
     from tests.sim.host import Host

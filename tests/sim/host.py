@@ -39,8 +39,8 @@ from tests.sim.net import Link
 from tests.sim.slots import FewReplicas, FewSlots
 from tests.sim.snapshots import run_step
 from tests.sim.surplus import Copies
-from tests.unit.cluster.gossip.network import MS
-from tests.unit.cluster.replication.nodes import ReplicaNode
+from tests.support.fakes.gossip_network import MS
+from tests.support.fakes.replication_nodes import ReplicaNode
 
 if TYPE_CHECKING:
     from tests.sim.world import Message, World

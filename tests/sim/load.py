@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl.cluster.load import SlotLoad
 from sprawl.cluster.rates import Rates, decode_rates, encode_rates
-from tests.unit.cluster.gossip.network import MS
+from tests.support.fakes.gossip_network import MS
 
 if TYPE_CHECKING:
     from tests.sim.host import Host

@@ -14,8 +14,8 @@ from typing import Final, Protocol
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip import GossipTiming
 from sprawl.cluster.links import Channel
-from tests.unit.cluster.gossip.network import MS, Network
-from tests.unit.cluster.gossip.network import Node as Gossiper
+from tests.support.fakes.gossip_network import MS, Network
+from tests.support.fakes.gossip_network import Node as Gossiper
 
 # A connection times out after this much silence.
 SILENT_NS: Final = 3 * SECOND_NS

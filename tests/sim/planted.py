@@ -46,7 +46,7 @@ from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.model import slots_of
 from sprawl.worker.work import Response
 from tests.sim import cloud, consumers
-from tests.unit.cluster.replication import nodes
+from tests.support.fakes import replication_nodes as nodes
 
 _TOOK: Final = struct.Struct("<HHIQQ")
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from sprawl.cluster.replication.snapshot_state import Drop, Fetch, Install, Save, Step
 from sprawl.log.snapshot.messages import Page, Request
 from tests.sim.disk import topic_of
-from tests.unit.cluster.gossip.network import MS
+from tests.support.fakes.gossip_network import MS
 
 if TYPE_CHECKING:
     from tests.sim.host import Host

@@ -12,7 +12,7 @@ from sprawl.limits import BALANCE_CHECK_S
 from sprawl.predictor.predictor import WORK_MODULE
 from sprawl.predictor.slots import SlotForecasts
 from sprawl.worker.host import Worker
-from tests.unit.cluster.balance.load_world import NODES, World
+from tests.support.fakes.load_world import NODES, World
 
 HOT = 4_000
 PERIOD_S = 600

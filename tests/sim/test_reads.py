@@ -13,7 +13,7 @@ from sprawl._native import Connection, Engine, SlotTable
 from sprawl.cluster.forward import Latencies
 from sprawl.cluster.load import Load
 from sprawl.limits import SLOTS_COUNT
-from tests.unit.cluster.forward.test_latency import LOAD
+from tests.support.peer_messages import LOAD
 
 REPLICAS: Final = ("a", "b", "c")
 PROXY: Final = "d"

@@ -43,7 +43,7 @@ from tests.sim.host import Host, Waiting
 from tests.sim.net import Net
 from tests.sim.oracle import Oracle
 from tests.sim.topology import draw_labels
-from tests.unit.cluster.gossip.network import MS
+from tests.support.fakes.gossip_network import MS
 
 TOPICS_COUNT: Final = 6
 # The number of messages in a run, and the period over which they are published.

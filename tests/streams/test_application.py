@@ -9,10 +9,10 @@ from sprawl import streams
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.testing import Node
-from tests.contract.shell import ROOT, blocks_of
-from tests.kafka.programs import Program, wait_for
-from tests.ports import free_port
-from tests.tls import TlsNode
+from tests.support.ports import free_port
+from tests.support.programs.child_process import Program, wait_for
+from tests.support.programs.shell import ROOT, blocks_of
+from tests.support.security.tls import TlsNode
 
 CHANGELOG = "changelog__totals--payments--default"
 RIGHTS = {

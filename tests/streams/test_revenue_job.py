@@ -11,8 +11,8 @@ from examples.streams.flink import Flink
 from examples.streams.quix import Quix
 from examples.streams.shop import PRODUCTS, Shop
 from sprawl.client.sync import Client
-from tests import needs
-from tests.kafka.brokers import (
+from tests.support import needs
+from tests.support.kafka.brokers import (
     administer,
     bootstrap_servers,
     committed_offsets,
@@ -20,7 +20,7 @@ from tests.kafka.brokers import (
     kafka_cluster,
     leader_of,
 )
-from tests.kafka.programs import Program, wait_for
+from tests.support.programs.child_process import Program, wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("duckdb"), pytest.mark.timeout(900)]
 

@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 from scripts import image_by_hand
-from tests.cluster.conftest import until
+from tests.support.polling import until
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -94,7 +94,7 @@ def test_rust_tests_are_stopped_when_setup_fails_or_is_killed(
     result = subprocess.run([tmp_path / "scripts/test.sh"], check=False, env=env)
     cargo, compiler = map(int, (tmp_path / "pids").read_text().split())
     try:
-        until(lambda: not (_is_alive(cargo) or _is_alive(compiler)), 10)
+        until(lambda: not (_is_alive(cargo) or _is_alive(compiler)), timeout_s=10)
     finally:
         for pid in filter(_is_alive, (cargo, compiler)):
             os.kill(pid, signal.SIGKILL)

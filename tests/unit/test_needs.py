@@ -9,7 +9,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 CONFTEST = """
-from tests.needs import FINDERS
+from tests.support.needs import FINDERS
 FINDERS["unicorn"] = (lambda: None, "no unicorn on PATH")
 FINDERS["python"] = (lambda: "/python", "no python")
 from tests.conftest import *

@@ -1,8 +1,8 @@
 """The cleanup of reader tables after a test run."""
 
 from sprawl.log.store.reader_table import MEMORY, TABLE_NAME
-from tests import shared_memory
-from tests.faults.node import NodeProcess
+from tests.support.nodes.process import NodeProcess
+from tests.support.system import shared_memory
 
 
 def test_table_is_removed_only_after_its_node_is_killed(tmp_path, fork_server):

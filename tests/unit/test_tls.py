@@ -29,9 +29,9 @@ from sprawl.security import Certificates
 from sprawl.security.authority import create_authority, issue
 from sprawl.security.handshake import try_handshake
 from sprawl.security.jwks_source import fetch_jwks
-from tests import pki
-from tests.issuer import Issuer
-from tests.unit.cloud.servers import place_at
+from tests.support.cloud.servers import place_at
+from tests.support.security import pki
+from tests.support.security.issuer import Issuer
 
 pytestmark = pytest.mark.needs("openssl")
 PACKAGE = Path(sprawl.__file__).parent

@@ -8,7 +8,9 @@ from websockets.sync.client import connect
 
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal, Quotas
-from tests.cluster.conftest import Nodes, retry_unavailable, until
+from tests.support.api.calls import retry_unavailable
+from tests.support.nodes.cluster import Nodes
+from tests.support.polling import until
 
 ORDERS = ("orders.*",)
 PRINCIPALS = (

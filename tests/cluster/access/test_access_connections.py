@@ -1,7 +1,5 @@
 """Pipelining, request bodies, quotas and revocation on authenticated connections."""
 
-import re
-import socket
 import time
 from contextlib import ExitStack, suppress
 
@@ -10,26 +8,12 @@ from websockets.exceptions import ConnectionClosed
 
 from sprawl.security.auth_file import revoke_token
 from sprawl.security.principal import Principal
-from tests.cluster.conftest import until
+from tests.cluster.access.raw_connections import dial, statuses
+from tests.support.polling import until
 
 MESSAGES = "/v1/topics/orders.wire/messages"
 POST = f"POST {MESSAGES}"
 UPLOAD = ("Content-Type: application/x-ndjson", "Transfer-Encoding: chunked")
-
-
-def dial(node, data=b""):
-    connection = socket.create_connection(("127.0.0.1", node.port), timeout=30)
-    connection.sendall(data)
-    return connection
-
-
-def statuses(connection, count=1):
-    received = b""
-    while len(found := re.findall(rb"HTTP/1\.1 (\d+)", received)) < count:
-        data = connection.recv(65_536)
-        assert data, received[-500:]
-        received += data
-    return [int(status) for status in found]
 
 
 def read_until_closed(connection):

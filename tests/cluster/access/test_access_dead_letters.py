@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from sprawl.security.principal import Principal
-from tests.cluster.conftest import until
+from tests.support.polling import until
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.conftest import until
+from tests.support.polling import until
 
 
 def test_metrics_name_only_permitted_topics_and_subscriptions(secured):

@@ -7,10 +7,10 @@ from websockets.exceptions import ConnectionClosed
 from sprawl.limits import FAILED_LOGINS_BURST
 from sprawl.security.auth_file import revoke_token
 from tests.cluster.access.conftest import Secured
-from tests.cluster.access.test_access_connections import dial, statuses
-from tests.cluster.conftest import until
-from tests.faults.node import StartFailed
-from tests.tls import TlsNode
+from tests.cluster.access.raw_connections import dial, statuses
+from tests.support.nodes.process import StartFailed
+from tests.support.polling import until
+from tests.support.security.tls import TlsNode
 
 SECRET = {"SPRAWL_CLUSTER_SECRET": "s" * 32}
 

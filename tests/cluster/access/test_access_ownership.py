@@ -5,7 +5,7 @@ import pytest
 
 from sprawl.delivery.groups.offsets import subscription_of
 from tests.cluster.access.conftest import Secured
-from tests.cluster.conftest import until
+from tests.support.polling import until
 
 SUB = "/v1/subscriptions/"
 

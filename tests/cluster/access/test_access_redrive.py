@@ -1,6 +1,6 @@
 """Redrive, explain and purge act with the node's rights, but only reveal what the caller may see."""
 
-from tests.cluster.conftest import until
+from tests.support.polling import until
 
 
 def test_explain_hides_other_topics_and_subscriptions(secured):

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from sprawl.client.sync import Client
-from tests.cluster.conftest import until
+from tests.support.polling import until
 
 SUB = "/v1/subscriptions/"
 SECRET = {"topic": "secret.pay"}

@@ -6,7 +6,9 @@ import httpx
 import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from tests.cluster.conftest import Nodes, ask, retry_unavailable, until, until_all_vote
+from tests.support.api.calls import ask, retry_unavailable
+from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.polling import until
 
 
 def start_cluster(nodes, *settings):

@@ -7,12 +7,14 @@ import httpx
 import pytest
 
 from sprawl.cli.ctl.app import main
-from tests.cluster.conftest import DISKLESS, ask, store, until
 from tests.cluster.monitoring.conftest import start_cluster, values
-from tests.cluster.sharded import start_sharded
-from tests.contract.test_cloud_tier import settings_of
-from tests.faults.s3_proxy import Rule, S3Proxy, reset_at
-from tests.unit.cloud import servers
+from tests.support.api.calls import ask, store
+from tests.support.cloud import servers
+from tests.support.cloud.s3_proxy import Rule, S3Proxy, reset_at
+from tests.support.cloud.tier import settings_of
+from tests.support.nodes.cluster import DISKLESS
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import until
 
 
 @pytest.fixture
@@ -83,7 +85,7 @@ def test_bucket_that_one_idle_node_cannot_reach(nodes, doctor, tmp_path):
             first, *_ = start_cluster(nodes, direct, direct, proxied)
             outage = Rule(reset_at(0), count=None)
             proxy.add(outage)
-            until(lambda: ("bucket_unreachable", "n2") in doctor(first), 120)
+            until(lambda: ("bucket_unreachable", "n2") in doctor(first), timeout_s=120)
             outage.count = 0
             until(lambda: not doctor(first))
 

@@ -8,9 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from websockets.sync.client import connect
 
-from tests.cluster.conftest import store, until
 from tests.cluster.monitoring.conftest import call, start_cluster, total, values
-from tests.cluster.test_delivery import spread
+from tests.support.api.calls import store
+from tests.support.nodes.three_nodes import start_spread
+from tests.support.polling import until
 
 AGE = "subscription_oldest_unacked_age_seconds"
 BACKLOG = "subscription_backlog_messages"
@@ -94,7 +95,7 @@ def test_delayed_messages_have_no_age_until_they_are_due(cluster):
 
 @pytest.mark.long
 def test_backlog_without_a_consumer_and_topic_counts_survive_failover(nodes):
-    cluster = list(spread(nodes).values())
+    cluster = list(start_spread(nodes).values())
     subscribe(cluster[0], "idle", 24)
     for partition in range(24):
         store(cluster[0], "idle", "x", params={"partition": partition})

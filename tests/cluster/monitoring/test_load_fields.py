@@ -1,6 +1,6 @@
 """A member's ``load`` has no schema, so the released field names are pinned here."""
 
-from tests.cluster.conftest import ask
+from tests.support.api.calls import ask
 
 RELEASED = {
     "uptime_s",

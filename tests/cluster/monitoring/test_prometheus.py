@@ -9,11 +9,12 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests import needs
-from tests.cluster.conftest import store, until
 from tests.cluster.monitoring.conftest import call, start_cluster
-from tests.contract.test_cloud_tier import settings_of
-from tests.ports import free_port
+from tests.support import needs
+from tests.support.api.calls import store
+from tests.support.cloud.tier import settings_of
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 FOLDER = Path(__file__).parents[3] / "deploy/monitoring"
 RULES = FOLDER / "alerts.yml"

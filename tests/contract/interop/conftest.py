@@ -5,8 +5,10 @@ import uuid
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, until, until_all_vote
-from tests.nginx import nginx_proxy
+from tests.support.api.calls import ask
+from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.polling import until
+from tests.support.programs.nginx import nginx_proxy
 
 
 @pytest.fixture(

@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.browser import open_browser
-from tests.cluster.conftest import store, until
-from tests.nginx import RECOMMENDED, nginx_proxy
+from tests.support.api.calls import store
+from tests.support.polling import until
+from tests.support.programs.browser import open_browser
+from tests.support.programs.nginx import RECOMMENDED, nginx_proxy
 
 # Selenium leaves sockets to its driver unclosed.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")

@@ -7,8 +7,8 @@ import sys
 import httpx
 import pytest
 
-from tests.cluster.conftest import until
-from tests.nginx import MINIMAL, RECOMMENDED, nginx_proxy
+from tests.support.polling import until
+from tests.support.programs.nginx import MINIMAL, RECOMMENDED, nginx_proxy
 
 SSE = {"Accept": "text/event-stream"}
 NDJSON = {"Content-Type": "application/x-ndjson"}

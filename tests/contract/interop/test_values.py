@@ -7,8 +7,8 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 
-from tests.cluster.conftest import until
-from tests.receiver import OK, Receiver
+from tests.support.polling import until
+from tests.support.programs.push_receiver import OK, Receiver
 
 BATCH = {"Content-Type": "application/vnd.sprawl.messages+json"}
 NDJSON = {"Content-Type": "application/x-ndjson"}

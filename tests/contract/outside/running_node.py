@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.request import Request, urlopen
 
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 START_S_MAX: Final = 60
 """Startup timeout, with a margin for a busy machine."""

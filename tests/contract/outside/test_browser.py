@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 import httpx
 import pytest
 
-from tests.browser import open_browser
 from tests.contract.outside.relay import Relay
 from tests.contract.outside.running_node import RunningNode, until
-from tests.contract.tier_calls import Start, publish_lines
+from tests.support.api.tiers import Start, publish_lines
+from tests.support.programs.browser import open_browser
 
 if TYPE_CHECKING:
     from selenium.webdriver import Chrome

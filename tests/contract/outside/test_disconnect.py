@@ -8,7 +8,7 @@ import pytest
 
 from tests.contract.outside.conftest import StartNode
 from tests.contract.outside.running_node import RunningNode, until
-from tests.contract.outside.wire import Wire
+from tests.support.api.raw_socket import Wire
 
 STREAM = b"GET /v1/topics/t/messages HTTP/1.1\r\nHost: n\r\nAccept: text/event-stream\r\n\r\n"
 WAIT = b"GET /v1/topics/t/messages?from=latest&wait=30 HTTP/1.1\r\nHost: n\r\n\r\n"

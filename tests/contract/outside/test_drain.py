@@ -9,8 +9,8 @@ import pytest
 
 from tests.contract.outside.conftest import StartNode
 from tests.contract.outside.running_node import RunningNode, until
-from tests.contract.outside.wire import Wire
-from tests.contract.wire import json_of, request
+from tests.support.api.raw_http import json_of, request
+from tests.support.api.raw_socket import Wire
 
 ALIAS_BODY = b'{"topic":"t","payload":"x"}'
 

@@ -16,7 +16,7 @@ import pytest
 from sprawl.limits import BODY_IDLE_TIMEOUT_S, HEAD_TIMEOUT_S, WRITE_BUFFER_BYTES_MAX
 from tests.contract.outside.conftest import StartNode
 from tests.contract.outside.running_node import RunningNode
-from tests.contract.outside.wire import Wire
+from tests.support.api.raw_socket import Wire
 
 CLIENTS = int(os.environ.get("SPRAWL_TEST_SLOW_CLIENTS", "200"))
 CLOSED_S_MAX = 60

@@ -14,7 +14,7 @@ import pytest
 
 from sprawl.limits import HEAD_TIMEOUT_S
 from tests.contract.outside.running_node import RunningNode
-from tests.contract.outside.wire import Wire
+from tests.support.api.raw_socket import Wire
 
 MIB = 1024 * 1024
 REFUSED = {400, 408, 413, 431}

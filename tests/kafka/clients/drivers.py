@@ -15,10 +15,10 @@ import sys
 
 import pytest
 
-from tests import needs
-from tests.kafka import apache
 from tests.kafka.clients.records import Consumed, Record
-from tests.kafka.programs import Program
+from tests.support import needs
+from tests.support.kafka import apache
+from tests.support.programs.child_process import Program
 
 _NEEDS = {
     "java": ["kafka-java"],

@@ -6,8 +6,8 @@ Each checks its own result and returns what the client observed, for comparison 
 import time
 from collections import Counter
 
-from tests.kafka.brokers import committed_offsets, create_topic
 from tests.kafka.clients.records import Record
+from tests.support.kafka.brokers import committed_offsets, create_topic
 
 NOW_MS = time.time_ns() // 1_000_000
 

@@ -8,17 +8,17 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 
 from sprawl.client.sync import Client
-from tests.kafka.brokers import (
+from tests.kafka.clients.drivers import clients, parse_receipts
+from tests.kafka.clients.records import Consumed, Record
+from tests.kafka.clients.scenarios import NOW_MS, by_key
+from tests.support.kafka.brokers import (
     bootstrap_servers,
     committed_offsets,
     coordinator_of,
     create_topic,
     kafka_cluster,
 )
-from tests.kafka.clients.drivers import clients, parse_receipts
-from tests.kafka.clients.records import Consumed, Record
-from tests.kafka.clients.scenarios import NOW_MS, by_key
-from tests.kafka.programs import wait_for
+from tests.support.programs.child_process import wait_for
 
 TOPIC, GROUP, PARTITIONS = "ledger", "readers", 6
 

@@ -3,11 +3,11 @@
 import pytest
 
 from sprawl.client.sync import Client
-from tests.kafka.apache import apache_kafka
-from tests.kafka.brokers import bootstrap_servers, kafka_cluster
 from tests.kafka.clients.drivers import clients
 from tests.kafka.clients.records import Record
 from tests.kafka.clients.scenarios import NOW_MS, SCENARIOS
+from tests.support.kafka.apache import apache_kafka
+from tests.support.kafka.brokers import bootstrap_servers, kafka_cluster
 
 
 @pytest.fixture(scope="module")

@@ -3,7 +3,7 @@
 from dataclasses import fields, is_dataclass
 from enum import Enum
 
-from tests.kafka import wire
+from tests.support.kafka import wire
 
 # Free text, and values that identify a broker or that each broker chooses for itself.
 _IGNORED = {

@@ -8,8 +8,8 @@ from kio.schema.errors import ErrorCode
 
 from tests.kafka.differential.normalization import normalize
 from tests.kafka.differential.request_model import API_KEYS, MemberId, Request, TopicId
-from tests.kafka.programs import wait_for
-from tests.kafka.wire import PRODUCE, Wire
+from tests.support.kafka.wire import PRODUCE, Wire
+from tests.support.programs.child_process import wait_for
 
 _API_VERSIONS = 18
 _CLIENT = {"client_software_name": "differential", "client_software_version": "1"}

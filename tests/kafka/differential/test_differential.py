@@ -4,12 +4,12 @@ import os
 
 import pytest
 
-from tests.kafka.apache import apache_kafka
-from tests.kafka.brokers import kafka_cluster
 from tests.kafka.differential.comparison import StatesDiverged, compare, random_requests
 from tests.kafka.differential.request_model import Choices
 from tests.kafka.differential.sessions import ApacheSession, Session
-from tests.kafka.wire import Wire
+from tests.support.kafka.apache import apache_kafka
+from tests.support.kafka.brokers import kafka_cluster
+from tests.support.kafka.wire import Wire
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("apache-kafka")]
 

@@ -3,8 +3,8 @@
 from datetime import timedelta
 
 from sprawl.kafka.errors import ErrorCode
-from tests.kafka.groups.deployment import unique
-from tests.kafka.wire import Wire
+from tests.support.kafka.deployment import unique
+from tests.support.kafka.wire import Wire
 
 COMMIT, FETCH, FIND, JOIN, HEARTBEAT, LEAVE, SYNC, DESCRIBE, LIST = range(8, 17)
 API_VERSIONS, CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS = 18, 19, 20, 32

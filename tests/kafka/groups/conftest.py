@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.kafka.groups.deployment import deploy
+from tests.support.kafka.deployment import deploy
 
 
 @pytest.fixture(

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from tests.kafka.apache import run_tool
-from tests.kafka.groups.deployment import eventually, unique
+from tests.support.kafka.apache import run_tool
+from tests.support.kafka.deployment import eventually, unique
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("apache-kafka")]
 

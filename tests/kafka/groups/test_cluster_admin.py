@@ -7,7 +7,7 @@ import pytest
 
 from sprawl.kafka.errors import ErrorCode
 from tests.kafka.groups.client import CREATE_PARTITIONS, CREATE_TOPICS, DELETE_TOPICS, Client
-from tests.kafka.groups.deployment import eventually, unique
+from tests.support.kafka.deployment import eventually, unique
 
 DESCRIBE_ACLS, CREATE_ACLS, DELETE_ACLS, DESCRIBE_CONFIGS = range(29, 33)
 DESCRIBE_LOG_DIRS, ELECT_LEADERS, ALTER_CONFIGS, REASSIGN = 35, 43, 44, 45

@@ -8,9 +8,9 @@ from confluent_kafka import ConsumerGroupType
 from confluent_kafka.admin import NewPartitions
 
 from sprawl.kafka.errors import ErrorCode
-from tests.kafka.apache import run_tool
 from tests.kafka.groups import client as api
-from tests.kafka.groups.deployment import deploy, eventually, result, unique
+from tests.support.kafka.apache import run_tool
+from tests.support.kafka.deployment import deploy, eventually, result, unique
 
 PROTOCOL = {"group_protocol": "consumer"}
 

@@ -9,8 +9,8 @@ from confluent_kafka.admin import ConfigResource, NewTopic
 from sprawl.kafka.errors import ErrorCode
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
-from tests.kafka.groups.deployment import deploy, error_name, eventually, result
-from tests.kafka.wire import Wire
+from tests.support.kafka.deployment import deploy, error_name, eventually, result
+from tests.support.kafka.wire import Wire
 
 PRINCIPALS = (
     Principal("root", admin=True),

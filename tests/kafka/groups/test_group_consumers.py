@@ -8,8 +8,8 @@ import pytest
 from confluent_kafka import OFFSET_INVALID, KafkaException, Producer
 
 from sprawl.cli.ctl.app import main
-from tests.kafka.groups.deployment import TIMEOUT_S, error_name, eventually, result, unique
-from tests.kafka.wire import Wire
+from tests.support.kafka.deployment import TIMEOUT_S, error_name, eventually, result, unique
+from tests.support.kafka.wire import Wire
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,8 @@ import pytest
 from confluent_kafka import KafkaException, TopicPartition
 
 from sprawl.kafka.errors import ErrorCode
-from tests.kafka.groups.deployment import deploy, eventually, result
-from tests.kafka.wire import Wire
+from tests.support.kafka.deployment import deploy, eventually, result
+from tests.support.kafka.wire import Wire
 
 pytestmark = pytest.mark.long
 

@@ -10,8 +10,8 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.security.auth_file import create_token, revoke_token
 from sprawl.security.principal import Principal
 from tests.kafka.groups import client as api
-from tests.kafka.groups.deployment import deploy, eventually, unique
-from tests.kafka.wire import LIST_OFFSETS
+from tests.support.kafka.deployment import deploy, eventually, unique
+from tests.support.kafka.wire import LIST_OFFSETS
 
 ORDERS = ("orders.*",)
 PRINCIPALS = (

@@ -26,7 +26,7 @@ from tests.kafka.groups.client import (
     SYNC,
     Client,
 )
-from tests.kafka.groups.deployment import deploy, eventually, unique
+from tests.support.kafka.deployment import deploy, eventually, unique
 
 VERSIONS = range(11)
 

@@ -11,8 +11,8 @@ from confluent_kafka import Producer, TopicPartition
 
 from sprawl.cli.ctl.app import main
 from sprawl.client.sync import Client
-from tests.awkward_values import IDS, KEYS, TIMESTAMPS, produce
-from tests.kafka.groups.deployment import deploy, eventually, unique
+from tests.support.awkward_values import IDS, KEYS, TIMESTAMPS, produce
+from tests.support.kafka.deployment import deploy, eventually, unique
 
 
 @pytest.fixture(

@@ -7,10 +7,11 @@ from datetime import timedelta
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
-from tests.cluster.conftest import until, until_all_vote
-from tests.kafka.groups.deployment import deploy
-from tests.kafka.listener.conftest import connect
-from tests.kafka.wire import FETCH, batch, fetch_request
+from tests.support.kafka.deployment import deploy
+from tests.support.kafka.nodes import connect
+from tests.support.kafka.wire import FETCH, batch, fetch_request
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.polling import until
 
 OFFSET_COMMIT, OFFSET_FETCH, JOIN_GROUP, HEARTBEAT, SYNC_GROUP = 8, 9, 11, 12, 14
 TOPICS = [{"name": "t", "partitions": [{"committed_offset": 2}], "partition_indexes": [0]}]

@@ -18,7 +18,7 @@ from sprawl.kafka.admin.config_definitions import DEFINITIONS
 from sprawl.kafka.admin.topic_configs import settings_during_upgrade, to_settings
 from sprawl.kafka.rejection import Rejected
 from tests.kafka.groups.client import CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS, Client
-from tests.kafka.groups.deployment import deploy, error_name, result, unique
+from tests.support.kafka.deployment import deploy, error_name, result, unique
 
 
 def overrides(admin, topic):

@@ -1,62 +1,10 @@
 """Nodes with a Kafka port."""
 
-import subprocess
 import uuid
-from contextlib import closing, contextmanager
 
-import httpx
 import pytest
 
-from sprawl.testing import Node
-from tests.cluster.conftest import Nodes, retry_unavailable
-from tests.cluster.test_delivery import spread
-from tests.kafka.wire import Wire
-from tests.ports import free_port
-
-
-def kafka_node(directory, **settings):
-    return Node(directory, kafkaPort=free_port(), **settings)
-
-
-class KafkaNodes(Nodes):
-    def make(self, name, *seeds, **settings):
-        return super().make(name, *seeds, SPRAWL_KAFKA_PORT=str(free_port()), **settings)
-
-
-@contextmanager
-def three_leaders(directory, fork_server):
-    """Run three nodes that each lead a third of the slots."""
-    with closing(KafkaNodes(directory, fork_server)) as nodes:
-        yield list(spread(nodes).values())
-
-
-def kafka_port(node):
-    return int(node.settings.get("kafkaPort") or node.settings["SPRAWL_KAFKA_PORT"])
-
-
-def address(node):
-    return f"127.0.0.1:{kafka_port(node)}"
-
-
-def connect(node):
-    return Wire(kafka_port(node))
-
-
-def http(node, method, path, **options):
-    response = retry_unavailable(
-        lambda: httpx.request(method, node.url + path, timeout=60, **options)
-    )
-    assert response.is_success, response.text
-    return response.json() if response.content else None
-
-
-def kcat(node, *arguments, stdin=""):
-    command = ["kcat", "-b", address(node), *arguments]
-    result = subprocess.run(
-        command, input=stdin, capture_output=True, text=True, timeout=60, check=False
-    )
-    assert result.returncode == 0, result.stderr
-    return result.stdout.splitlines()
+from tests.support.kafka.nodes import connect, kafka_node, three_leaders
 
 
 @pytest.fixture(scope="package")

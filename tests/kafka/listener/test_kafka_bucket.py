@@ -4,11 +4,13 @@ import random
 
 import pytest
 
-from tests.cluster.conftest import ask, nodes
-from tests.cluster.test_key_compaction_cloud import cloud, minio_place, upload
-from tests.kafka.listener.conftest import connect, http, kcat
-from tests.kafka.wire import batch
-from tests.ports import free_port
+from tests.support.api.calls import ask
+from tests.support.cloud.compacted_topic import cloud, upload
+from tests.support.cloud.tier import minio_place
+from tests.support.kafka.nodes import connect, http, kcat
+from tests.support.kafka.wire import batch
+from tests.support.nodes.cluster import nodes
+from tests.support.ports import free_port
 
 __all__ = ["cloud", "minio_place", "nodes"]  # fixtures
 

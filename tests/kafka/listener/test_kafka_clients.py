@@ -6,7 +6,7 @@ import aiokafka
 import confluent_kafka
 import pytest
 
-from tests.kafka.listener.conftest import address, http, kcat
+from tests.support.kafka.nodes import address, http, kcat
 
 
 @pytest.mark.needs("kcat")

@@ -2,16 +2,16 @@
 
 import pytest
 
-from tests.cluster.changelog import start
-from tests.cluster.conftest import ask, nodes, until
-from tests.cluster.test_bucket_restore import call
-from tests.cluster.test_key_compaction import offsets_after_compaction, write
-from tests.cluster.test_key_compaction_cloud import cloud, minio_place, upload
-from tests.contract.test_tier_restore import restored
-from tests.contract.tier_calls import to_disk
-from tests.kafka.listener.conftest import connect
-from tests.kafka.wire import values
-from tests.ports import free_port
+from tests.support.api.calls import ask, call
+from tests.support.api.compaction import offsets_after_compaction, start, write
+from tests.support.api.tiers import to_disk
+from tests.support.cloud.compacted_topic import cloud, upload
+from tests.support.cloud.tier import minio_place, restored
+from tests.support.kafka.nodes import connect
+from tests.support.kafka.wire import values
+from tests.support.nodes.cluster import nodes
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 __all__ = ["cloud", "minio_place", "nodes"]  # fixtures
 

@@ -5,9 +5,9 @@ from contextlib import closing
 import confluent_kafka
 
 from sprawl.kafka.errors import ErrorCode
-from tests.cluster.conftest import until
-from tests.kafka.listener.conftest import address, connect, http, kafka_node
-from tests.kafka.wire import batch, values
+from tests.support.kafka.nodes import address, connect, http, kafka_node
+from tests.support.kafka.wire import batch, values
+from tests.support.polling import until
 
 
 def test_fetch_stops_at_a_corrupt_batch(tmp_path):

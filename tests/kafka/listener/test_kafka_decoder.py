@@ -11,8 +11,8 @@ from kio.serial import entity_reader
 from sprawl.kafka.decoder import Decoder
 from sprawl.kafka.errors import ProtocolError
 from sprawl.kafka.schema import fields_of
-from tests.kafka.listener.conftest import connect
-from tests.kafka.wire import (
+from tests.support.kafka.nodes import connect
+from tests.support.kafka.wire import (
     FETCH,
     METADATA,
     PRODUCE,

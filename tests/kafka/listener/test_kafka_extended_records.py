@@ -11,18 +11,15 @@ from confluent_kafka import Producer
 from sprawl.client.pure import record_batch as pure
 from sprawl.client.sync import Client
 from sprawl.limits import PAYLOAD_BYTES_MAX
-from tests.cluster.backups import create_backup, restore_and_start
-from tests.cluster.conftest import nodes
-from tests.cluster.sharded import partition_row, start_sharded
-from tests.cluster.test_key_compaction_cloud import cloud, minio_place, upload
-from tests.contract.dead_letter_scenarios import listed, run_job
-from tests.contract.queue_calls import Queue
-from tests.contract.test_tier_restore import restored
-from tests.contract.tier_calls import put, to_disk, until
 from tests.kafka.clients.drivers import clients
 from tests.kafka.clients.records import Record
-from tests.kafka.listener.conftest import KafkaNodes, address, connect, http
-from tests.kafka.listener.extended_records import (
+from tests.support.api.backups import create_backup, restore_and_start
+from tests.support.api.dead_letters import listed, run_job
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import put, to_disk
+from tests.support.cloud.compacted_topic import cloud, upload
+from tests.support.cloud.tier import minio_place, restored
+from tests.support.kafka.extended_records import (
     MANY,
     ODD,
     assert_readable,
@@ -31,7 +28,11 @@ from tests.kafka.listener.extended_records import (
     produce,
     raw_batch,
 )
-from tests.ports import free_port
+from tests.support.kafka.nodes import KafkaNodes, address, connect, http
+from tests.support.nodes.cluster import nodes
+from tests.support.nodes.sharded import partition_row, start_sharded
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 __all__ = ["cloud", "minio_place", "nodes"]  # fixtures
 
@@ -98,7 +99,7 @@ def test_compaction_keeps_the_latest_of_large_keys(node, name):
         http(node, "POST", "/store/compact")
         return fetch_all(node, name) == ODD + MANY
 
-    until("replaced records are removed", is_compacted)
+    until(is_compacted, "replaced records are removed")
 
 
 def test_invalid_records_are_named_and_logged(node, wire, name):
@@ -116,7 +117,7 @@ def test_invalid_records_are_named_and_logged(node, wire, name):
             assert [one.batch_index for one in result.record_errors] == indexes
             assert all(one.batch_index_error_message for one in result.record_errors)
     assert wire.offset(name, -1).offset == 0
-    until("the rejection is logged", lambda: "rejected a Kafka batch from 127.0.0.1" in node.log)
+    until(lambda: "rejected a Kafka batch from 127.0.0.1" in node.log, "the rejection is logged")
     assert node.log.count(f"of topic {name}") <= 2
 
 
@@ -205,9 +206,9 @@ def test_four_nodes_replicate_them_and_count_in_sync_replicas(tmp_path, fork_ser
         old = leader()
         old.kill()
         first = next(one for one in cluster.values() if one is not old)
-        until("a new leader", lambda: partition_row(first, "odd")["leader"] not in (old.name, None))
+        until(lambda: partition_row(first, "odd")["leader"] not in (old.name, None), "a new leader")
         with connect(leader()) as wire:
-            until("it leads", lambda: wire.offset("odd", -1).offset == len(ODD + MANY))
+            until(lambda: wire.offset("odd", -1).offset == len(ODD + MANY), "it leads")
             assert wire.produce("odd", raw_batch(ODD)).error_code.name == "not_enough_replicas"
             assert_readable(leader(), first, "odd")
             assert not wire.produce("odd", raw_batch(ODD), acks=1).error_code

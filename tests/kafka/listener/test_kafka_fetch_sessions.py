@@ -4,8 +4,8 @@ import pytest
 
 from sprawl.kafka.errors import ErrorCode
 from sprawl.limits import KAFKA_REQUEST_ITEMS_MAX
-from tests.kafka.listener.conftest import connect, http
-from tests.kafka.wire import FETCH, batch, topic_fields, values
+from tests.support.kafka.nodes import connect, http
+from tests.support.kafka.wire import FETCH, batch, topic_fields, values
 
 
 def fetch(wire, version, topic, session=(0, 0), offsets=None, forgotten=()):

@@ -5,9 +5,9 @@ from contextlib import closing
 import confluent_kafka
 import pytest
 
-from tests.cluster.conftest import until
-from tests.kafka.listener.conftest import address, connect, http
-from tests.kafka.wire import FETCH, batch, batches, fetch_request, values
+from tests.support.kafka.nodes import address, connect, http
+from tests.support.kafka.wire import FETCH, batch, batches, fetch_request, values
+from tests.support.polling import until
 
 
 @pytest.fixture(scope="module")

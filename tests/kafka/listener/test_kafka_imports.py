@@ -1,8 +1,8 @@
 """The Kafka listener loads only what it needs."""
 
-from tests.cluster.conftest import nodes
-from tests.kafka.listener.conftest import connect
-from tests.ports import free_port
+from tests.support.kafka.nodes import connect
+from tests.support.nodes.cluster import nodes
+from tests.support.ports import free_port
 
 __all__ = ["nodes"]  # fixtures
 

@@ -9,9 +9,9 @@ import pytest
 from aiokafka import AIOKafkaConsumer, TopicPartition
 
 from sprawl.kafka.errors import ErrorCode
-from tests.cluster.conftest import until
-from tests.kafka.listener.conftest import address, http
-from tests.kafka.wire import LIST_OFFSETS, batch, batch_epochs, values
+from tests.support.kafka.nodes import address, http
+from tests.support.kafka.wire import LIST_OFFSETS, batch, batch_epochs, values
+from tests.support.polling import until
 
 OLD = [b"old %d" % number for number in range(5)]
 NEW = [b"new %d" % number for number in range(10)]

@@ -10,8 +10,8 @@ from sprawl.kafka.encoder import PADDING, encode_response
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import _padding_bytes
 from sprawl.kafka.topic_ids import topic_uuid
-from tests.kafka.listener.conftest import address, http, kafka_node
-from tests.kafka.wire import METADATA, batch
+from tests.support.kafka.nodes import address, http, kafka_node
+from tests.support.kafka.wire import METADATA, batch
 
 
 def list_topics(node):

@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
-from tests.cluster.conftest import until
-from tests.kafka.listener.conftest import connect, http, kafka_node, kafka_port, kcat, three_leaders
-from tests.kafka.wire import FETCH, PRODUCE, batch, batches, fetch_request, produce_request
+from tests.support.kafka.nodes import connect, http, kafka_node, kafka_port, kcat, three_leaders
+from tests.support.kafka.wire import FETCH, PRODUCE, batch, batches, fetch_request, produce_request
+from tests.support.polling import until
 
 
 def read_all(wire, topic):

@@ -6,8 +6,8 @@ import time
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
-from tests.kafka.listener.conftest import connect, http
-from tests.kafka.wire import (
+from tests.support.kafka.nodes import connect, http
+from tests.support.kafka.wire import (
     FETCH,
     METADATA,
     PRODUCE,

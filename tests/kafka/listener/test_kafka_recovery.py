@@ -6,11 +6,11 @@ from contextlib import closing
 import confluent_kafka
 import pytest
 
-from tests.cluster.backups import create_backup, move_to, restore_and_start, sprawlctl
-from tests.cluster.conftest import until
-from tests.cluster.sharded import start_sharded
-from tests.kafka.listener.conftest import KafkaNodes, address, connect, http
-from tests.kafka.wire import batch, batch_epochs, values
+from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
+from tests.support.kafka.nodes import KafkaNodes, address, connect, http
+from tests.support.kafka.wire import batch, batch_epochs, values
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 

@@ -11,11 +11,11 @@ import pytest
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from sprawl.testing import Cluster
-from tests.cluster.conftest import until
-from tests.kafka.brokers import bootstrap_servers
-from tests.kafka.groups.deployment import Member, eventually
-from tests.ports import free_port
-from tests.tls import Authority, returns_ok
+from tests.support.kafka.brokers import bootstrap_servers
+from tests.support.kafka.deployment import Member, eventually
+from tests.support.polling import until
+from tests.support.ports import free_port
+from tests.support.security.tls import Authority, returns_ok
 
 
 @pytest.mark.long

@@ -11,11 +11,19 @@ import pytest
 from sprawl.kafka.errors import ErrorCode
 from sprawl.security.auth_file import create_token, revoke_token
 from sprawl.security.principal import Principal, Quotas
-from tests.cluster.conftest import until
-from tests.issuer import Issuer
-from tests.kafka.listener.conftest import address, connect, kafka_node, kcat
-from tests.kafka.wire import FETCH, METADATA, PRODUCE, batch, fetch_request, produce_request, values
-from tests.tls import Authority
+from tests.support.kafka.nodes import address, connect, kafka_node, kcat
+from tests.support.kafka.wire import (
+    FETCH,
+    METADATA,
+    PRODUCE,
+    batch,
+    fetch_request,
+    produce_request,
+    values,
+)
+from tests.support.polling import until
+from tests.support.security.issuer import Issuer
+from tests.support.security.tls import Authority
 
 ORDERS = ("orders.*",)
 PRINCIPALS = (

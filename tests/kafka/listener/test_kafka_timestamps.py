@@ -8,13 +8,15 @@ import pytest
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
-from tests.cluster.conftest import nodes
-from tests.cluster.test_key_compaction_cloud import cloud, minio_place, upload
-from tests.contract.tier_calls import put, read, to_disk, until
-from tests.kafka.listener.conftest import address, connect, http
-from tests.kafka.listener.extended_records import fetch_all, raw_batch
-from tests.kafka.wire import batch, batches
-from tests.ports import free_port
+from tests.support.api.tiers import put, read, to_disk
+from tests.support.cloud.compacted_topic import cloud, upload
+from tests.support.cloud.tier import minio_place
+from tests.support.kafka.extended_records import fetch_all, raw_batch
+from tests.support.kafka.nodes import address, connect, http
+from tests.support.kafka.wire import batch, batches
+from tests.support.nodes.cluster import nodes
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 __all__ = ["cloud", "minio_place", "nodes"]  # fixtures
 
@@ -61,7 +63,7 @@ def test_a_removed_record_is_not_found(node, wire, topic):
         wire.produce(topic, stamped([timestamp]))
     assert found(wire, topic, MAX_TIMESTAMP) == (0, future_ms + 9)
     put(node, topic, retention={"count": 3})
-    until("retention applies", lambda: wire.offset(topic, -2).offset == 1)
+    until(lambda: wire.offset(topic, -2).offset == 1, "retention applies")
     assert found(wire, topic, MAX_TIMESTAMP) == found(wire, topic, future_ms + 1)
     assert found(wire, topic, MAX_TIMESTAMP) == (2, future_ms + 5)
     assert found(wire, topic, future_ms + 6) == (-1, -1)
@@ -139,10 +141,10 @@ def test_kafka_retention_bytes_is_the_least_that_is_kept(node, wire, topic, is_o
         to_disk(node, topic)
     minimum = {"retention_bytes_is_minimum": True}
     kafka_config(node, topic, retention={"bytes": 100_000}, kafka=minimum)
-    until("retention applies", lambda: wire.offset(topic, -2).offset > 0)
+    until(lambda: wire.offset(topic, -2).offset > 0, "retention applies")
     assert wire.offset(topic, -2).offset == 1
     assert kafka_config(node, topic, retention={"bytes": 100_001}) is None
-    until("the HTTP limit applies", lambda: wire.offset(topic, -2).offset == 2)
+    until(lambda: wire.offset(topic, -2).offset == 2, "the HTTP limit applies")
 
 
 @pytest.mark.long
@@ -156,7 +158,7 @@ def test_the_least_that_is_kept_includes_the_bucket(nodes, cloud):
         upload(node)
         minimum = {"retention_bytes_is_minimum": True}
         kafka_config(node, "state", retention={"bytes": 100_000}, kafka=minimum)
-        until("retention applies", lambda: wire.offset("state", -2).offset > 0)
+        until(lambda: wire.offset("state", -2).offset > 0, "retention applies")
         assert wire.offset("state", -2).offset == 2
 
 
@@ -169,7 +171,7 @@ def test_the_maximum_lag_compacts_a_partition_that_has_hardly_changed(node, wire
     http(node, "POST", "/store/compact")
     wire.produce(name, raw_batch([(b"0", b"new", [])]))
     to_disk(node, name)
-    until("a pass runs", lambda: fetch_all(node, name) == [*records[1:], (b"0", b"new", [])])
+    until(lambda: fetch_all(node, name) == [*records[1:], (b"0", b"new", [])], "a pass runs")
 
 
 def test_hints_are_merged_and_bounded(node, name):

@@ -3,8 +3,8 @@
 import aiokafka
 import confluent_kafka
 
-from tests.kafka.listener.conftest import address, http
-from tests.kafka.wire import values
+from tests.support.kafka.nodes import address, http
+from tests.support.kafka.wire import values
 
 
 async def test_clients_continue_in_a_recreated_topic(node, wire, topic):

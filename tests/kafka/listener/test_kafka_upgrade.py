@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import until
 from tests.compat.cases import RELEASES
-from tests.kafka.listener.conftest import KafkaNodes, connect
-from tests.kafka.programs import ROOT
-from tests.kafka.wire import FETCH, PRODUCE
+from tests.support.kafka.nodes import KafkaNodes, connect
+from tests.support.kafka.wire import FETCH, PRODUCE
+from tests.support.polling import until
+from tests.support.programs.child_process import ROOT
 
 
 def max_versions(node):

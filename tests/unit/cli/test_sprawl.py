@@ -13,7 +13,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 FAKE_SPRAWL = Path(__file__).parents[1] / "node/fake_sprawl.py"
 Running = subprocess.Popen[str]

@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.cli.ctl.subscribe import _unsubscribe
 from sprawl.client import Client
-from tests.unit.client.flaky_server import FlakyServer, problem
+from tests.support.fakes.flaky_server import FlakyServer, problem
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from sprawl.client import Client
-from tests.unit.client.flaky_server import FlakyServer
+from tests.support.fakes.flaky_server import FlakyServer
 
 
 @pytest.fixture

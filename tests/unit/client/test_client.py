@@ -7,7 +7,7 @@ import pytest
 from sprawl import errors
 from sprawl.client import Client, Outgoing
 from sprawl.client.routing import partition_of
-from tests.unit.client.flaky_server import FlakyServer, Response, problem
+from tests.support.fakes.flaky_server import FlakyServer, Response, problem
 
 
 async def test_publish_returns_message_position(node: FlakyServer, client: Client) -> None:

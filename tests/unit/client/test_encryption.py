@@ -17,7 +17,7 @@ from sprawl.client import envelope
 from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.errors import DecryptionFailed, InvalidRequest
-from tests.encryption import key_pair
+from tests.support.security.encryption import key_pair
 
 ALICE, BOB = key_pair(), key_pair()
 HEADER, NONCE = slice(98), slice(98, 110)

@@ -8,7 +8,7 @@ import pytest
 from sprawl import errors
 from sprawl.client import Client, Delivery, Producer
 from sprawl.client.routing import partition_of
-from tests.unit.client.flaky_server import FlakyServer, problem
+from tests.support.fakes.flaky_server import FlakyServer, problem
 
 MANY = [b"%d" % n for n in range(2_000)]
 

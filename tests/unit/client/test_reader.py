@@ -6,7 +6,7 @@ import pytest
 
 from sprawl import errors
 from sprawl.client import Client, Reader, bounds
-from tests.unit.client.flaky_server import FlakyServer, problem
+from tests.support.fakes.flaky_server import FlakyServer, problem
 
 VALUES = [b"%d" % n for n in range(25)]
 

@@ -8,7 +8,7 @@ import pytest
 
 from sprawl import errors
 from sprawl.client.sync import Client
-from tests.unit.client.flaky_server import FlakyServer, problem
+from tests.support.fakes.flaky_server import FlakyServer, problem
 
 MANY = [b"%d" % n for n in range(3_000)]
 

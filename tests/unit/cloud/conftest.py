@@ -10,18 +10,11 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.client import WORK_MODULE
-from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import StoreLocation, parse_location
-from sprawl.cloud.store.objects import Deadline, Store
+from sprawl.cloud.store.objects import Store
 from sprawl.worker.host import Worker
-from tests.unit.cloud import servers
-
-KINDS = [
-    pytest.param("folder"),
-    pytest.param("moto"),
-    pytest.param("minio", marks=pytest.mark.needs("minio")),
-    pytest.param("s3s", marks=pytest.mark.needs("s3s-fs")),
-]
+from tests.support.cloud import servers
+from tests.unit.cloud.stores import new_store, soon
 
 
 @pytest.fixture(scope="session")
@@ -40,15 +33,6 @@ def s3s_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocatio
 def moto_place() -> Iterator[StoreLocation]:
     with servers.moto() as place:
         yield place
-
-
-def new_store(place: StoreLocation) -> Store:
-    """Create a store client that uses the system clock."""
-    if place.folder:
-        return FolderStore(place)
-    from sprawl.cloud.store.s3 import S3Store
-
-    return S3Store(place, clock=SystemClock(), rng=random.Random(7))
 
 
 @pytest.fixture
@@ -78,8 +62,3 @@ async def worker() -> AsyncIterator[Worker]:
     )
     yield found
     await found.stop()
-
-
-def soon(timeout_s: float = 20) -> Deadline:
-    """Return a deadline for one call."""
-    return Deadline(SystemClock(), timeout_s)

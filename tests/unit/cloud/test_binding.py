@@ -22,9 +22,8 @@ from sprawl.log.index.checkpoint import slot_states
 from sprawl.log.index.windows import newest_sequences
 from sprawl.log.recovery.scan import CORRUPTION_STATE, FLAWED_STATE, corruption_state
 from sprawl.worker.host import Worker
-from tests.unit.cloud.test_replicas import _held
-from tests.unit.cloud.test_tier import _cloud_tier
-from tests.unit.log.test_cleaning import House
+from tests.support.storage.local import Storage
+from tests.unit.cloud.tiering import new_cloud_tier, replica_storage_of
 
 pytestmark = pytest.mark.parametrize("kind", ["folder", "moto"])
 CLUSTER, HISTORY = "c" * 32, "d" * 32
@@ -49,17 +48,19 @@ class Members:
 class Replica:
     """A replica that can be restarted."""
 
-    house: House
+    storage: Storage
     worker: Worker
     place: StoreLocation
     members: Members = field(default_factory=Members)
     cloud: CloudTier = field(init=False)
 
     async def start(self) -> None:
-        await self.house.tier.stop()
-        self.house.number += 1
-        self.house.open()
-        self.cloud = _cloud_tier(self.house, self.worker, self.place, peers=lambda: self.members)
+        await self.storage.tier.stop()
+        self.storage.number += 1
+        self.storage.open()
+        self.cloud = new_cloud_tier(
+            self.storage, self.worker, self.place, peers=lambda: self.members
+        )
         await self.cloud.open()
 
 
@@ -75,15 +76,15 @@ async def remote(worker: Worker, place: StoreLocation) -> RemoteStore:
 @pytest.fixture
 async def replica(remote: RemoteStore, worker: Worker, tmp_path: Path) -> AsyncIterator[Replica]:
     (tmp_path / "data").mkdir()
-    house = House(tmp_path / "data", 1)
-    house.open()
-    await house.tier.replica.become_replica()
-    await house.tier.maintenance.put_states({HISTORY_STATE: bytes.fromhex(HISTORY)})
-    house.cloud_age_s = 3_600
-    found = Replica(house, worker, remote.place)
+    storage = Storage(tmp_path / "data", 1)
+    storage.open()
+    await storage.tier.replica.become_replica()
+    await storage.tier.maintenance.put_states({HISTORY_STATE: bytes.fromhex(HISTORY)})
+    storage.cloud_age_s = 3_600
+    found = Replica(storage, worker, remote.place)
     await found.start()
     yield found
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -> None:
@@ -102,7 +103,7 @@ async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -
 async def _start_without_its_bucket(replica: Replica, remote: RemoteStore) -> None:
     """Restart a replica that has activated a bucket and uploaded nothing, without its marker."""
     states = {CLUSTER_STATE: bytes.fromhex(CLUSTER), HISTORY_STATE: bytes.fromhex(HISTORY)}
-    await replica.house.tier.maintenance.put_states(states)
+    await replica.storage.tier.maintenance.put_states(states)
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
 
@@ -145,7 +146,7 @@ async def test_binding_rejects_a_prefix_with_foreign_objects(
 async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
     replica: Replica, has_cloud: bool
 ) -> None:
-    await _held(replica.house, replica.cloud if has_cloud else None).inherit()
+    await replica_storage_of(replica.storage, replica.cloud if has_cloud else None).inherit()
     await replica.start()
     with pytest.raises(Unavailable, match="not in this cluster"):
         await replica.cloud.binding.require_consensus()
@@ -153,7 +154,7 @@ async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
 
 
 async def test_waiting_replica_binds_to_a_claim_that_matches_its_bucket(replica: Replica) -> None:
-    held = _held(replica.house, replica.cloud)
+    held = replica_storage_of(replica.storage, replica.cloud)
     assert await held.binding_conflict(b"") == ""
     assert "is not the cluster's bucket" in await held.binding_conflict(
         (CLUSTER + "e" * 32).encode()
@@ -173,25 +174,25 @@ async def test_rebootstrapped_node_takes_over_its_bound_bucket(replica: Replica)
 async def test_cleaned_sequences_count_as_deleted_only_without_remaining_messages(
     replica: Replica,
 ) -> None:
-    house, indexes = replica.house, replica.cloud._builder._indexes
+    storage, indexes = replica.storage, replica.cloud._builder._indexes
     slot = slot_of("t", 0)
-    house.engine.set_slots(SlotTable.single("n", 1))
-    Replicas(house.engine).lead([(n, 1) for n in range(SLOTS_COUNT)], [], house.now_ns)
+    storage.engine.set_slots(SlotTable.single("n", 1))
+    Replicas(storage.engine).lead([(n, 1) for n in range(SLOTS_COUNT)], [], storage.now_ns)
     for _ in range(3):
-        await house.publish("t", 2)
-        await house.tier.evict_memory()
-    first, second, third = house.tier.windows.all
-    lasts = [newest_sequences(house.tier.store, one)[slot] for one in (first, second, third)]
+        await storage.publish("t", 2)
+        await storage.tier.evict_memory()
+    first, second, third = storage.tier.windows.all
+    lasts = [newest_sequences(storage.tier.store, one)[slot] for one in (first, second, third)]
     assert indexes.fully_deleted({slot: lasts[0]}) == ({}, 0)
     # Simulate cleaning the second window.
-    await house.tier.maintenance.put_states(slot_states(house.tier.store, second))
+    await storage.tier.maintenance.put_states(slot_states(storage.tier.store, second))
     assert indexes.fully_deleted({slot: lasts[1]}) == ({}, first.end_lsn)
-    house.tier.windows.drop_oldest()
+    storage.tier.windows.drop_oldest()
     assert indexes.fully_deleted({slot: lasts[1]}) == ({}, second.end_lsn)
-    house.tier.windows.drop_oldest()
+    storage.tier.windows.drop_oldest()
     assert indexes.fully_deleted({slot: lasts[1]}) == ({slot: lasts[1]}, 0)
     assert indexes.fully_deleted({slot: lasts[1] + 1}) == ({}, third.end_lsn)
-    house.tier.windows.drop_oldest()
+    storage.tier.windows.drop_oldest()
     # The sequence now looks like one that is not sealed yet.
     assert indexes.fully_deleted({slot: lasts[2]}) == ({}, 0)
 
@@ -202,7 +203,7 @@ async def test_leader_with_corruption_does_not_skip_missing_data(
 ) -> None:
     cloud, call = replica.cloud, AsyncMock(return_value=(1, {}))
     if state:
-        await replica.house.tier.maintenance.put_states(
+        await replica.storage.tier.maintenance.put_states(
             {state: corruption_state([1])[CORRUPTION_STATE]}
         )
     monkeypatch.setattr("sprawl.cloud.plan.window_queries.cut_sequence", lambda *_: 7)

@@ -3,8 +3,7 @@
 import asyncio
 import shutil
 import struct
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,6 @@ from sprawl._native import slot_of, topic_id_parse
 from sprawl.cloud.plan.mover import BuiltObject, LocalWindow
 from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.cloud.store.location import StoreLocation
-from sprawl.cloud.tier import CloudTier
 from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import local_window
 from sprawl.log.backup import log_copy as lending_module
@@ -25,72 +23,52 @@ from sprawl.log.recovery.scan import corruption_state
 from sprawl.log.recovery.staged_log import install_copy
 from sprawl.log.store.log_store import Cleaned, Corruption, Database, counter
 from sprawl.worker.host import Worker
-from tests.unit.cloud.test_replicas import (
+from tests.support.storage.copies import copied, nothing
+from tests.support.storage.local import SECOND, Storage
+from tests.unit.cloud.tiering import (
     EACH,
     TOPICS,
     cancel_tasks,
-    damage,
+    corrupt_message,
     in_bucket,
     is_uploaded,
     lead,
+    new_cloud_tier,
+    running,
+    segments,
     until,
+    upload_until,
     write,
 )
-from tests.unit.cloud.test_tier import _cloud_tier
-from tests.unit.log.test_cleaning import SECOND, House
-from tests.unit.log.test_copies import copied, nothing
 
 on_a_folder = pytest.mark.parametrize("kind", ["folder"])
 
 
-@asynccontextmanager
-async def running(house: House, worker: Worker, place: StoreLocation) -> AsyncIterator[CloudTier]:
-    """Run a node's cloud tier and its disk writer."""
-    cloud = _cloud_tier(house, worker, place)
-    await cloud.open()
-    tasks = [asyncio.ensure_future(work) for work in (write(house), cloud.run())]
-    try:
-        yield cloud
-    finally:
-        await cancel_tasks(*tasks)
-        await cloud.stop()
-
-
-def segments(place: StoreLocation) -> list[Path]:
-    return list(Path(place.folder).rglob("*.parquet"))
-
-
-async def upload_until(house: House, cloud: CloudTier, is_reached: Callable[[], bool]) -> None:
-    await house.tier.evict_memory()
-    cloud.ask()
-    await until(is_reached)
-
-
-def covered_windows(house: House) -> UploadedWindows:
-    assert house.tier.catalogue is not None
+def covered_windows(storage: Storage) -> UploadedWindows:
+    assert storage.tier.catalogue is not None
     return UploadedWindows(
-        house.tier.store,
-        house.tier.windows,
-        house.tier.catalogue,
-        house.engine,
-        lambda: house.now_ns,
+        storage.tier.store,
+        storage.tier.windows,
+        storage.tier.catalogue,
+        storage.engine,
+        lambda: storage.now_ns,
     )
 
 
-async def drop_covered(house: House) -> None:
+async def drop_covered(storage: Storage) -> None:
     """Drop the covered windows, as a follower does."""
-    covered = covered_windows(house)
-    end_lsn = covered.end(house.engine.tail_lsn())
-    for window in house.tier.windows.all:
+    covered = covered_windows(storage)
+    end_lsn = covered.end(storage.engine.tail_lsn())
+    for window in storage.tier.windows.all:
         if window.end_lsn <= end_lsn:
-            await house.tier.maintenance.release_to_cloud(window, covered.lost)
+            await storage.tier.maintenance.release_to_cloud(window, covered.lost)
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> House:
+def storage(tmp_path: Path) -> Storage:
     directory = tmp_path / "data"
     directory.mkdir()
-    return House(directory, 1, cloud_age_s=3_600)
+    return Storage(directory, 1, cloud_age_s=3_600)
 
 
 @on_a_folder
@@ -98,35 +76,35 @@ async def test_snapshot_includes_manifests_committed_during_the_transfer(
     worker: Worker,
     place: StoreLocation,
     tmp_path: Path,
-    house: House,
+    storage: Storage,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     directory = tmp_path / "copy"
     directory.mkdir()
-    house.open()
+    storage.open()
     # When the transfer reaches this slot's manifests, it has passed all other slots.
     *others, last = sorted(TOPICS, key=lambda topic: slot_of(topic, 0))
     monkeypatch.setattr(lending_module, "SNAPSHOT_PAGE_BYTES", 1)
     entries = SnapshotSender.entries
-    async with running(house, worker, place) as cloud:
+    async with running(storage, worker, place) as cloud:
         assert await cloud.admission.prepare_source() == ""
-        await house.publish(last, EACH)
-        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
+        await storage.publish(last, EACH)
+        await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
         for topic in others:
-            await house.publish(topic, EACH)
+            await storage.publish(topic, EACH)
 
         async def watched(lending: SnapshotSender, database: Database, after: bytes) -> list[Entry]:
             if after.startswith(b"cold:"):
                 await upload_until(
-                    house, cloud, lambda: all(is_uploaded(house, topic) for topic in others)
+                    storage, cloud, lambda: all(is_uploaded(storage, topic) for topic in others)
                 )
             return list(await entries(lending, database, after))
 
         monkeypatch.setattr(SnapshotSender, "entries", watched)
-        await copied(house, directory, nothing)
-    await house.tier.stop()
+        await copied(storage, directory, nothing)
+    await storage.tier.stop()
     install_copy(directory)
-    twin = House(directory, 2, house.now_ns, cloud_age_s=3_600)
+    twin = Storage(directory, 2, storage.now_ns, cloud_age_s=3_600)
     twin.open()
     assert [topic for topic in TOPICS if not is_uploaded(twin, topic)] == []
     await twin.tier.stop()
@@ -134,157 +112,157 @@ async def test_snapshot_includes_manifests_committed_during_the_transfer(
 
 @on_a_folder
 async def test_retained_window_is_checked_only_once(
-    worker: Worker, place: StoreLocation, house: House, monkeypatch: pytest.MonkeyPatch
+    worker: Worker, place: StoreLocation, storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house.open()
-    async with running(house, worker, place) as cloud:
-        await house.publish("a", EACH)
-        house.tier.maintenance._is_pinned = lambda: True
-        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
+    storage.open()
+    async with running(storage, worker, place) as cloud:
+        await storage.publish("a", EACH)
+        storage.tier.maintenance._is_pinned = lambda: True
+        await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     looked: list[Window] = []
-    monkeypatch.setattr(house.tier.windows, "verify_window_index", looked.append)
-    covered = covered_windows(house)
-    window = house.tier.windows.all[0]
+    monkeypatch.setattr(storage.tier.windows, "verify_window_index", looked.append)
+    covered = covered_windows(storage)
+    window = storage.tier.windows.all[0]
     assert [covered.end(window.end_lsn) for _ in range(3)] == [window.end_lsn] * 3
     assert looked == [window]
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 @on_a_folder
 async def test_dropping_expired_data_keeps_older_live_data_in_the_bucket(
-    worker: Worker, place: StoreLocation, house: House
+    worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
-    house.open()
-    async with running(house, worker, place) as cloud:
-        await house.publish("a", EACH)
+    storage.open()
+    async with running(storage, worker, place) as cloud:
+        await storage.publish("a", EACH)
         # Keep the window on disk, as if a replica still needed it.
-        house.tier.maintenance._is_pinned = lambda: True
-        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
+        storage.tier.maintenance._is_pinned = lambda: True
+        await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
         await until(lambda: cloud.stats().waiting_windows == 0)
-        assert len(house.tier.windows.all) == 1
-    house.tier.maintenance._is_pinned = lambda: False
-    house.engine.topic_put("a", {"ttl_s": 60})
-    await house.publish("a", 3)
-    await house.tier.evict_memory()
-    house.now_ns += 3_600 * SECOND
-    house.engine.sweep(house.now_ns)
-    await drop_covered(house)
-    await drop_covered(house)
-    assert house.held("a")["low_offset"] == 0
-    await house.tier.stop()
+        assert len(storage.tier.windows.all) == 1
+    storage.tier.maintenance._is_pinned = lambda: False
+    storage.engine.topic_put("a", {"ttl_s": 60})
+    await storage.publish("a", 3)
+    await storage.tier.evict_memory()
+    storage.now_ns += 3_600 * SECOND
+    storage.engine.sweep(storage.now_ns)
+    await drop_covered(storage)
+    await drop_covered(storage)
+    assert storage.held("a")["low_offset"] == 0
+    await storage.tier.stop()
 
 
 @on_a_folder
 async def test_expired_window_is_dropped_when_older_uploads_have_expired_too(
-    worker: Worker, place: StoreLocation, house: House
+    worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
-    house.open()
-    house.engine.topic_put("a", {"ttl_s": 60})
-    async with running(house, worker, place) as cloud:
-        await house.publish("a", EACH)
-        await house.publish("b", EACH)
-        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
-    await house.publish("a", 3)
-    await house.tier.evict_memory()
-    house.now_ns += 3_600 * SECOND
-    house.engine.sweep(house.now_ns)
-    await drop_covered(house)
-    assert house.tier.windows.all == ()
-    assert [house.held(topic)["low_offset"] for topic in ("a", "b")] == [EACH + 3, 0]
-    await house.tier.stop()
+    storage.open()
+    storage.engine.topic_put("a", {"ttl_s": 60})
+    async with running(storage, worker, place) as cloud:
+        await storage.publish("a", EACH)
+        await storage.publish("b", EACH)
+        await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
+    await storage.publish("a", 3)
+    await storage.tier.evict_memory()
+    storage.now_ns += 3_600 * SECOND
+    storage.engine.sweep(storage.now_ns)
+    await drop_covered(storage)
+    assert storage.tier.windows.all == ()
+    assert [storage.held(topic)["low_offset"] for topic in ("a", "b")] == [EACH + 3, 0]
+    await storage.tier.stop()
 
 
 @on_a_folder
 async def test_retention_skips_data_deleted_from_the_bucket_before_the_disk(
-    worker: Worker, place: StoreLocation, house: House
+    worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
-    house.open()
-    house.engine.topic_put("a", {"retention": {"age_s": 600}})
-    async with running(house, worker, place) as cloud:
-        await house.publish("a", 2)
-        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
+    storage.open()
+    storage.engine.topic_put("a", {"retention": {"age_s": 600}})
+    async with running(storage, worker, place) as cloud:
+        await storage.publish("a", 2)
+        await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
         older = dict(cloud.catalogue.pieces())
-        house.tier.maintenance._is_pinned = lambda: True
-        await house.publish("a", EACH - 2)
-        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
+        storage.tier.maintenance._is_pinned = lambda: True
+        await storage.publish("a", EACH - 2)
+        await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     # Simulate another coordinator deleting the segment.
     pieces = {name: one for name, one in cloud.catalogue.pieces() if name not in older}
-    await house.tier.maintenance.put_states({}, list(pieces))
+    await storage.tier.maintenance.put_states({}, list(pieces))
     cloud.catalogue.remove(pieces, [manifest.key for manifest in pieces.values()])
-    house.tier.maintenance._is_pinned = lambda: False
-    await drop_covered(house)
-    assert house.tier.windows.all == ()
+    storage.tier.maintenance._is_pinned = lambda: False
+    await drop_covered(storage)
+    assert storage.tier.windows.all == ()
     # The older messages are still live.
-    assert house.held("a")["low_offset"] == 0
-    house.now_ns += 3_600 * SECOND
-    house.engine.sweep(house.now_ns)
-    await house.tier.maintenance.step()
-    assert house.held("a")["low_offset"] == EACH
-    await house.tier.stop()
+    assert storage.held("a")["low_offset"] == 0
+    storage.now_ns += 3_600 * SECOND
+    storage.engine.sweep(storage.now_ns)
+    await storage.tier.maintenance.step()
+    assert storage.held("a")["low_offset"] == EACH
+    await storage.tier.stop()
 
 
 @on_a_folder
 async def test_log_start_offset_skips_a_deleted_first_segment(
-    worker: Worker, place: StoreLocation, house: House
+    worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
-    house.open()
-    async with running(house, worker, place) as cloud:
-        house.tier.maintenance._is_pinned = lambda: True
-        await house.publish("a", 2)
+    storage.open()
+    async with running(storage, worker, place) as cloud:
+        storage.tier.maintenance._is_pinned = lambda: True
+        await storage.publish("a", 2)
         # Each day gets its own segment.
-        house.now_ns += 86_400 * SECOND
-        await house.publish("a", EACH - 2)
-        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
+        storage.now_ns += 86_400 * SECOND
+        await storage.publish("a", EACH - 2)
+        await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     # Simulate another coordinator deleting the first segment.
     (name, manifest), _ = cloud.catalogue.pieces()
-    await house.tier.maintenance.put_states({}, [name])
+    await storage.tier.maintenance.put_states({}, [name])
     cloud.catalogue.remove([name], [manifest.key])
-    house.tier.maintenance._is_pinned = lambda: False
-    await drop_covered(house)
-    assert house.tier.windows.all == ()
-    assert house.held("a")["low_offset"] == 2
-    await house.tier.stop()
+    storage.tier.maintenance._is_pinned = lambda: False
+    await drop_covered(storage)
+    assert storage.tier.windows.all == ()
+    assert storage.held("a")["low_offset"] == 2
+    await storage.tier.stop()
 
 
 @on_a_folder
 async def test_log_start_offset_does_not_skip_corrupt_records(
-    worker: Worker, place: StoreLocation, house: House
+    worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
-    house.open()
-    await house.publish("a", EACH)
-    await house.tier.evict_memory()
-    await damage(house, b"1....")
-    house.tier.maintenance._is_pinned = lambda: True
-    async with running(house, worker, place) as cloud:
-        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
-    house.tier.maintenance._is_pinned = lambda: False
-    await drop_covered(house)
-    assert house.tier.windows.all == ()
-    assert house.held("a")["low_offset"] == 0
-    await house.tier.stop()
+    storage.open()
+    await storage.publish("a", EACH)
+    await storage.tier.evict_memory()
+    await corrupt_message(storage, b"1....")
+    storage.tier.maintenance._is_pinned = lambda: True
+    async with running(storage, worker, place) as cloud:
+        await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
+    storage.tier.maintenance._is_pinned = lambda: False
+    await drop_covered(storage)
+    assert storage.tier.windows.all == ()
+    assert storage.held("a")["low_offset"] == 0
+    await storage.tier.stop()
 
 
 @on_a_folder
 async def test_restart_skips_no_offsets_for_corruption_before_the_oldest_window(
-    worker: Worker, place: StoreLocation, house: House
+    worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
-    house.open()
-    async with running(house, worker, place) as cloud:
-        await house.publish("a", EACH)
-        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
-    await house.publish("b", 1)
-    await house.tier.evict_memory()
+    storage.open()
+    async with running(storage, worker, place) as cloud:
+        await storage.publish("a", EACH)
+        await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
+    await storage.publish("b", 1)
+    await storage.tier.evict_memory()
     # Simulate the leader uploading both at once: the manifest ends at the remaining window.
-    (window,) = house.tier.windows.all
+    (window,) = storage.tier.windows.all
     pieces = {
         name: struct.pack("<Q", window.end_lsn) + value[8:]
-        for name, value in house.tier.store.state_iter(COLD_STATE)
+        for name, value in storage.tier.store.state_iter(COLD_STATE)
     }
-    await house.tier.maintenance.put_states(pieces | corruption_state([window.first_lsn]))
-    await house.tier.replica.become_replica()
-    await house.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
-    await house.tier.stop()
-    again = House(house.directory, 2, house.now_ns, cloud_age_s=3_600)
+    await storage.tier.maintenance.put_states(pieces | corruption_state([window.first_lsn]))
+    await storage.tier.replica.become_replica()
+    await storage.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
+    await storage.tier.stop()
+    again = Storage(storage.directory, 2, storage.now_ns, cloud_age_s=3_600)
     again.open()
     assert again.held("a")["high_offset"] == EACH
     await again.tier.stop()
@@ -292,97 +270,97 @@ async def test_restart_skips_no_offsets_for_corruption_before_the_oldest_window(
 
 @pytest.mark.parametrize("is_covered", [False, True])
 async def test_partition_keeps_its_end_offset_after_all_data_is_deleted(
-    tmp_path: Path, house: House, *, is_covered: bool
+    tmp_path: Path, storage: Storage, *, is_covered: bool
 ) -> None:
-    house.open()
-    house.engine.topic_put("a", {"ttl_s": 60})
-    await house.publish("a", 3)
-    await house.tier.evict_memory()
-    house.now_ns += 3_600 * SECOND
-    house.engine.sweep(house.now_ns)
+    storage.open()
+    storage.engine.topic_put("a", {"ttl_s": 60})
+    await storage.publish("a", 3)
+    await storage.tier.evict_memory()
+    storage.now_ns += 3_600 * SECOND
+    storage.engine.sweep(storage.now_ns)
     if is_covered:
         # Later entries advanced the watermark. The leader never uploaded these, or deleted them.
         slot = slot_of("a", 0).to_bytes(2, "big")
-        await house.tier.maintenance.put_states({COVER_STATE + slot: counter(1_000)})
-    await drop_covered(house)
-    assert house.tier.windows.all == ()
+        await storage.tier.maintenance.put_states({COVER_STATE + slot: counter(1_000)})
+    await drop_covered(storage)
+    assert storage.tier.windows.all == ()
     # Simulate an immediate crash.
-    shutil.copytree(house.directory, tmp_path / "crashed")
-    await house.tier.stop()
-    again = House(tmp_path / "crashed", 2, house.now_ns, cloud_age_s=3_600)
+    shutil.copytree(storage.directory, tmp_path / "crashed")
+    await storage.tier.stop()
+    again = Storage(tmp_path / "crashed", 2, storage.now_ns, cloud_age_s=3_600)
     again.open()
     assert (again.held("a")["low_offset"], again.held("a")["high_offset"]) == (3, 3)
     await again.tier.stop()
 
 
 async def test_live_data_is_found_without_reading_all_expired_batches(
-    house: House, monkeypatch: pytest.MonkeyPatch
+    storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house.open()
+    storage.open()
     for topic in ("a", "b"):
-        house.engine.topic_put(topic, {})
+        storage.engine.topic_put(topic, {})
     # Put the busy topic first in the index.
-    busy, quiet = sorted("ab", key=lambda topic: topic_id_parse(house.held(topic)["id"]) or 0)
-    house.engine.topic_put(busy, {"ttl_s": 60})
-    await house.publish(busy, 100)
-    await house.publish(quiet, 1)
-    await house.tier.evict_memory()
-    house.now_ns += 3_600 * SECOND
-    house.engine.sweep(house.now_ns)
-    reads = watched_reads(house, monkeypatch, 100 * SECOND)
-    covered = covered_windows(house)
+    busy, quiet = sorted("ab", key=lambda topic: topic_id_parse(storage.held(topic)["id"]) or 0)
+    storage.engine.topic_put(busy, {"ttl_s": 60})
+    await storage.publish(busy, 100)
+    await storage.publish(quiet, 1)
+    await storage.tier.evict_memory()
+    storage.now_ns += 3_600 * SECOND
+    storage.engine.sweep(storage.now_ns)
+    reads = watched_reads(storage, monkeypatch, 100 * SECOND)
+    covered = covered_windows(storage)
     # A slow check must not be repeated immediately.
-    assert [covered.end(house.engine.tail_lsn()) for _ in range(3)] == [0] * 3
+    assert [covered.end(storage.engine.tail_lsn()) for _ in range(3)] == [0] * 3
     assert 0 < len(reads) <= 2
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 async def test_expired_batches_spanning_index_values_are_read_once(
-    house: House, monkeypatch: pytest.MonkeyPatch
+    storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house.open()
-    house.engine.topic_put("a", {"ttl_s": 60})
+    storage.open()
+    storage.engine.topic_put("a", {"ttl_s": 60})
     count = 4_000
-    await house.publish("a", count, 1)
-    await house.tier.evict_memory()
-    windows = house.tier.windows.all
-    assert sum(len(house.tier.maintenance._cleaner.values(window)) for window in windows) > 2
-    house.now_ns += 3_600 * SECOND
-    house.engine.sweep(house.now_ns)
-    reads = watched_reads(house, monkeypatch, 0)
-    covered = covered_windows(house)
-    assert covered.end(house.engine.tail_lsn()) == windows[-1].end_lsn
+    await storage.publish("a", count, 1)
+    await storage.tier.evict_memory()
+    windows = storage.tier.windows.all
+    assert sum(len(storage.tier.maintenance._cleaner.values(window)) for window in windows) > 2
+    storage.now_ns += 3_600 * SECOND
+    storage.engine.sweep(storage.now_ns)
+    reads = watched_reads(storage, monkeypatch, 0)
+    covered = covered_windows(storage)
+    assert covered.end(storage.engine.tail_lsn()) == windows[-1].end_lsn
     # Each window's newest batch is read once more, ahead of the others.
     assert len(reads) == count + len(windows)
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
-def watched_reads(house: House, monkeypatch: pytest.MonkeyPatch, each_ns: int) -> list[int]:
+def watched_reads(storage: Storage, monkeypatch: pytest.MonkeyPatch, each_ns: int) -> list[int]:
     """Record the LSNs of batch reads, advancing the clock by ``each_ns`` per call."""
     reads: list[int] = []
-    read_ranges = house.tier.store.read_ranges
+    read_ranges = storage.tier.store.read_ranges
 
     def watched(ranges: Sequence[tuple[int, int]]) -> list[bytes | Corruption | Cleaned]:
-        house.now_ns += each_ns
+        storage.now_ns += each_ns
         reads.extend(lsn for lsn, _ in ranges)
         return read_ranges(ranges)
 
-    monkeypatch.setattr(house.tier.store, "read_ranges", watched)
+    monkeypatch.setattr(storage.tier.store, "read_ranges", watched)
     return reads
 
 
 @on_a_folder
 async def test_replication_waits_for_an_interrupted_commit(
-    worker: Worker, place: StoreLocation, house: House
+    worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
-    house.open()
-    cloud = _cloud_tier(house, worker, place)
+    storage.open()
+    cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
-    writing = asyncio.ensure_future(write(house))
+    writing = asyncio.ensure_future(write(storage))
     for topic in TOPICS:
-        await house.publish(topic, EACH)
-    await house.tier.evict_memory()
-    (window,) = house.tier.windows.all
+        await storage.publish(topic, EACH)
+    await storage.tier.evict_memory()
+    (window,) = storage.tier.windows.all
     built = await cloud._builder.build(local_window(window))
     some = built.records[:2]
     await cloud.recorder.commit_standalone(some, window.end_lsn, 0)
@@ -390,22 +368,22 @@ async def test_replication_waits_for_an_interrupted_commit(
     moving = asyncio.ensure_future(cloud.run())
     await until(lambda: cloud.stats().moved_windows > 0)
     assert await cloud.admission.prepare_source() == ""
-    assert all(is_uploaded(house, topic) for topic in TOPICS)
+    assert all(is_uploaded(storage, topic) for topic in TOPICS)
     assert set(in_bucket(place).values()) == {1}
     await cancel_tasks(moving, writing)
     await cloud.stop()
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 @on_a_folder
 async def test_deposed_coordinator_removes_its_uncommitted_objects(
-    worker: Worker, place: StoreLocation, house: House, monkeypatch: pytest.MonkeyPatch
+    worker: Worker, place: StoreLocation, storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house.open()
-    await _cloud_tier(house, worker, place).open()
-    await house.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
-    await house.tier.replica.become_replica()
-    lead(house, 1, [])
+    storage.open()
+    await new_cloud_tier(storage, worker, place).open()
+    await storage.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
+    await storage.tier.replica.become_replica()
+    lead(storage, 1, [])
     put = Uploader._put
     there: list[list[Path]] = []
 
@@ -415,37 +393,37 @@ async def test_deposed_coordinator_removes_its_uncommitted_objects(
         cloud.follow()
 
     monkeypatch.setattr(Uploader, "_put", deposed)
-    async with running(house, worker, place) as cloud:
+    async with running(storage, worker, place) as cloud:
         cloud.lead(1)
-        await house.publish("a", EACH)
-        await upload_until(house, cloud, lambda: bool(there))
+        await storage.publish("a", EACH)
+        await upload_until(storage, cloud, lambda: bool(there))
         assert there[0] != []
         await until(lambda: not segments(place))
         # The history marker remains.
         assert await cloud.check_store() == ""
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 @on_a_folder
 @pytest.mark.parametrize("is_expired", [False, True])
 async def test_missing_segment_is_corruption_only_if_it_has_not_expired(
-    worker: Worker, place: StoreLocation, house: House, *, is_expired: bool
+    worker: Worker, place: StoreLocation, storage: Storage, *, is_expired: bool
 ) -> None:
-    house.open()
-    house.engine.topic_put("a", {"ttl_s": 60})
-    async with running(house, worker, place) as cloud:
-        await house.publish("a", EACH)
-        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
-        house.now_ns += 3_600 * SECOND if is_expired else 0
-        house.engine.sweep(house.now_ns)
+    storage.open()
+    storage.engine.topic_put("a", {"ttl_s": 60})
+    async with running(storage, worker, place) as cloud:
+        await storage.publish("a", EACH)
+        await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
+        storage.now_ns += 3_600 * SECOND if is_expired else 0
+        storage.engine.sweep(storage.now_ns)
         for path in segments(place):
             path.unlink()
-        topic_id = topic_id_parse(house.held("a")["id"])
+        topic_id = topic_id_parse(storage.held("a")["id"])
         assert topic_id is not None
-        want = house.tier.reader.read_unverified((topic_id, 0, 0, 0, EACH, 0), 1 << 20)
+        want = storage.tier.reader.read_unverified((topic_id, 0, 0, 0, EACH, 0), 1 << 20)
         assert isinstance(want, ColdWant)
         page = await cloud.reads.page(want)
         assert page.end == EACH
         assert cloud.reads.corrupt_count == (0 if is_expired else 1)
-        assert house.held("a")["low_offset"] == (EACH if is_expired else 0)
-    await house.tier.stop()
+        assert storage.held("a")["low_offset"] == (EACH if is_expired else 0)
+    await storage.tier.stop()

@@ -10,29 +10,29 @@ from sprawl.clock import SystemClock
 from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.verify import verify
-from tests.unit.cloud.conftest import new_store
-from tests.unit.cloud.test_covered import running, segments, upload_until
-from tests.unit.log.test_cleaning import SECOND, House
+from tests.support.storage.local import SECOND, Storage
+from tests.unit.cloud.stores import new_store
+from tests.unit.cloud.tiering import running, segments, upload_until
 
 pytestmark = pytest.mark.parametrize("kind", ["folder"])
 
 
 @pytest.fixture
-async def house(tmp_path):
+async def storage(tmp_path):
     (tmp_path / "data").mkdir()
-    house = House(tmp_path / "data", 1, cloud_age_s=3_600)
-    house.open()
-    yield house
-    await house.tier.stop()
+    storage = Storage(tmp_path / "data", 1, cloud_age_s=3_600)
+    storage.open()
+    yield storage
+    await storage.tier.stop()
 
 
 @pytest.fixture
-async def cloud(house, worker, place):
+async def cloud(storage, worker, place):
     """A running cloud tier with one committed segment, whose messages expire after a minute."""
-    async with running(house, worker, place) as cloud:
-        house.engine.topic_put("a", {"ttl_s": 60})
-        await house.publish("a", 3)
-        await upload_until(house, cloud, lambda: cloud.stats().moved_windows > 0)
+    async with running(storage, worker, place) as cloud:
+        storage.engine.topic_put("a", {"ttl_s": 60})
+        await storage.publish("a", 3)
+        await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
         yield cloud
 
 
@@ -47,11 +47,11 @@ def verified(place):
     return verify(bucket, lambda *fault: faults.append(fault)), faults
 
 
-async def test_released_segment_stays_for_the_grace_period(house, cloud, place, top):
-    house.now_ns += 120 * SECOND
-    house.engine.sweep(house.now_ns)
+async def test_released_segment_stays_for_the_grace_period(storage, cloud, place, top):
+    storage.now_ns += 120 * SECOND
+    storage.engine.sweep(storage.now_ns)
     for elapsed_s, count in ((0, 1), (grace_periods.RELEASED_GRACE_S - 1, 1), (1, 0)):
-        house.now_ns += elapsed_s * SECOND
+        storage.now_ns += elapsed_s * SECOND
         await cloud.janitor.clean_up()
         assert len(segments(place)) == count
         assert verified(place)[1] == []
@@ -59,7 +59,7 @@ async def test_released_segment_stays_for_the_grace_period(house, cloud, place, 
     assert cloud.recorder.ownership.disposable == {}
 
 
-async def test_only_announced_uploads_are_discarded(house, cloud, top):
+async def test_only_announced_uploads_are_discarded(storage, cloud, top):
     recorder = cloud.recorder
     aborted, foreign = (f"data/day=2020-01-01/{c * 32}-0000.parquet" for c in "ab")
     await recorder.begin_upload([aborted])
@@ -73,7 +73,7 @@ async def test_only_announced_uploads_are_discarded(house, cloud, top):
         (grace_periods.ABORTED_GRACE_S - 1, True),
         (grace_periods.ABORTED_GRACE_S + 1, False),
     ):
-        os.utime(trashed, ns=(0, house.now_ns - age_s * SECOND))
+        os.utime(trashed, ns=(0, storage.now_ns - age_s * SECOND))
         await cloud.janitor.clean_up()
         assert trashed.exists() == exists
     assert (top / foreign).exists()
@@ -95,8 +95,8 @@ async def test_verify_reports_lost_objects(place, top, folders, message, missing
     assert message in why
 
 
-async def test_corrupt_generation_does_not_fence_its_writer(house, cloud, top):
+async def test_corrupt_generation_does_not_fence_its_writer(storage, cloud, top):
     max(top.glob("_sprawl/owner/0*")).write_bytes(b"corrupt")
-    await house.publish("a", 1)
-    await upload_until(house, cloud, lambda: cloud.catalogue.segments_count == 2)
+    await storage.publish("a", 1)
+    await upload_until(storage, cloud, lambda: cloud.catalogue.segments_count == 2)
     assert cloud.stats().state == "ok"

@@ -10,7 +10,7 @@ from sprawl.cloud.store import folder
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.errors import StorageFull, StoreRefused, StoreUnreachable
-from tests.unit.cloud.conftest import soon
+from tests.unit.cloud.stores import soon
 
 
 @pytest.fixture

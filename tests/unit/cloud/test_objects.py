@@ -8,8 +8,8 @@ import pytest
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Store, require_key
 from sprawl.errors import ObjectExists, ObjectNotFound, StoreRefused, StoreUnreachable
-from tests.unit.cloud import servers
-from tests.unit.cloud.conftest import KINDS, new_store, soon
+from tests.support.cloud import servers
+from tests.unit.cloud.stores import KINDS, new_store, soon
 
 pytestmark = pytest.mark.parametrize("kind", KINDS)
 KEY = "cluster/data/day=2026-01-02/part-0000.parquet"

@@ -11,7 +11,7 @@ from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
 from sprawl.cloud.read.worker import RangeCache
 from sprawl.errors import LogDamaged, ObjectNotFound
 from tests.models import segment
-from tests.unit.cloud.test_segment_work import PREFIX, Work
+from tests.unit.cloud.worker_handlers import PREFIX, Work
 
 MIB = 1 << 20
 

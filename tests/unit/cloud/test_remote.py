@@ -11,7 +11,7 @@ from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.cloud.store.objects import Upload
 from sprawl.errors import ObjectExists, ObjectNotFound, StoreRefused
 from sprawl.worker.host import Worker
-from tests.unit.cloud import servers
+from tests.support.cloud import servers
 
 KINDS = ["folder", pytest.param("minio", marks=pytest.mark.needs("minio"))]
 

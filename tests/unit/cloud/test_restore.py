@@ -11,51 +11,17 @@ import pytest
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
-from sprawl.cloud.store.bucket_reader import Bucket
-from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.tools import restore as module
-from sprawl.cloud.tools.restore import Restored
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StartError
 from sprawl.limits import LOST_SEQUENCES, MANIFEST_PART_BYTES, SLOTS_COUNT
 from sprawl.log.catalogue.segments import HISTORY_STATE
-from sprawl.log.store.boot_records import START_STATE, Starts, last_boot_number, was_clean_shutdown
+from sprawl.log.store.boot_records import START_STATE
 from sprawl.log.store.log_store import LogStore, counter_of
 from sprawl.model import start_of
 from sprawl.node.directory import open_directory
-from sprawl.node.restore import restore_directory
 from tests.models import ids, segment
 from tests.models.bucket import CLUSTER, HISTORY, FolderBucket, copy_of, filled, topic_record
-
-ORDERS, SIZES = 0x0123456789ABCDEF, 7
-
-
-def restored(made: FolderBucket, path: Path, *, skips: bool = False) -> tuple[Restored, list[str]]:
-    skipped: list[str] = []
-
-    def fault(key: str, why: str) -> None:
-        skipped.append(key)
-        if not skips:
-            raise ObjectDamaged(f"{key}: {why}")
-
-    store = FolderStore(parse_location(made.endpoint, bucket=made.name, region=""))
-    bucket = Bucket(store, CLUSTER, SystemClock())
-    found = restore_directory(
-        bucket, str(path), bind_port=7946, node_id="", version="1", clock=SystemClock(), fault=fault
-    )
-    return found, skipped
-
-
-def states(path: Path) -> dict[bytes, bytes]:
-    with LogStore(path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        assert store.ends() == (0, 0)
-        number = last_boot_number(store)
-        assert was_clean_shutdown(store, Starts(number + 1, number, was_clean=True), 0)
-        return dict(store.state_iter())
-
-
-def named(found: dict[bytes, bytes], name: bytes) -> dict[bytes, bytes]:
-    return {k[len(name) :]: v for k, v in found.items() if k.startswith(name)}
+from tests.unit.cloud.restores import ORDERS, SIZES, named, restored, states
 
 
 def number(name: bytes, value: bytes) -> int:

@@ -10,7 +10,7 @@ from sprawl.cloud.tools.restore_topics import merge_topics
 from sprawl.errors import ObjectDamaged
 from tests.models import segment
 from tests.models.bucket import FolderBucket, filled, topic_record
-from tests.unit.cloud.test_restore import ORDERS, SIZES, named, restored, states
+from tests.unit.cloud.restores import ORDERS, SIZES, named, restored, states
 
 EMPTY = BucketMetadata({}, {}, [], {}, taken_ns=segment.APPEND_NS)
 

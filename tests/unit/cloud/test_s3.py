@@ -23,7 +23,7 @@ from sprawl.errors import (
     StoreRefused,
     StoreUnreachable,
 )
-from tests.faults.s3_proxy import (
+from tests.support.cloud.s3_proxy import (
     Fault,
     Rule,
     S3Proxy,
@@ -41,8 +41,8 @@ from tests.faults.s3_proxy import (
     swallowed,
     wrong_etag,
 )
-from tests.unit.cloud.conftest import soon
-from tests.unit.cloud.servers import new_bucket, through
+from tests.support.cloud.servers import new_bucket, through
+from tests.unit.cloud.stores import soon
 
 pytestmark = pytest.mark.needs("minio")
 KEY = "a/object"
@@ -192,7 +192,7 @@ def test_support_for_conditional_puts_is_detected(
 def test_slow_body_fails_at_the_deadline(store: S3Store, proxy: S3Proxy) -> None:
     import asyncio
 
-    from tests.faults.s3_proxy import Exchange
+    from tests.support.cloud.s3_proxy import Exchange
 
     async def trickle(exchange: Exchange) -> None:
         head, body = await exchange.forward()
@@ -254,7 +254,7 @@ def test_stale_listing_does_not_affect_reads(store: S3Store, proxy: S3Proxy) -> 
 
 
 def test_response_with_the_wrong_range_is_retried(store: S3Store, proxy: S3Proxy) -> None:
-    from tests.faults.s3_proxy import Exchange
+    from tests.support.cloud.s3_proxy import Exchange
 
     async def another_range(exchange: Exchange) -> None:
         head, body = await exchange.forward()

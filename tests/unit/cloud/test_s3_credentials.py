@@ -15,11 +15,11 @@ import pytest
 from sprawl.clock import SECOND_NS, ManualClock
 from sprawl.cloud.store.s3 import S3Store
 from sprawl.errors import ObjectNotFound, StoreRefused, StoreUnreachable
-from tests.faults.s3_proxy import Rule, S3Proxy, status
-from tests.unit.cloud.conftest import soon
-from tests.unit.cloud.credentials_server import credentials_server, restricted_credentials
-from tests.unit.cloud.servers import new_bucket
-from tests.unit.cloud.test_s3_settings import place_of
+from tests.support.cloud.credentials_server import credentials_server, restricted_credentials
+from tests.support.cloud.s3_proxy import Rule, S3Proxy, status
+from tests.support.cloud.servers import new_bucket
+from tests.unit.cloud.locations import place_of
+from tests.unit.cloud.stores import soon
 
 pytestmark = pytest.mark.needs("minio")
 MINUTE_NS = 60 * SECOND_NS

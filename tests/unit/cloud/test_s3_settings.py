@@ -1,16 +1,12 @@
 """Region, TLS and credentials as derived from settings. These tests open no connection."""
 
-import os
 import socket
-from unittest import mock
 
 import pytest
 from minio import Minio
 
-from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import SettingsError
-from sprawl.node.object_store import object_store
-from sprawl.settings import load, parse_flags
+from tests.unit.cloud.locations import place_of
 
 KEYS = {"MINIO_ACCESS_KEY": "key", "MINIO_SECRET_KEY": "s3cr3t"}
 LOCAL = "http://127.0.0.1:1"
@@ -20,12 +16,6 @@ MODE, ENDPOINT = "SPRAWL_S3_CREDENTIALS", "SPRAWL_S3_CREDENTIALS_ENDPOINT"
 @pytest.fixture(autouse=True)
 def no_network(monkeypatch):
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: pytest.fail("tried to connect"))
-
-
-def place_of(endpoint: str, **variables: str) -> StoreLocation:
-    variables |= {"MINIO_ENDPOINT": endpoint}
-    with mock.patch.dict(os.environ, variables, clear=True):
-        return object_store(load(parse_flags([]), variables).settings)
 
 
 @pytest.mark.parametrize(

@@ -3,42 +3,14 @@
 import hashlib
 from pathlib import Path
 
-import msgspec
 import pytest
 
-from sprawl._native import SegmentManifest, snapshot_pack
-from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, manifest_key, pack_values, topics_key
-from sprawl.cloud.store.location import StoreLocation, parse_location
-from sprawl.cloud.upload.worker import handlers
+from sprawl._native import SegmentManifest
+from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, manifest_key, topics_key
 from sprawl.errors import ObjectNotFound
-from sprawl.worker.work import Call, Handler, Response
 from tests.models import segment
-from tests.models.bucket import DAY_NS, topic_record
-
-PREFIX = "sprawl/7c0ffee/"
-SETTLED = b"what subscriptions have settled"
-
-
-class Work:
-    """The worker handlers, using a directory store."""
-
-    def __init__(self, folder: Path) -> None:
-        place = parse_location(f"file://{folder}", bucket="messages", region="")
-        self.top = folder / "messages" / PREFIX
-        self._handlers: dict[str, Handler] = dict(handlers())
-        members = {"place": {name: getattr(place, name) for name in StoreLocation.__slots__}}
-        self.call("objects.open", members | {"upload_bytes_per_s": 0, "may_create": True})
-
-    def call(self, name: str, members: dict[str, object], body: bytes = b"") -> Response:
-        return self._handlers[name](Call(members, body, lambda: 20.0))
-
-    def build(self, window: bytes) -> Response:
-        topics = msgspec.json.encode(segment.topics())
-        records = [(key.to_bytes(8, "big"), topic_record(n)) for key, n in segment.TOPICS.items()]
-        states = pack_values(bytes(value) for value in snapshot_pack(records))
-        members: dict[str, object] = {"topics_bytes": len(topics), "states_bytes": len(states)}
-        members["subscriptions_bytes"] = len(SETTLED)
-        return self.call("segments.build", members, topics + states + SETTLED + window)
+from tests.models.bucket import DAY_NS
+from tests.unit.cloud.worker_handlers import PREFIX, SETTLED, Work
 
 
 def test_topic_configurations_are_uploaded_last(tmp_path: Path) -> None:

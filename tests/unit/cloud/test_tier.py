@@ -7,54 +7,23 @@ from typing import Any
 
 import pytest
 
-from sprawl._native import Engine, Replicas, topic_id_parse
+from sprawl._native import Engine, topic_id_parse
 from sprawl.cloud.commit.grace_periods import RELEASED_GRACE_S
-from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.location import StoreLocation
-from sprawl.cloud.tier import CloudTier, Membership
 from sprawl.log.index.retention_queries import ColdSpan
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import ColdWant
 from sprawl.log.tiering_source import TieringSource
 from sprawl.worker.host import Worker
-from tests.unit.log.test_cleaning import SECOND, House
+from tests.support.storage.local import SECOND, Storage
+from tests.unit.cloud.tiering import new_cloud_tier
 
 
-def _cloud_tier(
-    house: House,
-    worker: Worker,
-    place: StoreLocation,
-    engine: Any = None,
-    peers: Callable[[], Any] = lambda: None,
-) -> CloudTier:
-    tier = house.tier
-    assert tier.catalogue is not None
-    return CloudTier(
-        LocalLog(
-            engine=engine or house.engine,
-            disk=house.tiering,
-            store=tier.store,
-            windows=tier.windows,
-            catalogue=tier.catalogue,
-            positions=Replicas(house.engine).positions,
-            now_ns=lambda: house.now_ns,
-        ),
-        RemoteStore(worker, place, timeout_s=30),
-        Membership(peers=peers),
-        cluster_id=tier.catalogue.cluster_id() or "0" * 32,
-        age_s=3_600,
-        local_bytes_max=1 << 30,
-        run=tier.pool.run,
-        locate=tier.reader.read_unverified,
-    )
-
-
-async def _until(house: House, is_reached: Callable[[], bool]) -> None:
+async def _until(storage: Storage, is_reached: Callable[[], bool]) -> None:
     """Drive the disk writer, as the node's listener does, until the condition holds."""
     while not is_reached():
-        house.engine.end_tick(house.now_ns)
-        house.tier.committer.wake()
+        storage.engine.end_tick(storage.now_ns)
+        storage.tier.committer.wake()
         await asyncio.sleep(0.01)
 
 
@@ -72,23 +41,23 @@ async def test_index_verified_at_startup_is_rechecked_only_for_the_build(
     monkeypatch.setattr(TieringSource, "verify_index", watched)
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1, cloud_age_s=3_600)
-    house.open()
-    await house.publish("a", 10)
-    await house.tier.stop()
-    house.number = 2
-    house.open()
-    (window,) = house.tier.windows.all
-    cloud = _cloud_tier(house, worker, place)
+    storage = Storage(directory, 1, cloud_age_s=3_600)
+    storage.open()
+    await storage.publish("a", 10)
+    await storage.tier.stop()
+    storage.number = 2
+    storage.open()
+    (window,) = storage.tier.windows.all
+    cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.stats().moved_windows > 0)
+    await _until(storage, lambda: cloud.stats().moved_windows > 0)
     assert looked_at == [window]
     moving.cancel()
     await asyncio.wait({moving})
     await cloud.stop()
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 class RecordingEngine:
@@ -117,33 +86,33 @@ async def test_expiry_yields_to_the_event_loop_between_ranges(
 ) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1, cloud_age_s=3_600)
-    house.open()
+    storage = Storage(directory, 1, cloud_age_s=3_600)
+    storage.open()
     topics = ("a", "b", "c")
     for topic in topics:
-        house.engine.topic_put(topic, {"ttl_s": 60})
-        await house.publish(topic, 10)
-    await house.tier.evict_memory()
-    engine = RecordingEngine(house.engine)
-    cloud = _cloud_tier(house, worker, place, engine)
+        storage.engine.topic_put(topic, {"ttl_s": 60})
+        await storage.publish(topic, 10)
+    await storage.tier.evict_memory()
+    engine = RecordingEngine(storage.engine)
+    cloud = new_cloud_tier(storage, worker, place, engine)
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.stats().moved_windows > 0)
+    await _until(storage, lambda: cloud.stats().moved_windows > 0)
     assert cloud.catalogue.segments_count == 1
     # Cleanup runs once an hour.
-    house.now_ns += 7_200 * SECOND
-    house.engine.sweep(house.now_ns)
-    await _until(house, lambda: any(house.tier.store.state_iter(b"released:")))
+    storage.now_ns += 7_200 * SECOND
+    storage.engine.sweep(storage.now_ns)
+    await _until(storage, lambda: any(storage.tier.store.state_iter(b"released:")))
     assert cloud.catalogue.segments_count == 1
-    house.now_ns += RELEASED_GRACE_S * SECOND
-    await _until(house, lambda: cloud.catalogue.segments_count == 0)
+    storage.now_ns += RELEASED_GRACE_S * SECOND
+    await _until(storage, lambda: cloud.catalogue.segments_count == 0)
     assert len(set(engine.turns)) == len(engine.turns) == len(topics)
-    assert [house.held(topic)["low_offset"] for topic in topics] == [10, 10, 10]
+    assert [storage.held(topic)["low_offset"] for topic in topics] == [10, 10, 10]
     moving.cancel()
     await asyncio.wait({moving})
     await cloud.stop()
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 @pytest.mark.parametrize("kind", ["folder"])
@@ -152,23 +121,23 @@ async def test_window_of_internal_records_is_dropped_without_new_records(
 ) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1, cloud_age_s=3_600)
-    house.open()
-    house.engine.record_subscriptions(1, [(b"g" + bytes(8), b"{}")], house.now_ns)
-    house.engine.end_tick(house.now_ns)
-    house.tier.committer.wake()
-    await house.tier.evict_memory()
-    end_lsn = house.engine.head_lsn()
-    cloud = _cloud_tier(house, worker, place)
+    storage = Storage(directory, 1, cloud_age_s=3_600)
+    storage.open()
+    storage.engine.record_subscriptions(1, [(b"g" + bytes(8), b"{}")], storage.now_ns)
+    storage.engine.end_tick(storage.now_ns)
+    storage.tier.committer.wake()
+    await storage.tier.evict_memory()
+    end_lsn = storage.engine.head_lsn()
+    cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.stats().moved_windows > 0)
-    assert house.engine.head_lsn() == end_lsn
+    await _until(storage, lambda: cloud.stats().moved_windows > 0)
+    assert storage.engine.head_lsn() == end_lsn
     moving.cancel()
     await asyncio.wait({moving})
     await cloud.stop()
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 @pytest.mark.parametrize("kind", ["folder"])
@@ -177,23 +146,23 @@ async def test_ahead_bytes_uploads_as_many_windows_as_needed(
 ) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1, cloud_age_s=3_600)
-    house.open()
+    storage = Storage(directory, 1, cloud_age_s=3_600)
+    storage.open()
     for _ in range(3):
-        await house.publish("a", 10)
-        await house.tier.evict_memory()
-    first, _, *rest = house.tier.windows.all
-    cloud = _cloud_tier(house, worker, place)
+        await storage.publish("a", 10)
+        await storage.tier.evict_memory()
+    first, _, *rest = storage.tier.windows.all
+    cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
     # A single request for one byte more than the first window must upload two.
     cloud.make_room(ahead_bytes=first.end_lsn - first.first_lsn + 1)
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.stats().moved_windows == 2)
-    assert [*house.tier.windows.all[: len(rest)]] == rest
+    await _until(storage, lambda: cloud.stats().moved_windows == 2)
+    assert [*storage.tier.windows.all[: len(rest)]] == rest
     moving.cancel()
     await asyncio.wait({moving})
     await cloud.stop()
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 @pytest.mark.parametrize("kind", ["folder"])
@@ -202,20 +171,20 @@ async def test_failures_during_shutdown_are_not_logged(
 ) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1, cloud_age_s=3_600)
-    house.open()
-    await house.publish("a", 10)
-    await house.tier.evict_memory()
-    cloud = _cloud_tier(house, worker, place)
+    storage = Storage(directory, 1, cloud_age_s=3_600)
+    storage.open()
+    await storage.publish("a", 10)
+    await storage.tier.evict_memory()
+    cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.stats().moved_windows > 0)
-    found = house.engine.topic_get("a")
+    await _until(storage, lambda: cloud.stats().moved_windows > 0)
+    found = storage.engine.topic_get("a")
     assert found is not None
     topic_id = topic_id_parse(found["topic_id"])
     assert topic_id is not None
-    cold = house.tier.reader.read_unverified((topic_id, 0, 0, 0, 10, 0), 1 << 20)
+    cold = storage.tier.reader.read_unverified((topic_id, 0, 0, 0, 10, 0), 1 << 20)
     assert isinstance(cold, ColdWant)
     # The node cancels its tasks after this call, so uploads and reads continue briefly.
     await cloud.stop()
@@ -226,4 +195,4 @@ async def test_failures_during_shutdown_are_not_logged(
     assert "the worker was stopped" not in caplog.text
     moving.cancel()
     await asyncio.wait({moving})
-    await house.tier.stop()
+    await storage.tier.stop()

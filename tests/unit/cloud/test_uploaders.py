@@ -20,7 +20,7 @@ from sprawl.cloud.upload.uploader import Uploader
 from sprawl.errors import StoreUnreachable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.worker.host import Worker
-from tests.unit.cloud.test_peers import (
+from tests.unit.cloud.replica_pair import (
     ONE,
     THEIRS,
     TWO,
@@ -31,14 +31,7 @@ from tests.unit.cloud.test_peers import (
     replicating,
     two,
 )
-from tests.unit.cloud.test_replicas import (
-    EACH,
-    TOPICS,
-    cancel_tasks,
-    in_bucket,
-    is_uploaded,
-    until,
-)
+from tests.unit.cloud.tiering import EACH, TOPICS, cancel_tasks, in_bucket, is_uploaded, until
 
 pytestmark = [pytest.mark.parametrize("kind", ["folder"]), pytest.mark.timeout(120)]
 OURS = TOPICS[len(THEIRS) :]
@@ -59,7 +52,7 @@ async def pair(worker: Worker, place: StoreLocation, tmp_path: Path) -> AsyncIte
         other.cloud._builder._remote = RemoteStore(own, place, timeout_s=30)
         await publish_all(one, other)
         await until(lambda: is_equal(one, other))
-        await one.house.tier.evict_memory()
+        await one.storage.tier.evict_memory()
         one.cloud.lead(1)
         moving = [asyncio.ensure_future(side.cloud.run()) for side in sides]
         clock = asyncio.ensure_future(_keep_time(sides))
@@ -85,7 +78,7 @@ async def _keep_time(sides: Pair) -> None:
     while True:
         await asyncio.sleep(0.01)
         for side in sides:
-            side.house.now_ns += 20_000_000
+            side.storage.now_ns += 20_000_000
 
 
 def halt_after_puts(side: Side) -> tuple[asyncio.Event, asyncio.Event]:
@@ -110,7 +103,7 @@ def segments(place: StoreLocation) -> set[Path]:
 
 
 def has_uploaded(side: Side, topics: tuple[str, ...] = TOPICS) -> Callable[[], bool]:
-    return lambda: all(is_uploaded(side.house, topic) for topic in topics)
+    return lambda: all(is_uploaded(side.storage, topic) for topic in topics)
 
 
 def is_there_once(place: StoreLocation) -> bool:
@@ -138,11 +131,11 @@ async def test_request_on_one_node_makes_every_leader_upload(
 
 async def test_non_coordinator_frees_disk_space(pair: Pair) -> None:
     _, other = pair
-    await other.house.tier.evict_memory()
-    end_lsn = other.house.tier.windows.all[-1].end_lsn
+    await other.storage.tier.evict_memory()
+    end_lsn = other.storage.tier.windows.all[-1].end_lsn
 
     def has_room() -> bool:
-        left = [one for one in other.house.tier.windows.all if one.end_lsn <= end_lsn]
+        left = [one for one in other.storage.tier.windows.all if one.end_lsn <= end_lsn]
         if left:
             other.cloud.make_room()
         return not left

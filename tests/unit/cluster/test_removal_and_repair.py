@@ -8,7 +8,7 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.local_assignments import Assignments
 from sprawl.cluster.replication.snapshot_sources import SnapshotSources
 from sprawl.cluster.slot_copies import SlotCopies
-from tests.unit.log.storage_nodes import state_of
+from tests.support.storage.storage_nodes import state_of
 
 
 @pytest.mark.parametrize("asked", ["a", "b"])

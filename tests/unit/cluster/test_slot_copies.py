@@ -16,7 +16,7 @@ from sprawl.cluster.slot_copies import (
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SLOTS_COUNT
 from sprawl.model import ALL_SLOTS, Slots
-from tests.unit.log.storage_nodes import NAMES, retained_slots_by_node, state_of
+from tests.support.storage.storage_nodes import NAMES, retained_slots_by_node, state_of
 
 SHARES = retained_slots_by_node(frozenset(NAMES))
 # A slot that neither ``a`` nor ``b`` has to retain.

@@ -14,7 +14,7 @@ from sprawl.delivery.state.records import Records
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.replica_storage import replay
-from tests.legacy_layouts import LegacyOwnership
+from tests.support.storage.legacy_layouts import LegacyOwnership
 
 NAMES: Final = ("a", "b", "c")
 START_NS: Final = 1_700_000_000 * SECOND_NS

@@ -4,86 +4,19 @@ import asyncio
 import json
 from base64 import urlsafe_b64decode
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
-from sprawl._native import Engine, Page, Subscription, write_progress
+from sprawl._native import Page, write_progress
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.ack_keys import AckKeys
-from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.delivery.state.records import Records
 from sprawl.delivery.subscriptions.live import PulledBatch, PullOptions
-from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import ACK_KEY_TERM_S, DISK_READ_S_MAX, PAGE_KEPT_S, SLOTS_COUNT
+from tests.support.fakes.delivery import DeliveryHarness, parse_messages
 
 WAIT_S: Final = 60
-START_NS: Final = 1_700_000_000 * SECOND_NS
-
-
-class DeliveryHarness:
-    """An in-memory log with subscriptions. ``has_disk`` enables persistence records."""
-
-    def __init__(self, *, has_disk: bool = False) -> None:
-        self.now_ns = START_NS
-        self._watching: dict[Subscription, Callable[[], None]] = {}
-        self._parked: set[object] = set()
-        self.engine = Engine(
-            memory_bytes_max=1 << 22,
-            chunk_bytes=1 << 14,
-            dedup_keys_max=100,
-            topics_max=100,
-            seed=1,
-            node_id="n",
-            delete_grace_s=1,
-            disk_lsn=0 if has_disk else None,
-        )
-        records = Records(self.engine, has_disk=has_disk, now_ns=lambda: self.now_ns)
-        self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: self.now_ns)
-        self.all.table.attach(self)
-
-    def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        assert isinstance(reader, Subscription)
-        self._watching[reader] = callback
-
-    def park(self, reader: object) -> None:
-        self._parked.add(reader)
-
-    def unpark(self, reader: object) -> None:
-        self._parked.discard(reader)
-
-    def unwatch(self, reader: object) -> None:
-        assert isinstance(reader, Subscription)
-        del self._watching[reader]
-
-    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        return False
-
-    def publish(self, topic: str, *messages: dict[str, object]) -> None:
-        for message in messages:
-            response, _ = self.engine.publish_json(topic, json.dumps(message).encode(), self.now_ns)
-            assert b'"offset"' in response, response
-        _, born, _ = self.engine.end_tick(self.now_ns)
-        for reader, wake in self._watching.items():
-            reader.adopt(born)
-            if reader not in self._parked:
-                wake()
-
-    def tick(self) -> None:
-        while self.all.tick():
-            pass
-
-    def put(self, name: str, *, replaces: bool = False, **config: Any) -> None:
-        config = {"topics": ("jobs",), "start": "earliest", "dead_letter": "dead"} | config
-        self.all.put(name, SubscriptionConfig(**config), replaces=replaces)
-
-    async def pull(self, name: str, wait_s: float = 0) -> list[dict[str, Any]]:
-        live, ask = self.all.ask(name, "json", messages_max=100, bytes_max=1 << 20, lease_s=30)
-        return _messages(await live.pull(ask, wait_s))
-
-    async def texts(self, name: str) -> list[str]:
-        return [message["payload"] for message in await self.pull(name)]
 
 
 class _Reading:
@@ -111,12 +44,6 @@ class _Reading:
         self._read.append(callback)
         self._is_done = True
         return True
-
-
-def _messages(delivered: PulledBatch | None) -> list[dict[str, Any]]:
-    messages = json.loads(b"[" + (delivered.data if delivered else b"") + b"]")
-    assert isinstance(messages, list)
-    return messages
 
 
 def _of_a(text: str, **more: object) -> dict[str, object]:
@@ -176,7 +103,7 @@ async def test_drop_oldest_discards_messages_at_the_limit() -> None:
     assert await harness.texts("blocks") == ["0"], "the others of its key wait"
     live, ask = harness.all.ask("drops", "json", messages_max=9, bytes_max=1 << 20)
     delivered = live.take(ask)
-    (message,) = _messages(delivered)
+    (message,) = parse_messages(delivered)
     assert message["payload"] == "3", "the newest two are left, one behind the other"
     assert delivered is not None
     (gap,) = delivered.gaps
@@ -220,11 +147,11 @@ async def test_stream_respects_message_and_byte_credit() -> None:
         live, ask = harness.all.ask(
             "work", "json", messages_max=messages_max, bytes_max=bytes_max, is_stream=True
         )
-        held = _messages(live.take(ask))
+        held = parse_messages(live.take(ask))
         assert len(held) == {"few": 2, "small": 1}[name]
         assert live.take(ask) is None
         await harness.all.acks.apply("work", "ack", [held[0]["ack_id"]])
-        assert len(_messages(live.take(ask))) == 1
+        assert len(parse_messages(live.take(ask))) == 1
         assert live.take(ask) is None
 
 
@@ -242,7 +169,7 @@ async def test_stalled_consumer_is_disconnected_when_configured() -> None:
         _, works = harness.all.ask(name, "json", messages_max=1, bytes_max=9, is_stream=True)
         for ask in (stalls, works):
             live.connections[ask.consumer] = lambda of=(name, ask is stalls): closed.append(of)
-        _, (held,) = (_messages(live.take(ask)) for ask in (stalls, works))
+        _, (held,) = (parse_messages(live.take(ask)) for ask in (stalls, works))
         harness.now_ns += 20 * SECOND_NS
         assert await harness.all.acks.apply(name, "extend", [held["ack_id"]], 30) == ["ok"]
         assert not closed or name != "disconnect"
@@ -371,18 +298,18 @@ async def test_stream_resumes_when_its_credit_is_freed() -> None:
         harness.all.ask("work", "json", messages_max=1, bytes_max=1 << 20, is_stream=True)[1]
         for _ in range(2)
     ]
-    ((first,), _) = [_messages(await live.pull(ask, 0)) for ask in asks]
+    ((first,), _) = [parse_messages(await live.pull(ask, 0)) for ask in asks]
     one, other = (asyncio.ensure_future(live.pull(ask, WAIT_S)) for ask in asks)
     while live.consumers_count < 2:
         await asyncio.sleep(0)
     assert await harness.all.acks.apply("work", "ack", [first["ack_id"]]) == ["ok"]
-    (third,) = _messages(await asyncio.wait_for(one, WAIT_S / 2))
+    (third,) = parse_messages(await asyncio.wait_for(one, WAIT_S / 2))
     assert third["payload"] == "2" and not other.done()
     # Another consumer discovers the expired leases before the tick does.
     harness.now_ns += 31 * SECOND_NS
     assert sorted(await harness.texts("work")) == ["1", "2"]
     harness.publish("jobs", {"payload": "3"})
-    (fourth,) = _messages(await asyncio.wait_for(other, WAIT_S / 2))
+    (fourth,) = parse_messages(await asyncio.wait_for(other, WAIT_S / 2))
     assert fourth["payload"] == "3"
 
 
@@ -391,14 +318,14 @@ async def test_stream_resumes_when_its_last_attempt_expires() -> None:
     harness.put("work", max_attempts=1)
     harness.publish("jobs", {"payload": "1"}, {"payload": "2"})
     live, ask = harness.all.ask("work", "json", messages_max=1, bytes_max=1 << 20, is_stream=True)
-    assert [message["payload"] for message in _messages(live.take(ask))] == ["1"]
+    assert [message["payload"] for message in parse_messages(live.take(ask))] == ["1"]
     waiting = asyncio.ensure_future(live.pull(ask, WAIT_S))
     while not live.consumers_count:
         await asyncio.sleep(0)
     harness.now_ns += 31 * SECOND_NS
     harness.tick()
     assert not live.consumers_count, "it looks for the next one"
-    assert [message["payload"] for message in _messages(await waiting)] == ["2"]
+    assert [message["payload"] for message in parse_messages(await waiting)] == ["2"]
 
 
 async def test_pull_without_wait_ends_after_the_disk_read() -> None:
@@ -576,7 +503,7 @@ class _Outlet:
         return len(self.texts) < self._count
 
     def deliver(self, delivered: PulledBatch) -> None:
-        self.texts += [message["payload"] for message in _messages(delivered)]
+        self.texts += [message["payload"] for message in parse_messages(delivered)]
 
 
 async def test_waiter_outlet_receives_messages_until_full() -> None:
@@ -593,7 +520,7 @@ async def test_waiter_outlet_receives_messages_until_full() -> None:
     # The outlet is full, so nothing more is delivered until the next pull.
     harness.publish("jobs", {"payload": "3"})
     assert await waiting is None
-    assert [message["payload"] for message in _messages(await live.pull(ask, 0))] == ["3"]
+    assert [message["payload"] for message in parse_messages(await live.pull(ask, 0))] == ["3"]
     assert outlet.texts == ["1", "2"]
     assert live.native.credit(ask.consumer, 3, 1 << 20)[0] == 0
 

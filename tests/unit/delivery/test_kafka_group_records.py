@@ -11,7 +11,7 @@ from sprawl.delivery.groups.offsets import Commit, slot_of_group
 from sprawl.delivery.legacy_records import LEGACY_PREFIXES, legacy_by_slot
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER
-from tests.unit.delivery.group_log import Log
+from tests.support.fakes.group_log import Log
 
 
 def membership(size):

@@ -9,7 +9,7 @@ import pytest
 from sprawl._native import encode_batch
 from sprawl.clock import SECOND_NS
 from sprawl.predictor.loss import Loss
-from tests.unit.delivery.test_delivery import DeliveryHarness
+from tests.support.fakes.delivery import DeliveryHarness
 
 STEP_S: Final = 60
 BEFORE_S: Final = 600

@@ -8,9 +8,9 @@ from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.rpc.messages import ReadStarts, Resolve
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.errors import InvalidRequest, Unavailable
-from tests.legacy_layouts import LegacyOwnership
+from tests.support.storage.legacy_layouts import LegacyOwnership
+from tests.unit.delivery.shard_calls import WORK, B, C, filled, publish, revisions
 from tests.unit.delivery.sharded_log import texts
-from tests.unit.delivery.test_shards import WORK, B, C, filled, publish, revisions
 
 
 @pytest.fixture

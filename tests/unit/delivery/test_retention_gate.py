@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.delivery.test_shards import WORK, A, B, publish, seek
+from tests.unit.delivery.shard_calls import WORK, A, B, publish, seek
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 """An owner sends no pull to a leader that it does not need."""
 
 from sprawl.delivery.rpc.messages import Pull
+from tests.unit.delivery.shard_calls import filled, publish, stream
 from tests.unit.delivery.sharded_log import messages_of, texts
-from tests.unit.delivery.test_shards import filled, publish, stream
 
 
 async def test_leaders_with_messages_are_pulled_first(log):

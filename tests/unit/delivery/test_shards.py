@@ -13,65 +13,38 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.legacy_records import load_standalone
 from sprawl.delivery.rpc.messages import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
 from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.delivery.state.inactive_shards import progress_in_slot
 from sprawl.delivery.state.records import (
     Records,
     by_slot,
     config_record,
     is_config,
     read_records,
-    slot_of_subscription,
     stored_of,
 )
-from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import PulledBatch
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import LinkBroken, Timeout, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S
 from sprawl.log.index.checkpoint import stale_progress
 from sprawl.model import SHARDED_MARKER_KEY, slot_bits, slots_of
+from tests.unit.delivery.shard_calls import (
+    SLOTS,
+    WORK,
+    A,
+    B,
+    C,
+    filled,
+    publish,
+    revisions,
+    seek,
+    stream,
+)
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
-from tests.unit.delivery.shared_log import NAMES, remote_slot
+from tests.unit.delivery.shared_log import NAMES
 
-WORK: Final = slot_of_subscription("work")
-# Node b leads `jobs.b`, and so on. Node a owns the subscription.
-A, B, C = SLOTS = tuple(remote_slot(f"jobs.{name}") for name in NAMES)
 LEASE_S: Final = 30
 
 Start = Callable[..., Awaitable[ShardedLog]]
-
-
-async def publish(log: ShardedLog, *payloads: str) -> None:
-    """Publish each payload to the topic named by its first letter."""
-    for payload in payloads:
-        leader = log.leads[SLOTS[NAMES.index(payload[0])]]
-        log.nodes[leader].publish(f"jobs.{payload[0]}", payload)
-    await log.settle()
-
-
-async def filled(log: ShardedLog, *payloads: str, **settings: Any) -> None:
-    await publish(log, *payloads)
-    await log.subscribe("jobs.*", **settings)
-
-
-def revisions(log: ShardedLog) -> dict[int, list[int]]:
-    """Return the revisions of the progress records, by slot."""
-    found = {
-        slot: sorted(kept.revision for kept in progress_in_slot(slot, records))
-        for slot, records in log.records().items()
-    }
-    return {slot: some for slot, some in found.items() if some}
-
-
-def stream(log: ShardedLog, messages_max: int) -> tuple[LiveSubscription, PullOptions]:
-    return log.owner.all.ask(
-        "work", "json", messages_max=messages_max, bytes_max=1 << 20, is_stream=True
-    )
-
-
-async def seek(log: ShardedLog, to: Any) -> None:
-    seeking = log.owner.all.seek("work", to)
-    assert seeking is not None
-    await log.done(seeking)
 
 
 # Placement and routing

@@ -13,7 +13,7 @@ import yaml
 
 from sprawl.node.peers import secret_warnings
 from sprawl.settings import Settings, load, parse_flags
-from tests.compose import Compose
+from tests.support.compose import Compose
 
 ROOT = Path(__file__).resolve().parents[3]
 SCHEMAS = Path(__file__).parent / "schemas"

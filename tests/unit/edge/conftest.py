@@ -21,8 +21,8 @@ from sprawl.delivery.subscriptions.manager import Subscriptions as Delivering
 from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.request.call import Context
 from sprawl.node.tasks import Tasks
-from tests.models.plain_engine import PlainEngine
-from tests.models.plain_node import PlainView, PlainWatcher
+from tests.support.fakes.plain_engine import PlainEngine
+from tests.support.fakes.plain_node import PlainView, PlainWatcher
 
 
 class Unwritten(Records):

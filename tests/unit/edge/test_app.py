@@ -12,7 +12,7 @@ from sprawl.edge.endpoints.endpoint import Endpoint
 from sprawl.edge.request.call import Context
 from sprawl.edge.request.problems import error_response
 from sprawl.errors import Closed, LinkBroken, SprawlError, Timeout
-from tests.models.plain_engine import PlainEngine
+from tests.support.fakes.plain_engine import PlainEngine
 
 
 def filled(endpoint: Endpoint) -> str:

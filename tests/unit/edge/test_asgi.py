@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from sprawl.edge.transport.asgi import BODY, Application, AsgiHost
-from tests.models.plain_node import START_NS, PlainConnection, PlainRequest, spawn
+from tests.support.fakes.plain_node import START_NS, PlainConnection, PlainRequest, spawn
 
 Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 DATE = b"Date: Thu, 01 Jan 2026 00:00:00 GMT\r\n"

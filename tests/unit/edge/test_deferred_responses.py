@@ -13,7 +13,7 @@ from sprawl._hot.timing import NodeTime
 from sprawl._hot.tls import TlsConnection
 from sprawl._native import Engine
 from sprawl.edge.transport.connection_limits import ConnectionCaps
-from tests.tls import Authority
+from tests.support.security.tls import Authority
 
 PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx"
 

@@ -9,8 +9,8 @@ import pytest
 
 from sprawl._native import Page
 from sprawl.broker.subscriptions.legacy import Delivery, Subscriptions
-from tests.models.plain_engine import PlainEngine
-from tests.models.plain_node import PlainWatcher
+from tests.support.fakes.plain_engine import PlainEngine
+from tests.support.fakes.plain_node import PlainWatcher
 
 
 async def started(

@@ -18,9 +18,9 @@ from sprawl.edge.legacy.subscriptions import log_delivery
 from sprawl.edge.request.call import Context
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
-from tests.models.plain_engine import PlainEngine
-from tests.models.plain_node import PlainView, PlainWatcher
-from tests.unit.log.test_cleaning import House
+from tests.support.fakes.plain_engine import PlainEngine
+from tests.support.fakes.plain_node import PlainView, PlainWatcher
+from tests.support.storage.local import Storage
 
 NOW = "2026-01-01T03:21:15.200Z"
 T0 = "2026-01-01T00:00:00.000Z"
@@ -364,11 +364,11 @@ async def test_openapi_is_valid_and_names_every_endpoint(client: httpx.AsyncClie
 async def test_slow_compaction_continues_in_background_and_blocks_another(
     context: Context, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house = House(tmp_path, 1)
-    house.open()
-    transport = httpx.ASGITransport(build_app(replace(context, tier=house.tier)))
+    storage = Storage(tmp_path, 1)
+    storage.open()
+    transport = httpx.ASGITransport(build_app(replace(context, tier=storage.tier)))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
-        async with house.tier.maintenance.suspended():
+        async with storage.tier.maintenance.suspended():
             with monkeypatch.context() as patch:
                 patch.setattr(tiers, "COMPACT_WAIT_S", 0.01)
                 started = await client.post("/store/compact")
@@ -383,7 +383,7 @@ async def test_slow_compaction_continues_in_background_and_blocks_another(
         while (response := await client.post("/store/compact")).status_code == 409:
             await asyncio.sleep(0.01)
         assert response.json()["status"] == "compaction_completed"
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 async def test_rejected_subscribe_does_not_affect_other_subscriptions(

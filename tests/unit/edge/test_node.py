@@ -6,7 +6,7 @@ import pytest
 from sprawl.clock import SECOND_NS
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
-from tests.models.plain_node import PlainView
+from tests.support.fakes.plain_node import PlainView
 
 
 @pytest.mark.parametrize(("peer", "status"), [("127.0.0.1", 200), ("10.0.0.7", 403)])

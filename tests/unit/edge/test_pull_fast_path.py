@@ -15,8 +15,8 @@ from sprawl.delivery.subscriptions import progress_writer
 from sprawl.edge.streams.pull_fast_path import PullFastPath
 from sprawl.edge.transport.interfaces import ColdRequest, Connection
 from sprawl.errors import SprawlError, Unavailable
-from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
-from tests.unit.delivery.test_delivery import DeliveryHarness
+from tests.support.fakes.delivery import DeliveryHarness
+from tests.support.fakes.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
 
 WAIT_S: Final = 60
 

@@ -16,8 +16,8 @@ from sprawl.edge.streams import subscription_socket
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.limits import SLOTS_COUNT
-from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
-from tests.unit.delivery.test_delivery import DeliveryHarness
+from tests.support.fakes.delivery import DeliveryHarness
+from tests.support.fakes.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
 
 WAIT_S: Final = 60
 

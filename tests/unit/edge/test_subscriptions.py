@@ -5,8 +5,8 @@ import asyncio
 import httpx
 
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from tests.models.plain_engine import PlainEngine
-from tests.models.plain_node import PlainWatcher
+from tests.support.fakes.plain_engine import PlainEngine
+from tests.support.fakes.plain_node import PlainWatcher
 
 
 async def test_put_followed_by_a_concurrent_delete_reports_unknown_outcome(

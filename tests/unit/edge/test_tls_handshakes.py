@@ -12,7 +12,7 @@ from sprawl.edge.transport import tls_handshakes
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.handshake_queue import HandshakeQueue
 from sprawl.edge.transport.tls_certificate import ServerCertificate
-from tests.tls import Authority
+from tests.support.security.tls import Authority
 
 
 class FakeLoop:

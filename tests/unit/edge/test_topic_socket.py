@@ -11,8 +11,8 @@ from websockets.uri import parse_uri
 from sprawl.edge.streams import topic_socket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.transport.websocket import WebSocket
-from tests.models.plain_engine import PlainEngine
-from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher
+from tests.support.fakes.plain_engine import PlainEngine
+from tests.support.fakes.plain_node import PlainConnection, PlainRequest, PlainWatcher
 
 
 class Session:

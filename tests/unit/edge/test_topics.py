@@ -5,7 +5,7 @@ import pytest
 
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
-from tests.models.plain_engine import PlainEngine
+from tests.support.fakes.plain_engine import PlainEngine
 
 
 async def test_put_creates_a_topic_idempotently(client: httpx.AsyncClient) -> None:

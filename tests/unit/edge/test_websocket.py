@@ -13,7 +13,7 @@ from websockets.uri import parse_uri
 from sprawl.edge.transport.websocket import InputBudget, WebSocket
 from sprawl.errors import InvalidRequest
 from sprawl.limits import PAYLOAD_BYTES_MAX
-from tests.models.plain_node import PlainConnection, PlainRequest
+from tests.support.fakes.plain_node import PlainConnection, PlainRequest
 
 
 class Echo:

@@ -9,7 +9,7 @@ from sprawl._native import Engine, KafkaConnection, KafkaOffsetSearch
 from sprawl.kafka import dispatcher
 from sprawl.kafka.api import Api
 from sprawl.kafka.login import Login
-from tests.kafka.wire import PRODUCE, batch, frame, produce_request
+from tests.support.kafka.wire import PRODUCE, batch, frame, produce_request
 
 NOW_NS = 1_800_000_000 * 10**9
 DESCRIBE_CONFIGS = 32

@@ -11,7 +11,7 @@ from sprawl.kafka.groups.classic_group import Join
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.members import Identity
 from sprawl.kafka.rejection import Rejected
-from tests.unit.delivery.group_log import Log
+from tests.support.fakes.group_log import Log
 
 
 async def test_a_reply_is_withheld_if_the_slot_is_lost_before_its_task_resumes(monkeypatch):

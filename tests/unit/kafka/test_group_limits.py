@@ -12,7 +12,7 @@ from sprawl.errors import RateLimited
 from sprawl.kafka.groups import coordinator as coordinator_module
 from sprawl.kafka.groups.classic_group import Join
 from sprawl.kafka.rejection import Rejected
-from tests.unit.delivery.group_log import Log
+from tests.support.fakes.group_log import Log
 
 
 async def test_one_owner_cannot_use_up_the_memory_for_members(monkeypatch):

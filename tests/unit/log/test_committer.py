@@ -112,7 +112,7 @@ class PlainLog:
         pass
 
 
-class House:
+class Storage:
     """A committer with its store, its source and a record of its callbacks."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
@@ -161,218 +161,218 @@ class House:
 
 
 @pytest.fixture
-async def house(tmp_path: Path) -> AsyncIterator[House]:
-    house = House(tmp_path, retry_s=0.01)
-    yield house
-    house.store.may_go.set()
-    await house.committer.stop()
-    house.store.close()
+async def storage(tmp_path: Path) -> AsyncIterator[Storage]:
+    storage = Storage(tmp_path, retry_s=0.01)
+    yield storage
+    storage.store.may_go.set()
+    await storage.committer.stop()
+    storage.store.close()
 
 
-async def test_data_reported_durable_is_in_the_store(house: House) -> None:
-    house.committer.start()
+async def test_data_reported_durable_is_in_the_store(storage: Storage) -> None:
+    storage.committer.start()
     for _ in range(20):
-        tick = house.publish()
-        await house.until_called("durable", tick)
-    assert house.store.ends() == (0, 2_000)
-    assert house.threads == {threading.get_ident()}
+        tick = storage.publish()
+        await storage.until_called("durable", tick)
+    assert storage.store.ends() == (0, 2_000)
+    assert storage.threads == {threading.get_ident()}
 
 
-async def test_appends_during_a_commit_are_grouped_into_the_next(house: House) -> None:
-    house.committer.start()
-    house.store.may_go.clear()
-    first = house.publish()
-    await house.until_waiting()
-    last = [house.publish() for _ in range(50)][-1]
-    house.store.may_go.set()
-    await house.until_called("durable", last)
-    assert house.called == [("durable", first), ("durable", last)]
-    assert house.store.puts[-2:] == [(1, 0), (50, 0)]
+async def test_appends_during_a_commit_are_grouped_into_the_next(storage: Storage) -> None:
+    storage.committer.start()
+    storage.store.may_go.clear()
+    first = storage.publish()
+    await storage.until_waiting()
+    last = [storage.publish() for _ in range(50)][-1]
+    storage.store.may_go.set()
+    await storage.until_called("durable", last)
+    assert storage.called == [("durable", first), ("durable", last)]
+    assert storage.store.puts[-2:] == [(1, 0), (50, 0)]
 
 
 async def test_commit_takes_whole_ticks_up_to_the_size_limit(tmp_path: Path) -> None:
-    house = House(tmp_path, bytes_max=250)
+    storage = Storage(tmp_path, bytes_max=250)
     for _ in range(5):
-        house.source.publish(b"x" * 100)
-    house.source.publish(b"y" * 1_000)
-    house.committer.start()
-    assert await house.committer.stop()
-    assert house.called == [("durable", tick) for tick in (2, 4, 5, 6)]
-    house.store.close()
+        storage.source.publish(b"x" * 100)
+    storage.source.publish(b"y" * 1_000)
+    storage.committer.start()
+    assert await storage.committer.stop()
+    assert storage.called == [("durable", tick) for tick in (2, 4, 5, 6)]
+    storage.store.close()
 
 
-async def test_wakeups_are_never_lost(house: House) -> None:
-    house.committer.start()
+async def test_wakeups_are_never_lost(storage: Storage) -> None:
+    storage.committer.start()
     for turn in range(300):
-        tick = house.publish(b"z")
+        tick = storage.publish(b"z")
         if turn % 3:
-            await house.until_called("durable", tick)
-    await house.until_called("durable", tick)
-    assert house.store.ends() == (0, 300)
+            await storage.until_called("durable", tick)
+    await storage.until_called("durable", tick)
+    assert storage.store.ends() == (0, 300)
 
 
-async def test_idle_committer_does_not_poll(house: House) -> None:
-    house.committer.start()
-    await house.until_called("durable", house.publish())
-    await house.until_called("durable", house.publish())
+async def test_idle_committer_does_not_poll(storage: Storage) -> None:
+    storage.committer.start()
+    await storage.until_called("durable", storage.publish())
+    await storage.until_called("durable", storage.publish())
     async with asyncio.timeout(DEADLINE_S):
-        while not house.source.is_waiting:
+        while not storage.source.is_waiting:
             await asyncio.sleep(0)
-    looks = house.source.takes
+    looks = storage.source.takes
     await asyncio.sleep(0.05)
     # Allow for one redundant wakeup.
-    assert house.source.takes <= looks + 1
+    assert storage.source.takes <= looks + 1
 
 
-async def test_stop_drains_pending_work_and_ends_the_thread(house: House) -> None:
-    house.committer.start()
-    house.store.may_go.clear()
-    house.publish()
-    await house.until_waiting()
-    tick = house.publish()
-    house.committer.submit([(b"k", b"v")], lambda: house.note("indexed"))
-    ended = asyncio.ensure_future(house.committer.stop())
+async def test_stop_drains_pending_work_and_ends_the_thread(storage: Storage) -> None:
+    storage.committer.start()
+    storage.store.may_go.clear()
+    storage.publish()
+    await storage.until_waiting()
+    tick = storage.publish()
+    storage.committer.submit([(b"k", b"v")], lambda: storage.note("indexed"))
+    ended = asyncio.ensure_future(storage.committer.stop())
     await asyncio.sleep(0)
-    house.store.may_go.set()
+    storage.store.may_go.set()
     assert await ended
-    assert house.called[-2:] == [("durable", tick), ("indexed", None)]
-    assert not house.committer._thread.is_alive()
-    assert house.store.index_get(b"k") == b"v"
+    assert storage.called[-2:] == [("durable", tick), ("indexed", None)]
+    assert not storage.committer._thread.is_alive()
+    assert storage.store.index_get(b"k") == b"v"
 
 
 # --- Jobs ---
 
 
-async def test_index_writes_use_their_own_transaction(house: House) -> None:
-    house.committer.start()
-    house.committer.submit(
-        [(b"a", b"1"), (b"b", b"2")], lambda: house.note("indexed"), state={b"s": b"t"}
+async def test_index_writes_use_their_own_transaction(storage: Storage) -> None:
+    storage.committer.start()
+    storage.committer.submit(
+        [(b"a", b"1"), (b"b", b"2")], lambda: storage.note("indexed"), state={b"s": b"t"}
     )
-    await house.until_called("indexed")
-    house.committer.submit([(b"c", b"3")], lambda: house.note("again"), deletes=[b"a"])
-    await house.until_called("again")
-    assert list(house.store.index_iter()) == [(b"b", b"2"), (b"c", b"3")]
-    assert house.store.state_get(b"s") == b"t"
-    assert house.store.puts[-2:] == [(0, 2), (0, 1)]
+    await storage.until_called("indexed")
+    storage.committer.submit([(b"c", b"3")], lambda: storage.note("again"), deletes=[b"a"])
+    await storage.until_called("again")
+    assert list(storage.store.index_iter()) == [(b"b", b"2"), (b"c", b"3")]
+    assert storage.store.state_get(b"s") == b"t"
+    assert storage.store.puts[-2:] == [(0, 2), (0, 1)]
 
 
-async def test_commits_proceed_during_a_window_deletion(house: House) -> None:
+async def test_commits_proceed_during_a_window_deletion(storage: Storage) -> None:
     count = 5 * LOG_DELETES_MAX
-    house.committer.start()
+    storage.committer.start()
     for _ in range(count):
-        house.source.publish(b"x" * 10)
-    await house.until_called("durable", house.publish(b"y"))
-    house.store.may_go.clear()
-    house.committer.drop_window(0, 10 * count, lambda: house.note("dropped"))
-    await house.until_waiting()
-    tick = house.publish(b"z")
-    house.store.may_go.set()
-    await house.until_called("dropped")
-    assert house.called[-2:] == [("durable", tick), ("dropped", None)]
-    assert house.store.ends() == (10 * count, 10 * count + 2)
+        storage.source.publish(b"x" * 10)
+    await storage.until_called("durable", storage.publish(b"y"))
+    storage.store.may_go.clear()
+    storage.committer.drop_window(0, 10 * count, lambda: storage.note("dropped"))
+    await storage.until_waiting()
+    tick = storage.publish(b"z")
+    storage.store.may_go.set()
+    await storage.until_called("dropped")
+    assert storage.called[-2:] == [("durable", tick), ("dropped", None)]
+    assert storage.store.ends() == (10 * count, 10 * count + 2)
 
 
-async def test_a_large_commit_is_followed_by_several_job_steps(house: House) -> None:
+async def test_a_large_commit_is_followed_by_several_job_steps(storage: Storage) -> None:
     for _ in range(4):
-        house.committer.submit((), lambda: house.note("job"), state={b"k": b"v"})
+        storage.committer.submit((), lambda: storage.note("job"), state={b"k": b"v"})
     for _ in range(70):
-        last = house.source.publish(b"x" * 65_000)
-    house.committer.start()
-    await house.until_called("durable", last)
+        last = storage.source.publish(b"x" * 65_000)
+    storage.committer.start()
+    await storage.until_called("durable", last)
     # A commit of almost 4 MiB allows four steps, and each of these jobs takes two.
-    assert [name for name, _ in house.called[:4]] == ["durable", "job", "job", "durable"]
+    assert [name for name, _ in storage.called[:4]] == ["durable", "job", "job", "durable"]
 
 
-async def test_jobs_are_bounded(house: House) -> None:
+async def test_jobs_are_bounded(storage: Storage) -> None:
     for _ in range(LOG_JOBS_MAX):
-        house.committer.submit((), lambda: house.note("done"))
+        storage.committer.submit((), lambda: storage.note("done"))
     with pytest.raises(Unavailable, match="256 jobs wait"):
-        house.committer.submit((), lambda: house.note("done"))
-    house.committer.start()
-    assert await house.committer.stop()
-    assert house.called == [("done", None)] * LOG_JOBS_MAX
+        storage.committer.submit((), lambda: storage.note("done"))
+    storage.committer.start()
+    assert await storage.committer.stop()
+    assert storage.called == [("done", None)] * LOG_JOBS_MAX
 
 
 # --- Failures ---
 
 
-async def test_commit_is_retried_until_the_disk_has_space(house: House) -> None:
-    house.committer.start()
-    await house.until_called("durable", house.publish())
-    house.store.is_full = True
-    second = house.publish()
-    await house.until_called("full", True)
-    third = house.publish()
-    tries = house.committer.stats.full
+async def test_commit_is_retried_until_the_disk_has_space(storage: Storage) -> None:
+    storage.committer.start()
+    await storage.until_called("durable", storage.publish())
+    storage.store.is_full = True
+    second = storage.publish()
+    await storage.until_called("full", True)
+    third = storage.publish()
+    tries = storage.committer.stats.full
     async with asyncio.timeout(DEADLINE_S):
-        while house.committer.stats.full < tries + 3:
+        while storage.committer.stats.full < tries + 3:
             await asyncio.sleep(0.01)
-    assert house.store.read_log(0, 100) == b"x" * 100
-    house.store.is_full = False
-    await house.until_called("durable", third)
-    told = [what for what, _ in house.called]
-    assert house.called[:2] == [("durable", 1), ("full", True)]
+    assert storage.store.read_log(0, 100) == b"x" * 100
+    storage.store.is_full = False
+    await storage.until_called("durable", third)
+    told = [what for what, _ in storage.called]
+    assert storage.called[:2] == [("durable", 1), ("full", True)]
     assert sorted(told[2:4]) == ["durable", "full"]
     assert told.count("full") == 2
-    assert house.called.index(("full", False)) < house.called.index(("durable", third))
-    assert ("durable", second) in house.called
-    assert house.store.ends() == (0, 300)
+    assert storage.called.index(("full", False)) < storage.called.index(("durable", third))
+    assert ("durable", second) in storage.called
+    assert storage.store.ends() == (0, 300)
 
 
-async def test_job_is_restarted_after_a_full_disk(house: House) -> None:
-    house.committer.start()
-    house.store.errors.append(DiskFull("no room"))
-    house.committer.submit([(b"k", b"v")], lambda: house.note("indexed"))
-    await house.until_called("indexed")
-    assert sorted(house.called, key=str) == [("full", False), ("full", True), ("indexed", None)]
-    assert house.store.index_get(b"k") == b"v"
+async def test_job_is_restarted_after_a_full_disk(storage: Storage) -> None:
+    storage.committer.start()
+    storage.store.errors.append(DiskFull("no room"))
+    storage.committer.submit([(b"k", b"v")], lambda: storage.note("indexed"))
+    await storage.until_called("indexed")
+    assert sorted(storage.called, key=str) == [("full", False), ("full", True), ("indexed", None)]
+    assert storage.store.index_get(b"k") == b"v"
 
 
-async def test_stop_on_a_full_disk_reports_unwritten_data(house: House) -> None:
-    house.committer.start()
-    house.store.is_full = True
-    house.publish()
-    await house.until_called("full", True)
-    assert not await house.committer.stop()
-    assert house.called == [("full", True)]
-    assert house.store.ends() == (0, 0)
+async def test_stop_on_a_full_disk_reports_unwritten_data(storage: Storage) -> None:
+    storage.committer.start()
+    storage.store.is_full = True
+    storage.publish()
+    await storage.until_called("full", True)
+    assert not await storage.committer.stop()
+    assert storage.called == [("full", True)]
+    assert storage.store.ends() == (0, 0)
 
 
 @pytest.mark.parametrize(
     "error", [DiskFailed("fdatasync: Input/output error"), MemoryError("none left")]
 )
 async def test_disk_failure_stops_the_committer_without_acknowledging(
-    house: House, error: Exception
+    storage: Storage, error: Exception
 ) -> None:
-    house.committer.start()
-    await house.until_called("durable", house.publish())
-    house.store.errors.append(error)
-    house.publish()
-    await house.until(lambda: house.called[-1][0] == "failed")
-    house.publish()
-    assert not await house.committer.stop()
-    assert [what for what, _ in house.called] == ["durable", "failed"]
-    told = house.called[-1][1]
+    storage.committer.start()
+    await storage.until_called("durable", storage.publish())
+    storage.store.errors.append(error)
+    storage.publish()
+    await storage.until(lambda: storage.called[-1][0] == "failed")
+    storage.publish()
+    assert not await storage.committer.stop()
+    assert [what for what, _ in storage.called] == ["durable", "failed"]
+    told = storage.called[-1][1]
     assert isinstance(told, SprawlError)
     assert told.code == "disk_failed"
     assert told is error or told.__cause__ is error
-    assert house.store.ends() == (0, 100)
+    assert storage.store.ends() == (0, 100)
 
 
-async def test_stop_before_start_runs_queued_jobs(house: House) -> None:
-    house.committer.submit((), lambda: house.note("done"), state={b"name": b"value"})
-    assert await house.committer.stop()
-    assert house.called == [("done", None)]
-    assert house.store.state_get(b"name") == b"value"
+async def test_stop_before_start_runs_queued_jobs(storage: Storage) -> None:
+    storage.committer.submit((), lambda: storage.note("done"), state={b"name": b"value"})
+    assert await storage.committer.stop()
+    assert storage.called == [("done", None)]
+    assert storage.store.state_get(b"name") == b"value"
 
 
-async def test_commits_are_counted(house: House) -> None:
-    house.committer.start()
-    await house.until_called("durable", house.publish())
-    house.committer.submit((), lambda: house.note("done"))
-    await house.until_called("done")
-    assert await house.committer.stop()
-    stats = house.committer.stats
+async def test_commits_are_counted(storage: Storage) -> None:
+    storage.committer.start()
+    await storage.until_called("durable", storage.publish())
+    storage.committer.submit((), lambda: storage.note("done"))
+    await storage.until_called("done")
+    assert await storage.committer.stop()
+    stats = storage.committer.stats
     assert (stats.commits, stats.records, stats.log_bytes, stats.jobs) == (1, 1, 100, 1)
     assert sum(stats.seconds_log2) == 1
     (bucket,) = [index for index, count in enumerate(stats.seconds_log2) if count]

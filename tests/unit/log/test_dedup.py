@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import lmdb
-import orjson
 import pytest
 
 from sprawl.broker.disk_waits import DiskWaits
@@ -17,7 +16,8 @@ from sprawl.log.index import publisher_ids as publisher_ids_module
 from sprawl.log.index import windows as windows_module
 from sprawl.log.index.checkpoint import dedup_states
 from sprawl.log.store.log_store import LogStore
-from tests.unit.log.test_cleaning import SECOND, House
+from tests.support.storage.local import SECOND, Storage
+from tests.unit.log.publishing import put
 
 WINDOW = 600 * SECOND
 """The default deduplication period."""
@@ -26,7 +26,7 @@ KEYS_MAX = 100
 QUIET = 90 * SECOND
 """The idle time before a window is removed."""
 
-Live = Callable[[House], Awaitable[None]]
+Live = Callable[[Storage], Awaitable[None]]
 
 
 @pytest.fixture
@@ -36,58 +36,47 @@ def directory(tmp_path: Path) -> Path:
     return directory
 
 
-def opened(directory: Path, number: int, now_ns: int | None = None) -> House:
-    house = House(directory, number) if now_ns is None else House(directory, number, now_ns=now_ns)
-    house.open()
-    return house
+def opened(directory: Path, number: int, now_ns: int | None = None) -> Storage:
+    storage = (
+        Storage(directory, number) if now_ns is None else Storage(directory, number, now_ns=now_ns)
+    )
+    storage.open()
+    return storage
 
 
-async def put(house: House, topic: str, key: str, payload: str = "a") -> dict[str, Any]:
-    """Publish with an idempotency key, wait for the sync and return the receipt or error."""
-    line = orjson.dumps({"payload": payload, "idempotency_key": key})
-    answer, _ = house.engine.publish_json(topic, line, house.now_ns)
-    mark = house.engine.mark()
-    house.engine.end_tick(house.now_ns)
-    house.tier.committer.wake()
-    while await house.marks.get() < mark:
-        pass
-    result: dict[str, Any] = {"duplicate": False, **orjson.loads(answer)}
-    return result
-
-
-async def crashed(house: House) -> House:
+async def crashed(storage: Storage) -> Storage:
     """Simulate a crash: copy the directory, stop the tier and start a new one on the copy."""
-    copy = house.directory.with_name(f"{house.directory.name}-{house.number + 1}")
-    shutil.copytree(house.directory, copy)
-    assert await house.tier.stop()
-    return opened(copy, house.number + 1, house.now_ns)
+    copy = storage.directory.with_name(f"{storage.directory.name}-{storage.number + 1}")
+    shutil.copytree(storage.directory, copy)
+    assert await storage.tier.stop()
+    return opened(copy, storage.number + 1, storage.now_ns)
 
 
-async def in_the_tail(_: House) -> None:
+async def in_the_tail(_: Storage) -> None:
     """Leave the publish unsealed."""
 
 
-async def in_a_window(house: House) -> None:
-    await house.tier.evict_memory()
+async def in_a_window(storage: Storage) -> None:
+    await storage.tier.evict_memory()
 
 
-async def in_a_window_that_is_gone(house: House) -> None:
+async def in_a_window_that_is_gone(storage: Storage) -> None:
     """Let retention delete the window well before the deduplication period ends."""
-    await house.tier.evict_memory()
-    house.now_ns += QUIET
-    house.engine.sweep(house.now_ns)
-    await house.tier.maintain()
-    assert house.tier.windows.all == ()
+    await storage.tier.evict_memory()
+    storage.now_ns += QUIET
+    storage.engine.sweep(storage.now_ns)
+    await storage.tier.maintain()
+    assert storage.tier.windows.all == ()
 
 
-async def in_a_window_that_was_cleaned(house: House) -> None:
-    await house.publish("short", 200)
-    await house.publish("kept", 1)
-    await house.tier.evict_memory()
-    house.now_ns += QUIET
-    house.engine.sweep(house.now_ns)
-    await house.tier.maintain()
-    assert house.tier.maintenance.cleaned_windows == 1
+async def in_a_window_that_was_cleaned(storage: Storage) -> None:
+    await storage.publish("short", 200)
+    await storage.publish("kept", 1)
+    await storage.tier.evict_memory()
+    storage.now_ns += QUIET
+    storage.engine.sweep(storage.now_ns)
+    await storage.tier.maintain()
+    assert storage.tier.maintenance.cleaned_windows == 1
 
 
 lived = pytest.mark.parametrize(
@@ -97,64 +86,64 @@ lived = pytest.mark.parametrize(
 
 @lived
 async def test_dedup_period_survives_a_crash(directory: Path, live: Live) -> None:
-    house = opened(directory, 1)
-    house.engine.topic_put("short", {"retention": {"age_s": 60}})
-    first = await put(house, "short", "k")
-    known_until_ns = house.now_ns + WINDOW
-    await live(house)
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    first = await put(storage, "short", "k")
+    known_until_ns = storage.now_ns + WINDOW
+    await live(storage)
     for _ in range(2):
-        house = await crashed(house)
-        again = await put(house, "short", "k")
+        storage = await crashed(storage)
+        again = await put(storage, "short", "k")
         assert (again["offset"], again["duplicate"]) == (first["offset"], True)
-        assert (await put(house, "short", "k", "b"))["code"] == "idempotency_conflict"
-    house.now_ns = known_until_ns - 1
-    assert (await put(house, "short", "k"))["duplicate"]
+        assert (await put(storage, "short", "k", "b"))["code"] == "idempotency_conflict"
+    storage.now_ns = known_until_ns - 1
+    assert (await put(storage, "short", "k"))["duplicate"]
     # The time between the last append and the crash counts as downtime.
-    house.now_ns = known_until_ns + QUIET
-    assert not (await put(house, "short", "k", "b"))["duplicate"]
-    assert await house.tier.stop()
+    storage.now_ns = known_until_ns + QUIET
+    assert not (await put(storage, "short", "k", "b"))["duplicate"]
+    assert await storage.tier.stop()
 
 
 async def test_downtime_does_not_count_towards_the_dedup_period(directory: Path) -> None:
-    house = opened(directory, 1)
-    first = await put(house, "a", "k")
-    house.now_ns += WINDOW // 2
-    await put(house, "a", "later")
-    house.now_ns += 10 * WINDOW
-    house = await crashed(house)
-    house.now_ns += WINDOW // 2 - 1
-    assert (await put(house, "a", "k"))["offset"] == first["offset"]
-    house.now_ns += 1
-    assert not (await put(house, "a", "k"))["duplicate"]
-    assert (await put(house, "a", "later"))["duplicate"]
-    assert await house.tier.stop()
+    storage = opened(directory, 1)
+    first = await put(storage, "a", "k")
+    storage.now_ns += WINDOW // 2
+    await put(storage, "a", "later")
+    storage.now_ns += 10 * WINDOW
+    storage = await crashed(storage)
+    storage.now_ns += WINDOW // 2 - 1
+    assert (await put(storage, "a", "k"))["offset"] == first["offset"]
+    storage.now_ns += 1
+    assert not (await put(storage, "a", "k"))["duplicate"]
+    assert (await put(storage, "a", "later"))["duplicate"]
+    assert await storage.tier.stop()
 
 
 async def test_expired_dedup_checkpoints_are_deleted(directory: Path) -> None:
-    house = opened(directory, 1)
-    house.engine.topic_put("short", {"retention": {"age_s": 60}})
-    await put(house, "short", "k")
-    await in_a_window_that_is_gone(house)
-    assert len(house.tier.store.state_names(b"known:")) == 1
-    house.now_ns += WINDOW
-    await house.tier.maintain()
-    assert house.tier.store.state_names(b"known:") == []
-    assert await house.tier.stop()
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    await put(storage, "short", "k")
+    await in_a_window_that_is_gone(storage)
+    assert len(storage.tier.store.state_names(b"known:")) == 1
+    storage.now_ns += WINDOW
+    await storage.tier.maintain()
+    assert storage.tier.store.state_names(b"known:") == []
+    assert await storage.tier.stop()
 
 
 async def test_dedup_works_when_both_checkpoint_and_window_exist(
     directory: Path,
 ) -> None:
-    house = opened(directory, 1)
-    first = await put(house, "a", "k")
-    await house.tier.evict_memory()
-    (window,) = house.tier.windows.all
-    for states in dedup_states(house.tier.store, window):
-        await house.tier.maintenance.put_states(states)
-    house = await crashed(house)
-    assert (await put(house, "a", "k"))["offset"] == first["offset"]
-    assert not (await put(house, "a", "other"))["duplicate"]
-    assert await house.tier.stop()
+    storage = opened(directory, 1)
+    first = await put(storage, "a", "k")
+    await storage.tier.evict_memory()
+    (window,) = storage.tier.windows.all
+    for states in dedup_states(storage.tier.store, window):
+        await storage.tier.maintenance.put_states(states)
+    storage = await crashed(storage)
+    assert (await put(storage, "a", "k"))["offset"] == first["offset"]
+    assert not (await put(storage, "a", "other"))["duplicate"]
+    assert await storage.tier.stop()
 
 
 async def test_crash_while_deleting_a_cleaned_window_keeps_dedup_state(
@@ -166,31 +155,31 @@ async def test_crash_while_deleting_a_cleaned_window_keeps_dedup_state(
         shutil.copytree(directory, tmp_path / "crash")
         yield from drop(store, *arguments)
 
-    house = opened(directory, 1)
-    house.engine.topic_put("short", {"retention": {"age_s": 60}})
-    first = await put(house, "short", "k")
-    await house.publish("short", 200)
-    await put(house, "kept", "own")
-    await house.tier.evict_memory()
-    house.now_ns += QUIET
-    house.engine.sweep(house.now_ns)
-    await house.tier.maintain()
-    assert house.tier.maintenance.cleaned_windows == 1
-    house.engine.topic_put("kept", {"retention": {"age_s": 60}})
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    first = await put(storage, "short", "k")
+    await storage.publish("short", 200)
+    await put(storage, "kept", "own")
+    await storage.tier.evict_memory()
+    storage.now_ns += QUIET
+    storage.engine.sweep(storage.now_ns)
+    await storage.tier.maintain()
+    assert storage.tier.maintenance.cleaned_windows == 1
+    storage.engine.topic_put("kept", {"retention": {"age_s": 60}})
     with monkeypatch.context() as patched:
         patched.setattr(LogStore, "drop_window", copied)
-        await house.tier.maintain()
-    assert house.tier.maintenance.dropped_windows == 1
-    assert await house.tier.stop()
+        await storage.tier.maintain()
+    assert storage.tier.maintenance.dropped_windows == 1
+    assert await storage.tier.stop()
     # The second boot deletes the window, and the third still detects duplicates.
     for number in (2, 3):
-        house = opened(tmp_path / "crash", number, house.now_ns)
-        await house.tier.maintain()
-        assert house.tier.maintenance.dropped_windows == (1 if number == 2 else 0)
+        storage = opened(tmp_path / "crash", number, storage.now_ns)
+        await storage.tier.maintain()
+        assert storage.tier.maintenance.dropped_windows == (1 if number == 2 else 0)
         for topic, key in (("short", "k"), ("kept", "own")):
-            assert (await put(house, topic, key))["duplicate"], (number, key)
-        assert (await put(house, "short", "k"))["offset"] == first["offset"]
-        assert await house.tier.stop()
+            assert (await put(storage, topic, key))["duplicate"], (number, key)
+        assert (await put(storage, "short", "k"))["offset"] == first["offset"]
+        assert await storage.tier.stop()
 
 
 async def test_full_disk_during_a_dedup_checkpoint_aborts_cleaning_without_blocking(
@@ -204,70 +193,70 @@ async def test_full_disk_during_a_dedup_checkpoint_aborts_cleaning_without_block
             raise DiskFull("no room left")
         put_commit(store, *arguments, **more)
 
-    house = opened(directory, 1)
-    house.engine.topic_put("short", {"retention": {"age_s": 60}})
-    await put(house, "short", "k")
-    await house.publish("short", 200)
-    await house.publish("kept", 1)
-    await house.tier.evict_memory()
-    house.now_ns += QUIET
-    house.engine.sweep(house.now_ns)
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    await put(storage, "short", "k")
+    await storage.publish("short", 200)
+    await storage.publish("kept", 1)
+    await storage.tier.evict_memory()
+    storage.now_ns += QUIET
+    storage.engine.sweep(storage.now_ns)
     with monkeypatch.context() as patched:
         patched.setattr(LogStore, "put_commit", without_room)
-        await house.tier.maintain()
-    assert (house.tier.maintenance.cleaned_windows, house.tier.committer.stats.full) == (0, 0)
-    assert await house.tier.compact(60)
-    assert house.tier.maintenance.cleaned_windows == 1
-    house = await crashed(house)
-    assert (await put(house, "short", "k"))["duplicate"]
-    assert await house.tier.stop()
+        await storage.tier.maintain()
+    assert (storage.tier.maintenance.cleaned_windows, storage.tier.committer.stats.full) == (0, 0)
+    assert await storage.tier.compact(60)
+    assert storage.tier.maintenance.cleaned_windows == 1
+    storage = await crashed(storage)
+    assert (await put(storage, "short", "k"))["duplicate"]
+    assert await storage.tier.stop()
 
 
 async def test_full_key_table_survives_a_restart_and_rejects_new_keys(
     directory: Path,
 ) -> None:
-    house = opened(directory, 1)
+    storage = opened(directory, 1)
     for number in range(KEYS_MAX):
-        assert (await put(house, "a", f"{number}"))["offset"] == number
-    assert (await put(house, "a", "one more"))["code"] == "too_many_requests"
-    await house.tier.evict_memory()
-    house = await crashed(house)
-    assert (await put(house, "a", "one more"))["code"] == "too_many_requests"
+        assert (await put(storage, "a", f"{number}"))["offset"] == number
+    assert (await put(storage, "a", "one more"))["code"] == "too_many_requests"
+    await storage.tier.evict_memory()
+    storage = await crashed(storage)
+    assert (await put(storage, "a", "one more"))["code"] == "too_many_requests"
     for number in range(KEYS_MAX):
-        assert (await put(house, "a", f"{number}"))["duplicate"]
-    house.now_ns += WINDOW
-    assert (await put(house, "a", "one more"))["offset"] == KEYS_MAX
-    assert await house.tier.stop()
+        assert (await put(storage, "a", f"{number}"))["duplicate"]
+    storage.now_ns += WINDOW
+    assert (await put(storage, "a", "one more"))["offset"] == KEYS_MAX
+    assert await storage.tier.stop()
 
 
 async def test_corrupt_key_index_is_rebuilt_for_dedup(directory: Path) -> None:
-    house = opened(directory, 1)
-    first = await put(house, "a", "k")
-    await house.tier.evict_memory()
-    section = house.tier.windows.all[0].first_lsn.to_bytes(8, "big") + b"\6"
-    ((key, value),) = house.tier.store.index_iter(section)
-    assert await house.tier.stop()
+    storage = opened(directory, 1)
+    first = await put(storage, "a", "k")
+    await storage.tier.evict_memory()
+    section = storage.tier.windows.all[0].first_lsn.to_bytes(8, "big") + b"\6"
+    ((key, value),) = storage.tier.store.index_iter(section)
+    assert await storage.tier.stop()
     with lmdb.open(str(directory / "log"), max_dbs=3, map_size=1 << 30) as environment:
         index = environment.open_db(b"index")
         with environment.begin(write=True) as txn:
             txn.put(key, value[:-1] + bytes([value[-1] ^ 1]), db=index)
-    house = opened(directory, 2, house.now_ns)
-    assert (await put(house, "a", "k"))["offset"] == first["offset"]
-    assert await house.tier.stop()
+    storage = opened(directory, 2, storage.now_ns)
+    assert (await put(storage, "a", "k"))["offset"] == first["offset"]
+    assert await storage.tier.stop()
 
 
-async def found(house: House, key: str) -> int:
+async def found(storage: Storage, key: str) -> int:
     """Return the offset of the message with a publisher-assigned id."""
-    disk = DiskWaits(house.tier.lookups.find_key)
+    disk = DiskWaits(storage.tier.lookups.find_key)
 
     class Reading:
         """A listener stub that only reads pages."""
 
         when_synced = None
-        read_page = staticmethod(house.tier.reader.read)
+        read_page = staticmethod(storage.tier.reader.read)
 
     disk.attach(Reading())  # type: ignore[arg-type]
-    return (await find_message(house.engine, disk, key)).offset
+    return (await find_message(storage.engine, disk, key)).offset
 
 
 @pytest.mark.parametrize("windows_count", [1, 256])
@@ -275,26 +264,26 @@ async def test_message_is_found_by_publisher_id_in_memory_and_on_disk(
     directory: Path, monkeypatch: pytest.MonkeyPatch, windows_count: int
 ) -> None:
     monkeypatch.setattr(windows_module, "KEY_WINDOWS_COUNT", windows_count)
-    house = opened(directory, 1)
+    storage = opened(directory, 1)
     offsets = {}
     for number in range(4):
         for name in (f"k{number}", f"l{number}"):
-            offsets[name] = (await put(house, "a", name))["offset"]
+            offsets[name] = (await put(storage, "a", name))["offset"]
         if number < 3:
-            await house.tier.evict_memory()
+            await storage.tier.evict_memory()
     # If an id is reused after the deduplication period, the newest message is found.
-    house.now_ns += 2 * WINDOW
-    offsets["k1"] = (await put(house, "a", "k1"))["offset"]
+    storage.now_ns += 2 * WINDOW
+    offsets["k1"] = (await put(storage, "a", "k1"))["offset"]
     assert offsets["k1"] == 8
-    house.now_ns += 2 * WINDOW
-    assert {name: await found(house, name) for name in offsets} == offsets
-    house = await crashed(house)
-    house.now_ns += 2 * WINDOW
-    assert {name: await found(house, name) for name in offsets} == offsets
+    storage.now_ns += 2 * WINDOW
+    assert {name: await found(storage, name) for name in offsets} == offsets
+    storage = await crashed(storage)
+    storage.now_ns += 2 * WINDOW
+    assert {name: await found(storage, name) for name in offsets} == offsets
     with pytest.raises(NotFound):
-        await found(house, "k")
-    assert house.engine.message_by_key("k0") is None
-    assert await house.tier.stop()
+        await found(storage, "k")
+    assert storage.engine.message_by_key("k0") is None
+    assert await storage.tier.stop()
 
 
 @pytest.mark.parametrize("windows_count", [1, 256])
@@ -303,24 +292,24 @@ async def test_message_is_found_by_publisher_id_in_the_cloud(
 ) -> None:
     for module in (windows_module, publisher_ids_module):
         monkeypatch.setattr(module, "KEY_WINDOWS_COUNT", windows_count)
-    house = opened(directory, 1)
+    storage = opened(directory, 1)
     newest_ns = []
     for number in range(3):
-        await put(house, "a", f"k{number}")
-        await put(house, "a", "k")
-        await house.tier.evict_memory()
-        newest_ns.append(house.now_ns)
-        house.now_ns += 2 * WINDOW
+        await put(storage, "a", f"k{number}")
+        await put(storage, "a", "k")
+        await storage.tier.evict_memory()
+        newest_ns.append(storage.now_ns)
+        storage.now_ns += 2 * WINDOW
 
     async def offsets(key: str) -> list[int]:
         below_lsn, places = 1 << 62, []
-        while (found := await house.tier.lookups.find_key(key, below_lsn)) is not None:
+        while (found := await storage.tier.lookups.find_key(key, below_lsn)) is not None:
             some, below_lsn = found
             places += [offset for _, _, offset in some]
         return places
 
     for _ in range(2):
-        await house.tier.maintenance.release_to_cloud(house.tier.windows.all[0])
+        await storage.tier.maintenance.release_to_cloud(storage.tier.windows.all[0])
         assert [await offsets(key) for key in ("k0", "k1", "k2", "k", "l")] == [
             [0],
             [2],
@@ -328,14 +317,14 @@ async def test_message_is_found_by_publisher_id_in_the_cloud(
             [5, 3, 1],
             [],
         ]
-    house = await crashed(house)
+    storage = await crashed(storage)
     assert [await offsets(key) for key in ("k0", "k")] == [[0], [5, 3, 1]]
     # Ids are deleted once the cloud has no data of their age.
-    await house.tier.maintenance.put_states(
-        {}, publisher_ids_module.expired_publisher_id_keys(house.tier.store, newest_ns[1])
+    await storage.tier.maintenance.put_states(
+        {}, publisher_ids_module.expired_publisher_id_keys(storage.tier.store, newest_ns[1])
     )
     assert [await offsets(key) for key in ("k0", "k1", "k")] == [[], [2], [5, 3]]
-    assert await house.tier.stop()
+    assert await storage.tier.stop()
 
 
 async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
@@ -343,16 +332,16 @@ async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
 ) -> None:
     bound = 2 << 20
     monkeypatch.setattr(maintenance_module, "PUBLISHER_IDS_SHARE", bound // 400)
-    house = House(directory, 1, disk_bytes_max=bound)
-    house.open()
+    storage = Storage(directory, 1, disk_bytes_max=bound)
+    storage.open()
     for number in range(6):
-        await put(house, "a", f"k{number}")
-        await house.tier.evict_memory()
-        await house.tier.maintenance.release_to_cloud(house.tier.windows.all[0])
-        house.now_ns += 2 * WINDOW
-    sizes = house.tier.store.state_sizes(b"sent:")
+        await put(storage, "a", f"k{number}")
+        await storage.tier.evict_memory()
+        await storage.tier.maintenance.release_to_cloud(storage.tier.windows.all[0])
+        storage.now_ns += 2 * WINDOW
+    sizes = storage.tier.store.state_sizes(b"sent:")
     assert 0 < sum(len(name) + size for name, size in sizes) <= 400
-    found = [await house.tier.lookups.find_key(f"k{number}", 1 << 62) for number in range(6)]
+    found = [await storage.tier.lookups.find_key(f"k{number}", 1 << 62) for number in range(6)]
     are_told = [bool(one and one[0]) for one in found]
     assert are_told == [number >= 6 - len(sizes) for number in range(6)]
-    assert await house.tier.stop()
+    assert await storage.tier.stop()

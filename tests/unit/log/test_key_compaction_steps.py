@@ -1,6 +1,5 @@
 """Tombstone timing, interrupted window rewrites, and revisions that change the number of pieces."""
 
-import json
 import struct
 
 from sprawl._native import (
@@ -14,51 +13,34 @@ from sprawl.clock import SystemClock
 from sprawl.log.catalogue.revision_keys import next_revision_key
 from sprawl.log.catalogue.segments import Catalogue, slot_records, unapplied_states
 from sprawl.log.store.log_store import LogStore
-from tests.unit.log.test_cleaning import NOW, SECOND, House, directory, steps
+from tests.support.storage.local import NOW, Storage, directory, steps
+from tests.unit.log.publishing import offsets_after, publish
 
 __all__ = ["directory", "steps"]  # fixtures
 
 
-async def publish(house, *changes):
-    """Publish (key, value) pairs as one batch, and evict it."""
-    for key, value in changes:
-        message = {"key": key} | ({"tombstone": True} if value is None else {"payload": value})
-        house.engine.publish_json("t", json.dumps(message).encode(), house.now_ns)
-    house.engine.end_tick(house.now_ns)
-    house.tier.committer.wake()
-    await house.tier.evict_memory()
-
-
-async def offsets_after(house, seconds):
-    """Advance the clock, run two background passes and return the remaining offsets."""
-    house.now_ns += seconds * SECOND
-    for _ in range(2):
-        await house.tier.compactor.compact(is_requested=False)
-    return [offset for offset, _ in (await house.messages("t"))["t"]]
-
-
 async def test_tombstone_retention_starts_when_the_value_is_removed(directory):
-    house = House(directory, 1)
-    house.open()
-    house.engine.topic_put(
+    storage = Storage(directory, 1)
+    storage.open()
+    storage.engine.topic_put(
         "t", {"compaction": True, "tombstone_retention_s": 100, "min_compaction_lag_s": 500}
     )
-    await publish(house, ("a", "1" * 500), ("a", None), ("b", "1"))
-    assert await offsets_after(house, 499) == [0, 1, 2]
-    assert await offsets_after(house, 2) == [1, 2]
-    assert await offsets_after(house, 50) == [1, 2]
-    await house.tier.stop()
-    house = House(directory, 2, now_ns=house.now_ns)
-    house.open()
-    assert await offsets_after(house, 49) == [1, 2]
-    assert await offsets_after(house, 2) == [2]
-    await house.tier.stop()
+    await publish(storage, ("a", "1" * 500), ("a", None), ("b", "1"))
+    assert await offsets_after(storage, 499) == [0, 1, 2]
+    assert await offsets_after(storage, 2) == [1, 2]
+    assert await offsets_after(storage, 50) == [1, 2]
+    await storage.tier.stop()
+    storage = Storage(directory, 2, now_ns=storage.now_ns)
+    storage.open()
+    assert await offsets_after(storage, 49) == [1, 2]
+    assert await offsets_after(storage, 2) == [2]
+    await storage.tier.stop()
 
 
 async def test_waiting_for_a_stopped_replica_does_not_repeat_full_passes(directory, monkeypatch):
-    house = House(directory, 1)
-    house.open()
-    compactor, full_passes = house.tier.compactor, []
+    storage = Storage(directory, 1)
+    storage.open()
+    compactor, full_passes = storage.tier.compactor, []
     rewriter, rewrite = compactor.rewriter, compactor.rewriter.rewrite
 
     async def record(plan):
@@ -71,37 +53,37 @@ async def test_waiting_for_a_stopped_replica_does_not_repeat_full_passes(directo
         return [0] * len(wanted)
 
     compactor.peer_clean_offsets = ask_stopped_replica
-    house.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 0})
-    await publish(house, ("a", None), *((f"key {number}", "1") for number in range(20)))
-    await offsets_after(house, 1)
+    storage.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 0})
+    await publish(storage, ("a", None), *((f"key {number}", "1") for number in range(20)))
+    await offsets_after(storage, 1)
     monkeypatch.setattr(rewriter, "rewrite", record)
     for _ in range(3):
-        await publish(house, ("key 0", "2"))
-        assert (await offsets_after(house, 1))[0] == 0
+        await publish(storage, ("key 0", "2"))
+        assert (await offsets_after(storage, 1))[0] == 0
     assert not any(full_passes)
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 async def test_every_interrupted_rewrite_is_readable_and_repaired(directory, steps):
-    house = House(directory, 1)
-    house.open()
-    house.engine.topic_put("t", {"compaction": True})
-    await publish(house, ("a", "1"), ("b", "1"), ("a", "2"))
-    assert await offsets_after(house, 0) == [1, 2]
-    await house.tier.stop()
+    storage = Storage(directory, 1)
+    storage.open()
+    storage.engine.topic_put("t", {"compaction": True})
+    await publish(storage, ("a", "1"), ("b", "1"), ("a", "2"))
+    assert await offsets_after(storage, 0) == [1, 2]
+    await storage.tier.stop()
     crashes = list(steps)
     assert len(crashes) >= 3
     for crash in crashes:
-        house = House(crash, 2)
-        house.open()
+        storage = Storage(crash, 2)
+        storage.open()
         # Retention must not take a shortened entry for a removed one.
-        await house.tier.maintenance.step(full_scan=True)
-        assert (await house.messages("t"))["t"][-2:] == [(1, "1"), (2, "2")]
-        assert await offsets_after(house, 0) == [1, 2]
-        house.engine.expire()
-        assert house.held("t")["records"] == 2
-        await house.assert_intact()
-        await house.tier.stop()
+        await storage.tier.maintenance.step(full_scan=True)
+        assert (await storage.messages("t"))["t"][-2:] == [(1, "1"), (2, "2")]
+        assert await offsets_after(storage, 0) == [1, 2]
+        storage.engine.expire()
+        assert storage.held("t")["records"] == 2
+        await storage.assert_intact()
+        await storage.tier.stop()
 
 
 def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory):

@@ -9,28 +9,28 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl.log.cleanup import maintenance
-from tests.unit.log.test_cleaning import SECOND, House
+from tests.support.storage.local import SECOND, Storage
 
 
 async def test_window_moves_to_the_cloud_incrementally(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1)
-    house.open()
-    await house.publish("t", 1)
+    storage = Storage(directory, 1)
+    storage.open()
+    await storage.publish("t", 1)
     for _ in range(20):
-        house.now_ns += SECOND
+        storage.now_ns += SECOND
         for ttl_s in range(3_600, 3_900):
-            house.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, house.now_ns)
-        house.engine.end_tick(house.now_ns)
-    await house.publish("t", 1)
-    await house.tier.evict_memory()
-    (window,) = house.tier.windows.all
-    moving = asyncio.create_task(house.tier.maintenance.release_to_cloud(window))
+            storage.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, storage.now_ns)
+        storage.engine.end_tick(storage.now_ns)
+    await storage.publish("t", 1)
+    await storage.tier.evict_memory()
+    (window,) = storage.tier.windows.all
+    moving = asyncio.create_task(storage.tier.maintenance.release_to_cloud(window))
     steps = [0]
     while not moving.done():
         await asyncio.sleep(0)
-        held = house.held("t")
+        held = storage.held("t")
         tiers = {name: tier["records"] for name, tier in held["tiers"].items()}
         if tiers.get("cloud", 0) == steps[-1]:
             continue
@@ -45,14 +45,14 @@ async def test_window_moves_to_the_cloud_incrementally(tmp_path: Path) -> None:
         if steps == [0]:
             shutil.copytree(directory, tmp_path / "crash")
         steps.append(tiers["cloud"])
-        house.engine.publish_json("t", b'{"payload":"new"}', house.now_ns)
-        house.engine.end_tick(house.now_ns)
+        storage.engine.publish_json("t", b'{"payload":"new"}', storage.now_ns)
+        storage.engine.end_tick(storage.now_ns)
     await moving
     # A step covers at most 1,024 TTL entries. The first batch has none.
     assert steps == [0, *range(901, 6_000, 900), 6_002]
-    assert house.tier.windows.all == ()
-    assert await house.tier.stop()
-    again = House(tmp_path / "crash", 2, now_ns=house.now_ns)
+    assert storage.tier.windows.all == ()
+    assert await storage.tier.stop()
+    again = Storage(tmp_path / "crash", 2, now_ns=storage.now_ns)
     again.open()
     assert again.held("t")["tiers"]["disk"]["records"] == 6_002
     assert len((await again.messages("t"))["t"]) == 6_002
@@ -62,25 +62,25 @@ async def test_window_moves_to_the_cloud_incrementally(tmp_path: Path) -> None:
 async def test_eviction_is_incremental(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1)
-    house.open()
+    storage = Storage(directory, 1)
+    storage.open()
     for _ in range(20):
         for ttl_s in range(3_600, 3_900):
-            house.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, house.now_ns)
-        house.engine.end_tick(house.now_ns)
-    await house.publish("t", 1)
-    evicting = asyncio.create_task(house.tier.evict_memory())
+            storage.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, storage.now_ns)
+        storage.engine.end_tick(storage.now_ns)
+    await storage.publish("t", 1)
+    evicting = asyncio.create_task(storage.tier.evict_memory())
     left = [6_001]
     while not evicting.done():
         await asyncio.sleep(0)
-        tiers = house.held("t")["tiers"]
+        tiers = storage.held("t")["tiers"]
         assert sum(tier["records"] for tier in tiers.values()) == 6_001
         left.append(tiers["memory"]["records"])
     await evicting
     assert left[-1] == 0
     # Other tasks run between steps.
     assert max(before - after for before, after in pairwise(left)) < 1_000
-    assert await house.tier.stop()
+    assert await storage.tier.stop()
 
 
 async def test_retention_runs_despite_an_expiry_backlog(
@@ -88,61 +88,61 @@ async def test_retention_runs_despite_an_expiry_backlog(
 ) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1)
-    house.open()
-    await house.publish("kept", 10)
+    storage = Storage(directory, 1)
+    storage.open()
+    await storage.publish("kept", 10)
     # One expiry entry per partition exceeds the 4,096 that one pass handles.
     wide = [f"wide-{number}" for number in range(5)]
     for topic in wide:
-        house.engine.topic_put(topic, {"partitions": 1_000})
+        storage.engine.topic_put(topic, {"partitions": 1_000})
         for key in range(3_000):
             line = b'{"payload":"","ttl_s":60,"key":"%d"}' % key
-            house.engine.publish_json(topic, line, house.now_ns)
-    house.engine.end_tick(house.now_ns)
-    await house.publish("kept", 1)
-    await house.tier.evict_memory()
-    house.engine.topic_put("kept", {"retention": {"count": 3}})
-    house.now_ns += 61 * SECOND
-    await house.publish("new", 1)
-    await house.tier.maintenance.step()
-    assert house.held("kept")["records"] == 3
-    assert house.engine.stats()["gauges"]["messages"] == 4
-    assert await house.tier.stop()
+            storage.engine.publish_json(topic, line, storage.now_ns)
+    storage.engine.end_tick(storage.now_ns)
+    await storage.publish("kept", 1)
+    await storage.tier.evict_memory()
+    storage.engine.topic_put("kept", {"retention": {"count": 3}})
+    storage.now_ns += 61 * SECOND
+    await storage.publish("new", 1)
+    await storage.tier.maintenance.step()
+    assert storage.held("kept")["records"] == 3
+    assert storage.engine.stats()["gauges"]["messages"] == 4
+    assert await storage.tier.stop()
 
 
 async def test_retention_removes_many_batches_per_index_lookup(tmp_path: Path, monkeypatch) -> None:
-    house = House(tmp_path, 1)
-    house.open()
+    storage = Storage(tmp_path, 1)
+    storage.open()
     for _ in range(6):
-        await house.publish("t", 10, size=100_000)
-        await house.tier.evict_memory()
-    house.engine.topic_put("t", {"retention": {"count": 2}})
+        await storage.publish("t", 10, size=100_000)
+        await storage.tier.evict_memory()
+    storage.engine.topic_put("t", {"retention": {"count": 2}})
     lookups = Mock(wraps=maintenance.retention_candidates)
     monkeypatch.setattr(maintenance, "retention_candidates", lookups)
-    await house.tier.maintenance.step()
-    assert (house.held("t")["low_offset"], lookups.call_count) == (58, 1)
-    assert await house.tier.stop()
+    await storage.tier.maintenance.step()
+    assert (storage.held("t")["low_offset"], lookups.call_count) == (58, 1)
+    assert await storage.tier.stop()
 
 
 async def test_retention_is_incremental_with_many_different_ttls(tmp_path: Path) -> None:
-    house = House(tmp_path, 1)
-    house.open()
+    storage = Storage(tmp_path, 1)
+    storage.open()
     for _ in range(10):
         for ttl_s in range(3_600, 3_900):
-            house.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, house.now_ns)
-        house.engine.end_tick(house.now_ns)
-    await house.publish("t", 1)
-    await house.tier.evict_memory()
-    house.engine.topic_put("t", {"retention": {"count": 1}})
-    step = asyncio.create_task(house.tier.maintenance.step())
+            storage.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, storage.now_ns)
+        storage.engine.end_tick(storage.now_ns)
+    await storage.publish("t", 1)
+    await storage.tier.evict_memory()
+    storage.engine.topic_put("t", {"retention": {"count": 1}})
+    step = asyncio.create_task(storage.tier.maintenance.step())
     seen = set()
     while not step.done():
         await asyncio.sleep(0)
-        seen.add(house.held("t")["low_offset"])
+        seen.add(storage.held("t")["low_offset"])
     await step
     # A step covers at most 1,024 TTL entries.
     assert seen == {0, 900, 1_800, 2_700, 3_000}
-    assert await house.tier.stop()
+    assert await storage.tier.stop()
 
 
 @pytest.mark.parametrize("taken_max", [1, 4_096])
@@ -150,12 +150,12 @@ async def test_windows_are_deleted_while_publishes_keep_trimming_a_partition(
     tmp_path: Path, monkeypatch, taken_max
 ) -> None:
     monkeypatch.setattr(maintenance, "START_OFFSETS_TAKEN_MAX", taken_max)
-    house = House(tmp_path, 1)
-    house.open()
-    house.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
-    await house.publish("t", 5)
-    await house.tier.sealer.seal_synced()
-    submit, writes = house.tier.committer.submit, 0
+    storage = Storage(tmp_path, 1)
+    storage.open()
+    storage.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
+    await storage.publish("t", 5)
+    await storage.tier.sealer.seal_synced()
+    submit, writes = storage.tier.committer.submit, 0
 
     def publish_during_write(index, then, **options):
         nonlocal writes
@@ -163,33 +163,33 @@ async def test_windows_are_deleted_while_publishes_keep_trimming_a_partition(
         assert writes < 50, "the round never finishes"
 
         async def finish():
-            await house.publish("t", 1)
+            await storage.publish("t", 1)
             then()
 
         submit(index, lambda: tasks.append(asyncio.create_task(finish())), **options)
 
     tasks = []
-    monkeypatch.setattr(house.tier.committer, "submit", publish_during_write)
-    assert await house.tier.maintenance.step() == 1
+    monkeypatch.setattr(storage.tier.committer, "submit", publish_during_write)
+    assert await storage.tier.maintenance.step() == 1
     monkeypatch.undo()
-    assert await house.tier.stop()
+    assert await storage.tier.stop()
 
 
 @pytest.mark.parametrize("work", ["_drop", "_clean_unless_changed"])
 async def test_a_round_ignores_windows_that_are_sealed_meanwhile(tmp_path, monkeypatch, work):
-    house = House(tmp_path, 1)
-    house.open()
-    house.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
+    storage = Storage(tmp_path, 1)
+    storage.open()
+    storage.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
     if work != "_drop":
-        await house.publish("kept", 1)
+        await storage.publish("kept", 1)
 
     async def seal_dead_window():
-        await house.publish("t", 200)
-        await house.tier.sealer.seal_synced()
-        await house.publish("t", 1)
+        await storage.publish("t", 200)
+        await storage.tier.sealer.seal_synced()
+        await storage.publish("t", 1)
 
     await seal_dead_window()
-    original, calls = getattr(house.tier.maintenance, work), 0
+    original, calls = getattr(storage.tier.maintenance, work), 0
 
     async def seal_first(*arguments):
         nonlocal calls
@@ -198,7 +198,7 @@ async def test_a_round_ignores_windows_that_are_sealed_meanwhile(tmp_path, monke
         await seal_dead_window()
         return await original(*arguments)
 
-    monkeypatch.setattr(house.tier.maintenance, work, seal_first)
-    await house.tier.maintenance.step()
+    monkeypatch.setattr(storage.tier.maintenance, work, seal_first)
+    await storage.tier.maintenance.step()
     assert calls == 1
-    assert await house.tier.stop()
+    assert await storage.tier.stop()

@@ -10,7 +10,7 @@ from sprawl.client.routing import partition_of
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.index.checkpoint import load_subscriptions
-from tests.unit.log.test_cleaning import SECOND, House
+from tests.support.storage.local import SECOND, Storage
 
 SLOT, DATA_SLOT = slot_of("orders", 0), slot_of("orders", 1)
 ALL = [(slot, 1) for slot in range(SLOTS_COUNT)]
@@ -21,7 +21,7 @@ KEY_OF_PARTITION_1 = next(
 )
 
 
-class Node(House):
+class Node(Storage):
     def open(self):
         super().open()
         self.log = Replicas(self.engine)

@@ -5,7 +5,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import astuple
 from pathlib import Path
 
-import lmdb
 import pytest
 
 from sprawl._native import topic_id_parse
@@ -13,18 +12,18 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
 from sprawl.log.index import verification as block_module
 from sprawl.log.store.log_store import FRAGMENT_HEADER_BYTES
-from tests.unit.log.test_cleaning import House
-from tests.unit.log.test_index_repair import (
+from tests.support.storage.corruption import (
+    LOST_OFFSETS,
     Corruptor,
     corrupt_running,
     each_corruption,
     first_value,
     in_section,
+    overwrite,
 )
+from tests.support.storage.local import Storage
 
 TOPICS = ("all", "new-0", "new-1", "new-2")
-LOST_OFFSETS = 1 << 24
-"""The offset jump of a partition that may have lost its newest messages."""
 
 
 @pytest.fixture
@@ -34,36 +33,22 @@ def directory(tmp_path: Path) -> Path:
     return directory
 
 
-def overwrite(
-    directory: Path, database: bytes, items: Sequence[tuple[bytes, bytes | None]]
-) -> None:
-    """Change or delete raw values in a closed log."""
-    with lmdb.open(str(directory / "log"), max_dbs=3, map_size=1 << 30) as environment:
-        opened = environment.open_db(database)
-        with environment.begin(write=True) as txn:
-            for key, value in items:
-                if value is None:
-                    assert txn.delete(key, db=opened)
-                else:
-                    txn.put(key, value, db=opened)
-
-
-async def populated(directory: Path) -> House:
+async def populated(directory: Path) -> Storage:
     """Create three windows, each with a new topic that has a TTL."""
-    house = House(directory, 1)
-    house.open()
+    storage = Storage(directory, 1)
+    storage.open()
     for number in range(3):
-        house.engine.topic_put(f"new-{number}", {"ttl_s": 86_400})
-        await house.publish(f"new-{number}", 5)
-        await house.publish("all", 20)
-        await house.tier.evict_memory()
-    assert len(house.tier.windows.all) == 3
-    return house
+        storage.engine.topic_put(f"new-{number}", {"ttl_s": 86_400})
+        await storage.publish(f"new-{number}", 5)
+        await storage.publish("all", 20)
+        await storage.tier.evict_memory()
+    assert len(storage.tier.windows.all) == 3
+    return storage
 
 
-async def started(house: House) -> House:
+async def started(storage: Storage) -> Storage:
     """Restart a stopped tier on the same directory."""
-    after = House(house.directory, house.number + 1, now_ns=house.now_ns)
+    after = Storage(storage.directory, storage.number + 1, now_ns=storage.now_ns)
     after.open()
     return after
 
@@ -77,22 +62,22 @@ def rebuilt(caplog: pytest.LogCaptureFixture) -> Iterator[str]:
 async def test_recovery_rebuilds_a_corrupt_index(
     directory: Path, section: int, corrupt: Corruptor, caplog: pytest.LogCaptureFixture
 ) -> None:
-    house = await populated(directory)
-    windows = list(map(astuple, house.tier.windows.all))
-    index = dict(house.tier.store.index_iter())
-    before = await house.messages(*TOPICS)
-    key, value = first_value(house, section)
-    assert await house.tier.stop()
+    storage = await populated(directory)
+    windows = list(map(astuple, storage.tier.windows.all))
+    index = dict(storage.tier.store.index_iter())
+    before = await storage.messages(*TOPICS)
+    key, value = first_value(storage, section)
+    assert await storage.tier.stop()
     overwrite(directory, b"index", [(key, corrupt(value))])
     for lines in (1, 0):
         caplog.clear()
-        house = await started(house)
+        storage = await started(storage)
         assert len(list(rebuilt(caplog))) == lines
-        assert list(map(astuple, house.tier.windows.all)) == windows
-        assert dict(house.tier.store.index_iter()) == index
-        assert await house.messages(*TOPICS) == before
-        await house.assert_intact()
-        assert await house.tier.stop()
+        assert list(map(astuple, storage.tier.windows.all)) == windows
+        assert dict(storage.tier.store.index_iter()) == index
+        assert await storage.messages(*TOPICS) == before
+        await storage.assert_intact()
+        assert await storage.tier.stop()
 
 
 @pytest.mark.parametrize(
@@ -102,60 +87,60 @@ async def test_recovery_rebuilds_a_corrupt_index(
 async def test_adjacent_windows_without_headers_are_merged(
     directory: Path, lost: Sequence[int], left: int, *, is_whole_block: bool
 ) -> None:
-    house = await populated(directory)
-    before = await house.messages(*TOPICS)
-    begins = [house.tier.windows.all[number].first_lsn.to_bytes(8, "big") for number in lost]
+    storage = await populated(directory)
+    before = await storage.messages(*TOPICS)
+    begins = [storage.tier.windows.all[number].first_lsn.to_bytes(8, "big") for number in lost]
     gone = [
         (key, None)
-        for key, _ in house.tier.store.index_iter()
+        for key, _ in storage.tier.store.index_iter()
         if key[:8] in begins and (is_whole_block or key[8] == 0)
     ]
-    end_lsn = house.tier.windows.all[-1].end_lsn
-    assert await house.tier.stop()
+    end_lsn = storage.tier.windows.all[-1].end_lsn
+    assert await storage.tier.stop()
     overwrite(directory, b"index", gone)
-    house = await started(house)
-    assert len(house.tier.windows.all) == left
-    assert house.tier.windows.all[-1].end_lsn == end_lsn
-    assert await house.messages(*TOPICS) == before
-    await house.assert_intact()
-    await house.publish("all", 1)
-    assert house.held("all")["high_offset"] == before["all"][-1][0] + 2
-    assert await house.tier.stop()
+    storage = await started(storage)
+    assert len(storage.tier.windows.all) == left
+    assert storage.tier.windows.all[-1].end_lsn == end_lsn
+    assert await storage.messages(*TOPICS) == before
+    await storage.assert_intact()
+    await storage.publish("all", 1)
+    assert storage.held("all")["high_offset"] == before["all"][-1][0] + 2
+    assert await storage.tier.stop()
 
 
-async def damage_newest(house: House, topic: str) -> House:
+async def damage_newest(storage: Storage, topic: str) -> Storage:
     """Stop a tier, flip a bit in the fifth message of a topic, and restart."""
-    topic_id = topic_id_parse(house.held(topic)["id"])
+    topic_id = topic_id_parse(storage.held(topic)["id"])
     assert topic_id is not None
-    (newest,) = house.tier.windows.batches(topic_id, 0, 4)
-    key, value = next(house.tier.store.iter_fragments(newest.lsn))
-    assert await house.tier.stop()
+    (newest,) = storage.tier.windows.batches(topic_id, 0, 4)
+    key, value = next(storage.tier.store.iter_fragments(newest.lsn))
+    assert await storage.tier.stop()
     last = FRAGMENT_HEADER_BYTES + newest.lsn + newest.length - 1 - int.from_bytes(key, "big")
     flipped = value[:last] + bytes([value[last] ^ 1]) + value[last + 1 :]
-    overwrite(house.directory, b"log", [(key, flipped)])
-    return await started(house)
+    overwrite(storage.directory, b"log", [(key, flipped)])
+    return await started(storage)
 
 
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_offsets_of_unindexed_corrupt_batches_are_not_reused(
     directory: Path, *, is_running: bool
 ) -> None:
-    house = await damage_newest(await populated(directory), "new-0")
+    storage = await damage_newest(await populated(directory), "new-0")
     # While the batch is indexed, the end offset of its partition is known.
-    assert house.held("new-0")["high_offset"] == 5
-    key, _ = first_value(house, 1)
+    assert storage.held("new-0")["high_offset"] == 5
+    key, _ = first_value(storage, 1)
     if is_running:
-        await corrupt_running(house, 1, lambda _: None)
-        await house.tier.scrubber.round(1e12)
-        assert house.tier.scrubber.rebuilt_count == 1
-    assert await house.tier.stop()
+        await corrupt_running(storage, 1, lambda _: None)
+        await storage.tier.scrubber.round(1e12)
+        assert storage.tier.scrubber.rebuilt_count == 1
+    assert await storage.tier.stop()
     if not is_running:
         overwrite(directory, b"index", [(key, None)])
     for _ in range(2):
-        house = await started(house)
-        assert house.held("new-0")["high_offset"] == 4 + LOST_OFFSETS
-        assert house.held("all")["high_offset"] == 60
-        assert await house.tier.stop()
+        storage = await started(storage)
+        assert storage.held("new-0")["high_offset"] == 4 + LOST_OFFSETS
+        assert storage.held("all")["high_offset"] == 60
+        assert await storage.tier.stop()
 
 
 def flip_length(value: bytes) -> bytes:
@@ -168,22 +153,22 @@ def flip_length(value: bytes) -> bytes:
 async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
     directory: Path, corrupt: Corruptor, *, is_clean: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    house = await populated(directory)
-    before = await house.messages(*TOPICS)
+    storage = await populated(directory)
+    before = await storage.messages(*TOPICS)
     # The first message is too large for the journal and goes to the store. The second is journaled.
-    await house.publish("new-0", 1, JOURNAL_RECORD_BYTES_MAX)
+    await storage.publish("new-0", 1, JOURNAL_RECORD_BYTES_MAX)
     if not is_clean:
-        await house.publish("new-1", 1)
-    key, value = [*house.tier.store.iter_fragments(house.tier.windows.all[-1].end_lsn)][-1]
+        await storage.publish("new-1", 1)
+    key, value = [*storage.tier.store.iter_fragments(storage.tier.windows.all[-1].end_lsn)][-1]
     left = directory
     if is_clean:
-        assert await house.tier.stop()
+        assert await storage.tier.stop()
     else:
         left = directory.with_name("killed")
         shutil.copytree(directory, left)
-        assert await house.tier.stop()
+        assert await storage.tier.stop()
     overwrite(left, b"log", [(key, corrupt(value))])
-    after = House(left, 2, now_ns=house.now_ns)
+    after = Storage(left, 2, now_ns=storage.now_ns)
     after.open()
     assert "damaged log: positions" in caplog.text
     assert await after.messages("all", "new-2") == {name: before[name] for name in ("all", "new-2")}
@@ -199,17 +184,17 @@ async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
 async def test_unrepairable_index_fails_startup_without_changes(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house = await populated(directory)
-    before = await house.messages(*TOPICS)
-    header = first_value(house, 0)[0]
-    assert await house.tier.stop()
+    storage = await populated(directory)
+    before = await storage.messages(*TOPICS)
+    header = first_value(storage, 0)[0]
+    assert await storage.tier.stop()
     overwrite(directory, b"index", [(header, None)])
     content = (directory / "log" / "data.mdb").read_bytes()
     with monkeypatch.context() as patched:
         patched.setattr(block_module, "WINDOW_BYTES_MAX", 1_000)
         with pytest.raises(LogDamaged, match=r"no index from 0 to .* more than a window"):
-            await started(house)
+            await started(storage)
     assert (directory / "log" / "data.mdb").read_bytes() == content
-    house = await started(house)
-    assert await house.messages(*TOPICS) == before
-    assert await house.tier.stop()
+    storage = await started(storage)
+    assert await storage.messages(*TOPICS) == before
+    assert await storage.tier.stop()

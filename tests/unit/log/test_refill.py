@@ -14,7 +14,8 @@ from sprawl.log.index.retention_queries import indexed_expiry
 from sprawl.log.store.log_store import Pruned
 from sprawl.model import slots_of
 from sprawl.upgrade.pruning.state import PrunedWindows, PruneState
-from tests.unit.log.storage_nodes import (
+from tests.support.storage.local import SECOND
+from tests.support.storage.storage_nodes import (
     COUNT,
     KEPT,
     NAMES,
@@ -24,7 +25,6 @@ from tests.unit.log.storage_nodes import (
     StorageNode,
     retaining_nodes,
 )
-from tests.unit.log.test_cleaning import SECOND
 
 PRUNED_SLOTS = slots_of(slot_of(topic, 0) for topic in PRUNED)
 

@@ -11,7 +11,7 @@ from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.segments import ColdRange
 from sprawl.log.read.pages import ColdWant
 from sprawl.model import Absence
-from tests.unit.log.storage_nodes import (
+from tests.support.storage.storage_nodes import (
     COUNT,
     KEPT,
     NAMES,
@@ -39,10 +39,10 @@ async def a(holders: StorageCluster) -> StorageNode:
 @pytest.fixture
 async def follower(tmp_path: Path) -> AsyncIterator[StorageNode]:
     (tmp_path / "follower").mkdir()
-    house = StorageNode(tmp_path / "follower", 1)
-    house.open()
-    yield house
-    await house.tier.stop()
+    storage = StorageNode(tmp_path / "follower", 1)
+    storage.open()
+    yield storage
+    await storage.tier.stop()
 
 
 def without_three(holders: StorageCluster, *, are_members: bool) -> None:

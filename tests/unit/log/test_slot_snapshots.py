@@ -11,10 +11,9 @@ from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.index.checkpoint import load_subscriptions
 from sprawl.log.snapshot.messages import Page, Request
 from sprawl.log.snapshot.storage import DiskSnapshots
-from tests.unit.log.test_copies import TOPICS, lived
-from tests.unit.log.test_dedup import put
-from tests.unit.log.test_floors import ALL, Replica
-from tests.unit.log.test_key_compaction_steps import offsets_after, publish
+from tests.support.storage.copies import TOPICS, lived
+from tests.unit.log.publishing import offsets_after, publish, put
+from tests.unit.log.replica import ALL, Replica
 
 SLOT = slot_of("t", 0)
 SLOTS = sorted({SLOT, *(slot_of(topic, 0) for topic in TOPICS)})

@@ -7,7 +7,7 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.errors import Unavailable
-from tests.unit.log.storage_nodes import COUNT, KEPT, NAMES, PRUNED, retaining_nodes
+from tests.support.storage.storage_nodes import COUNT, KEPT, NAMES, PRUNED, retaining_nodes
 
 TOPIC = PRUNED[0]
 

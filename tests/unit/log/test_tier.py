@@ -18,36 +18,36 @@ from sprawl.log.index.windows import Located, Window, Windows
 from sprawl.log.read.pages import ColdWant, Parts, read_parts
 from sprawl.log.seal import sealer
 from sprawl.log.store.log_store import LogStore
-from tests.unit.log.test_cleaning import NOW, SECOND, House
+from tests.support.storage.local import NOW, SECOND, Storage
 
 _BOUND = 1 << 24
 
 
 @pytest.fixture
-async def house(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> House:
+async def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
     """A tier at 85% of its size limit, with a cloud tier that uploads nothing."""
     monkeypatch.setattr(LogStore, "used_bytes", lambda _: _BOUND * 85 // 100)
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory, 1, disk_bytes_max=_BOUND)
-    house.open()
-    house.tier.use_cloud(lambda _want, _done: None, lambda **_: None)
-    return house
+    storage = Storage(directory, 1, disk_bytes_max=_BOUND)
+    storage.open()
+    storage.tier.use_cloud(lambda _want, _done: None, lambda **_: None)
+    return storage
 
 
-async def test_windows_are_evicted_for_upload_near_the_size_limit(house: House) -> None:
+async def test_windows_are_evicted_for_upload_near_the_size_limit(storage: Storage) -> None:
     def can_move() -> bool:
-        windows = house.tier.windows.all
-        return bool(windows) and windows[0].end_lsn <= house.engine.tail_lsn()
+        windows = storage.tier.windows.all
+        return bool(windows) and windows[0].end_lsn <= storage.engine.tail_lsn()
 
     while not can_move():
-        await house.publish("a", 1)
-        await house.tier.maintain()
-    await house.tier.stop()
+        await storage.publish("a", 1)
+        await storage.tier.maintain()
+    await storage.tier.stop()
 
 
 async def test_sealing_leaves_no_reference_cycle(
-    house: House, monkeypatch: pytest.MonkeyPatch
+    storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A cycle would keep the bytes of every window in memory until garbage collection."""
     begun, goes_on = threading.Event(), threading.Event()
@@ -64,8 +64,8 @@ async def test_sealing_leaves_no_reference_cycle(
     gc.disable()
     try:
         before = builds()
-        await house.publish("a", 1)
-        evicting = asyncio.create_task(house.tier.evict_memory())
+        await storage.publish("a", 1)
+        evicting = asyncio.create_task(storage.tier.evict_memory())
         while not begun.is_set():
             await asyncio.sleep(0)
         goes_on.set()
@@ -73,50 +73,50 @@ async def test_sealing_leaves_no_reference_cycle(
         assert builds() <= before
     finally:
         gc.enable()
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
-async def test_no_early_seal_while_a_window_awaits_upload(house: House) -> None:
-    await house.publish("a", 1)
-    await house.tier.evict_memory()
-    assert len(house.tier.windows.all) == 1
+async def test_no_early_seal_while_a_window_awaits_upload(storage: Storage) -> None:
+    await storage.publish("a", 1)
+    await storage.tier.evict_memory()
+    assert len(storage.tier.windows.all) == 1
     for _ in range(3):
-        await house.publish("a", 1)
-        await house.tier.maintain()
+        await storage.publish("a", 1)
+        await storage.tier.maintain()
     # All later messages end up in one window.
-    await house.tier.evict_memory()
-    assert len(house.tier.windows.all) == 2
-    await house.tier.stop()
+    await storage.tier.evict_memory()
+    assert len(storage.tier.windows.all) == 2
+    await storage.tier.stop()
 
 
-async def test_sealing_persists_downtime_intervals(house: House) -> None:
+async def test_sealing_persists_downtime_intervals(storage: Storage) -> None:
     """Recovery takes its time from the newest window, and would otherwise count the downtime."""
     interval = (NOW, NOW + SECOND)
-    house.engine.add_downtime(*interval)
-    await house.publish("a", 1)
-    await house.tier.evict_memory()
-    assert interval in load_time(house.tier.store, house.tier.windows.all)[1]
-    await house.tier.stop()
+    storage.engine.add_downtime(*interval)
+    await storage.publish("a", 1)
+    await storage.tier.evict_memory()
+    assert interval in load_time(storage.tier.store, storage.tier.windows.all)[1]
+    await storage.tier.stop()
 
 
 async def test_large_and_small_commits_are_reported_in_order(tmp_path: Path) -> None:
     """Python writes the large commit and native code the small one. The loop sees both at once."""
     (tmp_path / "data").mkdir()
-    house = House(tmp_path / "data", 1)
-    house.open()
+    storage = Storage(tmp_path / "data", 1)
+    storage.open()
     for size in (80_000, 10):
-        end_lsn, before = house.engine.head_lsn(), house.tier.committer.stats.log_bytes
-        house.append("a", 1, size)
-        while house.tier.committer.stats.log_bytes - before < house.engine.head_lsn() - end_lsn:
+        end_lsn, before = storage.engine.head_lsn(), storage.tier.committer.stats.log_bytes
+        storage.append("a", 1, size)
+        while storage.tier.committer.stats.log_bytes - before < storage.engine.head_lsn() - end_lsn:
             # Block the event loop on purpose.
             time.sleep(0.001)  # noqa: ASYNC251
     async with asyncio.timeout(10):
         # The first wait needs the notification. The second checks that the position did not
         # regress.
-        await house.tier.synced.wait(house.engine.head_lsn())
+        await storage.tier.synced.wait(storage.engine.head_lsn())
         await asyncio.sleep(0.01)
-        await house.tier.synced.wait(house.engine.head_lsn())
-    await house.tier.stop()
+        await storage.tier.synced.wait(storage.engine.head_lsn())
+    await storage.tier.stop()
 
 
 class Later:
@@ -133,15 +133,15 @@ class Later:
 
 
 @pytest.mark.parametrize("second", [20, 60])
-async def test_time_seek_picks_the_tier_with_the_first_match(house: House, second: int) -> None:
+async def test_time_seek_picks_the_tier_with_the_first_match(storage: Storage, second: int) -> None:
     segment = ColdRange("key", b"", 0, 99, 100, 1, NOW, NOW + 99 * SECOND)
     found = read_parts(
-        house.tier.store,
+        storage.tier.store,
         cast(Windows, Later()),
         (1, 0, 0, NOW + second * SECOND, 150, 0),
         lambda *_: segment,
         1 << 20,
-        note=house.tier.corruption.note,
+        note=storage.tier.corruption.note,
     )
     if second < 50:
         assert isinstance(found, ColdWant)
@@ -149,29 +149,29 @@ async def test_time_seek_picks_the_tier_with_the_first_match(house: House, secon
     else:
         assert isinstance(found, Parts)
         assert found.located[0].base == second
-    await house.tier.stop()
+    await storage.tier.stop()
 
 
 @pytest.mark.parametrize(("offset", "since_ns"), [(0, 0), (3, 0), (0, NOW + 4 * SECOND)])
 async def test_data_in_both_tiers_is_read_from_disk(
-    house: House, offset: int, since_ns: int
+    storage: Storage, offset: int, since_ns: int
 ) -> None:
-    await house.publish("a", 8)
-    await house.tier.evict_memory()
-    topic_id = topic_id_parse(house.held("a")["id"])
+    await storage.publish("a", 8)
+    await storage.tier.evict_memory()
+    topic_id = topic_id_parse(storage.held("a")["id"])
     assert topic_id is not None
     # The manifest is committed, but the window is not deleted yet.
     segment = ColdRange("key", b"", 0, 7, 8, 1, NOW + SECOND, NOW + 8 * SECOND)
-    found = await house.tier.pool.run(
+    found = await storage.tier.pool.run(
         lambda: read_parts(
-            house.tier.store,
-            house.tier.windows,
+            storage.tier.store,
+            storage.tier.windows,
             (topic_id, 0, offset, since_ns, 8, 0),
             lambda *_: segment,
             1 << 20,
-            note=house.tier.corruption.note,
+            note=storage.tier.corruption.note,
         )
     )
     assert not isinstance(found, ColdWant)
     assert (found.located[0].base, found.end) == (3 if offset or since_ns else 0, 8)
-    await house.tier.stop()
+    await storage.tier.stop()

@@ -22,7 +22,7 @@ CRASHED = Starts(2, 1, was_clean=False)
 PAGE = 4_096
 
 
-class House:
+class Storage:
     """A store and journal opened for boot 1."""
 
     def __init__(self, directory: Path) -> None:
@@ -57,12 +57,12 @@ class House:
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> Iterator[House]:
+def storage(tmp_path: Path) -> Iterator[Storage]:
     directory = tmp_path / "data"
     directory.mkdir()
-    house = House(directory)
-    yield house
-    house.close()
+    storage = Storage(directory)
+    yield storage
+    storage.close()
 
 
 def recovered(directory: Path, starts: Starts = CRASHED) -> bytes:
@@ -89,61 +89,61 @@ def flip(path: Path, at: int) -> None:
     change(path, at, bytes([path.read_bytes()[at] ^ 4]))
 
 
-def test_small_commits_stay_in_the_journal_until_settled(house: House) -> None:
+def test_small_commits_stay_in_the_journal_until_settled(storage: Storage) -> None:
     for _ in range(10):
-        house.put()
-    assert house.store.ends() == (0, 0)
-    house.ahead.settle()
-    assert house.store.read_log(0, len(house.log)) == house.log
-    before = house.path.read_bytes()
-    house.ahead.settle()
-    assert house.path.read_bytes() == before
+        storage.put()
+    assert storage.store.ends() == (0, 0)
+    storage.ahead.settle()
+    assert storage.store.read_log(0, len(storage.log)) == storage.log
+    before = storage.path.read_bytes()
+    storage.ahead.settle()
+    assert storage.path.read_bytes() == before
 
 
-def test_large_commit_goes_to_the_store_with_earlier_journaled_data(house: House) -> None:
-    house.put()
-    house.put(value=bytes(JOURNAL_RECORD_BYTES_MAX))
-    assert house.store.read_log(0, len(house.log)) == house.log
-    assert recovered(house.crash()) == house.log
+def test_large_commit_goes_to_the_store_with_earlier_journaled_data(storage: Storage) -> None:
+    storage.put()
+    storage.put(value=bytes(JOURNAL_RECORD_BYTES_MAX))
+    assert storage.store.read_log(0, len(storage.log)) == storage.log
+    assert recovered(storage.crash()) == storage.log
 
 
-def test_full_journal_is_flushed_to_the_store(house: House) -> None:
-    while house.store.ends() == (0, 0):
-        house.put(value=bytes(30_000))
-    assert house.store.ends() == (0, len(house.log))
-    assert abs(len(house.log) - JOURNAL_PENDING_BYTES_MAX) < 31_000
-    house.put()
-    assert house.store.ends()[1] < len(house.log)
-    assert recovered(house.crash()) == house.log
+def test_full_journal_is_flushed_to_the_store(storage: Storage) -> None:
+    while storage.store.ends() == (0, 0):
+        storage.put(value=bytes(30_000))
+    assert storage.store.ends() == (0, len(storage.log))
+    assert abs(len(storage.log) - JOURNAL_PENDING_BYTES_MAX) < 31_000
+    storage.put()
+    assert storage.store.ends()[1] < len(storage.log)
+    assert recovered(storage.crash()) == storage.log
 
 
-def test_recovery_after_a_crash_at_any_commit(house: House) -> None:
+def test_recovery_after_a_crash_at_any_commit(storage: Storage) -> None:
     states: list[tuple[Path, bytes]] = []
     for turn in range(12):
         if turn % 5 == 3:
-            house.ahead.settle()
-        house.put(turn + 1, b"%d" % turn * 50)
-        states.append((house.crash(f"crash-{turn}"), house.log))
+            storage.ahead.settle()
+        storage.put(turn + 1, b"%d" % turn * 50)
+        states.append((storage.crash(f"crash-{turn}"), storage.log))
     for directory, log in states:
         assert recovered(directory) == log
         # Recovery is idempotent, in case it crashes too.
         assert recovered(directory) == log
 
 
-def test_recovery_moves_the_journal_into_the_store(house: House) -> None:
-    house.put(3)
-    left = house.crash()
-    assert recovered(left) == house.log
-    assert store_end(left) == len(house.log)
+def test_recovery_moves_the_journal_into_the_store(storage: Storage) -> None:
+    storage.put(3)
+    left = storage.crash()
+    assert recovered(left) == storage.log
+    assert store_end(left) == len(storage.log)
 
 
 def test_recovery_replays_the_journal_in_one_transaction(
-    house: House, monkeypatch: pytest.MonkeyPatch
+    storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each transaction syncs, and the journal can hold a thousand records."""
     for _ in range(50):
-        house.put()
-    left = house.crash()
+        storage.put()
+    left = storage.crash()
     puts: list[int] = []
     put_commit = LogStore.put_commit
 
@@ -152,15 +152,15 @@ def test_recovery_replays_the_journal_in_one_transaction(
         put_commit(store, log, *args, **more)
 
     monkeypatch.setattr(LogStore, "put_commit", counted)
-    assert recovered(left) == house.log
+    assert recovered(left) == storage.log
     assert len(puts) == 1
 
 
-def test_torn_commit_is_not_corruption(house: House, caplog: pytest.LogCaptureFixture) -> None:
-    house.put(3)
-    whole = house.log
-    house.put(value=bytes(9_000))
-    left = house.crash()
+def test_torn_commit_is_not_corruption(storage: Storage, caplog: pytest.LogCaptureFixture) -> None:
+    storage.put(3)
+    whole = storage.log
+    storage.put(value=bytes(9_000))
+    left = storage.crash()
     # Only the record's first page reached the disk, so there is no end mark.
     change(left / "log" / JOURNAL_NAME, 3 * PAGE, b"\xff" * 3 * PAGE)
     assert recovered(left) == whole
@@ -168,23 +168,23 @@ def test_torn_commit_is_not_corruption(house: House, caplog: pytest.LogCaptureFi
 
 
 def test_corrupt_record_is_isolated_and_reported(
-    house: House, caplog: pytest.LogCaptureFixture
+    storage: Storage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    house.put()
-    first = len(house.log)
-    house.put(2)
-    second = len(house.log)
-    house.put(3)
-    left = house.crash()
+    storage.put()
+    first = len(storage.log)
+    storage.put(2)
+    second = len(storage.log)
+    storage.put(3)
+    left = storage.crash()
     change(left / "log" / JOURNAL_NAME, 2 * PAGE + 60, b"\xff")
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, CRASHED)
         found = find_log(store, CRASHED)
         assert found.is_corrupt
-        assert found.end_lsn == len(house.log)
+        assert found.end_lsn == len(storage.log)
         assert found.corrupt_lsns == (second,)
-        assert store.read_log(0, first) == house.log[:first]
-        assert store.read_log(second, len(house.log) - second) == house.log[second:]
+        assert store.read_log(0, first) == storage.log[:first]
+        assert store.read_log(second, len(storage.log) - second) == storage.log[second:]
         with pytest.raises(LogDamaged):
             store.read_log(first, 1)
     assert f"damaged journal: positions {first} to {second} are missing" in caplog.text
@@ -192,13 +192,13 @@ def test_corrupt_record_is_isolated_and_reported(
 
 @pytest.mark.parametrize("at", [0, 8, 16, 24, 28, 60])
 def test_log_continues_after_a_corrupt_last_record(
-    house: House, at: int, caplog: pytest.LogCaptureFixture
+    storage: Storage, at: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    house.put()
-    first = len(house.log)
-    house.put(2)
-    end = len(house.log)
-    left = house.crash()
+    storage.put()
+    first = len(storage.log)
+    storage.put(2)
+    end = len(storage.log)
+    left = storage.crash()
     flip(left / "log" / JOURNAL_NAME, 2 * PAGE + at)
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         journal = open_journal(store, CRASHED)
@@ -206,10 +206,10 @@ def test_log_continues_after_a_corrupt_last_record(
         assert "torn journal record" not in caplog.text
         found = find_log(store, CRASHED)
         assert (found.end_lsn, found.corrupt_lsns) == (end, (end,))
-        assert store.read_log(0, first) == house.log[:first]
+        assert store.read_log(0, first) == storage.log[:first]
         journal.begin(2)
         ahead = WriteAhead(store, journal)
-        more = envelopes(3, house.count)
+        more = envelopes(3, storage.count)
         ahead.put(end, more)
         ahead.settle()
         # If the node crashes before sealing the tail, recovery finds the same corruption.
@@ -218,66 +218,66 @@ def test_log_continues_after_a_corrupt_last_record(
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_corrupt_first_record_is_isolated(house: House, count: int) -> None:
+def test_corrupt_first_record_is_isolated(storage: Storage, count: int) -> None:
     """Nothing precedes the hole, and the data file is smaller than the hole."""
-    house.put(value=bytes(60_000))
-    first = len(house.log)
+    storage.put(value=bytes(60_000))
+    first = len(storage.log)
     for _ in range(count - 1):
-        house.put()
-    left = house.crash()
+        storage.put()
+    left = storage.crash()
     flip(left / "log" / JOURNAL_NAME, PAGE + 60)
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, CRASHED)
         found = find_log(store, CRASHED)
-        assert (found.end_lsn, found.corrupt_lsns) == (len(house.log), (first,))
+        assert (found.end_lsn, found.corrupt_lsns) == (len(storage.log), (first,))
         assert found.windows[0].first_lsn == 0
 
 
-def test_full_store_loses_no_data(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
-    house.put()
+def test_full_store_loses_no_data(storage: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
+    storage.put()
 
     def full(*_: object, **__: object) -> None:
         raise DiskFull("no room")
 
     with monkeypatch.context() as patched:
-        patched.setattr(house.store, "put_commit", full)
+        patched.setattr(storage.store, "put_commit", full)
         with pytest.raises(DiskFull):
-            house.ahead.settle()
+            storage.ahead.settle()
         # Small commits succeed while the journal has space.
-        house.put()
-        large = envelopes(1, house.count, bytes(JOURNAL_RECORD_BYTES_MAX))
+        storage.put()
+        large = envelopes(1, storage.count, bytes(JOURNAL_RECORD_BYTES_MAX))
         with pytest.raises(DiskFull):
-            house.ahead.put(len(house.log), large)
-        assert recovered(house.crash()) == house.log
-    house.ahead.put(len(house.log), large)
-    assert house.store.read_log(0, len(house.log) + len(large[0])) == house.log + large[0]
+            storage.ahead.put(len(storage.log), large)
+        assert recovered(storage.crash()) == storage.log
+    storage.ahead.put(len(storage.log), large)
+    assert storage.store.read_log(0, len(storage.log) + len(large[0])) == storage.log + large[0]
 
 
-def test_log_without_a_journal_is_upgraded(house: House) -> None:
-    house.put()
-    house.ahead.settle()
-    house.store.state_put({b"format": counter(1)})
-    left = house.crash()
+def test_log_without_a_journal_is_upgraded(storage: Storage) -> None:
+    storage.put()
+    storage.ahead.settle()
+    storage.store.state_put({b"format": counter(1)})
+    left = storage.crash()
     (left / "log" / JOURNAL_NAME).unlink()
-    assert recovered(left) == house.log
+    assert recovered(left) == storage.log
     journal = Journal(left / "log" / JOURNAL_NAME)
     assert (journal.start, list(journal.records())) == (1, [])
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         assert store.state_get(b"format") == counter(2)
 
 
-def test_window_may_end_inside_a_fragment(house: House) -> None:
+def test_window_may_end_inside_a_fragment(storage: Storage) -> None:
     """The journal is flushed as a whole, so later commits share the window's last fragment."""
-    house.put(3)
-    first, window = len(house.log), house.log
-    house.put(3)
-    house.ahead.settle()
+    storage.put(3)
+    first, window = len(storage.log), storage.log
+    storage.put(3)
+    storage.ahead.settle()
     header, items = build_window(0, [window], True)
     assert header["end_lsn"] == first
-    house.store.put_commit((), items)
-    assert recovered(house.crash()) == house.log
-    assert corrupt_ranges(house.store, 0, first) == []
-    assert corrupt_ranges(house.store, first, len(house.log)) == []
+    storage.store.put_commit((), items)
+    assert recovered(storage.crash()) == storage.log
+    assert corrupt_ranges(storage.store, 0, first) == []
+    assert corrupt_ranges(storage.store, first, len(storage.log)) == []
 
 
 # --- Startup errors ---
@@ -293,44 +293,44 @@ def refusal(directory: Path, starts: Starts = CRASHED) -> str:
     return caught.value.detail
 
 
-def test_missing_journal_is_rejected(house: House) -> None:
-    house.put()
-    left = house.crash()
+def test_missing_journal_is_rejected(storage: Storage) -> None:
+    storage.put()
+    left = storage.crash()
     (left / "log" / JOURNAL_NAME).unlink()
     assert "No such file" in refusal(left)
 
 
-def test_stale_journal_is_rejected(house: House) -> None:
-    house.put()
-    older = house.crash("older") / "log" / JOURNAL_NAME
-    house.ahead.settle()
-    house.journal.begin(2)
-    house.store.state_put(start_state(2))
-    house.put()
-    left = house.crash()
+def test_stale_journal_is_rejected(storage: Storage) -> None:
+    storage.put()
+    older = storage.crash("older") / "log" / JOURNAL_NAME
+    storage.ahead.settle()
+    storage.journal.begin(2)
+    storage.store.state_put(start_state(2))
+    storage.put()
+    left = storage.crash()
     older.replace(left / "log" / JOURNAL_NAME)
     assert "it is from start 1, the log is from start 2" in refusal(
         left, Starts(3, 2, was_clean=False)
     )
 
 
-def test_stale_store_is_rejected_without_replaying_the_journal(house: House) -> None:
-    house.put()
-    house.ahead.settle()
-    older = house.crash("older") / "log" / "data.mdb"
-    house.journal.begin(2)
-    house.store.state_put(start_state(2))
-    house.put()
-    left = house.crash()
+def test_stale_store_is_rejected_without_replaying_the_journal(storage: Storage) -> None:
+    storage.put()
+    storage.ahead.settle()
+    older = storage.crash("older") / "log" / "data.mdb"
+    storage.journal.begin(2)
+    storage.store.state_put(start_state(2))
+    storage.put()
+    left = storage.crash()
     older.replace(left / "log" / "data.mdb")
     assert "node.json is from start 2" in refusal(left, Starts(3, 2, was_clean=False))
 
 
-def test_journal_records_after_a_clean_shutdown_are_rejected(house: House) -> None:
-    house.put()
-    house.ahead.settle()
-    house.store.state_put(start_state(1, len(house.log)))
-    house.put()
+def test_journal_records_after_a_clean_shutdown_are_rejected(storage: Storage) -> None:
+    storage.put()
+    storage.ahead.settle()
+    storage.store.state_put(start_state(1, len(storage.log)))
+    storage.put()
     assert "has records after the clean shutdown" in refusal(
-        house.crash(), Starts(2, 1, was_clean=True)
+        storage.crash(), Starts(2, 1, was_clean=True)
     )

@@ -3,7 +3,7 @@
 import pytest
 
 from sprawl._native import encode_batch
-from tests.unit.log.test_cleaning import NOW, _new_engine
+from tests.support.storage.local import NOW, new_engine
 
 BATCH = encode_batch([(None, bytes(100_000), None, 0)])
 
@@ -17,7 +17,7 @@ def post(engine, body):
 
 
 def test_a_batch_is_rejected_unverified_until_the_disk_catches_up():
-    engine = _new_engine(0)
+    engine = new_engine(0)
     engine.topic_put("t", {"durability": "memory"})
     corrupt = BATCH[:-1] + b"\1"
     assert b"bad_checksum" in post(engine, corrupt)
@@ -36,7 +36,7 @@ def test_a_batch_is_rejected_unverified_until_the_disk_catches_up():
     ("headers", "producer"), [(None, (7, 0, 0)), ([(b"\2", b"idempotency key")], None)]
 )
 def test_a_retry_gets_its_receipt_while_the_disk_is_behind(headers, producer):
-    engine = _new_engine(0)
+    engine = new_engine(0)
     engine.topic_put("t", {"durability": "memory"})
     retried = encode_batch([(None, bytes(100_000), headers, 0)], producer=producer)
     post(engine, retried)

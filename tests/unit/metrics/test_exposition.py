@@ -8,8 +8,8 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 
 from sprawl.metrics.exposition import openmetrics, prometheus
 from sprawl.metrics.registry import Family, Histogram, Metric, Sample, families, histogram
-from tests.models.plain_engine import PlainEngine
-from tests.models.plain_node import SAMPLE
+from tests.support.fakes.plain_engine import PlainEngine
+from tests.support.fakes.plain_node import SAMPLE
 
 PROMISED = (
     "sprawl_threshold_adjustments",

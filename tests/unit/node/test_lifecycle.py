@@ -21,7 +21,7 @@ from sprawl.node.ports import bind_ports
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Loaded, Settings, load, parse_flags
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.unit.node import fake_components
 
 

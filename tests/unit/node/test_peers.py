@@ -17,8 +17,8 @@ from sprawl.node.peers import (
 )
 from sprawl.security.local_addresses import own_addresses
 from sprawl.settings import load, parse_flags
-from tests.faults.command import run
-from tests.faults.spaces import Network
+from tests.support.system.command import run
+from tests.support.system.namespaces import Network
 
 
 def secrets(**environment: str) -> tuple[bytes, ...]:

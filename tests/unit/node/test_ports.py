@@ -13,7 +13,7 @@ from sprawl.errors import StartError
 from sprawl.limits import KERNEL_UNSENT_BYTES_MAX
 from sprawl.node.ports import Ports, bind_ports
 from sprawl.settings import load, parse_flags
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
 def bound_ports(bind: int, http: int, health: int | None) -> Ports:

@@ -9,7 +9,7 @@ import pytest
 from sprawl._native import Engine, Replicas, SlotTable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.replica_storage import ReplicaStorage
-from tests.unit.log.test_cleaning import House
+from tests.support.storage.local import Storage
 
 _SLOTS = [(slot, 1) for slot in range(SLOTS_COUNT)]
 
@@ -17,9 +17,9 @@ _SLOTS = [(slot, 1) for slot in range(SLOTS_COUNT)]
 @pytest.mark.parametrize("size", [3_500_000, 5_000_000])
 async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path, size: int) -> None:
     """The leader may accept a message that is larger than the follower's memory tier."""
-    house = House(tmp_path, 1)
-    house.open()
-    await house.tier.replica.become_replica()
+    storage = Storage(tmp_path, 1)
+    storage.open()
+    await storage.tier.replica.become_replica()
     leader = Engine(
         memory_bytes_max=64 << 20,
         chunk_bytes=1 << 20,
@@ -29,38 +29,38 @@ async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path,
         node_id="n",
         disk_lsn=0,
     )
-    first, second = Replicas(leader), Replicas(house.engine)
+    first, second = Replicas(leader), Replicas(storage.engine)
     unused = Mock()
-    storage = ReplicaStorage(house.engine, house.tier, unused, cloud=None)
-    storage.use(Mock())
+    replica_storage = ReplicaStorage(storage.engine, storage.tier, unused, cloud=None)
+    replica_storage.use(Mock())
     table = SlotTable(["n"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
-    for engine in (leader, house.engine):
+    for engine in (leader, storage.engine):
         engine.set_slots(table)
-    first.lead(_SLOTS, [(0, True)], house.now_ns)
-    second.follow(_SLOTS, 0, house.now_ns)
+    first.lead(_SLOTS, [(0, True)], storage.now_ns)
+    second.follow(_SLOTS, 0, storage.now_ns)
 
     def exchange() -> None:
         """Exchange one round of replication messages."""
-        house.engine.end_tick(house.now_ns)
-        house.tier.committer.wake()
+        storage.engine.end_tick(storage.now_ns)
+        storage.tier.committer.wake()
         if have := second.build_position_report(0):
-            first.handle_message(0, have, house.now_ns)
+            first.handle_message(0, have, storage.now_ns)
         for message in (first.feed(0, 1 << 20), first.committed(0)):
             if message:
-                second.handle_message(0, message, house.now_ns)
-                storage.on_replicated([])
+                second.handle_message(0, message, storage.now_ns)
+                replica_storage.on_replicated([])
         if took := second.build_ack(0):
-            first.handle_message(0, took, house.now_ns)
+            first.handle_message(0, took, storage.now_ns)
 
     async with asyncio.timeout(30):
         for _ in range(4):
             body = b'{"payload":"%s"}' % (b"." * size)
-            response, mark = leader.publish_json("t", body, house.now_ns)
+            response, mark = leader.publish_json("t", body, storage.now_ns)
             assert b'"offset"' in response, response
-            leader.end_tick(house.now_ns)
+            leader.end_tick(storage.now_ns)
             while taken := leader.take_commit(1 << 30):
                 leader.synced(*taken[2:])
             while leader.synced_mark < mark:
                 exchange()
                 await asyncio.sleep(0.005)
-    await house.tier.stop()
+    await storage.tier.stop()

@@ -16,7 +16,7 @@ from sprawl.errors import StoreUnreachable
 from sprawl.node import store_check
 from sprawl.node.store_check import StoreCheck, reach
 from sprawl.settings import load, parse_flags
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 
 def place_at(port: int) -> StoreLocation:

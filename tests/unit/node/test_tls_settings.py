@@ -10,7 +10,7 @@ from sprawl.errors import SettingsError
 from sprawl.node.tls import exposure_warning, load_certificate
 from sprawl.pem import PemError
 from sprawl.settings import Settings, load, parse_flags
-from tests.tls import Authority
+from tests.support.security.tls import Authority
 
 PAIR = "-tlsCert=a.crt -tlsKey=a.key"
 

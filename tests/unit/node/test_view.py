@@ -16,7 +16,7 @@ from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.node.wiring.build import build_components
 from sprawl.settings import load, parse_flags
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 SECOND_NS = 1_000_000_000
 

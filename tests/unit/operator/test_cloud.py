@@ -6,8 +6,8 @@ from sprawl.cloud.store.credential_settings import AuthOptions, resolve_role
 from sprawl.operator.credentials import CA_BUNDLE
 from sprawl.operator.model import ReconcileError
 from sprawl.tls import client_context
-from tests.kubernetes.local_pod import render
-from tests.tls import Authority
+from tests.support.programs.local_pod import render
+from tests.support.security.tls import Authority
 
 ARN = "arn:aws:iam::123456789012:role/sprawl"
 AWS = {"endpoint": "s3.eu-west-1.amazonaws.com", "bucket": "data", "credentials": "web-identity"}

@@ -8,8 +8,8 @@ from sprawl._native import Replicas
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.recovery.staged_log import install_copy
 from sprawl.predictor.growth import Growth, appended_bytes
-from tests.unit.log.test_cleaning import House
-from tests.unit.log.test_copies import copied, feed, nothing
+from tests.support.storage.copies import copied, feed, nothing
+from tests.support.storage.local import Storage
 
 
 def _growth(messages: int, message_bytes: int) -> Growth:
@@ -49,28 +49,30 @@ async def test_message_size_counts_only_on_the_leader(
     first, second = tmp_path / "first", tmp_path / "second"
     first.mkdir()
     second.mkdir()
-    house = House(first, 1)
-    house.open()
-    await copied(house, second, nothing)
+    storage = Storage(first, 1)
+    storage.open()
+    await copied(storage, second, nothing)
     install_copy(second)
-    twin = House(second, 2, house.now_ns)
+    twin = Storage(second, 2, storage.now_ns)
     twin.open()
 
-    def grown(one: House) -> tuple[int, int]:
+    def grown(one: Storage) -> tuple[int, int]:
         return one.engine.head_lsn(), appended_bytes(one.engine.stats()["counters"])
 
-    before = [grown(house), grown(twin)]
-    await house.publish("t", 10)
+    before = [grown(storage), grown(twin)]
+    await storage.publish("t", 10)
     slots = [(slot, 1) for slot in range(SLOTS_COUNT)]
     Replicas(twin.engine).follow(slots, 0, twin.now_ns)
-    Replicas(house.engine).lead(slots, [(0, True)], house.now_ns)
-    await feed(house, twin)
+    Replicas(storage.engine).lead(slots, [(0, True)], storage.now_ns)
+    await feed(storage, twin)
     (led_log, led), (copied_log, copied_bytes) = (
         (end - start, own - own_before)
-        for (end, own), (start, own_before) in zip((grown(house), grown(twin)), before, strict=True)
+        for (end, own), (start, own_before) in zip(
+            (grown(storage), grown(twin)), before, strict=True
+        )
     )
     assert led == pytest.approx(led_log, rel=0.1)
     assert copied_log > 10 * 2_000
     assert copied_bytes == 0
-    await house.tier.stop()
+    await storage.tier.stop()
     await twin.tier.stop()

@@ -19,7 +19,7 @@ from sprawl.predictor.samples import MINUTE
 from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.topics import TopicRates
 from sprawl.worker.host import Worker
-from tests.models.plain_node import SAMPLE
+from tests.support.fakes.plain_node import SAMPLE
 
 START_NS = 1_800_000_000 * SECOND_NS
 New = Callable[[], Predictor]

@@ -14,7 +14,7 @@ from sprawl.security.jwks import KeySet, parse_keys
 from sprawl.security.jwt_verifier import JwtVerifier
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.rules import NO_SUBSCRIPTIONS, hash_token, parse_rules
-from tests.issuer import Issuer
+from tests.support.security.issuer import Issuer
 
 RULES = {
     "token": f"token ada sha256={hash_token('secret')}",

@@ -16,7 +16,7 @@ import uvloop
 from sprawl.clock import SECOND_NS
 from sprawl.errors import StartError
 from sprawl.security import Certificates
-from tests.receiver import Authority
+from tests.support.programs.push_receiver import Authority
 
 GREETING: Final = b"hello"
 HOST: Final = "127.0.0.1"

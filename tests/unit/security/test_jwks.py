@@ -12,8 +12,8 @@ from sprawl.clock import SystemClock
 from sprawl.security.jwks import KeySet, parse_keys
 from sprawl.security.jwks_source import DOCUMENT_BYTES_MAX, check_url, fetch_jwks
 from sprawl.security.jwt_verifier import JwtVerifier
-from tests.issuer import Issuer
-from tests.tls import Authority
+from tests.support.security.issuer import Issuer
+from tests.support.security.tls import Authority
 
 
 @pytest.fixture

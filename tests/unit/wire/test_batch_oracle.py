@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sprawl import _native
+from tests.support.kafka.batches import Given, encode_with_aiokafka
 
 CODECS = {0: "none", 1: "gzip", 2: "snappy", 3: "lz4", 4: "zstd"}
-Given = tuple[bytes | None, bytes | None, list[tuple[bytes, bytes]] | None, int]
 
 names = st.text(st.characters(min_codepoint=0x20, codec="utf-8"), min_size=1, max_size=9)
 headers = st.lists(st.tuples(names.map(str.encode), st.binary(max_size=90)), max_size=4)
@@ -26,28 +26,6 @@ batches = st.lists(records, min_size=1, max_size=30)
 numbers = st.none() | st.tuples(
     st.integers(0, 2**63 - 1), st.integers(0, 2**15 - 1), st.integers(0, 2**31 - 1)
 )
-
-
-def written(
-    kind: type[DefaultRecordBatchBuilder],
-    given_records: list[Given],
-    codec: int,
-    producer: tuple[int, int, int],
-) -> bytes:
-    """Encode a batch with aiokafka."""
-    builder = kind(
-        magic=2,
-        compression_type=codec,
-        is_transactional=0,
-        producer_id=producer[0],
-        producer_epoch=producer[1],
-        base_sequence=producer[2],
-        batch_size=1 << 24,
-    )
-    for index, (key, value, own, timestamp_ms) in enumerate(given_records):
-        pairs = [(name.decode(), data) for name, data in own or []]
-        assert builder.append(index, timestamp_ms, key, value, pairs) is not None
-    return bytes(builder.build())
 
 
 def read(kind: type[DefaultRecordBatch], data: bytes) -> list[tuple[object, ...]]:
@@ -74,7 +52,7 @@ def test_we_read_what_the_oracle_writes(
     given_records: list[Given],
     producer: tuple[int, int, int] | None,
 ) -> None:
-    data = written(kind, given_records, codec, producer or (-1, -1, -1))
+    data = encode_with_aiokafka(kind, given_records, codec, producer or (-1, -1, -1))
     found = _native.decode_batches(data)
     assert [record[:5] for record in found] == expected(given_records)
     assert [record[5:] for record in found] == [(None, None, None)] * len(found)
@@ -111,5 +89,5 @@ def test_the_oracle_reads_a_large_compressed_batch(codec: int) -> None:
     assert data[22] == codec
     assert read(DefaultRecordBatch, data) == expected(given_records)
     assert _native.decode_batches(
-        written(DefaultRecordBatchBuilder, given_records, codec, (-1,) * 3)
+        encode_with_aiokafka(DefaultRecordBatchBuilder, given_records, codec, (-1,) * 3)
     )[4999][:4] == (4999, 4999, None, given_records[-1][1])

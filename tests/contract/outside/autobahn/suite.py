@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.contract.outside.autobahn.echo_server import PATH
-from tests.needs import python27
+from tests.support.needs import python27
 
 ROOT = Path(__file__).parents[4]
 SUITE = ROOT / "build" / "autobahn"

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from sprawl.limits import BALANCE_SLOTS_MAX, BALANCE_WORK_MIN, SLOTS_COUNT
-from tests.unit.cluster.balance.load_world import World
+from tests.support.fakes.load_world import World
 
 
 def _even(work: float) -> dict[int, float]:

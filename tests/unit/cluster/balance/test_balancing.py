@@ -14,7 +14,7 @@ from sprawl.cluster.load import Load, SlotLoad, decode_load, encode_load
 from sprawl.cluster.rates import Rates
 from sprawl.errors import LinkBroken
 from sprawl.limits import SLOTS_COUNT
-from tests.unit.cluster.balance.load_world import World
+from tests.support.fakes.load_world import World
 
 
 class FakeMover:

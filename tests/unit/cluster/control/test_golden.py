@@ -3,76 +3,20 @@
 import json
 from pathlib import Path
 
-from sprawl.cluster.control import SlotPlan, change_slots
 from sprawl.cluster.control.commands import (
-    Barrier,
-    BeginFailover,
-    Boot,
-    ChangePlacement,
-    Command,
-    CreateCluster,
-    Decommission,
-    Join,
-    Leave,
-    Mark,
-    Member,
-    PutKey,
-    SetFeatureLevel,
-    SetInSync,
-    SigningKey,
-    TakeLeadership,
     decode_request,
     encode_request,
 )
 from sprawl.cluster.control.journal import JOURNAL_NAME, SYNCED_NAME, Journal
 from sprawl.cluster.control.snapshot import Snapshot, decode_snapshot, encode_snapshot
 from sprawl.cluster.control.wire import (
-    Append,
-    Appended,
-    Frame,
-    Install,
-    PreVoteRequest,
-    PreVoteResponse,
-    Propose,
-    TakeOver,
-    Vote,
-    VoteRequest,
     decode_frame,
     encode_frame,
 )
 from tests.golden import make
+from tests.support.peer_messages import COMMANDS, FRAMES, KEY
 
 GOLDEN = json.loads((Path(make.__file__).parent / "control.json").read_text())
-KEY = bytes(range(16))
-MEMBER = Member("node-a", "10.0.0.1", 7946, 8080, 3, 1)
-SIGNING_KEY = SigningKey(1, bytes(range(32)))
-COMMANDS: tuple[Command, ...] = (
-    CreateCluster("c0ffee", MEMBER, SIGNING_KEY, 1),
-    Join(MEMBER),
-    Boot(MEMBER),
-    Leave("node-a"),
-    change_slots([SlotPlan(4_095, 7, "node-a", ("node-b", "node-a"), ("node-a",))]),
-    BeginFailover("node-a"),
-    TakeLeadership("node-a", ((1, 2), (3, 4))),
-    SetInSync(((1, 2, 3),)),
-    PutKey(SIGNING_KEY),
-    SetFeatureLevel(2),
-    Mark("node-a", "draining"),
-    Barrier(),
-    ChangePlacement((("node-a", 3),), ("node-b",)),
-    Decommission("node-a"),
-)
-FRAMES: tuple[Frame, ...] = (
-    VoteRequest(5, 6, 4),
-    Vote(5),
-    Append(5, 6, 7, 4, ((b"\x01", 8, 5),)),
-    Install(5, 6, b"piece", is_first=True, is_last=False),
-    Appended(5, 9, is_reset=False, is_success=True),
-    Propose(b"command"),
-    TakeOver(5),
-    PreVoteRequest(5, 6, 4),
-    PreVoteResponse(5, 5, is_granted=True),
-)
 SNAPSHOT = Snapshot(9, 5, b"\x01", 4, ("node-a", "node-b"), b"state")
 
 

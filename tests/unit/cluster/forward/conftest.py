@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.models.two_nodes import Pair, joined
+from tests.support.fakes.two_nodes import Pair, joined
 
 
 @pytest.fixture

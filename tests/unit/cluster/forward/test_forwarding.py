@@ -10,7 +10,7 @@ import websockets
 
 from sprawl._native import SlotTable
 from sprawl.limits import SLOTS_COUNT
-from tests.models.two_nodes import A, B, Pair, topic_of, until
+from tests.support.fakes.two_nodes import A, B, Pair, topic_of, until
 
 THEIRS = topic_of(B)
 MESSAGES = f"/v1/topics/{THEIRS}/messages"

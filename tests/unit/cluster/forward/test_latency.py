@@ -9,21 +9,9 @@ from sprawl._native import SlotTable
 from sprawl.cluster.forward import Latencies
 from sprawl.cluster.load import Load, SlotLoad
 from sprawl.limits import SLOTS_COUNT
+from tests.support.peer_messages import LOAD
 
 TABLE: Final = SlotTable(["me", "b", "c"], [(1, 1, [0, 1, 2], 0)] * SLOTS_COUNT, 1)
-LOAD: Final = Load(
-    uptime_s=1.0,
-    cpu_percent=0.0,
-    memory_bytes=0,
-    disk_percent=0.0,
-    connections=0,
-    messages_received=0,
-    messages_delivered=0,
-    requests_forwarded=0,
-    node_time_ns=0,
-    is_in_sync=True,
-    round_trip_s=0.001,
-)
 
 
 def _learn(latencies: Latencies, **others: Load) -> None:

@@ -14,7 +14,7 @@ from sprawl.broker.publish_remote import publish_remote
 from sprawl.edge.transport.loopback import NO_CLIENT, loopback_connector
 from sprawl.limits import SLOTS_COUNT
 from tests.models.ids import slot_of
-from tests.models.two_nodes import A, B, Pair, make_table, topic_of, until
+from tests.support.fakes.two_nodes import A, B, Pair, make_table, topic_of, until
 
 PARTITIONS = 8
 TOPIC = "spread"

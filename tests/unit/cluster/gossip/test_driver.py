@@ -16,7 +16,7 @@ from sprawl.cluster.gossip import LAN, LOCAL, Gossip, Member
 from sprawl.cluster.gossip.messages import encoded_state
 from sprawl.errors import Unavailable
 from sprawl.security import KeyRing, LocalAddresses
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 SECRET = KeyRing([b"a secret of this test"])
 

@@ -5,7 +5,7 @@ import pytest
 
 from sprawl.cluster.gossip.messages import Broadcast, Datagram, Report, encoded, update_capacity
 from sprawl.limits import GOSSIP_REPORT_BYTES_MAX, GOSSIP_REPORT_S, NODE_ID_BYTES_MAX
-from tests.unit.cluster.gossip.network import Network
+from tests.support.fakes.gossip_network import Network
 
 
 def received(network: Network, name: str, of: str = "n0") -> bytes | None:

@@ -5,7 +5,7 @@ import math
 import pytest
 
 from sprawl.cluster.gossip import LAN, LOCAL, GossipTiming
-from tests.unit.cluster.gossip.network import Network
+from tests.support.fakes.gossip_network import Network
 
 SEEDS = range(5)
 

@@ -40,8 +40,8 @@ from sprawl.limits import (
     LINK_UNAUTHENTICATED_MAX,
 )
 from sprawl.security import KeyRing, LocalAddresses
+from tests.support.fakes.linked_nodes import SECRET, Node, T, until
 from tests.unit.cluster.links.in_memory import KEYS, ONE, key_material
-from tests.unit.cluster.links.nodes import SECRET, Node, T, until
 
 Make = Callable[..., Awaitable[Node]]
 

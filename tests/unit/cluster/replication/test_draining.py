@@ -4,7 +4,7 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.limits import REPLICA_STEP_TICKS, SLOTS_COUNT
-from tests.unit.cluster.replication.nodes import TOPICS, World
+from tests.support.fakes.replication_nodes import TOPICS, World
 
 
 def _leaders(world: World) -> set[str]:

@@ -22,7 +22,7 @@ from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication import Replication, driver
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REPLICA_MESSAGE_BYTES, SLOTS_COUNT
-from tests.unit.cluster.links.nodes import Node, spawn, until
+from tests.support.fakes.linked_nodes import Node, spawn, until
 
 
 def replication_of(node: Node, **members: object) -> Replication:

@@ -19,8 +19,8 @@ from sprawl.cluster.control.commands import (
 )
 from sprawl.cluster.links import Channel
 from sprawl.limits import SLOTS_COUNT
-from tests.unit.cluster.replication import nodes
-from tests.unit.cluster.replication.nodes import Node, World
+from tests.support.fakes import replication_nodes
+from tests.support.fakes.replication_nodes import Node, World
 
 PAYLOAD = "a recognizable payload"
 
@@ -91,7 +91,7 @@ class Changing(World):
 def new_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
     """Start with a as sole replica, b and c as candidates, d unused, and no rebalancing delay."""
     monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 0)
-    monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
+    monkeypatch.setattr(replication_nodes, "NAMES", ("a", "b", "c", "d"))
     return Changing(1)
 
 
@@ -111,7 +111,7 @@ def world(new_world: Changing) -> Changing:
 def wide_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
     """Start five storage nodes with a leading all that it replicates, f unused and no rebalancing delay."""
     monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 0)
-    monkeypatch.setattr(nodes, "NAMES", tuple("abcdef"))
+    monkeypatch.setattr(replication_nodes, "NAMES", tuple("abcdef"))
     world = Changing(1)
     world.pump("abc", 15)
     world.admit("d", "e")
@@ -354,7 +354,7 @@ def test_incoming_replica_joins_the_quorum_before_it_is_assigned(
         world.pump("abcd", 10)
         assert coordinator._transfers._current is not None
         plans = coordinator._transfers._current.plans["d"]
-        topic = next(topic for topic in nodes.TOPICS if slot_of(topic, 0) in plans)
+        topic = next(topic for topic in replication_nodes.TOPICS if slot_of(topic, 0) in plans)
         (goes,) = {"b", "c"}.difference(plans[slot_of(topic, 0)].replicas)
         (stays,) = {"b", "c"} - {goes}
         world.nodes["a"].publish(topic, "Y")

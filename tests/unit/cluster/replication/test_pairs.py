@@ -6,14 +6,14 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.limits import REPLICA_STEP_TICKS
-from tests.unit.cluster.replication import nodes
-from tests.unit.cluster.replication.nodes import World
+from tests.support.fakes import replication_nodes
+from tests.support.fakes.replication_nodes import World
 
 
 def _pair(seed: int, monkeypatch: pytest.MonkeyPatch) -> World:
     """Return a cluster in which a and b replicate all slots and a leads them."""
-    monkeypatch.setattr(nodes, "NAMES", ("a", "b"))
-    monkeypatch.setattr(nodes, "STORAGE_COUNT", 2)
+    monkeypatch.setattr(replication_nodes, "NAMES", ("a", "b"))
+    monkeypatch.setattr(replication_nodes, "STORAGE_COUNT", 2)
     world = World(seed)
     _until(world, {"a", "b"})
     return world
@@ -105,7 +105,7 @@ def test_restarted_node_becomes_a_replica_again(pair: World) -> None:
     pair.turn()
     pair.nodes["b"].publish("one", "X")
     pair.draining.clear()
-    pair.nodes["a"] = nodes.Node("a", pair, pair.nodes["a"].disk)
+    pair.nodes["a"] = replication_nodes.Node("a", pair, pair.nodes["a"].disk)
     pair.cut("a", "b")
     pair.connect("a", "b")
     pair.learn("a")

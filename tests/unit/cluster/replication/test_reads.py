@@ -8,7 +8,7 @@ from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_REPORT_TICKS
 from tests.models import envelope
-from tests.unit.cluster.replication.nodes import CREDIT, Node, World
+from tests.support.fakes.replication_nodes import CREDIT, Node, World
 
 TOPICS_COUNT = 12
 CONCURRENT_READS = CREDIT // REPLICA_MESSAGE_BYTES

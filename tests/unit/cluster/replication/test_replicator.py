@@ -3,13 +3,13 @@
 import pytest
 
 from sprawl._native import slot_of
-from tests.unit.cluster.replication import nodes
-from tests.unit.cluster.replication.nodes import Node, World
+from tests.support.fakes import replication_nodes
+from tests.support.fakes.replication_nodes import Node, World
 
 
 def check_replicas(world: World) -> None:
     """Assert that every live replica of a topic has all its acknowledged messages."""
-    for topic in nodes.TOPICS:
+    for topic in replication_nodes.TOPICS:
         acked = {(value, at) for (name, value), at in world.acked.items() if name == topic}
         (table,) = (
             world.nodes[name].table for name in world.living() if world.nodes[name].leads(topic)
@@ -23,8 +23,8 @@ def test_acked_messages_survive_the_loss_of_the_leader(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if seed % 3 == 2:
-        monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
-        monkeypatch.setattr(nodes, "STORAGE_COUNT", 4)
+        monkeypatch.setattr(replication_nodes, "NAMES", ("a", "b", "c", "d"))
+        monkeypatch.setattr(replication_nodes, "STORAGE_COUNT", 4)
     world = World(seed)
     for _ in range(600):
         world.step()

@@ -4,7 +4,7 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.cluster.links import Channel
-from tests.unit.cluster.replication.nodes import NAMES, TOPICS, World
+from tests.support.fakes.replication_nodes import NAMES, TOPICS, World
 
 COMMITS = b"\1\5"
 

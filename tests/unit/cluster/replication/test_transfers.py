@@ -7,7 +7,7 @@ from sprawl.cluster.replication.messages import (
     encode_transfer,
     is_transfer_request,
 )
-from tests.unit.cluster.replication.nodes import NAMES, World
+from tests.support.fakes.replication_nodes import NAMES, World
 
 
 def test_transfer_request_round_trips() -> None:

@@ -5,7 +5,7 @@ import pytest
 from sprawl.delivery.push.connector import Connector, ReusableConnection
 from sprawl.delivery.push.target import read_target
 from sprawl.errors import ConnectionFailed
-from tests.receiver import OK, Receiver, answer
+from tests.support.programs.push_receiver import OK, Receiver, answer
 
 WAIT_S = 60
 

@@ -19,8 +19,8 @@ from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import Conflict, InvalidRequest
 from sprawl.limits import PUSH_FAILURES_MAX, PUSH_LANES_MAX
 from sprawl.node.tasks import Tasks
-from tests.receiver import OK, Authority, Received, Receiver, answer
-from tests.unit.delivery.test_delivery import DeliveryHarness
+from tests.support.fakes.delivery import DeliveryHarness
+from tests.support.programs.push_receiver import OK, Authority, Received, Receiver, answer
 
 WAIT_S = 60
 

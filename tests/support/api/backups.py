@@ -1,0 +1,42 @@
+"""Helpers for tests of ``sprawlctl backup``."""
+
+import json
+import subprocess
+import sys
+
+from tests.support.api.calls import ask
+from tests.support.polling import until
+
+
+def sprawlctl(*words, status=0, **options):
+    command = [sys.executable, "-m", "sprawl.cli.ctl", *map(str, words)]
+    done = subprocess.run(
+        command, capture_output=True, encoding="utf-8", check=False, timeout=180, **options
+    )
+    assert done.returncode == status, done.stderr
+    assert "Traceback" not in done.stderr, done.stderr
+    return done
+
+
+def create_backup(node, backup, *more):
+    done = sprawlctl("backup", "create", backup, "-n", node.url, "-o", "json", *more)
+    return json.loads(done.stdout)
+
+
+def restore_and_start(node, backup, *more):
+    """Restore into the directory of a node that is not running, and start it."""
+    target = ("--path", node.directory, "--bindPort", node.bind_port)
+    sprawlctl("backup", "restore", backup, *target, *more)
+    node.start()
+    return node
+
+
+def move_to(tier, node, topic):
+    """Move all of a node's messages to a tier and wait until they are there."""
+    sprawlctl("tier", "move", topic, "--to", tier, "-n", node.url)
+
+    def is_moved():
+        tiers = ask(node, "/v1/tiers")["tiers"]
+        return [row["tier"] for row in tiers if row["messages"]] == [tier]
+
+    until(is_moved)

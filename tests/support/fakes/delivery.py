@@ -1,0 +1,84 @@
+"""Subscriptions on an in-memory log, with a virtual clock."""
+
+import json
+from collections.abc import Callable
+from typing import Any, Final
+
+from sprawl._native import Engine, Subscription
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.records import Records
+from sprawl.delivery.subscriptions.live import PulledBatch
+from sprawl.delivery.subscriptions.manager import Subscriptions
+
+START_NS: Final = 1_700_000_000 * SECOND_NS
+
+
+class DeliveryHarness:
+    """An in-memory log with subscriptions. ``has_disk`` enables persistence records."""
+
+    def __init__(self, *, has_disk: bool = False) -> None:
+        self.now_ns = START_NS
+        self._watching: dict[Subscription, Callable[[], None]] = {}
+        self._parked: set[object] = set()
+        self.engine = Engine(
+            memory_bytes_max=1 << 22,
+            chunk_bytes=1 << 14,
+            dedup_keys_max=100,
+            topics_max=100,
+            seed=1,
+            node_id="n",
+            delete_grace_s=1,
+            disk_lsn=0 if has_disk else None,
+        )
+        records = Records(self.engine, has_disk=has_disk, now_ns=lambda: self.now_ns)
+        self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: self.now_ns)
+        self.all.table.attach(self)
+
+    def watch(self, reader: object, callback: Callable[[], None]) -> None:
+        assert isinstance(reader, Subscription)
+        self._watching[reader] = callback
+
+    def park(self, reader: object) -> None:
+        self._parked.add(reader)
+
+    def unpark(self, reader: object) -> None:
+        self._parked.discard(reader)
+
+    def unwatch(self, reader: object) -> None:
+        assert isinstance(reader, Subscription)
+        del self._watching[reader]
+
+    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
+        return False
+
+    def publish(self, topic: str, *messages: dict[str, object]) -> None:
+        for message in messages:
+            response, _ = self.engine.publish_json(topic, json.dumps(message).encode(), self.now_ns)
+            assert b'"offset"' in response, response
+        _, born, _ = self.engine.end_tick(self.now_ns)
+        for reader, wake in self._watching.items():
+            reader.adopt(born)
+            if reader not in self._parked:
+                wake()
+
+    def tick(self) -> None:
+        while self.all.tick():
+            pass
+
+    def put(self, name: str, *, replaces: bool = False, **config: Any) -> None:
+        config = {"topics": ("jobs",), "start": "earliest", "dead_letter": "dead"} | config
+        self.all.put(name, SubscriptionConfig(**config), replaces=replaces)
+
+    async def pull(self, name: str, wait_s: float = 0) -> list[dict[str, Any]]:
+        live, ask = self.all.ask(name, "json", messages_max=100, bytes_max=1 << 20, lease_s=30)
+        return parse_messages(await live.pull(ask, wait_s))
+
+    async def texts(self, name: str) -> list[str]:
+        return [message["payload"] for message in await self.pull(name)]
+
+
+def parse_messages(delivered: PulledBatch | None) -> list[dict[str, Any]]:
+    messages = json.loads(b"[" + (delivered.data if delivered else b"") + b"]")
+    assert isinstance(messages, list)
+    return messages

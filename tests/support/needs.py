@@ -1,0 +1,510 @@
+"""Detect optional test prerequisites.
+
+A test declares ``@pytest.mark.needs("chromium")`` and calls the matching finder for the path. If
+the finder returns None, ``tests/conftest.py`` skips the test and lists it in the summary.
+"""
+
+import importlib.util
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+_ROOT = Path(__file__).resolve().parents[2]
+# The first release. A checkout that contains it also contains the later ones.
+OLDER = "7a31de9f"
+
+
+def _working(*candidates: str | Path) -> str | None:
+    """Return the first candidate whose ``--version`` succeeds, skipping broken shims."""
+    for candidate in candidates:
+        path = shutil.which(candidate)
+        if path is None:
+            continue
+        asked = subprocess.run([path, "--version"], capture_output=True, timeout=120, check=False)
+        if asked.returncode == 0:
+            return path
+    return None
+
+
+def chromium() -> str | None:
+    """Path of a Chromium or Chrome that can run headless."""
+    return _working("chromium", "chromium-browser", "google-chrome")
+
+
+def curl() -> str | None:
+    """Path of curl, which the commands of the README call."""
+    return _working("curl")
+
+
+def openssl() -> str | None:
+    """Path of the openssl command, which generates test certificates."""
+    return shutil.which("openssl")
+
+
+def nginx() -> str | None:
+    """Path of nginx, which Debian installs outside an ordinary user's PATH."""
+    return shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
+
+
+def prometheus() -> str | None:
+    """Path of the Prometheus server."""
+    return _working("prometheus")
+
+
+def promtool() -> str | None:
+    """Path of promtool, which tests alert rules."""
+    return _working("promtool")
+
+
+def java() -> str | None:
+    """Path of a Java launcher that comes with a compiler, so it can run a source file."""
+    return _working("java") if _working("javac") else None
+
+
+def _jars(name: str) -> str | None:
+    command = [_ROOT / "scripts/jars.sh", "find", name]
+    found = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return found.stdout.strip() if found.returncode == 0 and shutil.which("java") else None
+
+
+def apache_kafka() -> str | None:
+    """Directory of the jars of Apache Kafka's broker, client and tools."""
+    return _jars("kafka")
+
+
+def flink() -> str | None:
+    """Directory of Flink's jars."""
+    return _jars("flink") if java() else None
+
+
+def quixstreams() -> str | None:
+    """Path of Quix Streams, which also installs confluent-kafka."""
+    return _importable("quixstreams")
+
+
+def _kafka_driver(name: str) -> str | None:
+    path = _ROOT / "build/kafka-clients" / name
+    return str(path) if path.exists() else None
+
+
+def kafka_java() -> str | None:
+    """Directory of the compiled driver of Kafka's Java client."""
+    return _kafka_driver("java") if apache_kafka() else None
+
+
+def franz_go() -> str | None:
+    """Path of the franz-go driver."""
+    return _kafka_driver("franz-go")
+
+
+def kafkajs() -> str | None:
+    """Path of the KafkaJS driver."""
+    return _kafka_driver("driver.mjs")
+
+
+def kcat() -> str | None:
+    """Path of kcat."""
+    return shutil.which("kcat")
+
+
+def nodejs() -> str | None:
+    """Path of Node.js."""
+    return _working("node")
+
+
+def chromedriver() -> str | None:
+    """Path of the driver that goes with Debian's Chromium."""
+    return _working("chromedriver")
+
+
+def _importable(name: str) -> str | None:
+    found = importlib.util.find_spec(name)
+    return found.origin if found is not None else None
+
+
+def openapi_python_client() -> str | None:
+    """Location of the Python client generator."""
+    return _importable("openapi_python_client")
+
+
+def openapi_typescript() -> str | None:
+    """The npm packages that ``scripts/typescript.sh`` installed."""
+    modules = _ROOT / "build/typescript/node_modules"
+    return str(modules) if (modules / ".bin/openapi-typescript").exists() and nodejs() else None
+
+
+def selenium() -> str | None:
+    """Path of the selenium package."""
+    return _importable("selenium")
+
+
+def schemathesis() -> str | None:
+    """Path of the schemathesis package."""
+    return _importable("schemathesis")
+
+
+def duckdb() -> str | None:
+    """Path of DuckDB, if the whole ``sql`` extra is installed."""
+    found = [_importable(name) for name in ("duckdb", "fsspec", "pytz")]
+    return found[0] if all(found) else None
+
+
+def polars() -> str | None:
+    """Path of the Polars package."""
+    return _importable("polars")
+
+
+def spark() -> str | None:
+    """Path of PySpark, if Java is also available."""
+    return _importable("pyspark") if _working_java() else None
+
+
+def _working_java() -> bool:
+    path = shutil.which("java")
+    if path is None:
+        return False
+    return (
+        subprocess.run([path, "-version"], capture_output=True, timeout=120, check=False).returncode
+        == 0
+    )
+
+
+def pyarrow() -> str | None:
+    """Path of the pyarrow package."""
+    return _importable("pyarrow")
+
+
+def python27() -> str | None:
+    """Path of a Python 2.7, which the Autobahn test suite for WebSocket servers runs on."""
+    named = os.environ.get("SPRAWL_PYTHON27", "python2.7")
+    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
+    kept = sorted(pyenv.glob("versions/2.7*/bin/python2.7"))
+    return _working(named, *kept)
+
+
+def go() -> str | None:
+    """Path of the Go command."""
+    path = shutil.which("go")
+    if path is None:
+        return None
+    asked = subprocess.run([path, "version"], capture_output=True, timeout=120, check=False)
+    return path if asked.returncode == 0 else None
+
+
+def minio() -> str | None:
+    """Path of an installed MinIO server, from MINIO_BIN, PATH or the cache."""
+    command = [str(_ROOT / "scripts/minio.sh"), "find"]
+    asked = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return asked.stdout.strip() or None
+
+
+def kubernetes() -> str | None:
+    """Directory of the Kubernetes control plane, etcd, kubectl and Helm."""
+    command = [_ROOT / "scripts/kubernetes.sh", "find"]
+    found = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return found.stdout.strip() or None
+
+
+def s3s_fs() -> str | None:
+    """Path of s3s-fs, a second S3 server."""
+    cargo = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"))
+    return _working("s3s-fs", cargo / "bin/s3s-fs")
+
+
+def valgrind() -> str | None:
+    """Path of valgrind, whose callgrind counts instructions."""
+    return _working("valgrind")
+
+
+def small_mount() -> str | None:
+    """Path of mount, where this user may mount a small file system."""
+    path = shutil.which("mount")
+    if path is None or shutil.which("unshare") is None:
+        return None
+    command = ["unshare", "--mount", path, "-t", "tmpfs", "tmpfs", "/mnt"]
+    asked = subprocess.run(command, capture_output=True, check=False)
+    return path if asked.returncode == 0 else None
+
+
+def debootstrap() -> str | None:
+    """Path of debootstrap, when this user may make a bare Debian root with it."""
+    return shutil.which("debootstrap") if os.geteuid() == 0 else None
+
+
+def make_setup() -> str | None:
+    """Path of the project's Python, if ``make run`` has nothing to install or build."""
+    python = _ROOT / ".venv/bin/python"
+    done = [python.parents[1] / name for name in ("installed.stamp", "built.stamp")]
+    if not all(path.exists() for path in (python, *done)):
+        return None
+    profile = os.environ.get("SPRAWL_BUILD_PROFILE", "release")
+    installed = _stamp("requirements/run.lock", "requirements/build.lock")
+    built = f"{profile} {_stamp('setup.py', 'pyproject.toml', 'native', 'sprawl/_hot')}"
+    is_done = done[0].read_text().startswith(installed) and done[1].read_text().strip() == built
+    return str(python) if is_done else None
+
+
+def _stamp(*paths: str) -> str:
+    command = [sys.executable, "-I", "-S", "scripts/stamp.py", *paths]
+    asked = subprocess.run(command, capture_output=True, text=True, check=True, cwd=_ROOT)
+    return asked.stdout.strip()
+
+
+def older_revision() -> str | None:
+    """The revision for mixed-version tests, if this checkout contains it."""
+    if shutil.which("git") is None:
+        return None
+    command = ["git", "cat-file", "-e", f"{OLDER}^{{commit}}"]
+    asked = subprocess.run(command, capture_output=True, timeout=120, check=False, cwd=_ROOT)
+    return OLDER if asked.returncode == 0 else None
+
+
+def strace() -> str | None:
+    """Path of strace, if it can inject system call errors."""
+    path = _working("strace")
+    if path is None:
+        return None
+    with tempfile.TemporaryDirectory() as folder:
+        inject = ["-e", "trace=fsync", "-e", "inject=fsync:error=EIO:when=1"]
+        program = "import os; os.fsync(os.open('.', os.O_RDONLY))"
+        command = [path, "-o", f"{folder}/trace", *inject, sys.executable, "-c", program]
+        asked = subprocess.run(command, capture_output=True, timeout=120, check=False, cwd=folder)
+    return path if b"Input/output error" in asked.stderr else None
+
+
+def faketime() -> str | None:
+    """Path of thread-safe libfaketime, if it can shift only the wall clock."""
+    program = "import time; print(time.time() - time.monotonic())"
+    for path in sorted(Path("/usr/lib").glob("**/faketime/libfaketimeMT.so.1")):
+        real, faked = (
+            subprocess.run(
+                [sys.executable, "-c", program],
+                env=os.environ | preload, capture_output=True, timeout=30, check=False,
+            ).stdout
+            for preload in ({}, faked_clock(path) | {"FAKETIME": "+86400"})
+        )  # fmt: skip
+        if real and faked and 86_000 < float(faked) - float(real) < 87_000:
+            return str(path)
+    return None
+
+
+def faked_clock(library: str | Path) -> dict[str, str]:
+    """Return the variables that apply libfaketime to the wall clock only."""
+    return {"LD_PRELOAD": str(library), "FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
+
+
+def time_namespace() -> str | None:
+    """Path of unshare, if this user can create time namespaces."""
+    path = shutil.which("unshare")
+    if path is None:
+        return None
+    program = "import time; print(time.monotonic())"
+    command = [*monotone_clock(86_400), sys.executable, "-c", program]
+    asked = subprocess.run(command, capture_output=True, timeout=30, check=False)
+    is_moved = asked.returncode == 0 and float(asked.stdout) > time.monotonic() + 80_000
+    return path if is_moved else None
+
+
+def monotone_clock(ahead_s: int) -> list[str]:
+    """Return a command prefix that shifts the monotonic clock by ``ahead_s``."""
+    return ["unshare", "--time", f"--monotonic={ahead_s}", f"--boottime={ahead_s}"]
+
+
+def namespaces() -> str | None:
+    """Path of ip, if this user can create and partition network namespaces."""
+    path = shutil.which("ip")
+    if path is None or shutil.which("nsenter") is None:
+        return None
+    from tests.support.system.namespaces import Network
+
+    try:
+        with Network(2) as network:
+            one, two = network.spaces
+            one.lose(two)
+            one.find(two)
+            # A refused connection, unlike a timeout, shows that the peer is reachable.
+            program = f"import socket; socket.create_connection(({two.address!r}, 9), 10)"
+            command = [*one.command, sys.executable, "-c", program]
+            asked = subprocess.run(command, capture_output=True, timeout=30, check=False)
+            return path if b"ConnectionRefusedError" in asked.stderr else None
+    except OSError:
+        return None
+
+
+def resets() -> str | None:
+    """Path of ss, if it can reset another process's connections."""
+    from tests.support.system.namespaces import RESET
+
+    path = shutil.which(RESET[0])
+    if path is None:
+        return None
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listening,
+        socket.create_connection(listening.getsockname(), 10) as one,
+    ):
+        other, _ = listening.accept()
+        with other:
+            command = [*RESET, "sport", "=", f":{one.getsockname()[1]}"]
+            subprocess.run(command, capture_output=True, timeout=30, check=False)
+            other.settimeout(1)
+            try:
+                other.recv(1)
+            except ConnectionResetError:
+                return path
+            except TimeoutError:
+                # The connection survived: the kernel cannot destroy sockets.
+                return None
+    return None
+
+
+def slow_processor() -> str | None:
+    """Path of the cgroup hierarchy, if this user can set CPU quotas."""
+    from tests.support.system.cpu_quota import new_quota
+
+    try:
+        group = new_quota(0.5)
+    except OSError:
+        return None
+    group.rmdir()
+    return str(group.parent)
+
+
+def _volume(filesystem: str) -> str | None:
+    """Simulate power loss on a temporary volume; return its device name on success."""
+    from tests.support.system.volume import BYTES_MIN, Volume
+
+    with tempfile.TemporaryDirectory() as folder:
+        try:
+            with Volume(Path(folder) / "volume", BYTES_MIN[filesystem], filesystem) as volume:
+                volume.cut_power()
+                return volume.device
+        except OSError:
+            return None
+
+
+def power_cut() -> str | None:
+    """A loop device, when this user may mount an ext4 image and shut it down."""
+    return _volume("ext4")
+
+
+def xfs() -> str | None:
+    """A loop device, when this user may mount an XFS image and shut it down."""
+    return _volume("xfs")
+
+
+def slow_disk() -> str | None:
+    """A loop device, if this user can throttle writes to it."""
+    from tests.support.system.volume import BYTES_MIN, Volume
+
+    with tempfile.TemporaryDirectory() as folder:
+        try:
+            with Volume(Path(folder) / "volume", BYTES_MIN["ext4"]) as volume:
+                volume.limit_writes(1 << 30)
+                volume.limit_writes(0)
+                return volume.device
+        except OSError:
+            return None
+
+
+FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
+    "chromium": (chromium, "no working chromium on PATH (Debian: apt install chromium)"),
+    "curl": (curl, "no curl on PATH (Debian: apt install curl)"),
+    "openssl": (openssl, "no openssl on PATH (Debian: apt install openssl)"),
+    "nginx": (nginx, "no nginx (Debian: apt install nginx-light)"),
+    "prometheus": (prometheus, "no prometheus on PATH (Debian: apt install prometheus)"),
+    "promtool": (promtool, "no promtool on PATH (Debian: apt install prometheus)"),
+    "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
+    "apache-kafka": (apache_kafka, "no Apache Kafka (scripts/jars.sh install kafka)"),
+    "flink": (flink, "no Flink (scripts/jars.sh install flink)"),
+    "quixstreams": (quixstreams, "no Quix Streams (pip install -e '.[streams]')"),
+    "kafka-java": (kafka_java, "no driver for Kafka's Java client (scripts/kafka-clients.sh)"),
+    "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),
+    "kafkajs": (kafkajs, "no KafkaJS driver (scripts/kafka-clients.sh)"),
+    "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
+    "kubernetes": (kubernetes, "no Kubernetes control plane (scripts/kubernetes.sh install)"),
+    "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),
+    "chromedriver": (chromedriver, "no chromedriver on PATH (Debian: apt install chromium-driver)"),
+    "openapi-python-client": (
+        openapi_python_client,
+        "no openapi-python-client (pip install -e '.[e2e]')",
+    ),
+    "openapi-typescript": (openapi_typescript, "no openapi-typescript (scripts/typescript.sh)"),
+    "selenium": (selenium, "no selenium (pip install -e '.[e2e]')"),
+    "schemathesis": (schemathesis, "no schemathesis (pip install -e '.[fuzz]')"),
+    "duckdb": (duckdb, "no duckdb with fsspec and pytz (pip install -e '.[sql]')"),
+    "polars": (polars, "no polars (pip install polars)"),
+    "spark": (
+        spark,
+        "no pyspark with Java (pip install -e '.[scale]', apt install default-jre-headless)",
+    ),
+    "pyarrow": (pyarrow, "no pyarrow (pip install pyarrow)"),
+    "python2.7": (
+        python27,
+        "no Python 2.7 for Autobahn (pyenv install 2.7.18, or SPRAWL_PYTHON27=path)",
+    ),
+    "go": (go, "no go on PATH (https://go.dev/dl, Debian: apt install golang)"),
+    "minio": (
+        minio,
+        "no MinIO server (scripts/minio.sh build, which needs micromamba or Go; or MINIO_BIN=path); untested fault scenarios: M1, M2, M4, M5",
+    ),
+    "s3s-fs": (
+        s3s_fs,
+        "no second S3 server (cargo install s3s-fs --version 0.14.1 --locked --features binary)",
+    ),
+    "make-setup": (
+        make_setup,
+        "make run would install or build first (run the tests by make test)",
+    ),
+    "valgrind": (valgrind, "no valgrind on PATH (Debian: apt install valgrind)"),
+    "small-mount": (small_mount, "no permission to mount a small file system (run as root)"),
+    "older-revision": (
+        older_revision,
+        f"revision {OLDER} is not in this checkout (git fetch --unshallow); untested: rolling upgrades, and N6 with mixed versions",
+    ),
+    "strace": (
+        strace,
+        "no strace that may inject (apt install strace, allow ptrace); untested fault scenarios: K3, P5, P6",
+    ),
+    "faketime": (
+        faketime,
+        "no libfaketime that works (Debian: apt install faketime); untested fault scenarios: T1, T2",
+    ),
+    "power-cut": (
+        power_cut,
+        "no ext4 on a loop device (root, /dev/loop-control, mkfs.ext4); untested fault scenarios: P1, D1 and D2",
+    ),
+    "slow-disk": (
+        slow_disk,
+        "cannot throttle a loop device (needs root, cgroup v1 with blkio.throttle); untested fault scenarios: D2 at 1 MB/s",
+    ),
+    "time-namespace": (
+        time_namespace,
+        "no time namespaces (needs root, util-linux, Linux 6.2); untested fault scenarios: T3",
+    ),
+    "namespaces": (
+        namespaces,
+        "no network namespaces (root, apt install iproute2); untested fault scenarios: K2, P2 to P4, B3, N1 to N5",
+    ),
+    "resets": (
+        resets,
+        "no connection can be reset from outside (root, a kernel with INET_DIAG_DESTROY); untested fault scenarios: N2",
+    ),
+    "slow-processor": (
+        slow_processor,
+        "cannot set CPU quotas (root, cgroup v1 with cpu); untested fault scenarios: N5 at 10% CPU",
+    ),
+    "xfs": (
+        xfs,
+        "no XFS on a loop device (needs root, apt install xfsprogs); untested fault scenarios: P1 on XFS",
+    ),
+    "debootstrap-root": (
+        debootstrap,
+        "debootstrap needs root and its package (apt install debootstrap)",
+    ),
+}

@@ -1,0 +1,1 @@
+"""Entry points that patch a node before it starts. ``process.py`` lists them by name."""

@@ -1,0 +1,1 @@
+"""Programs and servers that run beside a node: browsers, proxies, shells and push receivers."""

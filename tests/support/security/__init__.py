@@ -1,0 +1,1 @@
+"""Certificates (``tls``, ``pki``), JWTs (``issuer``) and message keys (``encryption``)."""

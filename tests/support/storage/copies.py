@@ -1,0 +1,107 @@
+"""Copy and replicate the log of one ``Storage`` to another."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from random import Random
+
+from sprawl._native import Replicas
+from sprawl.log.recovery.staged_log import LogCopy
+from tests.support.storage.local import SECOND, Storage
+
+TOPICS = ("busy", "quiet", "gone", "short", "shown")
+
+
+async def lived(directory: Path, rng: Random) -> Storage:
+    """Create a log with advanced start offsets, cleaned windows and offset jumps from crashes."""
+    number = 0
+    for number in range(1, rng.randrange(2, 4)):
+        storage = Storage(directory, number)
+        storage.open()
+        storage.engine.topic_put("busy", {"retention": {"count": 5}})
+        storage.engine.topic_put("gone", {"retention": {"age_s": 100}})
+        storage.engine.topic_put("short", {"ttl_s": 60})
+        storage.engine.topic_put("shown", {"durability": "memory"})
+        for _ in range(rng.randrange(2, 5)):
+            for topic in rng.sample(TOPICS, 3):
+                await storage.publish(topic, rng.randrange(1, 60))
+            storage.engine.record_subscriptions(
+                rng.randrange(4096), [(b"abc", rng.randbytes(9))], storage.now_ns
+            )
+            key = f"key-{storage.engine.head_lsn() % 5}"
+            storage.engine.publish_json(
+                "busy", b'{"payload":"a","idempotency_key":"%s"}' % key.encode(), storage.now_ns
+            )
+            await storage.publish("busy", 80)
+            await storage.tier.evict_memory()
+            await storage.tier.compact(60)
+        await storage.tier.committer.stop()
+        storage.tier.store.close()
+    storage = Storage(directory, number + 1, storage.now_ns + 400 * SECOND)
+    storage.open()
+    await storage.tier.compact(60)
+    return storage
+
+
+async def copied(
+    storage: Storage,
+    directory: Path,
+    between: Callable[[], Awaitable[None]],
+    start: int = 1,
+) -> None:
+    """Copy a log, calling ``between`` before each response."""
+    copy, sender = LogCopy(directory, start, storage.tier.clock), storage.tier.backups._snapshots
+
+    async def ask(step, *arguments):
+        await between()
+        return await step(*arguments)
+
+    async def download(database):
+        after = b""
+        while page := await ask(sender.entries, database, after):
+            copy.put(database, page)
+            after = page[-1][0]
+
+    try:
+        storage.tier.backups._session = "b"
+        settled_lsn = await ask(sender.begin)
+        await download("state")
+        end_lsn = await ask(sender.seal)
+        for database in ("index", "log", "state"):
+            await download(database)
+        copy.finish(settled_lsn, end_lsn, await ask(sender.end))
+    finally:
+        copy.close()
+
+
+async def feed(storage: Storage, twin: Storage) -> None:
+    """Replicate all missing entries to ``twin`` through the replication protocol."""
+    leader, follower = Replicas(storage.engine), Replicas(twin.engine)
+    while (have := follower.build_position_report(0)) is not None:
+        leader.handle_message(0, have, storage.now_ns)
+        while bodies := [body async for body in said(storage)]:
+            for body in bodies:
+                _, _, _, faults = follower.handle_message(0, body, twin.now_ns)
+                assert faults == []
+    twin.engine.end_tick(twin.now_ns)
+    twin.tier.committer.wake()
+    await twin.tier.synced.wait(twin.engine.head_lsn())
+    if (took := follower.build_ack(0)) is not None:
+        leader.handle_message(0, took, storage.now_ns)
+    if (committed := leader.committed(0)) is not None:
+        follower.handle_message(0, committed, twin.now_ns)
+
+
+async def said(storage: Storage) -> AsyncIterator[bytes]:
+    """Yield the leader's next replication messages, from memory and from disk."""
+    leader = Replicas(storage.engine)
+    if (body := leader.feed(0, 1 << 18)) is not None:
+        yield body
+    for want in leader.take_wants(0):
+        found = await storage.tier.lookups.read_stream(*want, 1 << 18)
+        assert found is not None, f"{want} has gone"
+        if (stored := leader.feed_stored(0, want, *found)) is not None:
+            yield stored
+
+
+async def nothing() -> None:
+    """Do nothing."""

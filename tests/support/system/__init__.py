@@ -1,0 +1,1 @@
+"""Operating system resources: CPU quotas, network namespaces, volumes and shared memory."""

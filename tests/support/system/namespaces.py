@@ -1,0 +1,122 @@
+"""Network namespaces on one bridge, so that each node appears to have its own machine.
+
+The test process can always reach every namespace. Packets are dropped or rejected per direction.
+``close`` removes the namespaces, bridge and addresses.
+
+Requires root, iproute2 and util-linux, but no firewall module. Dropped packets go to an unused MAC
+address. Rejected packets go to the sender's loopback device, where the kernel resets them.
+"""
+
+import contextlib
+import ctypes
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from types import TracebackType
+from typing import Final, Self
+
+from tests.support.system.command import run
+
+RESET: Final = ("ss", "--kill", "--tcp")
+"""Kills the connections that match the remaining arguments."""
+
+_NOBODY: Final = "02:00:00:00:00:00"
+_BRIDGES_COUNT: Final = 250
+_CLONE_NEWNET: Final = 0x4000_0000
+# Reply to ARP only on the device that owns the address: rejected addresses are on loopback.
+_OWN_ADDRESSES_ONLY: Final = "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore"
+
+
+@dataclass(frozen=True, slots=True)
+class Space:
+    """A network namespace whose ``name`` is unique on this machine."""
+
+    name: str
+    address: str
+
+    @property
+    def command(self) -> list[str]:
+        """Return the command prefix that runs a program in this namespace."""
+        return ["nsenter", f"--net=/run/netns/{self.name}"]
+
+    def enter(self) -> None:
+        """Move the calling thread into this namespace permanently."""
+        with Path("/run/netns", self.name).open("rb") as file:
+            if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _CLONE_NEWNET):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), self.name)
+
+    def lose(self, to: "Space") -> None:
+        """Silently drop packets to the other namespace."""
+        peer = [to.address, "lladdr", _NOBODY, "dev", "eth0", "nud", "permanent"]
+        run("ip", "-n", self.name, "neigh", "replace", *peer)
+
+    def find(self, to: "Space") -> None:
+        """Stop dropping packets to the other namespace."""
+        run("ip", "-n", self.name, "neigh", "del", to.address, "dev", "eth0")
+
+    def refuse(self, to: "Space") -> None:
+        """Reset connections to the other namespace and drop packets from it."""
+        run("ip", "-n", self.name, "address", "add", f"{to.address}/32", "dev", "lo")
+
+    def accept(self, to: "Space") -> None:
+        """Stop rejecting traffic to the other namespace."""
+        run("ip", "-n", self.name, "address", "del", f"{to.address}/32", "dev", "lo")
+
+
+class Network:
+    """A set of connected namespaces. Use it as a context manager."""
+
+    def __init__(self, count: int) -> None:
+        self.spaces: Final[list[Space]] = []
+        self._made: Final = contextlib.ExitStack()
+        try:
+            number = self._new_bridge()
+            for host in range(2, count + 2):
+                space = Space(f"sprawl{number}-{host}", f"198.18.{number}.{host}")
+                self._add(space, f"sprawl{number}")
+                self.spaces.append(space)
+        except BaseException:
+            self.close()
+            raise
+
+    def _new_bridge(self) -> int:
+        """Create a bridge with the first unused number and return that number."""
+        for number in range(_BRIDGES_COUNT):
+            name = f"sprawl{number}"
+            try:
+                run("ip", "link", "add", name, "type", "bridge")
+            except FileExistsError:
+                continue
+            self._made.callback(run, "ip", "link", "del", name)
+            # 198.18.0.0/15 is reserved for network testing.
+            run("ip", "address", "add", f"198.18.{number}.1/24", "dev", name)
+            run("ip", "link", "set", name, "up")
+            return number
+        raise OSError(f"{_BRIDGES_COUNT} bridges already exist")
+
+    def _add(self, space: Space, bridge: str) -> None:
+        run("ip", "netns", "add", space.name)
+        self._made.callback(run, "ip", "netns", "del", space.name)
+        peer = ["type", "veth", "peer", "name", "eth0", "netns", space.name]
+        run("ip", "link", "add", space.name, *peer)
+        self._made.callback(run, "ip", "link", "del", space.name)
+        run("ip", "link", "set", space.name, "master", bridge, "up")
+        run(*space.command, "sh", "-c", _OWN_ADDRESSES_ONLY)
+        run("ip", "-n", space.name, "address", "add", f"{space.address}/24", "dev", "eth0")
+        for device in ("lo", "eth0"):
+            run("ip", "-n", space.name, "link", "set", device, "up")
+
+    def close(self) -> None:
+        """Remove the namespaces and the bridge. Idempotent."""
+        self._made.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self.close()
