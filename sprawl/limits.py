@@ -416,11 +416,13 @@ GROUP_METADATA_BYTES_MAX: Final = 16 * KIB
 # Session timeouts that a Kafka consumer may request.
 GROUP_SESSION_S_MIN: Final = 1
 GROUP_SESSION_S_MAX: Final = 1_800
-# Session timeout of a member with `group.protocol=consumer`.
+# Default session timeout of a member with `group.protocol=consumer`.
 GROUP_CONSUMER_SESSION_S: Final = 45
-# Its heartbeat interval, and the interval while it waits for or revokes partitions.
+# Its default heartbeat interval, and the interval while it waits for or revokes partitions.
 GROUP_HEARTBEAT_S: Final = 3
 GROUP_RECONCILING_HEARTBEAT_S: Final = 0.5
+# Shortest heartbeat interval that a group's config can set.
+GROUP_HEARTBEAT_MS_MIN: Final = 100
 # Partitions that a group with `group.protocol=consumer` can subscribe to.
 GROUP_PARTITIONS_MAX: Final = 10_000
 # Characters of a Kafka consumer's regular expression, and states of the compiled expression.

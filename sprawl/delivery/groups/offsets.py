@@ -22,6 +22,13 @@ import xxhash
 from msgspec import Struct
 
 from sprawl._native import topic_id_parse
+from sprawl.delivery.groups.configs import (
+    DEFAULT_CONFIG,
+    GroupConfig,
+    GroupConfigs,
+    is_group_config,
+    read_group_config,
+)
 from sprawl.delivery.groups.memberships import Memberships, is_membership, slot_of_membership
 from sprawl.delivery.state.records import Records, slot_of_subscription
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
@@ -165,6 +172,7 @@ class Groups:
         self._partitions: dict[str, dict[str, set[int]]] = {}
         self._metadata_bytes = 0
         self.memberships: Final = Memberships(slot_of_group, self._write)
+        self.configs: Final = GroupConfigs(self._write)
         # Slots that have contained a group or an offset.
         self._slots: set[int] = set()
         self.take_over(found)
@@ -186,6 +194,9 @@ class Groups:
                 self._slots.add(slot_of_group(place[0]))
             elif is_membership(key):
                 self._slots.add(slot_of_membership(key))
+            elif is_group_config(key):
+                self._slots.add(slot_of_group(read_group_config(value)[0]))
+        self.configs.load(found)
         self.memberships.load(found)
 
     def give_up(self, slots: Collection[int]) -> None:
@@ -198,13 +209,14 @@ class Groups:
                 self._groups.pop(name, None)
                 self._counts.pop(name, None)
                 self.memberships.unload(name)
+                self.configs.unload(name)
                 for place in self._places(name):
                     self._unindex(place)
 
     @property
     def is_empty(self) -> bool:
         """Whether there are no groups and no offsets."""
-        return not (self._groups or self._offsets or self.memberships.names)
+        return not (self._groups or self._offsets or self.memberships.names or self.configs.names)
 
     @property
     def in_slots(self) -> bool:
@@ -212,12 +224,13 @@ class Groups:
         return self._records.in_slots
 
     def names(self) -> set[str]:
-        """Return the names that have a legacy definition, an offset or a Kafka membership."""
-        return {*self._groups, *self._partitions, *self.memberships.names}
+        """Return the names that have a legacy definition, an offset, a membership or a config."""
+        return {*self._groups, *self._partitions, *self.memberships.names, *self.configs.names}
 
     def exists(self, name: str) -> bool:
         """Return True if ``name`` is among ``names``."""
-        return name in self._groups or name in self._partitions or name in self.memberships.names
+        stores = self._groups, self._partitions, self.memberships.names, self.configs.names
+        return any(name in names for names in stores)
 
     def definition(self, name: str) -> Group | None:
         """Return a group as the legacy API defined it, or None."""
@@ -228,6 +241,13 @@ class Groups:
         names = self.memberships.names
         if name not in names and len(names) >= GROUPS_MAX:
             raise _too_many_groups()
+
+    def configure(self, name: str, config: GroupConfig) -> None:
+        """Replace a group's config. Raises InvalidRequest, or RateLimited at the node's limit."""
+        names = self.configs.names
+        if config != DEFAULT_CONFIG and name not in names and len(names) >= GROUPS_MAX:
+            raise _too_many_groups()
+        self.configs.put(name, config)
 
     def require_no_members(self, name: str) -> None:
         """Raise Conflict if Kafka consumers are using the group."""
@@ -297,7 +317,7 @@ class Groups:
         return "created" if known is None else "replaced"
 
     def delete(self, name: str, *, force: bool = False) -> None:
-        """Delete a group and its offsets.
+        """Delete a group with its offsets and its config.
 
         Raises NotFound, or Conflict if it has Kafka members and ``force`` is not set.
         """
@@ -308,6 +328,7 @@ class Groups:
         for place in self._places(name):
             self.delete_offset(place)
         self.memberships.delete(name)
+        self.configs.put(name, DEFAULT_CONFIG)
         # Delete the group last, so that a retry after a crash still finds it.
         if self._groups.pop(name, None) is not None:
             key = _group_key(name)

@@ -15,6 +15,7 @@ other system topics.
 | ``x``, same hash | leader epoch i32 of a Kafka commit, and that commit time i64 |
 | ``n``, same hash | replaces the ``o`` record while the offset is negative |
 | ``e``, slot u16, 13 bytes of the group name's XXH3-128, chunk u8 | Kafka members; see ``memberships`` |
+| ``f``, XXH3-128 of the group name | JSON: the group's name and config; see ``configs`` |
 | ``p``, subscription u64, topic u64, partition u16 | progress, encoded by native code |
 | ``q``, same fields | revision u32, then the progress of a sharded subscription |
 | ``l``, same fields | lease expiry times, encoded by native code |
