@@ -19,6 +19,7 @@ from tests.accounting.model import (
     Verb,
     Violation,
 )
+from tests.support.polling import ConditionTimeout, until
 
 T = TypeVar("T")
 
@@ -58,11 +59,10 @@ class Context:
         return self.random.sample(options, self.random.randint(1, len(options)))
 
     def wait_until(self, what: str, condition: Callable[[], object], seconds: float = 120) -> None:
-        deadline_s = time.monotonic() + seconds
-        while not condition():
-            if time.monotonic() > deadline_s:
-                raise Violation(f"not within {seconds} s: {what}")
-            time.sleep(0.2)
+        try:
+            until(condition, what, timeout_s=seconds, interval_s=0.2)
+        except ConditionTimeout as timeout:
+            raise Violation(str(timeout)) from None
 
     def create_topic(self, name: str) -> None:
         config = TOPIC_CONFIGS[name]

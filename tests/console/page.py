@@ -1,16 +1,13 @@
 """Drive the console through visible text and labels, waiting for each step."""
 
-import time
+from functools import partial
+
+from tests.support.polling import until
 
 TIMEOUT_S = 90
 
 
-def wait_for(condition, describe=str):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not (result := condition()):
-        assert time.monotonic() < deadline, describe()
-        time.sleep(0.05)
-    return result
+wait_for = partial(until, timeout_s=TIMEOUT_S)
 
 
 class Page:

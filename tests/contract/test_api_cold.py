@@ -12,7 +12,7 @@ from websockets.sync.client import connect
 
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.metrics.registry import COUNTERS
-from tests.contract.conftest import RunningNode
+from tests.support.nodes.process import NodeProcess
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def test_single_node_reports_its_load_and_no_rebalancing(http: httpx.Client, top
     assert http.post("/v1/cluster:rebalance?dry_run=perhaps").json()["code"] == "invalid_parameter"
 
 
-def test_fast_and_slow_path_responses_keep_order_on_one_connection(node: RunningNode) -> None:
+def test_fast_and_slow_path_responses_keep_order_on_one_connection(node: NodeProcess) -> None:
     requests = [b"GET /v1/node HTTP/1.1", b"GET /nothing HTTP/1.1", b"GET /status HTTP/1.1"]
     with socket.create_connection(("127.0.0.1", node.port), timeout=60) as client:
         last = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -86,7 +86,7 @@ def test_openapi_lists_every_endpoint(http: httpx.Client) -> None:
 
 
 def test_metrics_use_the_requested_format(
-    http: httpx.Client, node: RunningNode, topic: str
+    http: httpx.Client, node: NodeProcess, topic: str
 ) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
     assert "router" in http.get("/metrics").json()
@@ -102,12 +102,12 @@ def test_metrics_use_the_requested_format(
     assert httpx.get(f"{node.health_url}/v1/node", timeout=60).status_code == 404
 
 
-def ws_url(node: RunningNode, topic: str, query: str = "") -> str:
+def ws_url(node: NodeProcess, topic: str, query: str = "") -> str:
     return f"ws://127.0.0.1:{node.port}/v1/topics/{topic}/messages{query}"
 
 
 def test_websocket_delivers_by_credit_and_publishes(
-    http: httpx.Client, node: RunningNode, topic: str
+    http: httpx.Client, node: NodeProcess, topic: str
 ) -> None:
     for number in range(3):
         http.post(f"/v1/topics/{topic}/messages", content=b"%d" % number)
@@ -125,7 +125,7 @@ def test_websocket_delivers_by_credit_and_publishes(
         assert json.loads(socket_.recv(10))["problem"]["code"] == "not_available"
 
 
-def test_binary_websocket_with_limit(http: httpx.Client, node: RunningNode, topic: str) -> None:
+def test_binary_websocket_with_limit(http: httpx.Client, node: NodeProcess, topic: str) -> None:
     http.post(f"/v1/topics/{topic}/messages", content=b"\xff\x00")
     url = ws_url(node, topic, "?limit=1")
     with connect(url, subprotocols=["sprawl.binary"]) as socket_:  # type: ignore[list-item]
@@ -147,7 +147,7 @@ def test_binary_websocket_with_limit(http: httpx.Client, node: RunningNode, topi
     ],
 )
 def test_rejected_websocket_handshake_gives_reason(
-    node: RunningNode, name: str, query: str, origin: str | None, status: int
+    node: NodeProcess, name: str, query: str, origin: str | None, status: int
 ) -> None:
     url = ws_url(node, name.replace(" ", "%20"), query)
     with pytest.raises(InvalidStatus) as rejected:

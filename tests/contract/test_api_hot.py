@@ -18,9 +18,9 @@ import pytest
 
 from sprawl._native import decode_batches, encode_batch
 from sprawl.limits import PAYLOAD_BYTES_MAX
-from tests.contract.conftest import RunningNode
 from tests.models.batch import CHECKED_FROM, Record, crc32c, encode
 from tests.support.api.raw_http import Wire, exchange, json_of, next_response, request
+from tests.support.nodes.process import NodeProcess
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 ID = r"[a-z2-7]{13}-0-0"
@@ -38,7 +38,7 @@ def topic() -> str:
 
 
 @pytest.fixture
-def wire(node: RunningNode) -> Iterator[Wire]:
+def wire(node: NodeProcess) -> Iterator[Wire]:
     with Wire(node.port) as wire:
         yield wire
 
@@ -602,7 +602,7 @@ def test_unsupported_method_returns_405_with_allow(http: httpx.Client, topic: st
 
 
 @pytest.fixture(scope="module")
-def ten(node: RunningNode) -> str:
+def ten(node: NodeProcess) -> str:
     """Create a topic with the ten messages ``0`` to ``9``."""
     topic = f"ten-{uuid.uuid4().hex}"
     with httpx.Client(base_url=node.url, verify=False) as http:

@@ -15,6 +15,7 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.errors import Conflict, InvalidRequest, NotFound
 from sprawl.testing import Cluster, Node
+from tests.support.polling import async_until
 from tests.support.ports import free_port
 from tests.support.programs.child_process import wait_for
 
@@ -155,8 +156,7 @@ def test_exit_in_a_signal_handler_of_the_application_ends_the_worker(node, name)
 
 
 async def until_logged(caplog, text):
-    while text not in caplog.text:
-        await asyncio.sleep(0.02)
+    await async_until(lambda: text in caplog.text, text)
 
 
 async def test_worker_that_waits_for_the_broker_can_be_stopped(caplog):

@@ -11,7 +11,6 @@ import httpx
 import psutil
 import pytest
 
-from tests.contract.conftest import RunningNode
 from tests.contract.predictor_calls import PATIENCE_S, await_predictor
 from tests.support.api.tiers import Start
 from tests.support.nodes.process import NodeProcess
@@ -155,7 +154,7 @@ def test_anomalies_are_a_list(own_http: httpx.Client) -> None:
         assert own_http.request(method, "/ai/anomalies").json()["anomalies"] == []
 
 
-def test_cli_plots_next_hour(http: httpx.Client, node: RunningNode) -> None:
+def test_cli_plots_next_hour(http: httpx.Client, node: NodeProcess) -> None:
     await_predictor(lambda: http.get("/ai/predictions?resource=cpu"))
 
     deadline = time.monotonic() + PATIENCE_S

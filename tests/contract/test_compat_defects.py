@@ -16,10 +16,11 @@ import pytest
 from websockets.sync.client import connect
 
 from sprawl.limits import MEMORY_BYTES_MIN
-from tests.contract.conftest import RunningNode as SharedNode
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
 from tests.contract.predictor_calls import await_predictor
 from tests.support.api.raw_http import Wire, chunked, exchange, request
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 StartNode = Callable[..., RunningNode]
@@ -282,7 +283,7 @@ def test_unavailable_prediction_does_not_return_200(own_http: httpx.Client) -> N
 # HTTP
 
 
-def test_the_health_port_is_open(node: SharedNode) -> None:
+def test_the_health_port_is_open(node: NodeProcess) -> None:
     for path in ("/health", "/ready", "/metrics"):
         assert httpx.get(node.health_url + path, timeout=60).status_code == 200
 
@@ -308,7 +309,7 @@ def test_errors_have_json_body_and_content_type(
     assert response.json()["status"] == status
 
 
-def test_chunked_bodies_work(node: SharedNode, topic: str) -> None:
+def test_chunked_bodies_work(node: NodeProcess, topic: str) -> None:
     body = chunked(b'{"topic":"%s","payload":"' % topic.encode(), b"x" * 100_000, b'"}')
     with Wire(node.port) as wire:
         sent = request("POST", "/publish", body, Transfer_Encoding="chunked")
@@ -350,7 +351,7 @@ def test_counters_increase(own_http: httpx.Client, topic: str) -> None:
 
 
 def test_publish_does_not_log_headers_or_body(
-    http: httpx.Client, node: SharedNode, topic: str
+    http: httpx.Client, node: NodeProcess, topic: str
 ) -> None:
     secret = uuid.uuid4().hex
     body = {"topic": topic, "payload": f"payload-{secret}"}
@@ -372,7 +373,7 @@ def test_http_address_setting_is_applied(tmp_path: Path) -> None:
         stderr=subprocess.DEVNULL,
     )
     try:
-        until(lambda: _responds(f"http://[::1]:{http}/health"), "a response on ::1", 20)
+        until(lambda: _responds(f"http://[::1]:{http}/health"), "a response on ::1", timeout_s=20)
         assert not _responds(f"http://127.0.0.1:{http}/health")
     finally:
         node.terminate()

@@ -20,7 +20,8 @@ import pytest
 
 from sprawl.cli.node import main
 from sprawl.settings import TABLE
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 Run = Callable[..., tuple[int, str, str]]

@@ -4,9 +4,7 @@ These tests do not produce 429, 500 or 504. ``test_start`` covers 503 ``draining
 """
 
 import re
-import time
 import uuid
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,9 +13,10 @@ import httpx
 import pytest
 
 from sprawl.limits import PAYLOAD_BYTES_MAX
-from tests.contract.conftest import RunningNode
-from tests.contract.outside.running_node import RunningNode as NodeOfItsOwn
+from tests.contract.outside.running_node import RunningNode
 from tests.support.api.raw_http import Wire, chunked, exchange, json_of, next_response, request
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 ID = r"[a-z2-7]{13}-0-\d+"
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
@@ -46,14 +45,6 @@ def assert_rejected(response: httpx.Response, status: int, error: str, code: str
     )
     assert response.status_code == status
     assert response.headers["content-type"] == "application/json"
-
-
-def eventually(is_so: Callable[[], bool], what: str) -> None:
-    """Wait up to 60 s for ``is_so`` to return true."""
-    deadline = time.monotonic() + 60
-    while not is_so():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)
 
 
 # POST /publish, 200
@@ -140,7 +131,7 @@ def test_publish_accepts_trailing_slash_and_query(
     assert http.post(path, json={"topic": topic, "payload": "x"}).status_code == 200
 
 
-def test_publish_accepts_chunked_body(node: RunningNode, topic: str) -> None:
+def test_publish_accepts_chunked_body(node: NodeProcess, topic: str) -> None:
     body = chunked(b'{"topic":"%s",' % topic.encode(), b'"payl', b'oad":"x"}')
     with Wire(node.port) as wire:
         response = exchange(wire, request("POST", "/publish", body, Transfer_Encoding="chunked"))
@@ -149,7 +140,7 @@ def test_publish_accepts_chunked_body(node: RunningNode, topic: str) -> None:
     assert (response.status, again.status) == (200, 400)
 
 
-def test_expect_header_gets_100_continue(node: RunningNode, topic: str) -> None:
+def test_expect_header_gets_100_continue(node: NodeProcess, topic: str) -> None:
     body = b'{"topic":"%s","payload":"x"}' % topic.encode()
     whole = request("POST", "/publish", body, Expect="100-continue")
     with Wire(node.port) as wire:
@@ -161,7 +152,7 @@ def test_expect_header_gets_100_continue(node: RunningNode, topic: str) -> None:
         assert exchange(wire, whole).status == 200
 
 
-def test_pipelined_publish_responses_keep_order(node: RunningNode, topic: str) -> None:
+def test_pipelined_publish_responses_keep_order(node: NodeProcess, topic: str) -> None:
     body = b'{"topic":"%s","payload":"%d"}'
     sent = [request("POST", "/publish", body % (topic.encode(), n)) for n in range(20)]
     with Wire(node.port) as wire:
@@ -245,7 +236,7 @@ def test_a_ttl_is_honoured_with_and_without_an_id(http: httpx.Client, topic: str
         urls.append(f"/messages/{http.post('/publish', json=body).json()['id']}")
         assert http.get(urls[-1]).json()["ttl"] == 5
     for url in urls:
-        eventually(partial(lambda url: http.get(url).status_code == 410, url), "it never expires")
+        until(partial(lambda url: http.get(url).status_code == 410, url), "it never expires")
         assert_rejected_as(http.get(url), 410, "message_expired")
     assert http.get(f"/v1/topics/{topic}/messages").json()["messages"] == []
 
@@ -267,7 +258,7 @@ def assert_rejected_as(response: httpx.Response, status: int, code: str) -> None
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
-def test_non_post_method_returns_405_with_allow(node: RunningNode, method: str) -> None:
+def test_non_post_method_returns_405_with_allow(node: NodeProcess, method: str) -> None:
     with Wire(node.port) as wire:
         response = exchange(wire, request(method, "/publish"))
         assert (response.status, response.headers["allow"]) == (405, "POST")
@@ -302,7 +293,7 @@ def test_oversized_payload_returns_413(http: httpx.Client, topic: str) -> None:
 @pytest.mark.parametrize("path", ["/publish", "/publish/", "/subscribe"])
 @pytest.mark.parametrize("framing", ["length", "chunks"])
 def test_oversized_body_returns_413_before_upload(
-    node: RunningNode, path: str, framing: str
+    node: NodeProcess, path: str, framing: str
 ) -> None:
     size = 17 * 1024 * 1024
     with Wire(node.port) as wire:
@@ -328,7 +319,7 @@ def test_unavailable_durability_level_returns_422(
 
 def test_full_topic_that_rejects_new_messages_returns_507(tmp_path: Path, topic: str) -> None:
     """The node is memory-only. With a disk tier, the oldest messages would move there."""
-    node = NodeOfItsOwn(tmp_path, "-storageType=memory")
+    node = RunningNode(tmp_path, "-storageType=memory")
     body = {"topic": topic, "payload": "x" * PAYLOAD_BYTES_MAX}
     try:
         node.start()
@@ -348,7 +339,7 @@ def test_full_topic_that_rejects_new_messages_returns_507(tmp_path: Path, topic:
 # --- the subscribe routes ---
 
 
-def test_subscribe_response_format(http: httpx.Client, node: RunningNode, topic: str) -> None:
+def test_subscribe_response_format(http: httpx.Client, node: NodeProcess, topic: str) -> None:
     node_id = http.get("/status").json()["node_id"]
     body = f'{{"topics":["{topic}"],"group_id":"g","unknown":1}}'
     response = http.post("/subscribe", content=body, headers=FORM)
@@ -391,7 +382,7 @@ def test_subscribe_without_topics_is_rejected(http: httpx.Client, body: str) -> 
     assert_rejected(response, 400, "At least one topic is required", "missing_field")
 
 
-def test_slow_path_accepts_chunked_body(node: RunningNode, topic: str) -> None:
+def test_slow_path_accepts_chunked_body(node: NodeProcess, topic: str) -> None:
     body = chunked(b'{"topi', b'c":"%s"}' % topic.encode())
     with Wire(node.port) as wire:
         response = exchange(wire, request("POST", "/subscribe", body, Transfer_Encoding="chunked"))
@@ -433,7 +424,7 @@ def test_delivery_logs_one_line_without_payload(start, topic: str) -> None:
         secret = uuid.uuid4().hex
         sent = http.post("/publish", json={"topic": topic, "payload": secret}).json()["id"]
     line = f"Received message on topic {topic}: id={sent} bytes={len(secret)}\n"
-    eventually(lambda: line in _text(node.log), "the delivery was not logged")
+    until(lambda: line in _text(node.log), "the delivery was not logged")
     assert secret not in _text(node.log)
 
 
@@ -480,7 +471,7 @@ def test_a_message_that_retention_dropped_is_410(http: httpx.Client, topic: str)
     body = {"topic": topic, "payload": "x"}
     first = http.post("/publish", json=body).json()["id"]
     http.post("/publish", json=body)
-    eventually(lambda: http.get(f"/messages/{first}").status_code == 410, "it is never dropped")
+    until(lambda: http.get(f"/messages/{first}").status_code == 410, "it is never dropped")
 
 
 # --- topics ---

@@ -14,9 +14,9 @@ import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_open
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
-from tests.contract.conftest import RunningNode
 from tests.contract.predictor_calls import await_predictor
 from tests.support.api.raw_http import Wire, chunked, exchange, json_of, request
+from tests.support.nodes.process import NodeProcess
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 NUMBER = r"-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?"
@@ -33,7 +33,7 @@ def topic() -> str:
 
 
 @pytest.fixture(scope="module")
-def node_id(node: RunningNode) -> str:
+def node_id(node: NodeProcess) -> str:
     found: str = httpx.get(f"{node.url}/status", timeout=60).json()["node_id"]
     return found
 
@@ -42,7 +42,7 @@ def node_id(node: RunningNode) -> str:
 
 
 @pytest.mark.parametrize("path", GET_ROUTES.split())
-def test_get_routes_accept_head_and_trailing_slash(node: RunningNode, path: str) -> None:
+def test_get_routes_accept_head_and_trailing_slash(node: NodeProcess, path: str) -> None:
     # Recommendations need a forecast, which a busy machine may delay. It is cached for a minute.
     await_predictor(lambda: httpx.get(f"{node.url}{path}", timeout=60))
     with Wire(node.port) as wire:
@@ -75,7 +75,7 @@ def test_unknown_path_returns_legacy_404(http: httpx.Client) -> None:
 @pytest.mark.parametrize("port", ["http", "health"])
 @pytest.mark.parametrize("path", ["/health", "/healthz"])
 def test_health_response_format_on_both_ports(
-    node: RunningNode, node_id: str, port: str, path: str
+    node: NodeProcess, node_id: str, port: str, path: str
 ) -> None:
     response = httpx.get((node.url if port == "http" else node.health_url) + path, timeout=60)
     assert response.status_code == 200
@@ -90,7 +90,7 @@ def test_health_response_format_on_both_ports(
 
 
 @pytest.mark.parametrize("query", ["detailed=true", "detailed=1"])
-def test_detailed_health_adds_three_sections(node: RunningNode, query: str) -> None:
+def test_detailed_health_adds_three_sections(node: NodeProcess, query: str) -> None:
     for url in (node.url, node.health_url):
         body = httpx.get(f"{url}/health?{query}", timeout=60).json()
         assert list(body)[-3:] == ["system_health", "cluster_state", "features"]
@@ -132,12 +132,12 @@ def test_uptime_increases_and_both_formats_agree(http: httpx.Client) -> None:
     assert spoken == pytest.approx(second["uptime_seconds"], abs=0.01)
 
 
-def test_ready_is_200_on_both_ports(node: RunningNode) -> None:
+def test_ready_is_200_on_both_ports(node: NodeProcess) -> None:
     assert httpx.get(f"{node.url}/ready", timeout=60).json()["status"] == "ready"
     assert httpx.get(f"{node.health_url}/ready/", timeout=60).json()["status"] == "ready"
 
 
-def test_health_port_serves_no_other_routes(node: RunningNode) -> None:
+def test_health_port_serves_no_other_routes(node: NodeProcess) -> None:
     for path in ("/publish", "/status", "/store", "/v1/topics/t/messages"):
         assert httpx.get(node.health_url + path, timeout=60).status_code == 404
     published = httpx.post(
@@ -149,7 +149,7 @@ def test_health_port_serves_no_other_routes(node: RunningNode) -> None:
 # GET /status
 
 
-def test_status_response_format(http: httpx.Client, node: RunningNode, node_id: str) -> None:
+def test_status_response_format(http: httpx.Client, node: NodeProcess, node_id: str) -> None:
     health_port = httpx.URL(node.health_url).port
     assert re.fullmatch(
         rf'\{{"address":"127\.0\.0\.1","cluster_members":\["{node_id}"\],"http_port":{node.port},'
@@ -242,7 +242,7 @@ JSON, TEXT, OPEN = "application/json", "text/plain", "application/openmetrics-te
     ],
 )
 def test_accept_selects_metrics_format_on_both_ports(
-    node: RunningNode, port: str, accept: str | None, form: str | None
+    node: NodeProcess, port: str, accept: str | None, form: str | None
 ) -> None:
     url = node.url if port == "http" else node.health_url
     wanted = form or (JSON if port == "http" else TEXT)
@@ -377,7 +377,7 @@ def test_compaction_response_format(http: httpx.Client) -> None:
     assert (rejected.status_code, rejected.headers["allow"]) == (405, "POST")
 
 
-def test_slow_path_accepts_chunked_body(node: RunningNode, topic: str) -> None:
+def test_slow_path_accepts_chunked_body(node: NodeProcess, topic: str) -> None:
     body = chunked(b'{"tier":"tape"', b',"topic":"%s"}' % topic.encode())
     with Wire(node.port) as wire:
         response = exchange(
@@ -389,7 +389,7 @@ def test_slow_path_accepts_chunked_body(node: RunningNode, topic: str) -> None:
 # GET /dht
 
 
-def test_dht_shows_single_node_cluster(http: httpx.Client, node: RunningNode, node_id: str) -> None:
+def test_dht_shows_single_node_cluster(http: httpx.Client, node: NodeProcess, node_id: str) -> None:
     topic = f"a-{uuid.uuid4().hex}"
     http.post("/publish", json={"topic": topic, "payload": "x"})
     shown = http.get("/dht").json()

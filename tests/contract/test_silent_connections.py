@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from sprawl import limits
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
 from tests.support.api.raw_socket import Wire
 from tests.support.kafka.wire import Wire as KafkaWire
+from tests.support.polling import until
 from tests.support.ports import free_ports
 from tests.support.security.tls import TlsNode, returns_ok
 

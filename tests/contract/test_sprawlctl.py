@@ -1,7 +1,6 @@
 """``sprawlctl`` commands against a real node."""
 
 import json
-import os
 import re
 import signal
 import subprocess
@@ -10,12 +9,12 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from sprawl.client.sync import Client
+from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sprawlctl import ctl_at
 from tests.support.ports import free_port
 
@@ -23,34 +22,11 @@ from tests.support.ports import free_port
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Start a dedicated node on loopback."""
-    port = free_port()
     folder = tmp_path_factory.mktemp("node")
-    environment = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
-    with (folder / "log").open("wb") as log:
-        node = subprocess.Popen(
-            [sys.executable, "-m", "sprawl.cli.node", "-bindAddr=127.0.0.1", "-httpAddr=127.0.0.1",
-             f"-httpPort={port}", f"-bindPort={free_port()}"],
-            cwd=folder, stdout=log, stderr=log,
-            env=environment | {"SPRAWL_HEALTH_PORT": str(free_port())},
-        )  # fmt: skip
-        try:
-            _await_ready(node, port, folder / "log")
-            yield f"http://127.0.0.1:{port}"
-        finally:
-            node.send_signal(signal.SIGTERM)
-            assert node.wait(60) == 0
-
-
-def _await_ready(node: "subprocess.Popen[bytes]", port: int, log: Path) -> None:
-    deadline_s = time.monotonic() + 60
-    while True:
-        try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{port}/ready", timeout=10):
-                return
-        except OSError:
-            assert node.poll() is None, log.read_text(encoding="utf-8")
-            assert time.monotonic() < deadline_s, log.read_text(encoding="utf-8")
-            time.sleep(0.05)
+    with NodeProcess(folder / "data", folder / "log") as node:
+        node.start()
+        yield node.url
+        assert node.stop() == 0
 
 
 def test_the_readme_commands(url: str) -> None:

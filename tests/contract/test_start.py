@@ -6,9 +6,7 @@
 import json
 import os
 import signal
-import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from socket import create_connection
@@ -16,44 +14,16 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.support.nodes.launcher import Launcher, until_serving
 from tests.support.ports import free_ports
-
-Running = subprocess.Popen[str]
 
 START_S_MAX = 60
 """Timeout for each step. Startup takes under a second on an idle machine."""
 
 
-class Launcher:
-    """Starts and stops nodes in one fresh directory."""
-
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._running: list[Running] = []
-
-    def start(self, *argv: str, **environment: str) -> Running:
-        kept = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
-        process = subprocess.Popen(
-            [sys.executable, "-m", "sprawl.cli.node", *argv],
-            cwd=self._directory,
-            env=kept | {"PYTHONPATH": os.pathsep.join(sys.path)} | environment,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
-        self._running.append(process)
-        return process
-
-    def close(self) -> None:
-        for process in self._running:
-            if process.poll() is None:
-                process.kill()
-            process.communicate()
-
-
 @pytest.fixture
 def launcher(tmp_path: Path) -> Iterator[Launcher]:
-    launcher = Launcher(tmp_path)
+    launcher = Launcher(tmp_path, "-m", "sprawl.cli.node", PYTHONPATH=os.pathsep.join(sys.path))
     yield launcher
     launcher.close()
 
@@ -64,18 +34,6 @@ def get(port: int, path: str) -> dict[str, object]:
         return members
 
 
-def await_health(process: Running, port: int) -> None:
-    deadline = time.monotonic() + START_S_MAX
-    while process.poll() is None and time.monotonic() < deadline:
-        try:
-            get(port, "/health")
-        except OSError:
-            time.sleep(0.02)
-        else:
-            return
-    pytest.fail(f"no /health on port {port}; exit status {process.poll()}")
-
-
 def test_node_with_readme_flags_serves_and_exits_0(launcher: Launcher) -> None:
     bind, http, health = free_ports(3)
     node = launcher.start(
@@ -84,7 +42,7 @@ def test_node_with_readme_flags_serves_and_exits_0(launcher: Launcher) -> None:
         f"-httpPort={http}",
         SPRAWL_HEALTH_PORT=str(health),
     )
-    await_health(node, http)
+    until_serving(node, http, "/health")
     for port in (http, health):
         assert get(port, "/health")["status"] in ("ok", "warning")
         assert get(port, "/ready")["status"] == "ready"
@@ -117,7 +75,7 @@ def test_two_nodes_coexist_and_third_reports_port_owner(
         for b, h, e in ports
     ]
     for node, (_, http, _) in zip(nodes, ports, strict=True):
-        await_health(node, http)
+        until_serving(node, http, "/health")
     ids = {get(http, "/status")["node_id"] for _, http, _ in ports}
     assert len(ids) == 2
 
@@ -136,12 +94,12 @@ def test_node_id_survives_crash(launcher: Launcher) -> None:
     bind, http = free_ports(2)
     argv = (f"-bindPort={bind}", f"-httpPort={http}", "-healthPort=0", "-httpAddr=127.0.0.1")
     first = launcher.start(*argv)
-    await_health(first, http)
+    until_serving(first, http, "/health")
     node_id = get(http, "/status")["node_id"]
     first.kill()
     first.wait(START_S_MAX)
     second = launcher.start(*argv)
-    await_health(second, http)
+    until_serving(second, http, "/health")
     assert get(http, "/status")["node_id"] == node_id
 
 
@@ -154,7 +112,7 @@ def test_long_poll_does_not_delay_shutdown(launcher: Launcher) -> None:
         "-httpAddr=127.0.0.1",
         "-drainTimeout=1s",
     )
-    await_health(node, http)
+    until_serving(node, http, "/health")
     with urlopen(Request(f"http://127.0.0.1:{http}/publish", b'{"topic":"t","payload":"x"}')):
         pass
     stream = Request(
@@ -169,7 +127,7 @@ def test_long_poll_does_not_delay_shutdown(launcher: Launcher) -> None:
 def test_ndjson_stream_reports_progress_at_shutdown(launcher: Launcher) -> None:
     bind, http = free_ports(2)
     process = launcher.start(f"-bindPort={bind}", f"-httpPort={http}", "-httpAddr=127.0.0.1")
-    await_health(process, http)
+    until_serving(process, http, "/health")
     with (
         create_connection(("127.0.0.1", http), START_S_MAX) as client,
         client.makefile("rb") as response,

@@ -1,12 +1,12 @@
 """A node whose topics expire, for the tests that change its clock."""
 
-import time
 from collections.abc import Callable
 from typing import Any
 
 import httpx
 
 from tests.faults.harness import Harness
+from tests.support.polling import until
 
 HOUR_S = 3_600
 COUNT = 20
@@ -62,7 +62,4 @@ class Node:
         return found
 
     def wait(self, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + PATIENCE_S
-        while not condition():
-            assert time.monotonic() < deadline, self.clock()
-            time.sleep(0.1)
+        until(condition, self.clock, timeout_s=PATIENCE_S, interval_s=0.1)

@@ -32,6 +32,7 @@ from tests.faults.workload import Plan, Workload
 from tests.support.cloud.queries import moved_offsets, settings_of
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sharded import until_settled
+from tests.support.polling import until
 from tests.support.storage.files import Ranges, held_offsets
 from tests.support.system.namespaces import Network, Space
 
@@ -283,10 +284,7 @@ class Cluster:
 
     def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait until the condition holds."""
-        end_s = time.monotonic() + _PATIENCE_S
-        while not condition():
-            assert time.monotonic() < end_s, f"not so within {_PATIENCE_S} s"
-            time.sleep(0.05)
+        until(condition, timeout_s=_PATIENCE_S)
 
     def deaths(self) -> list[str]:
         """Return the log lines in which a node declared a peer dead."""

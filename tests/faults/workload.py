@@ -25,6 +25,7 @@ import httpx
 from tests.faults.history import Event, History, content_hash, now, outcome_of
 from tests.models.batch import HEADER
 from tests.support.api.raw_socket import Answer, Wire
+from tests.support.polling import until
 
 ANSWER_S: Final = 60
 _READ_COUNT: Final = 1_000
@@ -172,12 +173,15 @@ class Workload:
         self.wait_until(lambda: self.acked_count >= goal, timeout_s)
 
     def wait_until(self, condition: Callable[[], bool], timeout_s: float = 120) -> None:
-        """Wait until the condition holds. Raise AssertionError on timeout."""
-        deadline = time.monotonic() + timeout_s
-        while not condition():
+        """Wait until the condition holds. Fail as soon as a client has failed."""
+
+        def is_met() -> bool:
+            if condition():
+                return True
             assert not self._failures, self._failures[0]
-            assert time.monotonic() < deadline, f"not in {timeout_s} s; answers {self._statuses}"
-            time.sleep(0.005)
+            return False
+
+        until(is_met, lambda: f"statuses {self._statuses}", timeout_s=timeout_s, interval_s=0.005)
 
     def final_read(
         self, patience_s: float = 0, expected: Iterable[tuple[str, int, int]] = ()

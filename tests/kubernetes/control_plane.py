@@ -7,13 +7,14 @@ import json
 import secrets
 import ssl
 import subprocess
-import time
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
+from functools import partial
 
 import httpx
 
 from sprawl.security.authority import create_authority, issue
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 _CONTROLLERS = (
@@ -22,13 +23,7 @@ _CONTROLLERS = (
 )
 
 
-def wait_for(condition, describe=str, timeout_s=420):
-    """Poll until ``condition`` returns a true value, and return that."""
-    deadline = time.monotonic() + timeout_s
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out: {describe()}"
-        time.sleep(0.3)
-    return result
+wait_for = partial(until, timeout_s=420, interval_s=0.3)
 
 
 class ControlPlane(ExitStack):

@@ -12,6 +12,10 @@ Description = str | Callable[[], object]
 TIMEOUT_S: Final = 60
 
 
+class ConditionTimeout(AssertionError):
+    """A condition did not become true in time."""
+
+
 def until(
     condition: Callable[[], T],
     description: Description = "",
@@ -22,7 +26,7 @@ def until(
     """Poll ``condition`` until it returns a true value, and return that value.
 
     The first polls come sooner than ``interval_s``. A poll can cost milliseconds of CPU time that
-    the nodes need, so later ones do not. Raise ``AssertionError`` after ``timeout_s``.
+    the nodes need, so later ones do not. Raise ``ConditionTimeout`` after ``timeout_s``.
     """
     started_s = time.monotonic()
     while not (value := condition()):
@@ -50,6 +54,6 @@ async def async_until(
     return value
 
 
-def _timeout_error(description: Description, timeout_s: float) -> AssertionError:
+def _timeout_error(description: Description, timeout_s: float) -> ConditionTimeout:
     detail = description() if callable(description) else description
-    return AssertionError(f"condition not met within {timeout_s} s: {detail}".removesuffix(": "))
+    return ConditionTimeout(f"condition not met within {timeout_s} s: {detail}".removesuffix(": "))

@@ -9,24 +9,15 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 from urllib.request import Request, urlopen
 
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 START_S_MAX: Final = 60
 """Startup timeout, with a margin for a busy machine."""
-
-
-def until(holds: Callable[[], object], what: str, timeout_s: float = 60) -> None:
-    """Wait for ``holds()``, raising an AssertionError that names ``what`` after ``timeout_s``."""
-    deadline = time.monotonic() + timeout_s
-    while not holds():
-        assert time.monotonic() < deadline, f"not within {timeout_s} s: {what}"
-        time.sleep(0.01)
 
 
 class RunningNode:
@@ -62,7 +53,7 @@ class RunningNode:
                 stderr=log,
             )
         try:
-            until(self._responds, "/health responds", START_S_MAX)
+            until(self._responds, "/health responds", timeout_s=START_S_MAX)
         except BaseException:
             self.close()
             raise
@@ -129,7 +120,7 @@ class RunningNode:
     def stop(self, timeout_s: float = 60) -> int:
         """Send SIGTERM and return the exit status. Fail after ``timeout_s``."""
         self.process.send_signal(signal.SIGTERM)
-        until(lambda: self.process.poll() is not None, "exit after SIGTERM", timeout_s)
+        until(lambda: self.process.poll() is not None, "exit after SIGTERM", timeout_s=timeout_s)
         return self.process.wait()
 
     def kill(self) -> None:

@@ -11,8 +11,9 @@ import httpx
 import pytest
 
 from tests.contract.outside.relay import Relay
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
 from tests.support.api.tiers import Start, publish_lines
+from tests.support.polling import until
 from tests.support.programs.browser import open_browser
 
 if TYPE_CHECKING:
@@ -215,12 +216,18 @@ def test_a_page_consumes_a_subscription_across_a_crash_of_its_node(
     publish_lines(node, "jobs", [{"payload": f"{n}"} for n in range(30)])
     browser.get(f"{node.url}/openapi.json")
     browser.execute_script(page, "work", 10)
-    until(lambda: len(of_page(browser, "given")) == count, f"the first {count} messages", 120)
-    until(lambda: of_page(browser, "told") == ["ok"] * 10, "responses to 10 acks", 120)
+    until(
+        lambda: len(of_page(browser, "given")) == count,
+        f"the first {count} messages",
+        timeout_s=120,
+    )
+    until(lambda: of_page(browser, "told") == ["ok"] * 10, "responses to 10 acks", timeout_s=120)
     node.kill()
     browser.execute_script("given.length = told.length = 0; mayAck = 1000")
     node.start()
-    until(lambda: len(of_page(browser, "told")) >= 20, "responses to the other 20 acks", 120)
+    until(
+        lambda: len(of_page(browser, "told")) >= 20, "responses to the other 20 acks", timeout_s=120
+    )
     assert of_page(browser, "given") == [f"{n}" for n in range(10, 30)]
     assert of_page(browser, "told") == ["ok"] * 20
     assert of_page(browser, "opened") == 2

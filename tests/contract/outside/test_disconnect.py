@@ -7,8 +7,9 @@ import signal
 import pytest
 
 from tests.contract.outside.conftest import StartNode
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
 from tests.support.api.raw_socket import Wire
+from tests.support.polling import until
 
 STREAM = b"GET /v1/topics/t/messages HTTP/1.1\r\nHost: n\r\nAccept: text/event-stream\r\n\r\n"
 WAIT = b"GET /v1/topics/t/messages?from=latest&wait=30 HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -67,7 +68,7 @@ def test_long_poll_ends_on_disconnect(node: RunningNode) -> None:
     until(lambda: connections(node) >= 51, "50 open polls")
     for wire in wires:
         wire.close()
-    until(lambda: connections(node) <= 1, "polls close before their 30 s timeout", 25)
+    until(lambda: connections(node) <= 1, "polls close before their 30 s timeout", timeout_s=25)
 
 
 def test_long_poll_returns_immediately_on_half_close(node: RunningNode) -> None:
@@ -142,7 +143,11 @@ def test_shutdown_without_partial_requests_skips_drain_timeout(start_node: Start
         wire.send(b"body!")
         response = wire.answer()
         assert response is not None and response.status in (201, 503)
-        until(lambda: node.process.poll() is not None, "exit well before the drain timeout", 90)
+        until(
+            lambda: node.process.poll() is not None,
+            "exit well before the drain timeout",
+            timeout_s=90,
+        )
     assert node.process.returncode == 0
 
 

@@ -8,9 +8,10 @@ from http.client import HTTPConnection
 import pytest
 
 from tests.contract.outside.conftest import StartNode
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
 from tests.support.api.raw_http import json_of, request
 from tests.support.api.raw_socket import Wire
+from tests.support.polling import until
 
 ALIAS_BODY = b'{"topic":"t","payload":"x"}'
 

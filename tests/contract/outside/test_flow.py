@@ -18,8 +18,9 @@ from websockets.sync.client import connect
 
 from sprawl.limits import FETCH_BYTES_MAX, UNSENT_BYTES_MAX
 from tests.contract.outside.conftest import StartNode
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
 from tests.support.api.raw_socket import Wire
+from tests.support.polling import until
 
 MIB = 1024 * 1024
 STALLED_BYTES_MAX = MIB

@@ -9,8 +9,9 @@ import pytest
 from sprawl.edge.transport.connection_limits import BUSY_RESPONSE
 from sprawl.limits import HEAD_BYTES_MAX, RESERVE_CONNECTIONS_MAX
 from tests.contract.outside.conftest import StartNode
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
 from tests.support.api.raw_socket import Answer, Wire
+from tests.support.polling import until
 
 PROBE = b"GET /status HTTP/1.1\r\nHost: node\r\nUser-Agent: kube-probe/1.37\r\n\r\n"
 PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\nContent-Length: 1\r\n\r\nx"

@@ -13,7 +13,8 @@ from typing import Final
 import httpx
 import pytest
 
-from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.running_node import RunningNode
+from tests.support.polling import until
 
 EXAMPLES: Final = os.environ.get("SPRAWL_FUZZ_EXAMPLES", "10")
 SEED: Final = os.environ.get("SPRAWL_FUZZ_SEED", "1")

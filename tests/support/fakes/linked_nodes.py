@@ -3,22 +3,20 @@
 import asyncio
 import random
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
+from functools import partial
 from typing import Any
 
 from sprawl.cluster.links import Channel, Identity, Links
 from sprawl.errors import SprawlError
 from sprawl.security import KeyRing
+from tests.support.polling import async_until
 
 T = 30.0
 SECRET = KeyRing([b"secret"])
 
 
-async def until(holds: Callable[[], object]) -> None:
-    """Wait up to ``T`` seconds for a condition."""
-    async with asyncio.timeout(T):
-        while not holds():
-            await asyncio.sleep(0.005)
+until = partial(async_until, timeout_s=T)
 
 
 def spawn(name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
@@ -28,6 +28,7 @@ from sprawl.limits import SLOTS_COUNT
 from sprawl.node.tasks import Tasks
 from tests.models.ids import slot_of
 from tests.support.fakes.plain_node import PlainView
+from tests.support.polling import async_until
 
 A: Final = "node-a"
 B: Final = "node-b"
@@ -179,11 +180,7 @@ def make_table(epoch: int = 2) -> SlotTable:
     return SlotTable([A, B], [(slot % 2, 1, [0, 1], 3) for slot in range(SLOTS_COUNT)], epoch)
 
 
-async def until(condition: Callable[[], object]) -> None:
-    """Returns once the condition holds."""
-    async with asyncio.timeout(10):
-        while not condition():
-            await asyncio.sleep(0.001)
+until = partial(async_until, timeout_s=10, interval_s=0.001)
 
 
 @asynccontextmanager

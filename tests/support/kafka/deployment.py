@@ -1,6 +1,5 @@
 """Nodes with Kafka listeners, and clients that are closed after each test."""
 
-import time
 import uuid
 from contextlib import ExitStack, contextmanager
 
@@ -12,19 +11,26 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from sprawl.kafka.topic_ids import topic_uuid
 from sprawl.testing import Cluster, Node
 from sprawl.testing.ports import reserve_port
+from tests.support.polling import until
 
 TIMEOUT_S = 60
 
 
 def eventually(condition, *members):
     """Poll the members until ``condition`` returns a true value, and return that."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not (result := condition()):
-        assert time.monotonic() < deadline, [(one.owned, one.errors) for one in members]
-        for member in members:
-            member.poll()
-        time.sleep(0.03)
-    return result
+
+    def attempt():
+        if not (value := condition()):
+            for member in members:
+                member.poll()
+        return value
+
+    return until(
+        attempt,
+        lambda: [(one.owned, one.errors) for one in members],
+        timeout_s=TIMEOUT_S,
+        interval_s=0.03,
+    )
 
 
 def result(futures):

@@ -247,6 +247,10 @@ class NodeProcess:
         return f"http://{self.address}:{self.port}"
 
     @property
+    def health_url(self) -> str:
+        return f"http://{self.address}:{self._health_port}"
+
+    @property
     def node_id(self) -> str:
         """The node id for the next start. Changing it does not change ``name``."""
         return self.settings.get("SPRAWL_NODE_ID", self.name)

@@ -7,10 +7,9 @@ import sys
 from tests.support.nodes.process import NodeProcess
 
 
-def ctl(node: NodeProcess, *words: str) -> "subprocess.CompletedProcess[str]":
+def ctl(node: NodeProcess, *arguments: str) -> "subprocess.CompletedProcess[str]":
     """Run ``sprawlctl`` against the node."""
-    command = [sys.executable, "-m", "sprawl.cli.ctl", "-n", node.url, *words]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    return ctl_at(node.url, *arguments)
 
 
 def ctl_at(url: str, *arguments: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":

@@ -4,9 +4,11 @@ import os
 import signal
 import subprocess
 import tempfile
-import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+
+from tests.support.polling import until
 
 ROOT = Path(__file__).resolve().parents[3]
 TIMEOUT_S = 150
@@ -62,10 +64,4 @@ class Program:
             self.process.wait()
 
 
-def wait_for(condition, description):
-    """Poll until ``condition`` returns a true value, and return that value."""
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not (value := condition()):
-        assert time.monotonic() < deadline_s, f"timed out waiting for {description}"
-        time.sleep(0.25)
-    return value
+wait_for = partial(until, timeout_s=TIMEOUT_S, interval_s=0.25)

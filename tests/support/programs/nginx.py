@@ -10,13 +10,13 @@ import os
 import socket
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from tests.support import needs
+from tests.support.polling import until
 from tests.support.ports import free_port
 
 _START_TIMEOUT_S = 60
@@ -94,10 +94,9 @@ def _main_config(site: str) -> str:
 
 
 def _wait_until_listening(process: subprocess.Popen[bytes], port: int) -> None:
-    deadline = time.monotonic() + _START_TIMEOUT_S
-    while process.poll() is None and time.monotonic() < deadline:
+    def is_listening() -> bool:
+        assert process.poll() is None, f"nginx exited with status {process.returncode}"
         with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) == 0:
-                return
-        time.sleep(0.02)
-    raise RuntimeError(f"nginx is not listening on port {port} (exit status {process.poll()})")
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    until(is_listening, f"nginx listens on port {port}", timeout_s=_START_TIMEOUT_S)

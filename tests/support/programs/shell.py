@@ -16,7 +16,6 @@ import shutil
 import signal
 import subprocess
 import sysconfig
-import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +25,7 @@ import httpx
 import pytest
 from _pytest.mark import ParameterSet
 
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 T = TypeVar("T")
@@ -121,14 +121,17 @@ class Running:
 
     def until(self, found: Callable[[], T | None], what: str) -> T:
         """Return the first truthy result of ``found``. Fail on process exit or timeout."""
-        deadline = time.monotonic() + DEADLINE_S
-        while True:
-            is_over = self.has_ended or time.monotonic() > deadline
-            if value := found():
-                return value
-            if is_over:
-                pytest.fail(f"{self.command}: expected {what}, but the output was: {self.shown()}")
-            time.sleep(0.02)
+
+        def describe() -> str:
+            return f"{self.command}: expected {what}, but the output was: {self.shown()}"
+
+        def attempt() -> T | None:
+            had_ended = self.has_ended
+            value = found()
+            assert value or not had_ended, describe()
+            return value
+
+        return until(attempt, describe, timeout_s=DEADLINE_S, interval_s=0.02)
 
     def ended(self, seconds: float = DEADLINE_S) -> Result:
         """Wait for the command to exit."""

@@ -1,45 +1,26 @@
 """Run `sprawl` with fake components to test exit statuses, errors and signals."""
 
 import json
-import os
 import re
 import signal
-import subprocess
-import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
+from tests.support.nodes.launcher import Launcher, Running, until_serving
 from tests.support.ports import free_ports
 
 FAKE_SPRAWL = Path(__file__).parents[1] / "node/fake_sprawl.py"
-Running = subprocess.Popen[str]
 # A process that takes longer than this is considered hung.
 DEADLINE_S = 60
 
 
-class Command:
-    """Starts `sprawl` processes in a fresh directory and stops them afterwards."""
+class Command(Launcher):
+    """Starts `sprawl` with fake components."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._running: list[Running] = []
-
-    def start(self, *argv: str, **environment: str) -> Running:
-        kept = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
-        process = subprocess.Popen(
-            [sys.executable, str(FAKE_SPRAWL), *argv],
-            cwd=self._directory,
-            env=kept | environment,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
-        self._running.append(process)
-        return process
+        super().__init__(directory, str(FAKE_SPRAWL))
 
     def node(self, *argv: str, **environment: str) -> tuple[Running, list[int]]:
         """Start a node on free cluster, HTTP and health ports, and wait until it responds."""
@@ -52,26 +33,7 @@ class Command:
         return process, ports
 
     def wait_until_serving(self, process: Running, port: int) -> None:
-        deadline = time.monotonic() + DEADLINE_S
-        while process.poll() is None and time.monotonic() < deadline:
-            try:
-                with urlopen(f"http://127.0.0.1:{port}/status", timeout=10) as response:
-                    assert json.load(response)["http_port"] == port
-                    return
-            except OSError:
-                time.sleep(0.02)
-        pytest.fail(f"no answer on port {port}; status {process.poll()}")
-
-    def run(self, *argv: str, **environment: str) -> tuple[int, str, str]:
-        process = self.start(*argv, **environment)
-        out, err = process.communicate(timeout=DEADLINE_S)
-        return process.returncode, out, err
-
-    def close(self) -> None:
-        for process in self._running:
-            if process.poll() is None:
-                process.kill()
-            process.communicate()
+        assert until_serving(process, port, "/status")["http_port"] == port
 
 
 @pytest.fixture

@@ -15,16 +15,22 @@ from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import ColdWant
 from sprawl.log.tiering_source import TieringSource
 from sprawl.worker.host import Worker
+from tests.support.polling import async_until
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.tiering import new_cloud_tier
 
 
 async def _until(storage: Storage, is_reached: Callable[[], bool]) -> None:
     """Drive the disk writer, as the node's listener does, until the condition holds."""
-    while not is_reached():
+
+    def step() -> bool:
+        if is_reached():
+            return True
         storage.engine.end_tick(storage.now_ns)
         storage.tier.committer.wake()
-        await asyncio.sleep(0.01)
+        return False
+
+    await async_until(step, timeout_s=300, interval_s=0.01)
 
 
 @pytest.mark.parametrize("kind", ["folder"])

@@ -5,6 +5,7 @@ import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -20,6 +21,7 @@ from sprawl.cloud.tier import CloudTier, Membership
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.replica_storage import ReplicaStorage
 from sprawl.worker.host import Worker
+from tests.support.polling import async_until
 from tests.support.storage.copies import said
 from tests.support.storage.local import Storage
 from tests.unit.cloud.stores import new_store
@@ -90,10 +92,7 @@ async def write(storage: Storage) -> None:
         await asyncio.sleep(0.005)
 
 
-async def until(is_reached: Callable[[], bool]) -> None:
-    async with asyncio.timeout(30):
-        while not is_reached():
-            await asyncio.sleep(0.005)
+until = partial(async_until, timeout_s=30)
 
 
 def is_uploaded(storage: Storage, topic: str) -> bool:

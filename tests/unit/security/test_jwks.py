@@ -12,6 +12,7 @@ from sprawl.clock import SystemClock
 from sprawl.security.jwks import KeySet, parse_keys
 from sprawl.security.jwks_source import DOCUMENT_BYTES_MAX, check_url, fetch_jwks
 from sprawl.security.jwt_verifier import JwtVerifier
+from tests.support.polling import async_until
 from tests.support.security.issuer import Issuer
 from tests.support.security.tls import Authority
 
@@ -28,17 +29,11 @@ async def verifying(issuer, folder, interval_s_min=0.01, **options):
     key_set = KeySet(fetch, folder / "keys", interval_s_min=interval_s_min, **options)
     task = asyncio.create_task(key_set.run(lambda: None))
     try:
-        await until(key_set.first_fetch_done.is_set)
+        await async_until(key_set.first_fetch_done.is_set)
         yield JwtVerifier(issuer.url, "sprawl", key_set, SystemClock()).verify
         assert not task.done()
     finally:
         task.cancel()
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 async def test_a_new_key_is_fetched_while_known_keys_keep_working(issuer, tmp_path):
@@ -46,10 +41,10 @@ async def test_a_new_key_is_fetched_while_known_keys_keep_working(issuer, tmp_pa
         issuer.responsive.clear()
         issuer.add_key("next")
         assert verify(issuer.sign("next")) is None
-        await until(lambda: issuer.fetches >= 2)
+        await async_until(lambda: issuer.fetches >= 2)
         assert verify(issuer.sign())
         issuer.responsive.set()
-        await until(lambda: verify(issuer.sign("next")))
+        await async_until(lambda: verify(issuer.sign("next")))
 
 
 async def test_the_periodic_fetch_drops_withdrawn_keys(issuer, tmp_path):
@@ -57,7 +52,7 @@ async def test_the_periodic_fetch_drops_withdrawn_keys(issuer, tmp_path):
         token = issuer.sign()
         assert verify(token)
         issuer.add_key("first")
-        await until(lambda: verify(token) is None)
+        await async_until(lambda: verify(token) is None)
 
 
 async def test_unknown_keys_cause_no_fetch_within_the_interval(issuer, tmp_path, caplog):
@@ -84,13 +79,13 @@ async def test_keys_survive_a_restart_during_an_outage(
     async with verifying(issuer, tmp_path):
         issuer.override = status, body
     async with verifying(issuer, tmp_path) as verify:
-        await until(lambda: issuer.fetches > 3)
+        await async_until(lambda: issuer.fetches > 3)
         token = issuer.sign()
         assert verify(token)
         assert caplog.text.count(cause) == 1
         issuer.add_key("first")
         issuer.override = None
-        await until(lambda: verify(token) is None)
+        await async_until(lambda: verify(token) is None)
 
 
 async def test_the_certificate_of_the_issuer_is_verified(tmp_path, monkeypatch):

@@ -3,8 +3,9 @@
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -16,6 +17,7 @@ from sprawl.cluster.gossip import LAN, LOCAL, Gossip, Member
 from sprawl.cluster.gossip.messages import encoded_state
 from sprawl.errors import Unavailable
 from sprawl.security import KeyRing, LocalAddresses
+from tests.support.polling import async_until
 from tests.support.ports import free_ports
 
 SECRET = KeyRing([b"a secret of this test"])
@@ -96,14 +98,7 @@ def seed(driver: Gossip) -> tuple[str]:
     return (f"localhost:{driver.me.address[1]}",)
 
 
-async def until(is_met: Callable[[], object], timeout_s: float = 20) -> float:
-    """Wait for a condition and return the elapsed seconds."""
-    loop = asyncio.get_running_loop()
-    begin = loop.time()
-    async with asyncio.timeout(timeout_s):
-        while not is_met():
-            await asyncio.sleep(0.005)
-    return loop.time() - begin
+until = partial(async_until, timeout_s=20)
 
 
 def alive(driver: Gossip) -> list[str]:
