@@ -44,7 +44,7 @@ fn header_dict<'py>(py: Python<'py>, header: &Header) -> PyResult<Bound<'py, PyD
     dict.set_item("oldest_ns", header.oldest_ns)?;
     dict.set_item("newest_ns", header.newest_ns)?;
     dict.set_item("bloom_bytes", header.bloom_bytes)?;
-    dict.set_item("pieces", PyTuple::new(py, header.pieces)?)?;
+    dict.set_item("pieces", PyTuple::new(py, header.value_counts)?)?;
     Ok(dict)
 }
 
@@ -282,7 +282,7 @@ type PyState<'py> = (Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>);
 
 #[pyfunction]
 fn snapshot_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
-    let states = disk::snapshot_entries(&value).map_err(corrupt)?;
+    let states = disk::state_entries(&value).map_err(corrupt)?;
     Ok(states
         .into_iter()
         .map(|(key, state)| (PyBytes::new(py, key), state.map(|state| PyBytes::new(py, state))))
@@ -292,7 +292,7 @@ fn snapshot_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
 #[pyfunction]
 fn snapshot_pack(states: Vec<(View, Option<View>)>) -> PyResult<Vec<Slice>> {
     let states = states.iter().map(|(key, state)| (&**key, state.as_deref()));
-    let values = disk::snapshot_pack(states).map_err(corrupt)?;
+    let values = disk::state_pack(states).map_err(corrupt)?;
     Ok(values.into_iter().map(|inner| Slice { inner }).collect())
 }
 

@@ -16,10 +16,10 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use sprawl_core::disk::{self, PartitionEntries, PartitionEntry, SlotEntries};
 use sprawl_core::edge::admission::{Address, Admission};
-use sprawl_core::edge::encode::Form;
-use sprawl_core::edge::fetch::Fetch;
-use sprawl_core::edge::latency::Publishes;
-use sprawl_core::edge::lookup::Lookup;
+use sprawl_core::edge::read::encode::Form;
+use sprawl_core::edge::read::query::Fetch;
+use sprawl_core::edge::stats::Publishes;
+use sprawl_core::edge::Lookup;
 use sprawl_core::edge::{Edge, PendingRead, PublishOptions};
 use sprawl_core::http::response;
 use sprawl_core::ids;
@@ -411,7 +411,7 @@ impl Engine {
     }
 
     fn restore_topics(&self, value: View) -> PyResult<()> {
-        let entries = disk::snapshot_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = disk::state_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
         let mut inner = self.lock();
         for (key, state) in entries {
             let Some(state) = state.filter(|_| TopicRecord::has_key(key)) else { continue };

@@ -4,7 +4,7 @@ use crate::partition_info::partition_info;
 use crate::reader::{want_tuple, WantTuple};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use sprawl_core::edge::page::Want;
+use sprawl_core::edge::read::page::Want;
 use sprawl_core::log::remote::Offsets;
 use sprawl_core::log::{Log, Place};
 

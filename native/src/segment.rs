@@ -49,12 +49,15 @@ pub fn from_range(range: PyRange) -> PartitionRange {
     }
 }
 
-type PyPieces<'py> = Vec<Bound<'py, PyBytes>>;
+type PyParts<'py> = Vec<Bound<'py, PyBytes>>;
 type PyTopic = (u64, Option<String>, Vec<(i64, u64)>);
 type PySegments<'py> = (Vec<PyCover>, Vec<(Bound<'py, PyBytes>, Bound<'py, PyBytes>)>);
 
 fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
-    topics.iter().map(|(id, name, lifetimes)| Topic { id: *id, name: name.as_deref(), lifetimes }).collect()
+    topics
+        .iter()
+        .map(|(id, name, ttl_history)| Topic { id: *id, name: name.as_deref(), ttl_history })
+        .collect()
 }
 
 #[pyfunction]
@@ -176,10 +179,10 @@ impl SegmentManifest {
         index.map_or_else(Vec::new, |index| self.inner.spans(index).iter().map(to_range).collect())
     }
 
-    fn slots<'py>(&self, py: Python<'py>, bytes_max: usize) -> PyResult<Vec<(u16, PyPieces<'py>)>> {
+    fn slots<'py>(&self, py: Python<'py>, bytes_max: usize) -> PyResult<Vec<(u16, PyParts<'py>)>> {
         let slots = py.detach(|| self.inner.slots(bytes_max)).map_err(refused)?;
-        let to_py = |pieces: Vec<Vec<u8>>| pieces.iter().map(|piece| PyBytes::new(py, piece)).collect();
-        Ok(slots.into_iter().map(|(slot, pieces)| (slot, to_py(pieces))).collect())
+        let to_py = |parts: Vec<Vec<u8>>| parts.iter().map(|part| PyBytes::new(py, part)).collect();
+        Ok(slots.into_iter().map(|(slot, parts)| (slot, to_py(parts))).collect())
     }
 
     fn empty_part(&self, slot: u16) -> Vec<u8> {

@@ -10,8 +10,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 pub struct Shared {
     /// `None` if the read skipped every record it scanned.
     pub bytes: Option<Py<PyBytes>>,
-    pub after: edge::reader::Reader,
-    pub pulled: edge::reader::Pulled,
+    pub after: edge::read::reader::Reader,
+    pub pulled: edge::read::reader::Pulled,
 }
 
 pub struct Inner {

@@ -13,9 +13,9 @@ use sprawl_core::delivery::subscription::{
     self as core, AckAction, AckError, Counts, KeyReport, Place, PullRequest, Pulled, RecordKind, Unsaved,
 };
 use sprawl_core::disk::SlotBits;
-use sprawl_core::edge::encode::Form;
-use sprawl_core::edge::fetch::{self, From};
-use sprawl_core::edge::reader::Filter;
+use sprawl_core::edge::read::encode::Form;
+use sprawl_core::edge::read::query::{self, From};
+use sprawl_core::edge::read::reader::Filter;
 use sprawl_core::edge::Edge;
 use sprawl_core::envelope::COORDINATOR_SLOT;
 use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
@@ -302,7 +302,7 @@ impl Subscription {
     }
 
     fn seek(&self, start: &str, now_ns: i64) -> PyResult<()> {
-        let start = fetch::from(start, now_ns).map_err(to_py)?;
+        let start = query::from(start, now_ns).map_err(to_py)?;
         let mut inner = self.engine.get().lock();
         let (log, subscription) = (&mut inner.edge.log, &mut self.lock().subscription);
         let done = match start {

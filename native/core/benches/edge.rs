@@ -5,8 +5,8 @@ mod common;
 
 use common::NOW;
 use criterion::{criterion_group, criterion_main, Criterion, Throughput};
-use sprawl_core::edge::encode::Form;
-use sprawl_core::edge::fetch::Fetch;
+use sprawl_core::edge::read::encode::Form;
+use sprawl_core::edge::read::query::Fetch;
 use sprawl_core::edge::Connection;
 
 fn publishes(c: &mut Criterion) {

@@ -65,7 +65,7 @@ fn main() {
     let topics: Vec<Topic<'_>> = names
         .iter()
         .enumerate()
-        .map(|(id, name)| Topic { id: id as u64, name: Some(name), lifetimes: &[] })
+        .map(|(id, name)| Topic { id: id as u64, name: Some(name), ttl_history: &[] })
         .collect();
     println!(
         "{messages} messages of {value_bytes} bytes in batches of {batch_count}, {} bytes of log",

@@ -44,7 +44,7 @@ pub struct Entry {
     pub topic_id: u64,
     /// The partition.
     pub partition: u16,
-    /// The stamp that detects a restore (`edge/divergence.rs`). Older cursors have the leader epoch
+    /// The stamp that detects a restore (`edge/read/divergence.rs`). Older cursors have the leader epoch
     /// here.
     pub epoch: u32,
     /// Offset to read next.

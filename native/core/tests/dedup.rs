@@ -245,7 +245,7 @@ impl Node {
         }
         self.log = empty(end);
         self.each(4, |log, _, value| {
-            for (key, state) in disk::snapshot_entries(value).unwrap() {
+            for (key, state) in disk::state_entries(value).unwrap() {
                 log.restore_topic(&TopicRecord::decode(key, state.unwrap()).unwrap());
             }
         });

@@ -344,7 +344,7 @@ impl Node {
             .iter()
             .zip(NAMES)
             .zip(&lifetimes)
-            .map(|((&id, name), lifetimes)| Topic { id, name: Some(name), lifetimes })
+            .map(|((&id, name), ttl_history)| Topic { id, name: Some(name), ttl_history })
             .collect();
         let built = segment::build(
             &[bytes],
@@ -571,7 +571,7 @@ fn cold_range(range: &PartitionRange) -> ColdRange {
 fn states_of(window: &disk::Window) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> + '_ {
     let values = window.pairs.iter().filter(|pair| pair.key[8] == 4);
     values.flat_map(|pair| {
-        let entries = disk::snapshot_entries(&pair.value).unwrap();
+        let entries = disk::state_entries(&pair.value).unwrap();
         let owned = |(key, state): (&[u8], Option<&[u8]>)| (key.to_vec(), state.map(<[u8]>::to_vec));
         entries.into_iter().map(owned).collect::<Vec<_>>()
     })

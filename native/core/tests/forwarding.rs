@@ -2,7 +2,7 @@
 
 use sprawl_core::batch::{Builder, Producer, Record};
 use sprawl_core::cursor::{self, Entry};
-use sprawl_core::edge::encode::{write_frame, write_label};
+use sprawl_core::edge::read::encode::{write_frame, write_label};
 use sprawl_core::edge::{Connection, Edge, Step};
 use sprawl_core::ids::{slot_of, slot_of_topic_id, MessageId, Position};
 use sprawl_core::limits::{

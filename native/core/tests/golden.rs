@@ -99,10 +99,10 @@ fn values_of_the_disk_tier_are_fixed() {
     let run = vec![b'x'; number(&source["x"])];
     let (before, after) = (bytes(&source["before"]), bytes(&source["after"]));
     let (parts, first) = ([&before[..], &run, &after], number::<u64>(&source["first_lsn"]));
-    let pieces = disk::cut(first, &parts).unwrap();
+    let value_counts = disk::cut(first, &parts).unwrap();
     let stated = golden["log"].as_array().unwrap();
-    assert_eq!(pieces.len(), stated.len());
-    for (piece, stated) in pieces.iter().zip(stated) {
+    assert_eq!(value_counts.len(), stated.len());
+    for (piece, stated) in value_counts.iter().zip(stated) {
         assert_eq!((&piece.key, &piece.value[..16]), (&bytes(&stated[0]), &bytes(&stated[1])[..]));
         assert_eq!(piece.value.len(), number::<usize>(&stated[2]));
     }
@@ -113,8 +113,8 @@ fn values_of_the_disk_tier_are_fixed() {
         assert_eq!((&pair.key, &pair.value[..]), (&bytes(&stated[0]), &bytes(&stated[1])[..]));
         disk::check_value(&pair.key, &pair.value).unwrap();
     }
-    let pieces = window.header.pieces;
-    assert!(pieces.iter().all(|count| *count > 0), "a section is not covered: {pieces:?}");
+    let value_counts = window.header.value_counts;
+    assert!(value_counts.iter().all(|count| *count > 0), "a section is not covered: {value_counts:?}");
     let mut header = bytes(&stated[0][1]);
     for version in [1, 2, 4] {
         header[0] = version;

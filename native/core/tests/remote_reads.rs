@@ -1,6 +1,6 @@
 //! Reads of a topic whose partition 1 is stored only on another node.
 
-use sprawl_core::edge::page::Page;
+use sprawl_core::edge::read::page::Page;
 use sprawl_core::edge::{Connection, Edge, PendingRead, Progress, Step};
 use sprawl_core::ids::slot_of;
 use sprawl_core::limits::SLOTS_COUNT;

@@ -13,9 +13,9 @@ use sprawl_core::delivery::ack_id::AckKeys;
 use sprawl_core::delivery::progress::Policy;
 use sprawl_core::delivery::subscription::{PullRequest, Subscription};
 use sprawl_core::disk;
-use sprawl_core::edge::encode::Form;
-use sprawl_core::edge::encode_cache::EncodeCache;
-use sprawl_core::edge::reader::Filter;
+use sprawl_core::edge::read::encode::Form;
+use sprawl_core::edge::read::encode_cache::EncodeCache;
+use sprawl_core::edge::read::reader::Filter;
 use sprawl_core::edge::time::Clock;
 use sprawl_core::envelope::{
     Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION,
@@ -336,7 +336,7 @@ impl Node {
         self.waiting.clear();
         self.committed.clear();
         self.each(4, |log, _, value| {
-            for (key, state) in disk::snapshot_entries(value).unwrap() {
+            for (key, state) in disk::state_entries(value).unwrap() {
                 if TopicRecord::has_key(key) {
                     log.restore_topic(&TopicRecord::decode(key, state.unwrap()).unwrap());
                 }

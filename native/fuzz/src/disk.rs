@@ -1,7 +1,7 @@
 //! Fuzzes the disk formats: no panics, lookups stay in bounds, and scan events cover the log
 //! without gaps.
 use sprawl_core::disk::{
-    self, bloom_place, check_value, snapshot_entries, Bloom, Event, Fragment, Header, Key, PartitionEntries,
+    self, bloom_place, check_value, state_entries, Bloom, Event, Fragment, Header, Key, PartitionEntries,
     Scan, SlotEntries, Sparse,
 };
 
@@ -32,7 +32,7 @@ fn values(data: &[u8]) {
             }
         }
         let _ = Header::parse(value);
-        if let Ok(states) = snapshot_entries(value) {
+        if let Ok(states) = state_entries(value) {
             assert!(states.len() <= value.len());
         }
         if let Ok(entries) = PartitionEntries::open(value) {

@@ -121,7 +121,7 @@ fn seal(log: &mut Log) {
         let sealed =
             disk::seal(window.first_lsn, &parts, &window.keyed).expect("what a node stored, it seals");
         for pair in sealed.pairs.iter().filter(|pair| pair.key[8] == SNAPSHOT) {
-            for (key, state) in disk::snapshot_entries(&pair.value).expect("our own value") {
+            for (key, state) in disk::state_entries(&pair.value).expect("our own value") {
                 let is_topic = TopicRecord::has_key(key);
                 assert!(!is_topic || TopicRecord::decode(key, state.unwrap_or_default()).is_some());
             }

@@ -1,7 +1,7 @@
 """Describe input that a route accepts but ignores, for the ``Sprawl-Warning`` response header.
 
 The header is a comma-separated list, so a warning never contains a comma. It names the input but
-never its value, which could be a secret. ``native/core/src/edge/warnings.rs`` covers the fast path.
+never its value, which could be a secret. ``native/core/src/edge/request/warnings.rs`` covers the fast path.
 """
 
 import re

@@ -83,14 +83,14 @@ impl Header {
 
     /// Returns whether some offsets in the batch's range have no record.
     #[inline]
-    pub fn is_sparse(&self) -> bool {
+    pub fn is_compacted(&self) -> bool {
         (1..=self.last_offset_delta).contains(&self.records_count)
     }
 
     /// Returns the number of records that the batch had before compaction.
     #[inline]
     pub fn original_count(&self) -> i64 {
-        if self.is_sparse() {
+        if self.is_compacted() {
             i64::from(self.last_offset_delta) + 1
         } else {
             i64::from(self.records_count)

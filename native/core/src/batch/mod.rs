@@ -9,6 +9,7 @@
 
 mod build;
 mod codec;
+mod compact;
 mod copies;
 mod error;
 mod header;
@@ -16,13 +17,13 @@ mod http_limits;
 mod keyed;
 mod record;
 mod reserved;
-mod sparse;
 mod timestamps;
 pub(crate) mod varint;
 mod verify;
 
 pub use build::{Builder, Producer, Record};
 pub use codec::Codec;
+pub use compact::remove_records;
 pub use copies::{is_copy, BROKER_HEADERS_BYTES_MAX};
 pub use error::BatchError;
 pub use header::{stamp, Header, HEADER_LEN};
@@ -33,6 +34,5 @@ pub use reserved::{
     content_type_code, content_type_text, is_reserved, Reserved, CONTENT_TYPE, CONTENT_TYPES,
     IDEMPOTENCY_KEY, TTL,
 };
-pub use sparse::remove_records;
 pub use timestamps::{mark_append_time, with_timestamp};
 pub use verify::{verify, verify_extended, verify_records, verify_with, Verified};

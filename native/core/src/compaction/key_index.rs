@@ -6,7 +6,7 @@
 use super::compact_entry;
 use crate::batch::{self, RecordRef};
 use crate::delay;
-use crate::edge::page::Page;
+use crate::edge::read::page::Page;
 use crate::envelope::Envelope;
 use crate::problem::Problem;
 use hashbrown::HashMap;

@@ -36,7 +36,7 @@ use super::progress::{Policy, Progress, Totals};
 use super::ready_queue::ReadyQueue;
 use super::scope::Scope;
 use crate::credit::Allowance;
-use crate::edge::reader::Filter;
+use crate::edge::read::reader::Filter;
 use crate::log::Log;
 use cold_reads::CloudReader;
 use in_flight::InFlight;

@@ -1,7 +1,7 @@
 //! Integrity check for index values of any section.
 use super::header::Header;
 use super::index::Key;
-use super::{bloom, dedup_index, entries, snapshot, Corruption};
+use super::{bloom, dedup_index, entries, state, Corruption};
 
 /// Checks an index value's framing, checksum and counts, and that it matches its key.
 pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Corruption> {
@@ -16,8 +16,8 @@ pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Corruption> {
             (first.slot, first.sequence) == (slot, sequence)
         }
         Key::Bloom { .. } => bloom::Bloom::open(value).map(|_| true)?,
-        Key::Snapshot { .. } => snapshot::entries(value).map(|_| true)?,
-        Key::Lifetimes { topic_id, partition, first, .. } => {
+        Key::State { .. } => state::entries(value).map(|_| true)?,
+        Key::Expiries { topic_id, partition, first, .. } => {
             let entry = entries::expiry_entries(value)?[0];
             (entry.topic_id, entry.partition, entry.first) == (topic_id, partition, first)
         }

@@ -281,7 +281,8 @@ impl ExpiryEntry {
     /// Appends an entry that expired in 1970 for each run of offsets that compaction removed from a
     /// batch. Statistics and retention then ignore those offsets.
     pub fn push_compacted(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Corruption> {
-        let Some(header) = batch::Header::parse(bytes).ok().flatten().filter(batch::Header::is_sparse) else {
+        let Some(header) = batch::Header::parse(bytes).ok().flatten().filter(batch::Header::is_compacted)
+        else {
             return Ok(());
         };
         let corrupt =
@@ -368,7 +369,7 @@ impl ExpiryEntry {
 
 /// Verifies a value of the TTL index and returns its entries.
 pub fn expiry_entries(value: &[u8]) -> Result<Vec<ExpiryEntry>, Corruption> {
-    let (_, body) = open_sized(value, Section::Lifetimes, EXPIRY_ENTRY_LEN)?;
+    let (_, body) = open_sized(value, Section::Expiries, EXPIRY_ENTRY_LEN)?;
     Ok(body.chunks_exact(EXPIRY_ENTRY_LEN).map(ExpiryEntry::read).collect())
 }
 

@@ -30,7 +30,7 @@ pub struct Header {
     /// Bytes of the Bloom filter.
     pub bloom_bytes: u32,
     /// Number of values in each of sections 1 to 7.
-    pub pieces: [u32; SECTIONS_COUNT],
+    pub value_counts: [u32; SECTIONS_COUNT],
 }
 
 impl Header {
@@ -43,7 +43,7 @@ impl Header {
             out[32..40].copy_from_slice(&self.oldest_ns.to_le_bytes());
             out[40..48].copy_from_slice(&self.newest_ns.to_le_bytes());
             out[48..52].copy_from_slice(&self.bloom_bytes.to_le_bytes());
-            for (at, count) in self.pieces.iter().enumerate() {
+            for (at, count) in self.value_counts.iter().enumerate() {
                 out[HEADER_VALUE_COUNTS_AT + 4 * at..][..4].copy_from_slice(&count.to_le_bytes());
             }
         })
@@ -63,7 +63,7 @@ impl Header {
             oldest_ns: i64_at(body, 32),
             newest_ns: i64_at(body, 40),
             bloom_bytes: u32_at(body, 48),
-            pieces: std::array::from_fn(|at| u32_at(body, HEADER_VALUE_COUNTS_AT + 4 * at)),
+            value_counts: std::array::from_fn(|at| u32_at(body, HEADER_VALUE_COUNTS_AT + 4 * at)),
         };
         let covered = header.end_lsn.checked_sub(header.first_lsn);
         let holds = body.len() == HEADER_BODY_LEN
@@ -71,7 +71,7 @@ impl Header {
             && header.oldest_ns <= header.newest_ns
             && header.bloom_bytes as usize % bloom::BLOCK_LEN == 0
             && (header.batches == 0) == (header.bloom_bytes == 0)
-            && header.pieces == header.expected_pieces();
+            && header.value_counts == header.expected_value_counts();
         if !holds {
             return Err(Corruption::new(format!("inconsistent window header: {header:?}")));
         }
@@ -79,16 +79,16 @@ impl Header {
     }
 
     /// Returns the expected value counts. Only sections 1 to 3 can be derived; the rest are copied.
-    pub(super) fn expected_pieces(&self) -> [u32; SECTIONS_COUNT] {
-        let [_, slots, _, rest @ ..] = self.pieces;
-        let [snapshot, lifetimes, keys, producers] = rest;
+    pub(super) fn expected_value_counts(&self) -> [u32; SECTIONS_COUNT] {
+        let [_, slots, _, rest @ ..] = self.value_counts;
+        let [state, expiries, keys, producers] = rest;
         [
             self.batches.div_ceil(entries::PARTITION_ENTRIES_MAX as u64) as u32,
             // Local records have no slot entry.
             slots.min(self.batches.div_ceil(entries::SLOT_ENTRIES_MAX as u64) as u32),
             (self.bloom_bytes as usize).div_ceil(bloom::CHUNK_BYTES_MAX) as u32,
-            snapshot,
-            lifetimes,
+            state,
+            expiries,
             keys,
             producers,
         ]

@@ -1,7 +1,7 @@
 //! Keys of the `index` database, and the checksummed framing that all its values share.
 use super::{field, u32_at, u64_at, Corruption, VERSION};
 use crate::arena::Tail;
-use crate::limits::DISK_VALUE_BYTES_MAX;
+use crate::limits::{DISK_VALUE_BYTES_MAX, KEY_BYTES_MAX, PROGRESS_BYTES_MAX};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -11,6 +11,11 @@ pub(super) const HEAD_LEN: usize = 16;
 pub(super) const BODY_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX - HEAD_LEN;
 /// Format version of the window header. All other values use [`VERSION`].
 const HEADER_VERSION: u8 = 3;
+
+/// Size of the key length and value length that start an entry of the state section.
+pub(super) const STATE_ENTRY_HEAD_LEN: usize = 6;
+/// Size of a value that holds the largest entry of the state section.
+const STATE_VALUE_BYTES_MAX: usize = HEAD_LEN + STATE_ENTRY_HEAD_LEN + KEY_BYTES_MAX + PROGRESS_BYTES_MAX;
 
 /// A section of a window's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,9 +30,9 @@ pub enum Section {
     /// Bloom filter over the window's partitions.
     Bloom = 3,
     /// The latest value of each internal-topic key written in the window.
-    Snapshot = 4,
+    State = 4,
     /// Record TTLs by partition and offset.
-    Lifetimes = 5,
+    Expiries = 5,
     /// Idempotency keys by their hashes.
     Keys = 6,
     /// Batches that carry producer sequence numbers.
@@ -80,15 +85,15 @@ pub enum Key {
         /// Zero-based ordinal within the section.
         number: u16,
     },
-    /// A value of the state snapshot.
-    Snapshot {
+    /// A value of the state section.
+    State {
         /// First LSN of the window.
         window: u64,
         /// Zero-based ordinal within the section.
         number: u16,
     },
     /// A value of the TTL index, keyed by its first entry.
-    Lifetimes {
+    Expiries {
         /// First LSN of the window.
         window: u64,
         /// Topic id of the first entry.
@@ -128,8 +133,8 @@ impl Key {
             Key::Partitions { .. } => Section::Partitions,
             Key::Slots { .. } => Section::Slots,
             Key::Bloom { .. } => Section::Bloom,
-            Key::Snapshot { .. } => Section::Snapshot,
-            Key::Lifetimes { .. } => Section::Lifetimes,
+            Key::State { .. } => Section::State,
+            Key::Expiries { .. } => Section::Expiries,
             Key::Keys { .. } => Section::Keys,
             Key::Producers { .. } => Section::Producers,
         }
@@ -141,8 +146,8 @@ impl Key {
         | Key::Partitions { window, .. }
         | Key::Slots { window, .. }
         | Key::Bloom { window, .. }
-        | Key::Snapshot { window, .. }
-        | Key::Lifetimes { window, .. }
+        | Key::State { window, .. }
+        | Key::Expiries { window, .. }
         | Key::Keys { window, .. }
         | Key::Producers { window, .. }) = *self;
         let mut out = Vec::with_capacity(43);
@@ -151,7 +156,7 @@ impl Key {
         match *self {
             Key::Header { .. } => {}
             Key::Partitions { topic_id, partition, base, .. }
-            | Key::Lifetimes { topic_id, partition, first: base, .. } => {
+            | Key::Expiries { topic_id, partition, first: base, .. } => {
                 out.extend(topic_id.to_be_bytes());
                 out.extend(partition.to_be_bytes());
                 out.extend(base.to_be_bytes());
@@ -166,7 +171,7 @@ impl Key {
                 out.extend(partition.to_be_bytes());
                 out.extend(offset.to_be_bytes());
             }
-            Key::Bloom { number, .. } | Key::Snapshot { number, .. } | Key::Producers { number, .. } => {
+            Key::Bloom { number, .. } | Key::State { number, .. } | Key::Producers { number, .. } => {
                 out.extend(number.to_be_bytes());
             }
         }
@@ -184,9 +189,9 @@ impl Key {
             }
             (19, Some(2)) => Ok(Key::Slots { window: big(0), slot: short(9), sequence: big(11) }),
             (11, Some(3)) => Ok(Key::Bloom { window: big(0), number: short(9) }),
-            (11, Some(4)) => Ok(Key::Snapshot { window: big(0), number: short(9) }),
+            (11, Some(4)) => Ok(Key::State { window: big(0), number: short(9) }),
             (27, Some(5)) => {
-                Ok(Key::Lifetimes { window: big(0), topic_id: big(9), partition: short(17), first: big(19) })
+                Ok(Key::Expiries { window: big(0), topic_id: big(9), partition: short(17), first: big(19) })
             }
             (43, Some(6)) => Ok(Key::Keys {
                 window: big(0),
@@ -222,9 +227,8 @@ pub(super) fn open(value: &[u8], section: Section) -> Result<(usize, &[u8]), Cor
             &head[2..4]
         )));
     }
-    let is_single_state = matches!(section, Section::Snapshot)
-        && u32_at(head, 4) == 1
-        && value.len() <= super::snapshot::VALUE_BYTES_MAX;
+    let is_single_state =
+        matches!(section, Section::State) && u32_at(head, 4) == 1 && value.len() <= STATE_VALUE_BYTES_MAX;
     if value.len() > DISK_VALUE_BYTES_MAX && !is_single_state {
         let length = value.len();
         return Err(corruption(format!("{length} bytes exceed disk_value_bytes_max {DISK_VALUE_BYTES_MAX}")));
@@ -261,7 +265,7 @@ pub(super) fn put(
     body_len: usize,
     fill: impl FnOnce(&mut [u8]),
 ) -> Range<usize> {
-    debug_assert!(body_len <= BODY_BYTES_MAX || (matches!(section, Section::Snapshot) && count == 1));
+    debug_assert!(body_len <= BODY_BYTES_MAX || (matches!(section, Section::State) && count == 1));
     let start = tail.append(HEAD_LEN + body_len, |out| {
         let (head, body) = out.split_at_mut(HEAD_LEN);
         fill(body);

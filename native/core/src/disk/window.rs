@@ -9,7 +9,7 @@ use super::entries::{PartitionEntry, SlotEntry, PARTITION_ENTRIES_MAX, PARTITION
 use super::entries::{SLOT_ENTRIES_MAX, SLOT_ENTRY_LEN};
 use super::header::Header;
 use super::index::{put, Key, Section, HEAD_LEN};
-use super::snapshot::States;
+use super::state::States;
 use super::stream::Stream;
 use super::{bloom, pairs, truncations, Corruption, Pair};
 use crate::arena::Tail;
@@ -155,7 +155,7 @@ struct Builder {
     /// Subscription records from slots other than 0. Older versions wrote some keys there and later
     /// in slot 0, which takes precedence.
     other_slot_states: States,
-    lifetimes: Vec<ExpiryEntry>,
+    expiries: Vec<ExpiryEntry>,
     keys: Vec<KeyEntry>,
     producers: Vec<ProducerEntry>,
     records: u64,
@@ -179,11 +179,11 @@ impl Builder {
         match envelope.kind {
             KIND_BATCH => {
                 if envelope.expiry_ns != 0 {
-                    ExpiryEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.lifetimes)?;
+                    ExpiryEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.expiries)?;
                 }
                 // Only an index that is rebuilt from disk sees compacted batches, and it reads them whole.
                 if bytes.len() == length {
-                    ExpiryEntry::push_compacted(envelope, &bytes[ENVELOPE_LEN..], &mut self.lifetimes)?;
+                    ExpiryEntry::push_compacted(envelope, &bytes[ENVELOPE_LEN..], &mut self.expiries)?;
                 }
                 if may_have_keys {
                     KeyEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.keys)?;
@@ -228,7 +228,7 @@ impl Builder {
     }
 
     fn finish(mut self, first_lsn: u64, end_lsn: u64) -> Result<Window, Corruption> {
-        self.lifetimes.sort_by_key(|entry| (entry.topic_id, entry.partition, entry.first));
+        self.expiries.sort_by_key(|entry| (entry.topic_id, entry.partition, entry.first));
         self.keys.sort_unstable();
         ProducerEntry::keep_newest(&mut self.producers);
         let (by_partition, filter) = self.by_partition()?;
@@ -243,18 +243,18 @@ impl Builder {
             oldest_ns: self.batches.iter().map(|entry| entry.append_ns).min().unwrap_or(0),
             newest_ns: self.batches.iter().map(|entry| entry.append_ns).max().unwrap_or(0),
             bloom_bytes: filter.len() as u32,
-            pieces: [
+            value_counts: [
                 0,
                 self.streams.len().div_ceil(SLOT_ENTRIES_MAX) as u32,
                 0,
                 states.len() as u32,
-                self.lifetimes.len().div_ceil(EXPIRY_ENTRIES_MAX) as u32,
+                self.expiries.len().div_ceil(EXPIRY_ENTRIES_MAX) as u32,
                 self.keys.len().div_ceil(KEY_ENTRIES_MAX) as u32,
                 self.producers.len().div_ceil(PRODUCER_ENTRIES_MAX) as u32,
             ],
         };
-        header.pieces = header.expected_pieces();
-        let numbers = header.pieces[2].max(header.pieces[3]).max(header.pieces[6]);
+        header.value_counts = header.expected_value_counts();
+        let numbers = header.value_counts[2].max(header.value_counts[3]).max(header.value_counts[6]);
         if numbers > u32::from(u16::MAX) {
             return Err(Corruption::new(format!(
                 "window with {numbers} values in one section exceeds the limit of 65535"
@@ -263,10 +263,10 @@ impl Builder {
         let fixed = self.batches.len() * PARTITION_ENTRY_LEN
             + self.streams.len() * SLOT_ENTRY_LEN
             + filter.len()
-            + self.lifetimes.len() * EXPIRY_ENTRY_LEN
+            + self.expiries.len() * EXPIRY_ENTRY_LEN
             + self.keys.len() * KEY_ENTRY_LEN
             + self.producers.len() * PRODUCER_ENTRY_LEN;
-        let heads = (header.pieces.iter().sum::<u32>() - header.pieces[3]) as usize * HEAD_LEN;
+        let heads = (header.value_counts.iter().sum::<u32>() - header.value_counts[3]) as usize * HEAD_LEN;
         let mut tail = Tail::new(Header::VALUE_LEN + fixed + heads + States::bytes(&states));
         let mut placed = vec![(Key::Header { window: first_lsn }.encode(), header.put(&mut tail))];
         for chunk in by_partition.chunks(PARTITION_ENTRIES_MAX) {
@@ -303,13 +303,13 @@ impl Builder {
             placed.push((key.encode(), range));
         }
         for (number, range) in self.states.put_all(&states, &mut tail).into_iter().enumerate() {
-            placed.push((Key::Snapshot { window: first_lsn, number: number as u16 }.encode(), range));
+            placed.push((Key::State { window: first_lsn, number: number as u16 }.encode(), range));
         }
-        for chunk in self.lifetimes.chunks(EXPIRY_ENTRIES_MAX) {
+        for chunk in self.expiries.chunks(EXPIRY_ENTRIES_MAX) {
             let ExpiryEntry { topic_id, partition, first, .. } = chunk[0];
-            let key = Key::Lifetimes { window: first_lsn, topic_id, partition, first };
+            let key = Key::Expiries { window: first_lsn, topic_id, partition, first };
             let size = chunk.len() * EXPIRY_ENTRY_LEN;
-            let range = put(&mut tail, Section::Lifetimes, chunk.len(), size, |out| {
+            let range = put(&mut tail, Section::Expiries, chunk.len(), size, |out| {
                 for (entry, out) in chunk.iter().zip(out.chunks_exact_mut(EXPIRY_ENTRY_LEN)) {
                     entry.write(out);
                 }

@@ -1,20 +1,20 @@
 //! The state of one connection, and the steps that it asks the driver to take.
 
 use super::admission::Address;
-use super::latency::Publishes;
-use super::page::Want;
-use super::proxy::response::ResponseParser;
 use super::proxy::resume::ResumableStream;
 use super::proxy::split::Split;
 use super::proxy::upstream::Upstream;
-use super::publish_options::PublishOptions;
-use super::reader::Reader;
-use super::request::Request;
+use super::read::page::Want;
+use super::read::reader::Reader;
+use super::request::publish_options::PublishOptions;
+use super::request::slow_path::Request;
+use super::request::warnings::Warnings;
 use super::session::{Credential, Denied, Session, Verdict};
-use super::warnings::Warnings;
+use super::stats::Publishes;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
+use crate::http::response_parser::ResponseParser;
 use crate::http::Head;
 use crate::log::Log;
 use crate::problem::Problem;
@@ -409,7 +409,7 @@ impl Connection {
 }
 
 /// The result of trying to serve one request.
-pub(super) enum Served {
+pub(crate) enum Served {
     /// This many input bytes were consumed. Parsing continues.
     Next(usize),
     /// Nothing was consumed: the request needs more input or is blocked.

@@ -4,8 +4,8 @@
 //! fast path, a Python handler or another node produced it. It exists only if origins are
 //! configured. It never changes or rejects a request.
 
-use super::proxy::response::ResponseParser;
 use crate::http::chunked::Decoder;
+use crate::http::response_parser::ResponseParser;
 use crate::http::{head, response, Framing, Known, Method};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -119,7 +119,7 @@ impl Filter {
     pub fn rewrite(&mut self, mut data: &[u8], out: &mut Vec<u8>) {
         while !data.is_empty() {
             let in_head = !self.output.has_begun();
-            // The parser drops interim responses. This one is always written in one piece.
+            // The parser drops interim responses. This one is always written at once.
             if let Some(rest) = data.strip_prefix(response::CONTINUE).filter(|_| in_head) {
                 out.extend_from_slice(response::CONTINUE);
                 data = rest;

@@ -1,6 +1,6 @@
 //! The authentication state of one connection.
 
-use super::request::Request;
+use super::request::slow_path::Request;
 use crate::access::{Denial, Grant};
 use std::sync::Arc;
 

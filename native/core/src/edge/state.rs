@@ -3,13 +3,13 @@
 use super::admission::Admission;
 use super::connection::{Connection, State};
 use super::cors::Origins;
-use super::encode_cache::EncodeCache;
-use super::exchange::Exchange;
-use super::latency::PublishLatency;
 use super::proxy::replica_selection::ReplicaSelector;
+use super::read::encode_cache::EncodeCache;
+use super::request::exchange::Exchange;
+use super::request::warnings::Warnings;
+use super::stats::PublishLatency;
 use super::stats::Stats;
 use super::time::Clock;
-use super::warnings::Warnings;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::{

@@ -1,4 +1,4 @@
-//! Request and byte counters of the edge.
+//! Request and byte counters, and the histogram of publish latency.
 
 /// Monotonic counters of the edge.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,4 +27,56 @@ pub struct Stats {
     pub forwarded_publishes: u64,
     /// Requests that reached the hop limit without arriving at their leader.
     pub misrouted_requests: u64,
+}
+
+const BUCKETS_COUNT: usize = 40;
+
+/// Publishes that started together and complete together.
+#[derive(Clone, Copy, Debug)]
+pub struct Publishes {
+    /// Node time at which they were read.
+    pub started_ns: i64,
+    /// Number of requests.
+    pub count: u64,
+}
+
+/// Nanoseconds from parsing a publish until its response may be sent. It uses the times that the
+/// driver passes in and reads no clock.
+pub struct PublishLatency {
+    /// Bucket `i` counts the durations with `2^(i-1) <= d < 2^i`. The last has no upper bound.
+    pub counts: [u64; BUCKETS_COUNT],
+    /// The sum of all durations.
+    pub sum_ns: u128,
+    in_tick: Vec<Publishes>,
+}
+
+impl Default for PublishLatency {
+    fn default() -> Self {
+        Self { counts: [0; BUCKETS_COUNT], sum_ns: 0, in_tick: Vec::new() }
+    }
+}
+
+impl PublishLatency {
+    /// Records publishes that completed or timed out at `now_ns`.
+    pub fn complete(&mut self, publishes: Publishes, now_ns: i64) {
+        let elapsed_ns = u64::try_from(now_ns - publishes.started_ns).unwrap_or(0);
+        let bucket = (u64::BITS - elapsed_ns.leading_zeros()) as usize;
+        self.counts[bucket.min(BUCKETS_COUNT - 1)] += publishes.count;
+        self.sum_ns += u128::from(elapsed_ns) * u128::from(publishes.count);
+    }
+
+    /// Registers publishes that wait for no commit. They complete when the tick ends.
+    pub fn complete_with_tick(&mut self, publishes: Publishes) {
+        match self.in_tick.last_mut() {
+            Some(last) if last.started_ns == publishes.started_ns => last.count += publishes.count,
+            _ => self.in_tick.push(publishes),
+        }
+    }
+
+    /// Records the publishes of [`PublishLatency::complete_with_tick`].
+    pub fn end_tick(&mut self, now_ns: i64) {
+        while let Some(publishes) = self.in_tick.pop() {
+            self.complete(publishes, now_ns);
+        }
+    }
 }

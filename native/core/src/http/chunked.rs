@@ -17,7 +17,7 @@ pub const TRAILER_BYTES_MAX: usize = 8 * 1024;
 /// The maximum number of hexadecimal digits in a chunk size.
 pub const SIZE_DIGITS_MAX: u8 = 16;
 
-/// The result of decoding one piece of input.
+/// The result of decoding one chunk of input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// Bytes of the input that belong to the body; all of them unless `done`.

@@ -10,6 +10,7 @@ pub mod head;
 pub mod known;
 pub mod query;
 pub mod response;
+pub(crate) mod response_parser;
 
 pub use error::HttpError;
 pub use head::{Framing, Head, Method};

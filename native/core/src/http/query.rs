@@ -44,8 +44,8 @@ fn decode_pair<'a>(name: &'a str, value: &'a str) -> Result<(Cow<'a, str>, Cow<'
 }
 
 fn malformed(what: &str, text: &str) -> Problem {
-    let shown: String = text.chars().take(64).collect();
-    Problem::new(Code::InvalidParameter, format!("{what} is not percent-encoded UTF-8: {shown}"))
+    let excerpt: String = text.chars().take(64).collect();
+    Problem::new(Code::InvalidParameter, format!("{what} is not percent-encoded UTF-8: {excerpt}"))
 }
 
 /// Decodes one segment of a path; `+` stays a plus.

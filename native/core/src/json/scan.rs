@@ -58,7 +58,7 @@ impl<'de> Visitor<'de> for ScalarVisitor {
         Ok(Scalar::Natural(number))
     }
 
-    #[allow(clippy::cast_precision_loss)] // only shown in a message
+    #[allow(clippy::cast_precision_loss)] // only printed in a message
     fn visit_i64<E>(self, number: i64) -> Result<Self::Value, E> {
         Ok(Scalar::Number(number as f64))
     }

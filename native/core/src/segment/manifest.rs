@@ -1,7 +1,7 @@
 //! Segment manifests: the object key, checksums and index of one Parquet file.
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::lifetimes::{self, Run};
+use super::expiry_runs::{self, Run};
 use super::SegmentError;
 
 /// Format version.
@@ -105,7 +105,7 @@ pub struct Manifest {
     /// Partition ranges, sorted by topic id and partition.
     pub partitions: Vec<PartitionRange>,
     /// Encoded expiry runs for each entry of `partitions`. Empty for a single run.
-    pub(super) lifetimes: Vec<Vec<u8>>,
+    pub(super) expiry_runs: Vec<Vec<u8>>,
 }
 
 /// The start position of a cloud read.
@@ -188,8 +188,8 @@ impl Manifest {
         let tables = self.covers.len() * COVER_LEN
             + self.groups.len() * GROUP_LEN
             + self.partitions.len() * PARTITION_LEN
-            + self.lifetimes.iter().map(Vec::len).sum::<usize>();
-        debug_assert_eq!(self.partitions.len(), self.lifetimes.len());
+            + self.expiry_runs.iter().map(Vec::len).sum::<usize>();
+        debug_assert_eq!(self.partitions.len(), self.expiry_runs.len());
         let mut out = Out(Vec::with_capacity(HEAD_LEN + FIXED_LEN + tables + self.key.len()));
         out.0.extend_from_slice(&[VERSION, 0, 0, 0]);
         out.0.extend_from_slice(&[0; HEAD_LEN - 4]);
@@ -221,7 +221,7 @@ impl Manifest {
                 out.u64(value);
             }
         }
-        for (range, lifetimes) in self.partitions.iter().zip(&self.lifetimes) {
+        for (range, expiry_runs) in self.partitions.iter().zip(&self.expiry_runs) {
             for value in [range.topic_id, range.first, range.last, range.row] {
                 out.u64(value);
             }
@@ -232,10 +232,10 @@ impl Manifest {
             out.u32(range.count);
             out.u16(range.partition);
             out.u16(range.slot);
-            out.u32(lifetimes.len() as u32);
+            out.u32(expiry_runs.len() as u32);
         }
-        for lifetimes in &self.lifetimes {
-            out.0.extend_from_slice(lifetimes);
+        for expiry_runs in &self.expiry_runs {
+            out.0.extend_from_slice(expiry_runs);
         }
         out.0.extend_from_slice(self.key.as_bytes());
         let length = out.0.len() as u32;
@@ -278,7 +278,7 @@ impl Manifest {
             partitions.push(partition(&mut body)?);
             lengths.push(body.u32()? as usize);
         }
-        let lifetimes = lengths
+        let expiry_runs = lengths
             .into_iter()
             .map(|length| body.bytes(length).map(<[u8]>::to_vec))
             .collect::<Result<_, _>>()?;
@@ -302,7 +302,7 @@ impl Manifest {
             covers,
             groups,
             partitions,
-            lifetimes,
+            expiry_runs,
         };
         manifest.check()?;
         Ok(manifest)
@@ -341,18 +341,18 @@ impl Manifest {
             }),
             "partition rows",
         )?;
-        let ranges = || self.partitions.iter().zip(&self.lifetimes);
+        let ranges = || self.partitions.iter().zip(&self.expiry_runs);
         is_ordered(
-            ranges().all(|(range, lifetimes)| lifetimes.is_empty() || runs(range, lifetimes).is_some()),
-            "lifetimes",
+            ranges().all(|(range, expiry_runs)| expiry_runs.is_empty() || runs(range, expiry_runs).is_some()),
+            "expiry_runs",
         )
     }
 
     /// Splits `partitions[index]` into ranges that expire in the same second, in offset order.
     #[must_use]
     pub fn spans(&self, index: usize) -> Vec<PartitionRange> {
-        let (range, lifetimes) = (&self.partitions[index], &self.lifetimes[index]);
-        if lifetimes.is_empty() {
+        let (range, expiry_runs) = (&self.partitions[index], &self.expiry_runs[index]);
+        if expiry_runs.is_empty() {
             return vec![*range];
         }
         let mut row = range.row;
@@ -363,7 +363,7 @@ impl Manifest {
             row += u64::from(count);
             span
         };
-        runs(range, lifetimes).expect("the manifest was validated").iter().map(&mut span).collect()
+        runs(range, expiry_runs).expect("the manifest was validated").iter().map(&mut span).collect()
     }
 
     /// Whether the groups hold all rows of a range.
@@ -449,8 +449,8 @@ impl Manifest {
 }
 
 /// Decodes a range's expiry runs. Returns `None` if they do not match its records.
-fn runs(range: &PartitionRange, lifetimes: &[u8]) -> Option<Vec<Run>> {
-    let runs = lifetimes::decode(lifetimes, range.first)?;
+fn runs(range: &PartitionRange, expiry_runs: &[u8]) -> Option<Vec<Run>> {
+    let runs = expiry_runs::decode(expiry_runs, range.first)?;
     let count = runs.iter().map(|run| u64::from(run.records)).sum::<u64>();
     let holds = count == u64::from(range.count) && runs.last()?.end() - 1 == range.last;
     holds.then_some(runs)

@@ -7,7 +7,7 @@
 //! it is decoded.
 
 mod columns;
-mod lifetimes;
+mod expiry_runs;
 mod manifest;
 mod read;
 mod schema;
@@ -20,7 +20,7 @@ mod write;
 pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use read::{page, ColdPage};
 pub use sift::sift;
-pub use slots::SlotPieces;
+pub use slots::SlotParts;
 pub use write::rewrite::{rewrite, ObsoleteOffsets};
 pub use write::{build, build_replicated, Bounds, Segment, Segments, Topic, UploadContext};
 

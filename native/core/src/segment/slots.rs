@@ -1,30 +1,30 @@
-//! Splits a segment's manifest into the per-slot pieces stored in `$sys.manifest`.
+//! Splits a segment's manifest into the per-slot parts stored in `$sys.manifest`.
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use super::lifetimes::{Encoder, Run};
+use super::expiry_runs::{Encoder, Run};
 use super::manifest::{Manifest, PartitionRange, GROUP_LEN, PARTITION_LEN};
 use super::SegmentError;
 
-/// A slot and its encoded manifest pieces.
-pub type SlotPieces = (u16, Vec<Vec<u8>>);
+/// A slot and its encoded manifest parts.
+pub type SlotParts = (u16, Vec<Vec<u8>>);
 
 /// Consecutive rows of one partition, with their row groups and expiry runs.
-struct Part {
+struct RowRange {
     range: PartitionRange,
     groups: RangeInclusive<usize>,
     /// Expiry runs. `None` if the whole range expires together.
-    lifetimes: Option<Encoder>,
+    expiry_runs: Option<Encoder>,
     spans: usize,
 }
 
-impl Part {
-    fn new(span: &PartitionRange, group: usize, has_lifetimes: bool) -> Self {
-        let mut lifetimes = has_lifetimes.then(|| Encoder::new(span.first));
-        if let Some(lifetimes) = &mut lifetimes {
-            lifetimes.put(&run_of(span));
+impl RowRange {
+    fn new(span: &PartitionRange, group: usize, has_expiry_runs: bool) -> Self {
+        let mut expiry_runs = has_expiry_runs.then(|| Encoder::new(span.first));
+        if let Some(expiry_runs) = &mut expiry_runs {
+            expiry_runs.put(&run_of(span));
         }
-        Self { range: *span, groups: group..=group, lifetimes, spans: 1 }
+        Self { range: *span, groups: group..=group, expiry_runs, spans: 1 }
     }
 
     /// Appends `span` if the encoded metadata still fits in `room` bytes, and returns whether it
@@ -32,12 +32,12 @@ impl Part {
     fn extend(&mut self, span: &PartitionRange, group: usize, room: usize) -> bool {
         let groups = *self.groups.start()..=group;
         let mut size = PARTITION_LEN + groups.clone().count() * GROUP_LEN;
-        if let Some(lifetimes) = &mut self.lifetimes {
-            let before = lifetimes.bytes.len();
-            lifetimes.put(&run_of(span));
-            size += lifetimes.bytes.len();
+        if let Some(expiry_runs) = &mut self.expiry_runs {
+            let before = expiry_runs.bytes.len();
+            expiry_runs.put(&run_of(span));
+            size += expiry_runs.bytes.len();
             if size > room {
-                lifetimes.bytes.truncate(before);
+                expiry_runs.bytes.truncate(before);
             }
         }
         if size > room {
@@ -56,8 +56,8 @@ impl Part {
     }
 
     /// Returns the encoded expiry runs, which are empty for a single run.
-    fn into_lifetimes(self) -> Vec<u8> {
-        self.lifetimes.filter(|_| self.spans > 1).map_or_else(Vec::new, |lifetimes| lifetimes.bytes)
+    fn into_expiry_runs(self) -> Vec<u8> {
+        self.expiry_runs.filter(|_| self.spans > 1).map_or_else(Vec::new, |expiry_runs| expiry_runs.bytes)
     }
 }
 
@@ -66,69 +66,67 @@ fn run_of(span: &PartitionRange) -> Run {
     Run { first, records, log_bytes, over_ns }
 }
 
-/// The contents of one manifest piece.
+/// The contents of one manifest part.
 #[derive(Default)]
-struct Piece {
+struct Part {
     partitions: Vec<PartitionRange>,
-    lifetimes: Vec<Vec<u8>>,
+    expiry_runs: Vec<Vec<u8>>,
     groups: BTreeSet<usize>,
 }
 
-impl Piece {
-    /// Returns the encoded size after adding one more part.
-    fn bytes_with(&self, groups: &RangeInclusive<usize>, lifetimes: &[u8]) -> usize {
+impl Part {
+    /// Returns the encoded size after adding one more range.
+    fn bytes_with(&self, groups: &RangeInclusive<usize>, expiry_runs: &[u8]) -> usize {
         let more = groups.clone().filter(|index| !self.groups.contains(index)).count();
-        let kept = self.lifetimes.iter().map(Vec::len).sum::<usize>();
+        let kept = self.expiry_runs.iter().map(Vec::len).sum::<usize>();
         (self.partitions.len() + 1) * PARTITION_LEN
             + (self.groups.len() + more) * GROUP_LEN
             + kept
-            + lifetimes.len()
+            + expiry_runs.len()
     }
 }
 
 impl Manifest {
-    /// Splits the manifest by covered slot into encoded pieces of at most `bytes_max` bytes. A slot
-    /// without partitions gets no pieces. A partition's offsets ascend across pieces.
+    /// Splits the manifest by covered slot into encoded parts of at most `bytes_max` bytes. A slot
+    /// without partitions gets no parts. A partition's offsets ascend across parts.
     ///
     /// # Errors
     /// `bytes_max` is too small for one partition with one row group.
-    pub fn slots(&self, bytes_max: usize) -> Result<Vec<SlotPieces>, SegmentError> {
-        let (groups, partitions, lifetimes) = (Vec::new(), Vec::new(), Vec::new());
-        let bare = Self { groups, partitions, lifetimes, covers: Vec::new(), ..self.clone() };
+    pub fn slots(&self, bytes_max: usize) -> Result<Vec<SlotParts>, SegmentError> {
+        let (groups, partitions, expiry_runs) = (Vec::new(), Vec::new(), Vec::new());
+        let bare = Self { groups, partitions, expiry_runs, covers: Vec::new(), ..self.clone() };
         let fixed = bare.encode().len() + super::manifest::COVER_LEN;
         let room = bytes_max.checked_sub(fixed).filter(|room| *room >= PARTITION_LEN + GROUP_LEN);
         let Some(room) = room else {
-            return Err(SegmentError::new(format!(
-                "{bytes_max} bytes are too few for a piece of a manifest"
-            )));
+            return Err(SegmentError::new(format!("{bytes_max} bytes are too few for a part of a manifest")));
         };
         let mut order: Vec<usize> = (0..self.partitions.len()).collect();
         order.sort_by_key(|&index| self.partitions[index].slot);
         let mut order = order.into_iter().peekable();
         let mut out = Vec::with_capacity(self.covers.len());
         for cover in &self.covers {
-            let (mut done, mut open) = (Vec::new(), Piece::default());
+            let (mut done, mut open) = (Vec::new(), Part::default());
             while let Some(index) = order.next_if(|&index| self.partitions[index].slot == cover.slot) {
-                for part in self.cut(index, room) {
-                    let (range, groups) = (part.range, part.groups.clone());
-                    let lifetimes = part.into_lifetimes();
+                for rows in self.split_range(index, room) {
+                    let (range, groups) = (rows.range, rows.groups.clone());
+                    let expiry_runs = rows.into_expiry_runs();
                     let is_next = open.partitions.last().is_some_and(|last| {
                         (last.topic_id, last.partition) == (range.topic_id, range.partition)
                     });
-                    if is_next || open.bytes_with(&groups, &lifetimes) > room {
+                    if is_next || open.bytes_with(&groups, &expiry_runs) > room {
                         done.push(std::mem::take(&mut open));
                     }
                     open.partitions.push(range);
-                    open.lifetimes.push(lifetimes);
+                    open.expiry_runs.push(expiry_runs);
                     open.groups.extend(groups);
                 }
             }
             done.push(open);
-            done.retain(|piece| !piece.partitions.is_empty());
-            let encoded = |piece: Piece| {
-                let groups = piece.groups.iter().map(|&index| self.groups[index]).collect();
-                let Piece { partitions, lifetimes, .. } = piece;
-                Self { covers: vec![*cover], groups, partitions, lifetimes, ..bare.clone() }.encode()
+            done.retain(|part| !part.partitions.is_empty());
+            let encoded = |part: Part| {
+                let groups = part.groups.iter().map(|&index| self.groups[index]).collect();
+                let Part { partitions, expiry_runs, .. } = part;
+                Self { covers: vec![*cover], groups, partitions, expiry_runs, ..bare.clone() }.encode()
             };
             out.push((cover.slot, done.into_iter().map(encoded).collect()));
         }
@@ -141,35 +139,35 @@ impl Manifest {
         }
     }
 
-    /// Encodes a piece without partitions. It overwrites a piece that a rewritten segment no longer needs.
+    /// Encodes a part without partitions. It overwrites a part that a rewritten segment no longer needs.
     #[must_use]
     pub fn empty_part(&self, slot: u16) -> Vec<u8> {
         let covers = self.covers.iter().copied().filter(|cover| cover.slot == slot).collect();
-        let (groups, partitions, lifetimes) = (Vec::new(), Vec::new(), Vec::new());
-        Self { key: self.key.clone(), covers, groups, partitions, lifetimes, ..*self }.encode()
+        let (groups, partitions, expiry_runs) = (Vec::new(), Vec::new(), Vec::new());
+        Self { key: self.key.clone(), covers, groups, partitions, expiry_runs, ..*self }.encode()
     }
 
-    /// Splits a partition range into parts whose metadata fits in `room` bytes.
-    fn cut(&self, index: usize, room: usize) -> Vec<Part> {
-        let has_lifetimes = !self.lifetimes[index].is_empty();
-        let mut parts: Vec<Part> = Vec::new();
+    /// Splits a partition range into ranges whose metadata fits in `room` bytes.
+    fn split_range(&self, index: usize, room: usize) -> Vec<RowRange> {
+        let has_expiry_runs = !self.expiry_runs[index].is_empty();
+        let mut ranges: Vec<RowRange> = Vec::new();
         for whole in self.spans(index) {
             let end_row = whole.row + u64::from(whole.count);
             let first = self.group_of(whole.row).expect("the manifest was validated");
             let last = self.group_of(end_row - 1).expect("the manifest was validated");
             for group in first..=last {
                 let span = self.inside(&whole, group);
-                if !parts.last_mut().is_some_and(|part| part.extend(&span, group, room)) {
-                    parts.push(Part::new(&span, group, has_lifetimes));
+                if !ranges.last_mut().is_some_and(|rows| rows.extend(&span, group, room)) {
+                    ranges.push(RowRange::new(&span, group, has_expiry_runs));
                 }
             }
         }
         // Runs are rounded up to seconds, so cap them at the range's exact expiry.
         let last_ns = self.partitions[index].last_expiry_ns;
-        for part in parts.iter_mut().filter(|_| last_ns != 0) {
-            part.range.last_expiry_ns = part.range.last_expiry_ns.min(last_ns);
+        for rows in ranges.iter_mut().filter(|_| last_ns != 0) {
+            rows.range.last_expiry_ns = rows.range.last_expiry_ns.min(last_ns);
         }
-        parts
+        ranges
     }
 
     /// Restricts a range to one row group. If it continues, the result ends just before the next

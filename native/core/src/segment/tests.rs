@@ -5,12 +5,12 @@ use sha2::{Digest, Sha256};
 
 use super::*;
 use crate::batch::{self, Builder, Codec, Producer, Record, HEADER_LEN};
-use crate::edge::page::{Page, Want};
+use crate::edge::read::page::{Page, Want};
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION};
 use crate::ids;
 use crate::log::whole_second;
 
-/// Timestamp, key, value, headers, lifetime, content type and idempotency key of a record.
+/// Timestamp, key, value, headers, TTL, content type and idempotency key of a record.
 type Plain = (i64, Option<Vec<u8>>, Option<Vec<u8>>, Headers, Option<u32>, Option<String>, Option<String>);
 
 const DAY_NS: i64 = 86_400 * 1_000_000_000;
@@ -74,7 +74,7 @@ fn records_of(bytes: &[u8]) -> BTreeMap<(u64, u16), Vec<Whole>> {
 }
 
 #[derive(Clone, Debug)]
-struct Piece {
+struct BatchSpec {
     topic: usize,
     partition: u16,
     gap: u64,
@@ -86,7 +86,7 @@ struct Piece {
 }
 
 prop_compose! {
-    fn pieces()(
+    fn any_batch()(
         topic in 0..NAMES.len(),
         partition in 0..3u16,
         gap in prop_oneof![4 => Just(0u64), 1 => 1..9u64],
@@ -105,8 +105,8 @@ prop_compose! {
             proptest::option::of(prop_oneof![Just("text/plain".to_owned()), Just("application/json".to_owned()),
                 "[ -~]{1,20}"]),
         ), 1..6),
-    ) -> Piece {
-        Piece { topic, partition, gap, step_ns, epoch_step, producer, codec, records }
+    ) -> BatchSpec {
+        BatchSpec { topic, partition, gap, step_ns, epoch_step, producer, codec, records }
     }
 }
 
@@ -115,20 +115,20 @@ fn id_of(topic: usize) -> u64 {
 }
 
 /// The bytes of a window.
-fn window(pieces: &[Piece]) -> Vec<u8> {
+fn window(batches: &[BatchSpec]) -> Vec<u8> {
     let (mut out, mut ends, mut sequences) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
     let (mut now_ns, mut epoch) = (1_700_000_000_123_456_789i64, 3);
-    for piece in pieces {
-        now_ns += piece.step_ns;
-        epoch += piece.epoch_step;
-        let slot = ids::slot_of(NAMES[piece.topic].as_bytes(), u32::from(piece.partition));
-        let base: &mut u64 = ends.entry((piece.topic, piece.partition)).or_insert(5);
-        *base += piece.gap;
+    for batch_spec in batches {
+        now_ns += batch_spec.step_ns;
+        epoch += batch_spec.epoch_step;
+        let slot = ids::slot_of(NAMES[batch_spec.topic].as_bytes(), u32::from(batch_spec.partition));
+        let base: &mut u64 = ends.entry((batch_spec.topic, batch_spec.partition)).or_insert(5);
+        *base += batch_spec.gap;
         let sequence: &mut u64 = sequences.entry(slot).or_insert(0);
         let mut builder = Builder::new();
-        let given_s = if piece.topic == 1 && now_ns < 1_700_100_000_000_000_000 { 60 } else { 0 };
+        let given_s = if batch_spec.topic == 1 && now_ns < 1_700_100_000_000_000_000 { 60 } else { 0 };
         let mut first_s = None;
-        for (timestamp_ms, key, value, headers, ttl_s, idempotency_key, content_type) in &piece.records {
+        for (timestamp_ms, key, value, headers, ttl_s, idempotency_key, content_type) in &batch_spec.records {
             let record = Record {
                 timestamp_ms: *timestamp_ms,
                 key: key.as_deref(),
@@ -146,15 +146,15 @@ fn window(pieces: &[Piece]) -> Vec<u8> {
             }
         }
         let mut batch = Vec::new();
-        let producer = piece.producer.map(Producer::from);
-        builder.compress_into(piece.codec, &mut batch, *base as i64, epoch as i32, producer).unwrap();
+        let producer = batch_spec.producer.map(Producer::from);
+        builder.compress_into(batch_spec.codec, &mut batch, *base as i64, epoch as i32, producer).unwrap();
         let envelope = Envelope {
             kind: KIND_BATCH,
             slot,
             epoch,
-            partition: piece.partition,
+            partition: batch_spec.partition,
             sequence: *sequence,
-            topic_id: id_of(piece.topic),
+            topic_id: id_of(batch_spec.topic),
             append_ns: now_ns,
             expiry_ns: first_s.map_or(0, |ttl_s| now_ns + ttl_s * 1_000_000_000),
             records_count: builder.count(),
@@ -167,12 +167,12 @@ fn window(pieces: &[Piece]) -> Vec<u8> {
 }
 
 fn topics() -> Vec<Topic<'static>> {
-    let lifetimes: &[(i64, u64)] = &[(0, 60), (1_700_100_000_000_000_000, 0)];
+    let ttl_history: &[(i64, u64)] = &[(0, 60), (1_700_100_000_000_000_000, 0)];
     (0..NAMES.len())
         .map(|topic| Topic {
             id: id_of(topic),
             name: Some(NAMES[topic]),
-            lifetimes: if topic == 1 { lifetimes } else { &[] },
+            ttl_history: if topic == 1 { ttl_history } else { &[] },
         })
         .collect()
 }
@@ -187,7 +187,7 @@ fn last_expiry(records: &[&Whole], topic_id: u64) -> i64 {
     let topic = topics.iter().find(|topic| topic.id == topic_id).unwrap();
     let expiry = |record: &&Whole| {
         let default = if record.append_ns < 1_700_100_000_000_000_000 { 60 } else { 0 };
-        let default = if topic.lifetimes.is_empty() { 0 } else { default };
+        let default = if topic.ttl_history.is_empty() { 0 } else { default };
         match record.ttl_s.filter(|ttl| *ttl > 0).map_or(default, i64::from) {
             0 => i64::MAX,
             ttl_s => record.append_ns + ttl_s * 1_000_000_000,
@@ -223,15 +223,15 @@ fn ends_of(manifest: &Manifest, index: usize) -> Vec<(u64, i64)> {
     spans.iter().flat_map(ends).collect()
 }
 
-/// Asserts that the pieces add up to the manifest, and that each has one slot and fits the limit.
-fn assert_pieces(manifest: &Manifest, bytes_max: usize) {
+/// Asserts that the parts add up to the manifest, and that each has one slot and fits the limit.
+fn assert_parts(manifest: &Manifest, bytes_max: usize) {
     let slots = manifest.slots(bytes_max).unwrap();
     assert!(slots.iter().map(|(slot, _)| *slot).eq(manifest.covers.iter().map(|cover| cover.slot)));
     let (mut found, mut ends) = (BTreeMap::<_, Vec<PartitionRange>>::new(), BTreeMap::<_, Vec<_>>::new());
-    for (slot, pieces) in slots {
-        for piece in pieces {
-            assert!(piece.len() <= bytes_max, "{} bytes exceed {bytes_max}", piece.len());
-            let own = Manifest::parse(&piece).unwrap();
+    for (slot, parts) in slots {
+        for part in parts {
+            assert!(part.len() <= bytes_max, "{} bytes exceed {bytes_max}", part.len());
+            let own = Manifest::parse(&part).unwrap();
             assert!(own.covers.iter().map(|cover| cover.slot).eq([slot]));
             assert!(!own.partitions.is_empty() && own.partitions.iter().all(|range| range.slot == slot));
             assert!(own.groups.iter().all(|group| manifest.groups.contains(group)));
@@ -292,7 +292,7 @@ fn assert_expiries(bytes: &[u8], topic: &Topic<'_>) {
     while at < bytes.len() {
         let (envelope, length) = Envelope::check(&bytes[at..]).unwrap().unwrap();
         let default = if envelope.append_ns < 1_700_100_000_000_000_000 { 60 } else { 0 };
-        let default = if topic.lifetimes.is_empty() { 0 } else { default };
+        let default = if topic.ttl_history.is_empty() { 0 } else { default };
         let (mut scratch, mut earliest) = (Vec::new(), 0);
         for record in batch::records(&bytes[at + ENVELOPE_LEN..at + length], &mut scratch).unwrap() {
             let ttl_s = record.unwrap().ttl_s.filter(|ttl| *ttl > 0).map_or(default, i64::from);
@@ -309,10 +309,10 @@ proptest! {
 
     #[test]
     fn records_round_trip(
-        pieces in prop::collection::vec(pieces(), 0..40), bytes_max in prop_oneof![Just(1usize), Just(usize::MAX)],
+        batches in prop::collection::vec(any_batch(), 0..40), bytes_max in prop_oneof![Just(1usize), Just(usize::MAX)],
         is_small: bool,
     ) {
-        let log = window(&pieces);
+        let log = window(&batches);
         let (topics, bounds) = (topics(), if is_small { small() } else { Bounds::default() });
         let segments = build(&[&log], &topics, &bounds).unwrap();
         let expected = records_of(&log);
@@ -327,9 +327,9 @@ proptest! {
 
     #[test]
     fn manifests_match_their_files(
-        pieces in prop::collection::vec(pieces(), 1..40), bytes_max in prop_oneof![Just(340_usize), 340..2_000_usize],
+        batches in prop::collection::vec(any_batch(), 1..40), bytes_max in prop_oneof![Just(340_usize), 340..2_000_usize],
     ) {
-        let log = window(&pieces);
+        let log = window(&batches);
         let segments = build(&[&log], &topics(), &small()).unwrap();
         let expected = records_of(&log);
         let mut counted = BTreeMap::<_, usize>::new();
@@ -355,7 +355,7 @@ proptest! {
                 prop_assert_eq!(ends_of(manifest, index), ends.collect::<Vec<_>>());
                 *counted.entry(place).or_default() += inside.len();
             }
-            assert_pieces(manifest, bytes_max);
+            assert_parts(manifest, bytes_max);
         }
         let logged: BTreeMap<_, u64> = log_bytes_of(&log);
         let mut stated = BTreeMap::<_, u64>::new();
@@ -369,8 +369,8 @@ proptest! {
     }
 
     #[test]
-    fn the_same_window_gives_the_same_bytes(pieces in prop::collection::vec(pieces(), 1..20), cut: prop::sample::Index) {
-        let log = window(&pieces);
+    fn the_same_window_gives_the_same_bytes(batches in prop::collection::vec(any_batch(), 1..20), cut: prop::sample::Index) {
+        let log = window(&batches);
         let (one, two) = log.split_at(cut.index(log.len()));
         let mut topics = topics();
         let a = build(&[&log], &topics, &small()).unwrap();
@@ -389,13 +389,13 @@ proptest! {
     }
 }
 
-fn piece(topic: usize, count: usize) -> Piece {
+fn batch_spec(topic: usize, count: usize) -> BatchSpec {
     let record = |n: usize| {
         let header = (b"h".to_vec(), Some(b"v".to_vec()));
         (1_700_000_000_000 + n as i64, None, Some(vec![n as u8; 30]), vec![header], None, None, None)
     };
     let records = (0..count).map(record).collect();
-    Piece {
+    BatchSpec {
         topic,
         partition: 0,
         gap: 0,
@@ -409,9 +409,9 @@ fn piece(topic: usize, count: usize) -> Piece {
 
 #[test]
 fn a_read_takes_one_range_and_begins_at_its_offset() {
-    let pieces: Vec<Piece> = (0..50).map(|_| piece(0, 10)).collect();
+    let batches: Vec<BatchSpec> = (0..50).map(|_| batch_spec(0, 10)).collect();
     let bounds = Bounds { group_rows: 100, ..Bounds::default() };
-    let log = window(&pieces);
+    let log = window(&batches);
     let segments = build(&[&log], &topics(), &bounds).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     assert_eq!((segments.segments.len(), manifest.groups.len()), (1, 5));
@@ -431,7 +431,7 @@ fn a_read_takes_one_range_and_begins_at_its_offset() {
 
 #[test]
 fn a_read_by_time_begins_with_the_first_record_of_that_time() {
-    let log = window(&(0..20).map(|_| piece(0, 10)).collect::<Vec<_>>());
+    let log = window(&(0..20).map(|_| batch_spec(0, 10)).collect::<Vec<_>>());
     let segments = build(&[&log], &topics(), &Bounds { group_rows: 30, ..Bounds::default() }).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     let since_ns = records_of(&log)[&(id_of(0), 0)][117].append_ns;
@@ -449,7 +449,7 @@ fn a_read_by_time_begins_with_the_first_record_of_that_time() {
 
 #[test]
 fn a_flipped_bit_is_never_read() {
-    let log = window(&[piece(0, 3), piece(2, 3)]);
+    let log = window(&[batch_spec(0, 3), batch_spec(2, 3)]);
     let segments = build(&[&log], &topics(), &Bounds::default()).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     let seek = Seek { topic_id: id_of(2), partition: 0, offset: 0, since_ns: 0 };
@@ -473,23 +473,23 @@ fn a_flipped_bit_is_never_read() {
 }
 
 #[test]
-fn partition_with_many_ttls_splits_into_readable_pieces() {
-    let one = piece(0, 4_000);
+fn partition_with_many_ttls_splits_into_readable_parts() {
+    let one = batch_spec(0, 4_000);
     let records = one.records.into_iter().enumerate().map(|(n, record)| {
         let (timestamp_ms, key, value, headers, _, content_type, idempotency_key) = record;
         let ttl_s = u32::try_from(n * 7919 % 4_001).unwrap();
         (timestamp_ms, key, value, headers, Some(ttl_s), content_type, idempotency_key)
     });
-    let log = window(&[Piece { records: records.collect(), ..one }]);
+    let log = window(&[BatchSpec { records: records.collect(), ..one }]);
     let segments = build(&[&log], &topics(), &Bounds::default()).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     assert_eq!((manifest.groups.len(), manifest.spans(0).len()), (1, 4_000));
-    assert_pieces(manifest, 8_192);
+    assert_parts(manifest, 8_192);
     let slots = manifest.slots(8_192).unwrap();
-    assert!(slots[0].1.len() > 2, "{} pieces", slots[0].1.len());
+    assert!(slots[0].1.len() > 2, "{} parts", slots[0].1.len());
     let (mut found, footer) = (Vec::new(), &data[manifest.footer_at as usize..]);
-    for piece in &slots[0].1 {
-        let own = Manifest::parse(piece).unwrap();
+    for part in &slots[0].1 {
+        let own = Manifest::parse(part).unwrap();
         let seek = Seek { topic_id: id_of(0), partition: 0, offset: own.partitions[0].first, since_ns: 0 };
         let at = own.locate(&seek, 1, 1).unwrap();
         let bytes = &data[at.at as usize..(at.at + at.length) as usize];
@@ -502,7 +502,7 @@ fn partition_with_many_ttls_splits_into_readable_pieces() {
 
 #[test]
 fn purged_topics_are_covered_but_omitted() {
-    let log = window(&[piece(0, 3), piece(1, 3)]);
+    let log = window(&[batch_spec(0, 3), batch_spec(1, 3)]);
     let mut topics = topics();
     topics[0].name = None;
     let segments = build(&[&log], &topics, &Bounds::default()).unwrap();
@@ -518,7 +518,7 @@ fn purged_topics_are_covered_but_omitted() {
 
 #[test]
 fn fully_truncated_topic_need_not_be_listed() {
-    let mut log = window(&[piece(0, 3), piece(1, 3)]);
+    let mut log = window(&[batch_spec(0, 3), batch_spec(1, 3)]);
     let (mut envelope, length) = Envelope::check(&log).unwrap().unwrap();
     let batch = log[ENVELOPE_LEN..length].to_vec();
     envelope.kind = KIND_TRUNCATION;
@@ -530,7 +530,7 @@ fn fully_truncated_topic_need_not_be_listed() {
 
 #[test]
 fn internal_batches_are_covered_but_produce_no_rows() {
-    let mut log = window(&[piece(0, 1)]);
+    let mut log = window(&[batch_spec(0, 1)]);
     let (mut envelope, _) = Envelope::check(&log).unwrap().unwrap();
     let batch = log[ENVELOPE_LEN..].to_vec();
     (envelope.kind, envelope.sequence, envelope.epoch) = (KIND_TOPICS, 7, 9);
@@ -550,7 +550,7 @@ fn internal_batches_are_covered_but_produce_no_rows() {
 
 #[test]
 fn corrupt_window_is_rejected() {
-    let log = window(&[piece(0, 3)]);
+    let log = window(&[batch_spec(0, 3)]);
     for byte in 0..log.len() {
         let mut corrupt = log.clone();
         corrupt[byte] ^= 0x10;
@@ -563,7 +563,7 @@ fn corrupt_window_is_rejected() {
 
 #[test]
 fn files_are_named_after_the_day_and_what_they_cover() {
-    let log = window(&[piece(0, 3), Piece { step_ns: DAY_NS, ..piece(0, 3) }]);
+    let log = window(&[batch_spec(0, 3), BatchSpec { step_ns: DAY_NS, ..batch_spec(0, 3) }]);
     let segments = build(&[&log], &topics(), &Bounds::default()).unwrap();
     let keys: Vec<&str> = segments.segments.iter().map(|segment| &segment.manifest.key[..]).collect();
     let stem = &keys[0][20..52];
@@ -573,8 +573,8 @@ fn files_are_named_after_the_day_and_what_they_cover() {
 
 #[test]
 fn read_skips_a_gap_between_row_groups() {
-    let pieces = [piece(0, 10), Piece { gap: 5, ..piece(0, 10) }];
-    let log = window(&pieces);
+    let batches = [batch_spec(0, 10), BatchSpec { gap: 5, ..batch_spec(0, 10) }];
+    let log = window(&batches);
     let segments = build(&[&log], &topics(), &Bounds { group_rows: 10, ..Bounds::default() }).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     assert_eq!((manifest.groups[0].first, manifest.groups[1].first), (5, 20));
@@ -590,7 +590,7 @@ fn read_skips_a_gap_between_row_groups() {
 
 #[test]
 fn uploaded_sequences_are_omitted() {
-    let log = window(&[piece(0, 3), piece(0, 2), piece(1, 4)]);
+    let log = window(&[batch_spec(0, 3), batch_spec(0, 2), batch_spec(1, 4)]);
     let slots: Vec<u16> = (0..2).map(|name| ids::slot_of(NAMES[name].as_bytes(), 0)).collect();
     let build_of = |covered: &[(u16, u64)], epoch: u64| {
         build_replicated(&[&log], &topics(), &UploadContext { epoch, covered }, &Bounds::default()).unwrap()
@@ -610,7 +610,7 @@ fn uploaded_sequences_are_omitted() {
 
 #[test]
 fn object_keys_differ_between_leader_epochs() {
-    let log = window(&[piece(0, 3)]);
+    let log = window(&[batch_spec(0, 3)]);
     let built = |epoch: u64| {
         let under = UploadContext { epoch, covered: &[] };
         let mut segments = build_replicated(&[&log], &topics(), &under, &Bounds::default()).unwrap().segments;

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::{xxh3_64, Xxh3};
 
 use super::columns::{Rows, Shared};
-use super::lifetimes::{self, Run};
+use super::expiry_runs::{self, Run};
 use super::manifest::{Cover, Group, Manifest, PartitionRange};
 use super::schema::{properties, schema};
 use super::{SegmentError, VERSION};
@@ -39,13 +39,13 @@ pub struct Topic<'a> {
     pub name: Option<&'a str>,
     /// TTL history as ascending (effective from, seconds) pairs, where 0 means no TTL. The first
     /// entry also applies to earlier times.
-    pub lifetimes: &'a [(i64, u64)],
+    pub ttl_history: &'a [(i64, u64)],
 }
 
 impl Topic<'_> {
     fn ttl_s(&self, append_ns: i64) -> u64 {
-        let found = self.lifetimes.iter().rev().find(|(since_ns, _)| *since_ns <= append_ns);
-        found.or(self.lifetimes.first()).map_or(0, |(_, ttl_s)| *ttl_s)
+        let found = self.ttl_history.iter().rev().find(|(since_ns, _)| *since_ns <= append_ns);
+        found.or(self.ttl_history.first()).map_or(0, |(_, ttl_s)| *ttl_s)
     }
 }
 
@@ -274,7 +274,7 @@ struct Open {
     groups: Vec<Group>,
     partitions: Vec<PartitionRange>,
     /// Expiry runs for each entry of `partitions`.
-    lifetimes: Vec<Vec<Run>>,
+    expiry_runs: Vec<Vec<Run>>,
     /// Size of the current batch, and the run that it is attributed to.
     batch: (u64, usize),
     /// Rows added so far, including buffered rows.
@@ -364,8 +364,18 @@ impl Files<'_> {
 impl Open {
     fn new(day: i64) -> Result<Self, SegmentError> {
         let writer = SerializedFileWriter::new(Vec::new(), schema(), properties())?;
-        let (groups, partitions, lifetimes) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(Self { writer, day, groups, partitions, lifetimes, batch: (0, 0), row: 0, first: 0, newest_ns: 0 })
+        let (groups, partitions, expiry_runs) = (Vec::new(), Vec::new(), Vec::new());
+        Ok(Self {
+            writer,
+            day,
+            groups,
+            partitions,
+            expiry_runs,
+            batch: (0, 0),
+            row: 0,
+            first: 0,
+            newest_ns: 0,
+        })
     }
 
     /// Adds a row to its partition's range. Fails with the previous offset if the row is out of
@@ -385,7 +395,7 @@ impl Open {
                 range.last_expiry_ns = if is_for_ever { 0 } else { range.last_expiry_ns.max(expiry_ns) };
             }
             None => {
-                self.lifetimes.push(Vec::new());
+                self.expiry_runs.push(Vec::new());
                 self.partitions.push(PartitionRange {
                     topic_id,
                     first: offset,
@@ -404,15 +414,15 @@ impl Open {
         // Match the disk accounting: no earlier than the batch's first expiry, rounded up to a
         // second.
         let over_ns = if expiry_ns == 0 { 0 } else { whole_second(expiry_ns.max(envelope.expiry_ns)) };
-        self.note_lifetime(Run { first: offset, records: 1, log_bytes, over_ns });
+        self.record_expiry(Run { first: offset, records: 1, log_bytes, over_ns });
         self.row += 1;
         Ok(())
     }
 
     /// Records a row's expiry. A batch's bytes are attributed to its longest-lived record.
-    fn note_lifetime(&mut self, row: Run) {
-        let runs = self.lifetimes.last_mut().expect("the partition was added");
-        lifetimes::push(runs, row);
+    fn record_expiry(&mut self, row: Run) {
+        let runs = self.expiry_runs.last_mut().expect("the partition was added");
+        expiry_runs::push(runs, row);
         let last = runs.len() - 1;
         if row.log_bytes > 0 {
             self.batch = (row.log_bytes, last);
@@ -440,7 +450,7 @@ impl Open {
     }
 
     fn close(self) -> Result<Segment, SegmentError> {
-        let Self { writer, mut groups, partitions, lifetimes, row, .. } = self;
+        let Self { writer, mut groups, partitions, expiry_runs, row, .. } = self;
         let data = writer.into_inner()?;
         let tail = data.len() - FOOTER_TAIL_LEN;
         let footer_len =
@@ -450,10 +460,10 @@ impl Open {
             group.sum = xxh3_64(&data[group.at as usize..(group.at + group.length) as usize]);
         }
         debug_assert!(groups.last().is_none_or(|group| group.at + group.length <= footer_at as u64));
-        let mut ranges: Vec<_> = partitions.into_iter().zip(lifetimes).collect();
+        let mut ranges: Vec<_> = partitions.into_iter().zip(expiry_runs).collect();
         ranges.sort_unstable_by_key(|(range, _)| (range.topic_id, range.partition));
-        let (partitions, lifetimes): (Vec<_>, Vec<_>) =
-            ranges.into_iter().map(|(range, runs)| (range, lifetimes::encode(&runs))).unzip();
+        let (partitions, expiry_runs): (Vec<_>, Vec<_>) =
+            ranges.into_iter().map(|(range, runs)| (range, expiry_runs::encode(&runs))).unzip();
         let manifest = Manifest {
             key: String::new(),
             size: data.len() as u64,
@@ -468,7 +478,7 @@ impl Open {
             covers: Vec::new(),
             groups,
             partitions,
-            lifetimes,
+            expiry_runs,
         };
         Ok(Segment { data, manifest })
     }

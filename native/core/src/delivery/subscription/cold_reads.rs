@@ -3,7 +3,7 @@
 use super::source::Source;
 use crate::delivery::ready_queue::ReadyQueue;
 use crate::delivery::scope::Place;
-use crate::edge::page::{Page, Want};
+use crate::edge::read::page::{Page, Want};
 use crate::log::Log;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

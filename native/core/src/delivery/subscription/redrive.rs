@@ -6,7 +6,7 @@
 use super::source::Source;
 use super::Subscription;
 use crate::batch::RecordRef;
-use crate::edge::reader::Filter;
+use crate::edge::read::reader::Filter;
 use crate::ids::redrive_slot;
 use crate::log::Log;
 

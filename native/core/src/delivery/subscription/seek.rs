@@ -4,7 +4,7 @@ use super::source::{Source, Unwritten};
 use super::types::Position;
 use super::{has_pattern, Subscription};
 use crate::cursor;
-use crate::edge::divergence;
+use crate::edge::read::divergence;
 use crate::ids::topic_id_text;
 use crate::log::{Log, Start};
 use crate::problem::{Code, Problem};

@@ -2,7 +2,7 @@
 
 use crate::delivery::progress::{Cause, Totals};
 use crate::delivery::scope::Place;
-use crate::edge::encode::Form;
+use crate::edge::read::encode::Form;
 
 pub(super) const MS_NS: i64 = 1_000_000;
 

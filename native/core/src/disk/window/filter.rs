@@ -2,14 +2,14 @@
 use super::super::dedup_index::{key_entries, producer_entries, KEY_ENTRY_LEN, PRODUCER_ENTRY_LEN};
 use super::super::entries::{expiry_entries, PartitionEntries, SlotEntries};
 use super::super::index::{put, Key, Section, HEAD_LEN};
-use super::super::{has_slot, snapshot, Corruption, Header, SlotBits};
+use super::super::{has_slot, state, Corruption, Header, SlotBits};
 use super::{Builder, Window};
 use crate::arena::Tail;
 use crate::ids::slot_of_topic_id;
 use crate::limits::SLOTS_COUNT;
 use std::collections::BTreeSet;
 
-/// Key lengths of upload watermarks and manifest pieces, which start with their slot.
+/// Key lengths of upload watermarks and manifest parts, which start with their slot.
 const MANIFEST_KEY_LENS: [usize; 2] = [2, 14];
 
 /// Returns the slot of a topic or manifest record. Other records are not read from old indexes.
@@ -45,8 +45,8 @@ pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Optio
                 builder.streams.extend((0..entries.len()).map(|at| entries.get(at)));
             }
             Section::Bloom => {}
-            Section::Snapshot => {
-                for (key, record) in snapshot::entries(value)? {
+            Section::State => {
+                for (key, record) in state::entries(value)? {
                     if slot_of_record(key).is_some_and(|slot| has_slot(slots, slot)) {
                         has_dropped_records = true;
                     } else {
@@ -54,7 +54,7 @@ pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Optio
                     }
                 }
             }
-            Section::Lifetimes => builder.lifetimes.extend(expiry_entries(value)?),
+            Section::Expiries => builder.expiries.extend(expiry_entries(value)?),
             Section::Keys => builder.keys.extend(key_entries(value)?),
             Section::Producers => builder.producers.extend(producer_entries(value)?),
         }
@@ -64,7 +64,7 @@ pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Optio
         return Ok(None);
     }
     builder.streams.retain(|entry| !has_slot(slots, entry.slot));
-    builder.lifetimes.retain(|entry| !dropped.contains(&(entry.topic_id, entry.partition)));
+    builder.expiries.retain(|entry| !dropped.contains(&(entry.topic_id, entry.partition)));
     builder.keys.retain(|entry| !dropped.contains(&(entry.topic_id, entry.partition)));
     builder.producers.retain(|entry| !dropped.contains(&(entry.topic_id, entry.partition)));
     builder.finish(header.first_lsn, header.end_lsn).map(Some)

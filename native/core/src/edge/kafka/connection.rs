@@ -8,7 +8,7 @@ use super::produce::{self, Caller, Producer};
 use super::wire::{Decoder, Malformed};
 use crate::access::{Denial, Grant};
 use crate::edge::admission::Address;
-use crate::edge::latency::Publishes;
+use crate::edge::stats::Publishes;
 use crate::edge::Edge;
 use crate::limits::{BODY_BYTES_MAX, COLD_BODY_BYTES_MAX, HEAD_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};
 use std::collections::VecDeque;

@@ -1,6 +1,7 @@
-//! The Kafka error codes that native code returns.
+//! The Kafka error codes that native code returns, and the rejection of a produced batch.
 
-use crate::problem::Code;
+use crate::batch::BatchError;
+use crate::problem::{Code, Problem};
 
 /// A Kafka error code, under its name in the protocol specification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,5 +60,49 @@ impl From<Code> for ErrorCode {
             _ if code.retryable() => Self::NotEnoughReplicas,
             _ => Self::InvalidRecord,
         }
+    }
+}
+
+/// Why a produced batch was not appended.
+pub(super) struct Rejection {
+    pub code: ErrorCode,
+    pub message: Option<String>,
+    /// The index of each invalid record, and the reason.
+    pub records: Vec<(i32, String)>,
+    /// Set for backpressure, which delays the request instead of failing it.
+    pub retry_ms: Option<i64>,
+}
+
+impl Rejection {
+    pub fn new(code: ErrorCode, message: String) -> Self {
+        Self { message: Some(message), ..code.into() }
+    }
+
+    pub fn with_records(self, records: Vec<(i32, String)>) -> Self {
+        Self { records, ..self }
+    }
+}
+
+impl From<BatchError> for Rejection {
+    fn from(error: BatchError) -> Self {
+        let records = error.record.map(|index| (index, error.reason.clone()));
+        Self::from(Problem::from(error)).with_records(records.into_iter().collect())
+    }
+}
+
+impl From<ErrorCode> for Rejection {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, message: None, records: Vec::new(), retry_ms: None }
+    }
+}
+
+impl From<Problem> for Rejection {
+    fn from(problem: Problem) -> Self {
+        let retry_ms = match problem.code {
+            Code::DiskBehind | Code::Busy => Some(5),
+            Code::TooManyRequests => Some(100),
+            _ => None,
+        };
+        Self { retry_ms, ..Self::new(problem.code.into(), problem.detail) }
     }
 }

@@ -2,9 +2,9 @@
 
 use super::error::ErrorCode;
 use super::wire::TopicRef;
-use crate::edge::encode::Form;
-use crate::edge::position::{place, Place};
-use crate::edge::reader::{Filter, Reader};
+use crate::edge::read::encode::Form;
+use crate::edge::read::position::{place, Place};
+use crate::edge::read::reader::{Filter, Reader};
 use crate::edge::Edge;
 use crate::{ids, log};
 

@@ -1,11 +1,11 @@
 //! Produce, versions 3 to 13. Batches are verified and appended as the client encoded them.
 
-use super::error::ErrorCode;
+use super::error::{ErrorCode, Rejection};
 use super::partition::{led_partition, resolve_name};
 use super::validation::validate;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic};
 use crate::access::{Denial, Grant};
-use crate::batch::{self, BatchError, Header, Verified};
+use crate::batch::{self, Header, Verified};
 use crate::edge::admission::Address;
 use crate::edge::Edge;
 use crate::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
@@ -87,50 +87,7 @@ pub(super) struct Appended {
     append_time_ms: i64,
 }
 
-pub(super) struct Rejection {
-    code: ErrorCode,
-    message: Option<String>,
-    /// The index of each invalid record, and the reason.
-    records: Vec<(i32, String)>,
-    /// Set for backpressure, which delays the request instead of failing it.
-    retry_ms: Option<i64>,
-}
-
 pub(super) type Outcome = Result<Appended, Rejection>;
-
-impl Rejection {
-    pub fn new(code: ErrorCode, message: String) -> Self {
-        Self { message: Some(message), ..code.into() }
-    }
-
-    pub fn with_records(self, records: Vec<(i32, String)>) -> Self {
-        Self { records, ..self }
-    }
-}
-
-impl From<BatchError> for Rejection {
-    fn from(error: BatchError) -> Self {
-        let records = error.record.map(|index| (index, error.reason.clone()));
-        Self::from(Problem::from(error)).with_records(records.into_iter().collect())
-    }
-}
-
-impl From<ErrorCode> for Rejection {
-    fn from(code: ErrorCode) -> Self {
-        Self { code, message: None, records: Vec::new(), retry_ms: None }
-    }
-}
-
-impl From<Problem> for Rejection {
-    fn from(problem: Problem) -> Self {
-        let retry_ms = match problem.code {
-            Code::DiskBehind | Code::Busy => Some(5),
-            Code::TooManyRequests => Some(100),
-            _ => None,
-        };
-        Self { retry_ms, ..Self::new(problem.code.into(), problem.detail) }
-    }
-}
 
 /// The sender of a connection's requests.
 pub(super) struct Caller {

@@ -1,7 +1,6 @@
 //! Checks a produced batch against its topic's configuration, and names the records that fail.
 
-use super::error::ErrorCode;
-use super::produce::Rejection;
+use super::error::{ErrorCode, Rejection};
 use super::records::records;
 use crate::batch::{RecordRef, Verified};
 use crate::limits::PAYLOAD_BYTES_MAX;

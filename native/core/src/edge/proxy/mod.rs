@@ -1,10 +1,9 @@
 //! Parsers and state machines for requests that another node serves. They do no I/O and do not
-//! depend on the connection; `edge::forward` and `edge::upstream_events` drive them.
+//! depend on the connection; `routing::forward` and `server::upstream_events` drive them.
 
 mod position;
 pub mod replica_selection;
 pub mod request;
-pub mod response;
 pub mod resume;
 pub mod retry;
 pub mod split;

@@ -3,15 +3,15 @@
 //! The client sees one response head, each message of a topic once, and no partial event or frame.
 
 use super::position::StreamPosition;
-use super::response::{header_value, read_head, ParseStatus, ResponseParser};
 use super::retry::{is_pull, resume_request};
 use super::sse::EventProxy;
 use super::websocket::WebSocketProxy;
 use crate::cursor;
-use crate::edge::fetch::Fetch;
-use crate::edge::reader::is_pattern;
-use crate::edge::route::{route, FastRoute};
+use crate::edge::read::query::Fetch;
+use crate::edge::read::reader::is_pattern;
+use crate::edge::request::route::{route, FastRoute};
 use crate::http::head;
+use crate::http::response_parser::{header_value, read_head, ParseStatus, ResponseParser};
 use crate::limits::LEADER_PAUSE_NS;
 
 /// A resumed stream must run this long before another failure restarts the resume timeout.

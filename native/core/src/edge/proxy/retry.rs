@@ -4,10 +4,10 @@
 //! client requested.
 
 use super::request::begin_request;
-use crate::edge::encode::Form;
-use crate::edge::fetch::Fetch;
-use crate::edge::reader::Reader;
-use crate::edge::route::{route, wanted_form, FastRoute};
+use crate::edge::read::encode::Form;
+use crate::edge::read::query::Fetch;
+use crate::edge::read::reader::Reader;
+use crate::edge::request::route::{route, wanted_form, FastRoute};
 use crate::edge::time::Clock;
 use crate::http::head;
 use crate::http::response;

@@ -4,10 +4,10 @@
 //! as rejected, and only its leader reports it as stored.
 
 use super::request::ForwardedRequest;
-use super::response::{read_head, ParseStatus, ResponseParser};
 use crate::edge::stats::Stats;
 use crate::http::chunked::Decoder;
 use crate::http::response::{self, ErrorContext};
+use crate::http::response_parser::{read_head, ParseStatus, ResponseParser};
 use crate::log::{Log, Place};
 use crate::problem::{Code, Outcome, Problem};
 use crate::slots::NO_LEADER;
@@ -191,8 +191,8 @@ impl Split {
             self.sub_requests.len() - 1
         });
         let sub = &mut self.sub_requests[sub];
-        for piece in request {
-            sub.request.extend_from_slice(piece);
+        for chunk in request {
+            sub.request.extend_from_slice(chunk);
         }
         sub.length = sub.request.len();
         sub.items.push(self.results.len());

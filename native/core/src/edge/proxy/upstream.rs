@@ -1,9 +1,9 @@
 //! The requests that one connection has outstanding at one other node.
 
 use super::request::ForwardedRequest;
-use super::response::{ParseStatus, ResponseParser};
 use super::resume::ResumableStream;
 use super::retry;
+use crate::http::response_parser::{ParseStatus, ResponseParser};
 use std::collections::VecDeque;
 
 /// A connection's requests to one other node, and the state of their responses.

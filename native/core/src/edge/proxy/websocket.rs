@@ -6,7 +6,7 @@
 
 use super::position::{StreamPosition, PARTIAL_BYTES_MAX};
 use crate::credit::{Allowance, CREDIT_MAX};
-use crate::edge::encode::{read_label, write_frame};
+use crate::edge::read::encode::{read_label, write_frame};
 use crate::http::response::{write_problem, ErrorContext};
 use crate::json::strip_bom;
 use crate::limits::WRITE_BUFFER_BYTES_MAX;

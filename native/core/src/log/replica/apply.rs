@@ -214,7 +214,7 @@ impl Log {
         self.work.add(envelope.slot, u64::from(envelope.records_count), bytes.len());
         let topic = self.part(handle).topic;
         // Sealing reads only these batches in full, and must index the gaps of a compacted one.
-        if !keys.is_empty() || header.is_sparse() {
+        if !keys.is_empty() || header.is_compacted() {
             self.note_keyed(bytes.len());
         }
         let window_s = self.topics.get(topic).config().dedup_window_s;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use parquet::data_type::ByteArray;
 use sha2::{Digest, Sha256};
 
-use super::{lifetimes, Bounds, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic};
+use super::{expiry_runs, Bounds, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic};
 use crate::compaction::compact_entry;
 use crate::envelope::Envelope;
 use crate::ids::topic_id_text;
@@ -107,20 +107,20 @@ fn for_each_entry(
 /// Carries over the log sizes, on which retention depends. Decoded batches are uncompressed, so
 /// their own sizes would be too high.
 fn keep_log_sizes(old: &Manifest, new: &mut Manifest) {
-    for (range, encoded) in new.partitions.iter_mut().zip(&mut new.lifetimes) {
+    for (range, encoded) in new.partitions.iter_mut().zip(&mut new.expiry_runs) {
         let at = old.find(range.topic_id, range.partition).expect("no partition was added");
         let before = old.partitions[at];
         if before.count == range.count {
             *range = PartitionRange { row: range.row, ..before };
-            encoded.clone_from(&old.lifetimes[at]);
+            encoded.clone_from(&old.expiry_runs[at]);
             continue;
         }
         let record_bytes = (before.log_bytes / u64::from(before.count)).max(1);
-        let mut runs = lifetimes::decode(encoded, range.first).expect("the runs were just encoded");
+        let mut runs = expiry_runs::decode(encoded, range.first).expect("the runs were just encoded");
         for run in &mut runs {
             run.log_bytes = record_bytes * u64::from(run.records);
         }
         range.log_bytes = record_bytes * u64::from(range.count);
-        *encoded = lifetimes::encode(&runs);
+        *encoded = expiry_runs::encode(&runs);
     }
 }

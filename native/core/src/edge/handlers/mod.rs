@@ -1,0 +1,6 @@
+//! Handlers of the fast-path requests that this node serves itself.
+
+pub(super) mod lookup;
+pub(super) mod ndjson;
+pub(super) mod publish;
+pub(super) mod read;

@@ -1,0 +1,764 @@
+//! Publish handlers for raw bodies, JSON batches, NDJSON, binary batches and the legacy `/publish`.
+
+use crate::batch::{self, BatchError, Verified};
+use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
+use crate::edge::admission::Address;
+use crate::edge::read::encode::write_id;
+use crate::edge::request::exchange::Exchange;
+use crate::edge::request::publish_options::{invalid, level, PublishOptions};
+use crate::edge::request::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
+use crate::edge::request::warnings::Warnings;
+use crate::edge::state::Edge;
+use crate::edge::time::parse_whole_seconds;
+use crate::http::known::{is_cloud_event_attribute, record_header_name};
+use crate::http::response::{self, write_number};
+use crate::http::{Head, Known};
+use crate::json::publish::{for_each_message, parse_item, parse_legacy, Item, LegacyPublish};
+use crate::json::{trim_line, write_string};
+use crate::limits;
+use crate::log::durable::Level;
+use crate::log::{BatchReceipt, NewRecord, Options, Receipt};
+use crate::problem::{Code, Problem};
+use std::ops::ControlFlow;
+
+/// The durability that a publish requested, and the level reached when its response is sent.
+#[derive(Clone, Copy)]
+pub struct Durability {
+    requested: Level,
+    reached: Level,
+    /// The replication factor.
+    copies: u8,
+    is_volatile: bool,
+}
+
+impl Durability {
+    pub(crate) fn header(self, out: &mut Vec<u8>) {
+        response::header(
+            out,
+            "Sprawl-Durability",
+            self.reached.name(self.copies, self.is_volatile).as_bytes(),
+        );
+    }
+}
+
+/// Parses `Sprawl-TTL` into seconds.
+fn parse_ttl_header(value: &[u8]) -> Result<u64, Problem> {
+    let max = limits::TTL_S_MAX;
+    let seconds = std::str::from_utf8(value).ok().and_then(parse_whole_seconds);
+    seconds.filter(|seconds| *seconds <= max).ok_or_else(|| {
+        let expected = format!("a whole number of seconds up to {max}, such as 90, 15m or 7d");
+        invalid("Sprawl-TTL", value, &expected)
+    })
+}
+
+/// Converts a TTL in seconds. 0 becomes `None`, the topic's default.
+fn ttl(seconds: Option<u64>) -> Option<u32> {
+    seconds.filter(|s| *s > 0).map(|s| u32::try_from(s).unwrap_or(u32::MAX))
+}
+
+impl Edge {
+    /// Serves `POST /v1/topics/{topic}/messages` with a fully received body.
+    pub(crate) fn post_messages(
+        &mut self,
+        exchange: &Exchange<'_>,
+        topic: &str,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) {
+        self.stats.publish_requests += 1;
+        let content_type = exchange.head.get(Known::ContentType);
+        let done = if let Err(problem) = self.admit(Some(exchange.address), topic, exchange.now_ns) {
+            Err(problem)
+        } else if is_media_type(content_type, BATCH) {
+            self.post_batches(exchange, topic, body, out)
+        } else if is_media_type(content_type, MESSAGES_JSON) {
+            self.post_json(exchange, topic, body, out)
+        } else if is_media_type(content_type, NDJSON) {
+            self.post_lines(exchange, topic, body, out)
+        } else {
+            self.post_raw(exchange, topic, body, out)
+        };
+        if let Err(problem) = done {
+            self.reject(exchange, &problem, out);
+        }
+    }
+
+    /// Returns the durability level of an NDJSON publish, or an error if the topic is not writable.
+    pub(crate) fn lines_level(&mut self, topic: &str, requested: &PublishOptions) -> Result<Level, Problem> {
+        self.check_accepting()?;
+        let index = self.log.publishable(topic.as_bytes())?;
+        let own = index.map_or_else(|| self.log.level_of_new(), |index| self.log.level_of(index));
+        Ok(requested.level.map_or(own, |level| self.log.level_here(level)))
+    }
+
+    /// Applies the held-response budget and the rate limits before a publish is parsed.
+    pub(crate) fn admit(&mut self, from: Option<Address>, topic: &str, now_ns: i64) -> Result<(), Problem> {
+        let admitted = if self.held_responses.is_used_up() {
+            let (held, held_max) = (self.held_responses.used(), limits::HELD_RESPONSES_BYTES_MAX);
+            let detail = format!(
+                "{held} bytes of responses are waiting for a commit, held_answers_bytes_max is {held_max}"
+            );
+            Err(Problem::of_bytes("answers", held_max, detail))
+        } else if let Some(address) = self.rated(from) {
+            let index = self.log.publishable(topic.as_bytes())?;
+            self.admission.check(address, index, now_ns)
+        } else {
+            return Ok(());
+        };
+        self.stats.limited_publishes += u64::from(admitted.is_err());
+        admitted
+    }
+
+    /// Returns the address to charge, or `None` if the publish is not rate-limited.
+    fn rated(&self, from: Option<Address>) -> Option<Address> {
+        from.filter(|address| self.admission.is_on() && *address != Address::NODE)
+    }
+
+    /// Fails if the node is draining or has no quorum.
+    fn check_accepting(&self) -> Result<(), Problem> {
+        if self.is_draining {
+            return Err(draining());
+        }
+        self.check_quorum()
+    }
+
+    /// Fails if the node cannot reach a quorum.
+    pub(crate) fn check_quorum(&self) -> Result<(), Problem> {
+        self.missing_quorum(!self.is_replaceable).map_or(Ok(()), Err)
+    }
+
+    /// Returns the `no_quorum` error, if any. With `is_readable` it adds that reads still work.
+    pub(crate) fn missing_quorum(&self, is_readable: bool) -> Option<Problem> {
+        let why = self.no_quorum.as_deref()?;
+        let reads = if is_readable { "; reads are still served" } else { "" };
+        Some(Problem::new(Code::NoQuorum, format!("{why}{reads}")))
+    }
+
+    /// Runs `publish` on a topic and charges the rate limits. A missing topic is created, and
+    /// removed again if nothing was stored.
+    pub(crate) fn publish_into<T>(
+        &mut self,
+        topic: &str,
+        from: Option<Address>,
+        now_ns: i64,
+        publish: impl FnOnce(&mut Self, u32) -> Result<T, Problem>,
+    ) -> Result<T, Problem> {
+        self.check_accepting()?;
+        if from.is_some() && crate::ids::redrive_slot(topic.as_bytes()).is_some() {
+            return Err(Problem::new(Code::InvalidTopic, format!("topic {topic} is reserved for redrives")));
+        }
+        let before = self.log.topics().known();
+        let index = self.log.topic_to_publish(topic.as_bytes(), now_ns)?;
+        let stored = self.log.counters().records;
+        let done = publish(self, index);
+        if let Some(address) = self.rated(from) {
+            self.admission.count(address, index, self.log.counters().records - stored, now_ns);
+        }
+        if self.log.topics().known() > before {
+            self.log.settle_topic(index, now_ns);
+        }
+        done
+    }
+
+    /// Resolves the requested and reached durability for a publish to `topic`.
+    pub(crate) fn durability(&mut self, topic: u32, requested: Option<Level>, is_async: bool) -> Durability {
+        let requested = requested.unwrap_or_else(|| self.log.level_of(topic));
+        let kept = self.log.level_here(requested);
+        self.log.misses_quorum |= kept != requested;
+        let reached = if is_async { Level::Memory } else { kept };
+        Durability { requested, reached, copies: self.log.copies(), is_volatile: self.log.is_volatile }
+    }
+
+    /// Holds the current response until `requested`, or else the level of `topic`, is reached.
+    pub(crate) fn await_durability(&mut self, topic: u32, requested: Option<Level>) {
+        let reached = self.durability(topic, requested, false).reached;
+        let mark = self.log.mark_of(reached);
+        self.wait_for(mark);
+    }
+
+    fn post_raw(
+        &mut self,
+        exchange: &Exchange<'_>,
+        topic: &str,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), Problem> {
+        let head = exchange.head;
+        let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        if body.len() > limits::PAYLOAD_BYTES_MAX {
+            return Err(payload_too_large(body.len()));
+        }
+        if requested.is_tombstone && !body.is_empty() {
+            let detail = format!("a tombstone has no payload, but the body has {} bytes", body.len());
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
+        let ttl_s = match head.get(Known::SprawlTtl) {
+            Some(value) => ttl(Some(parse_ttl_header(value)?)),
+            None => None,
+        };
+        let mut headers: Vec<(&[u8], &[u8])> = Vec::new();
+        let mut lower: Vec<(String, &[u8])> = Vec::new();
+        if head.has_record_headers {
+            for (name, value) in head.headers() {
+                if let Some(name) = record_header_name(name) {
+                    headers.push((name.as_bytes(), value));
+                } else if is_cloud_event_attribute(name) {
+                    lower.push((name.to_ascii_lowercase(), value));
+                }
+            }
+        }
+        headers.extend(lower.iter().map(|(name, value)| (name.as_bytes(), *value)));
+        for known in [Known::Traceparent, Known::Tracestate] {
+            if let Some(value) = head.get(known) {
+                headers.push((known.name().as_bytes(), value));
+            }
+        }
+        let delays;
+        if head.get(Known::SprawlDelay).is_some() || head.get(Known::SprawlAt).is_some() {
+            delays = delay_values(head);
+            headers.extend(delays.iter().map(|value| (&b""[..], value.as_bytes())));
+        }
+        let idempotency_key = head.get(Known::IdempotencyKey);
+        check_record(head, &headers)?;
+        let record = NewRecord {
+            key: head.get(Known::SprawlKey),
+            value: body,
+            is_tombstone: requested.is_tombstone,
+            headers: &headers,
+            ttl_s,
+            content_type: head.get(Known::ContentType),
+            idempotency_key,
+        };
+        let receipt = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
+            edge.log.check_delay(index, &record, Code::InvalidHeader, exchange.now_ns)?;
+            edge.log.publish(index, &record, &requested.options, exchange.now_ns)
+        })?;
+        let status = if requested.is_async {
+            202
+        } else if receipt.duplicate {
+            200
+        } else {
+            201
+        };
+        let durability = self.durability(receipt.topic, requested.level, requested.is_async);
+        self.begin(exchange, status, "application/json", out);
+        durability.header(out);
+        if receipt.duplicate {
+            out.extend_from_slice(b"Sprawl-Duplicate: true\r\n");
+        }
+        let mark = response::begin_body(out);
+        self.write_receipt(&receipt, durability, out);
+        response::end_body(out, mark);
+        Ok(())
+    }
+
+    fn post_json(
+        &mut self,
+        exchange: &Exchange<'_>,
+        topic: &str,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), Problem> {
+        let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        requested.check_items(exchange.head)?;
+        let mut results = std::mem::take(&mut self.scratch);
+        results.clear();
+        let done = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
+            let durability = edge.durability(index, requested.level, requested.is_async);
+            if requested.is_atomic {
+                edge.publish_atomically(
+                    index,
+                    body,
+                    &requested.options,
+                    durability,
+                    exchange.now_ns,
+                    &mut results,
+                )?;
+                return Ok(durability);
+            }
+            for_each_message(body, |_, item| {
+                if !results.is_empty() {
+                    results.push(b',');
+                }
+                let receipt = item
+                    .and_then(|item| edge.publish_item(index, &item, &requested.options, exchange.now_ns));
+                edge.write_result(receipt.as_ref(), durability, &mut results);
+                ControlFlow::Continue(())
+            })
+            .map(|_| durability)
+        });
+        if let Ok(durability) = done {
+            self.write_results_response(exchange, &requested, durability, &results, out);
+        }
+        self.scratch = results;
+        done.map(|_| ())
+    }
+
+    /// Writes a batch response with one result per item, in order.
+    fn write_results_response(
+        &mut self,
+        exchange: &Exchange<'_>,
+        requested: &PublishOptions,
+        durability: Durability,
+        results: &[u8],
+        out: &mut Vec<u8>,
+    ) {
+        self.begin(exchange, if requested.is_async { 202 } else { 200 }, "application/json", out);
+        durability.header(out);
+        let mark = response::begin_body(out);
+        out.extend_from_slice(b"{\"results\":[");
+        out.extend_from_slice(results);
+        out.extend_from_slice(b"]}");
+        response::end_body(out, mark);
+    }
+
+    /// Validates all messages, then stores them in one partition. Stores nothing on error.
+    fn publish_atomically(
+        &mut self,
+        index: u32,
+        body: &[u8],
+        options: &Options,
+        durability: Durability,
+        now_ns: i64,
+        results: &mut Vec<u8>,
+    ) -> Result<(), Problem> {
+        let mut items: Vec<Item<'_>> = Vec::new();
+        let mut fault = None;
+        for_each_message(body, |_, item| match item {
+            Ok(item) => {
+                items.push(item);
+                ControlFlow::Continue(())
+            }
+            Err(problem) => {
+                fault = Some(problem);
+                ControlFlow::Break(())
+            }
+        })?;
+        if let Some(problem) = fault {
+            return Err(problem);
+        }
+        let headers: Vec<_> = items.iter().map(item_headers).collect();
+        let records: Vec<NewRecord<'_>> =
+            items.iter().zip(&headers).map(|(item, headers)| item_record(item, headers)).collect();
+        for (at, record) in records.iter().enumerate() {
+            self.log
+                .check_delay(index, record, Code::InvalidMember, now_ns)
+                .map_err(|problem| problem.at(format!("/messages/{at}")))?;
+        }
+        let receipts = self.log.publish_all(index, &records, options, now_ns)?;
+        for (at, receipt) in receipts.iter().enumerate() {
+            if at > 0 {
+                results.push(b',');
+            }
+            self.write_receipt(receipt, durability, results);
+        }
+        Ok(())
+    }
+
+    fn publish_item(
+        &mut self,
+        index: u32,
+        item: &Item<'_>,
+        options: &Options,
+        now_ns: i64,
+    ) -> Result<Receipt, Problem> {
+        let headers = item_headers(item);
+        let record = item_record(item, &headers);
+        self.log.check_delay(index, &record, Code::InvalidMember, now_ns)?;
+        self.log.publish(index, &record, options, now_ns)
+    }
+
+    /// Publishes one NDJSON line or WebSocket message and appends its receipt or error to `out`.
+    pub fn publish_line(
+        &mut self,
+        topic: &str,
+        line: &[u8],
+        requested: &PublishOptions,
+        from: Option<Address>,
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) {
+        let receipt =
+            self.admit(from, topic, now_ns).and_then(|()| parse_item(line, true)).and_then(|item| {
+                self.publish_into(topic, from, now_ns, |edge, index| {
+                    edge.publish_item(index, &item, &requested.options, now_ns)
+                })
+            });
+        self.write_outcome(receipt, requested.level, out);
+    }
+
+    /// Publishes a batch with one internal record, such as a dead letter, to the partition of its
+    /// key or idempotency key. Appends the receipt or error as JSON.
+    pub fn publish_record(&mut self, topic: &str, bytes: &[u8], now_ns: i64, out: &mut Vec<u8>) {
+        let receipt = self.publish_into(topic, None, now_ns, |edge, index| {
+            let incomplete = || Problem::new(Code::InvalidBatch, "the batch is incomplete");
+            let mut scratch = Vec::new();
+            let verified = batch::verify_extended(bytes, &mut scratch)?.ok_or_else(incomplete)?;
+            let first = batch::records(bytes, &mut scratch)?.next().ok_or_else(incomplete)??;
+            let keys =
+                NewRecord { key: first.key, idempotency_key: first.idempotency_key, ..NewRecord::default() };
+            let part = edge.log.bound_part(index, &keys, &Options::default())?;
+            let partition = part.map(|part| edge.log.part(part).number.into());
+            let options = Options { partition, ..Options::default() };
+            Ok(edge.log.publish_batch(index, bytes, &verified, &options, now_ns)?.first)
+        });
+        self.write_outcome(receipt, None, out);
+    }
+
+    fn write_outcome(&mut self, result: Result<Receipt, Problem>, level: Option<Level>, out: &mut Vec<u8>) {
+        match result {
+            Ok(receipt) => {
+                let durability = self.durability(receipt.topic, level, false);
+                self.write_receipt(&receipt, durability, out);
+            }
+            Err(problem) => Self::write_problem_item(&problem, out),
+        }
+    }
+
+    /// Publishes a fully received NDJSON body.
+    fn post_lines(
+        &mut self,
+        exchange: &Exchange<'_>,
+        topic: &str,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), Problem> {
+        let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        requested.check_lines(exchange.head)?;
+        let reached = self.lines_level(topic, &requested)?;
+        self.begin(exchange, 200, NDJSON, out);
+        response::header(
+            out,
+            "Sprawl-Durability",
+            reached.name(self.log.copies(), self.log.is_volatile).as_bytes(),
+        );
+        let mark = response::begin_body(out);
+        for line in body.split(|b| *b == b'\n') {
+            let line = trim_line(line);
+            if !line.is_empty() {
+                self.publish_line(topic, line, &requested, Some(exchange.address), exchange.now_ns, out);
+                out.push(b'\n');
+            }
+        }
+        response::end_body(out, mark);
+        Ok(())
+    }
+
+    fn post_batches(
+        &mut self,
+        exchange: &Exchange<'_>,
+        topic: &str,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), Problem> {
+        let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        // A body with several batches gets a result for each of them instead.
+        if let Some(only) = batch::Header::parse(body).ok().flatten().filter(|it| it.length == body.len()) {
+            self.log.check_write_backlog(&only)?;
+        }
+        let mut verified: Vec<Verified> = Vec::new();
+        let (mut at, mut inflated) = (0, 0);
+        while at < body.len() {
+            let batch = self.verify_next(&body[at..], &mut inflated).map_err(|error| at_batch(error, at))?;
+            let Some(batch) = batch else {
+                let left = body.len() - at;
+                let detail = format!("the batch at byte {at} is incomplete after {left} bytes");
+                return Err(Problem::new(Code::InvalidBatch, detail));
+            };
+            at += batch.length;
+            verified.push(batch);
+        }
+        if verified.is_empty() {
+            return Err(Problem::new(Code::InvalidBatch, "the body contains no batch"));
+        }
+        requested.check_batches(exchange.head, verified.len())?;
+        let mut results = std::mem::take(&mut self.scratch);
+        results.clear();
+        let done = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
+            let durability = edge.durability(index, requested.level, requested.is_async);
+            let mut at = 0;
+            for batch in &verified {
+                let bytes = &body[at..at + batch.length];
+                at += batch.length;
+                if !results.is_empty() {
+                    results.push(b',');
+                }
+                match edge.log.publish_batch(index, bytes, batch, &requested.options, exchange.now_ns) {
+                    Ok(receipt) => edge.write_batch_receipt(&receipt, durability, &mut results),
+                    Err(problem) if verified.len() == 1 => return Err(problem),
+                    Err(problem) => Self::write_problem_item(&problem, &mut results),
+                }
+            }
+            Ok(durability)
+        });
+        if let Ok(durability) = done {
+            self.write_results_response(exchange, &requested, durability, &results, out);
+        }
+        self.scratch = results;
+        done.map(|_| ())
+    }
+
+    /// Verifies the next batch of a body. `inflated` accumulates the body's decompressed size.
+    pub(crate) fn verify_next(
+        &mut self,
+        bytes: &[u8],
+        inflated: &mut usize,
+    ) -> Result<Option<Verified>, BatchError> {
+        let verified = batch::verify_with(bytes, &mut self.inflated)?;
+        if verified.as_ref().is_some_and(|batch| batch.is_compressed) {
+            *inflated += self.inflated.len();
+        }
+        if *inflated <= limits::BODY_INFLATED_BYTES_MAX {
+            return Ok(verified);
+        }
+        let reason = format!(
+            "the batches of this body inflate to more than body_inflated_bytes_max {} bytes: send fewer at once",
+            limits::BODY_INFLATED_BYTES_MAX
+        );
+        Err(BatchError::new(Code::TooLarge, batch::HEADER_LEN, reason))
+    }
+
+    fn write_batch_receipt(&mut self, receipt: &BatchReceipt, durability: Durability, out: &mut Vec<u8>) {
+        let first = &receipt.first;
+        out.extend_from_slice(b"{\"id\":\"");
+        write_id(out, self.log.topics().get(first.topic).id, first.partition, first.offset);
+        out.extend_from_slice(b"\",\"partition\":");
+        write_number(out, u64::from(first.partition));
+        out.extend_from_slice(b",\"base_offset\":");
+        write_number(out, first.offset);
+        out.extend_from_slice(b",\"count\":");
+        write_number(out, u64::from(receipt.count));
+        self.write_tail(first, durability, out);
+    }
+
+    /// Serves the legacy `POST /publish`.
+    pub(crate) fn post_legacy(&mut self, exchange: &Exchange<'_>, body: &[u8], out: &mut Vec<u8>) {
+        self.stats.publish_requests += 1;
+        if let Err(problem) = self.try_legacy(exchange, body, out) {
+            self.reject(exchange, &problem, out);
+        }
+    }
+
+    fn try_legacy(&mut self, exchange: &Exchange<'_>, body: &[u8], out: &mut Vec<u8>) -> Result<(), Problem> {
+        let legacy: LegacyPublish<'_> = parse_legacy(body)?;
+        self.admit(Some(exchange.address), &legacy.topic, exchange.now_ns)?;
+        let by_header = exchange.head.get(Known::SprawlDurability);
+        let offered = self.log.levels();
+        let requested = match legacy.durability.as_ref().map(|name| name.as_bytes()).or(by_header) {
+            Some(name) => level(name, offered)?,
+            None => None,
+        };
+        let headers: Vec<(&[u8], &[u8])> =
+            legacy.headers.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes())).collect();
+        let record = NewRecord {
+            key: legacy.key.as_ref().map(|k| k.as_bytes()),
+            value: legacy.payload.as_bytes(),
+            is_tombstone: false,
+            headers: &headers,
+            ttl_s: ttl(legacy.ttl_s),
+            content_type: None,
+            idempotency_key: legacy.id.as_ref().map(|id| id.as_bytes()),
+        };
+        let options = Options { sticky: exchange.sticky, ..Options::default() };
+        let receipt =
+            self.publish_into(&legacy.topic, Some(exchange.address), exchange.now_ns, |edge, index| {
+                edge.log.check_delay(index, &record, Code::InvalidMember, exchange.now_ns)?;
+                edge.log.publish(index, &record, &options, exchange.now_ns)
+            })?;
+        let prefer = exchange.head.get(Known::Prefer);
+        let is_async =
+            prefer.is_some_and(|v| v.split(|b| *b == b',').any(|p| p.trim_ascii() == b"respond-async"));
+        let durability = self.durability(receipt.topic, requested, is_async);
+        self.begin(exchange, if is_async { 202 } else { 200 }, "application/json", out);
+        Warnings::for_legacy_publish(exchange.head, &legacy.ignored_fields).write(out);
+        if receipt.duplicate {
+            out.extend_from_slice(b"Sprawl-Duplicate: true\r\n");
+        }
+        let mark = response::begin_body(out);
+        let topic_id = self.log.topics().get(receipt.topic).id;
+        out.extend_from_slice(b"{\"id\":");
+        if let Some(id) = &legacy.id {
+            write_string(out, id);
+        } else {
+            out.push(b'"');
+            write_id(out, topic_id, receipt.partition, receipt.offset);
+            out.push(b'"');
+        }
+        out.extend_from_slice(if is_async {
+            b",\"status\":\"accepted\""
+        } else {
+            b",\"status\":\"published\""
+        });
+        out.extend_from_slice(b",\"topic\":");
+        write_string(out, &legacy.topic);
+        out.extend_from_slice(b",\"partition\":");
+        write_number(out, u64::from(receipt.partition));
+        out.extend_from_slice(b",\"offset\":");
+        write_number(out, receipt.offset);
+        self.write_tail(&receipt, durability, out);
+        out.pop();
+        out.extend_from_slice(b",\"message_id\":\"");
+        write_id(out, topic_id, receipt.partition, receipt.offset);
+        out.extend_from_slice(b"\"}\n");
+        response::end_body(out, mark);
+        Ok(())
+    }
+
+    /// Appends a receipt as a JSON object.
+    fn write_receipt(&mut self, receipt: &Receipt, durability: Durability, out: &mut Vec<u8>) {
+        let topic = self.log.topics().get(receipt.topic);
+        out.extend_from_slice(b"{\"id\":\"");
+        write_id(out, topic.id, receipt.partition, receipt.offset);
+        out.extend_from_slice(b"\",\"topic\":\"");
+        out.extend_from_slice(&topic.name); // topic names need no escaping
+        out.extend_from_slice(b"\",\"partition\":");
+        write_number(out, u64::from(receipt.partition));
+        out.extend_from_slice(b",\"offset\":");
+        write_number(out, receipt.offset);
+        self.write_tail(receipt, durability, out);
+    }
+
+    fn write_tail(&mut self, receipt: &Receipt, durability: Durability, out: &mut Vec<u8>) {
+        out.extend_from_slice(b",\"timestamp\":\"");
+        out.extend_from_slice(self.clock.timestamp(receipt.append_ms));
+        let mark = self.log.mark_of(durability.reached);
+        self.wait_for(mark); // hold the response until the reported level is reached
+        if durability.copies > 1 {
+            write_copies(durability, out);
+        } else {
+            let text: &[u8] = match (durability.requested, durability.reached) {
+                (Level::Disk | Level::Quorum, Level::Disk) => {
+                    b"\",\"durability\":{\"asked\":\"disk\",\"reached\":\"disk\",\"replicas\":1,\"fsynced\":1}"
+                }
+                (Level::Disk | Level::Quorum, _) => {
+                    b"\",\"durability\":{\"asked\":\"disk\",\"reached\":\"memory\",\"replicas\":1,\"fsynced\":0}"
+                }
+                (Level::Memory, _) => {
+                    b"\",\"durability\":{\"asked\":\"memory\",\"reached\":\"memory\",\"replicas\":1,\"fsynced\":0}"
+                }
+            };
+            out.extend_from_slice(text);
+        }
+        if receipt.duplicate {
+            out.extend_from_slice(b",\"duplicate\":true");
+        }
+        out.push(b'}');
+    }
+
+    fn write_result(
+        &mut self,
+        result: Result<&Receipt, &Problem>,
+        durability: Durability,
+        out: &mut Vec<u8>,
+    ) {
+        match result {
+            Ok(receipt) => self.write_receipt(receipt, durability, out),
+            Err(problem) => Self::write_problem_item(problem, out),
+        }
+    }
+
+    fn write_problem_item(problem: &Problem, out: &mut Vec<u8>) {
+        let date = [b' '; 29]; // unused: a result has no headers
+        response::write_problem(out, problem, &response::ErrorContext::closing(&date));
+    }
+}
+
+fn item_headers<'a>(item: &'a Item<'_>) -> Vec<(&'a [u8], &'a [u8])> {
+    item.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect()
+}
+
+fn item_record<'a>(item: &'a Item<'_>, headers: &'a [(&'a [u8], &'a [u8])]) -> NewRecord<'a> {
+    let is_json = matches!(item.content, crate::json::publish::Content::Json(_));
+    NewRecord {
+        key: item.key.as_ref().map(|k| k.as_bytes()),
+        value: item.content.as_bytes(),
+        is_tombstone: matches!(item.content, crate::json::publish::Content::Tombstone),
+        headers,
+        ttl_s: ttl(item.ttl_s),
+        content_type: is_json.then_some(b"application/json"),
+        idempotency_key: item.idempotency_key.as_ref().map(|k| k.as_bytes()),
+    }
+}
+
+/// Converts `Sprawl-Delay` and `Sprawl-At` to values of the delay header.
+#[cold]
+fn delay_values(head: &Head<'_>) -> Vec<String> {
+    [(Known::SprawlDelay, DELAY_PREFIX), (Known::SprawlAt, AT_PREFIX)]
+        .into_iter()
+        .filter_map(|(known, prefix)| delay::header_value(prefix, &String::from_utf8_lossy(head.get(known)?)))
+        .collect()
+}
+
+/// Validates the headers that become record fields, so that errors can name the HTTP header.
+fn check_record(head: &Head<'_>, headers: &[(&[u8], &[u8])]) -> Result<(), Problem> {
+    let bounds = [
+        (Known::IdempotencyKey, "Idempotency-Key", 1, limits::IDEMPOTENCY_KEY_BYTES_MAX),
+        (Known::SprawlKey, "Sprawl-Key", 0, limits::KEY_BYTES_MAX),
+        (Known::ContentType, "Content-Type", 0, limits::CONTENT_TYPE_BYTES_MAX),
+    ];
+    for (known, name, bytes_min, bytes_max) in bounds {
+        let Some(value) = head.get(known) else { continue };
+        if !(bytes_min..=bytes_max).contains(&value.len()) {
+            return Err(invalid(
+                name,
+                value,
+                &format!("{bytes_min} to {bytes_max} bytes, not {}", value.len()),
+            ));
+        }
+    }
+    if head.get(Known::IdempotencyKey).is_some_and(|key| std::str::from_utf8(key).is_err()) {
+        return Err(Problem::new(Code::InvalidHeader, "header Idempotency-Key is not UTF-8"));
+    }
+    let (count, count_max) = (headers.len(), limits::RECORD_HEADERS_COUNT_MAX);
+    if count > count_max {
+        let detail = format!("{count} headers of the record exceed record_headers_count_max {count_max}");
+        return Err(Problem::new(Code::InvalidHeader, detail));
+    }
+    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let bytes_max = limits::RECORD_HEADERS_BYTES_MAX;
+    if bytes > bytes_max {
+        let detail =
+            format!("headers of the record of {bytes} bytes exceed record_headers_bytes_max {bytes_max}");
+        return Err(Problem::new(Code::InvalidHeader, detail));
+    }
+    Ok(())
+}
+
+/// Appends the `durability` field of a receipt for a replicated slot.
+fn write_copies(durability: Durability, out: &mut Vec<u8>) {
+    let Durability { requested, reached, copies, is_volatile } = durability;
+    // Only a majority is known to have the message at this point.
+    let majority = copies / 2 + 1;
+    let (replicas, fsynced) = match reached {
+        Level::Memory => (1, 0),
+        Level::Quorum => (majority, 0),
+        Level::Disk if is_volatile => (majority, 0),
+        Level::Disk => (majority, majority),
+    };
+    out.extend_from_slice(b"\",\"durability\":{\"asked\":\"");
+    out.extend_from_slice(requested.name(copies, is_volatile).as_bytes());
+    out.extend_from_slice(b"\",\"reached\":\"");
+    out.extend_from_slice(reached.name(copies, is_volatile).as_bytes());
+    out.extend_from_slice(b"\",\"replicas\":");
+    write_number(out, u64::from(replicas));
+    out.extend_from_slice(b",\"fsynced\":");
+    write_number(out, u64::from(fsynced));
+    out.push(b'}');
+}
+
+pub(crate) fn draining() -> Problem {
+    Problem::new(Code::Draining, "the node is stopping, publish to another one")
+}
+
+fn payload_too_large(bytes: usize) -> Problem {
+    let bound = limits::PAYLOAD_BYTES_MAX;
+    Problem::new(Code::TooLarge, format!("payload of {bytes} bytes exceeds payload_bytes_max {bound}"))
+}
+
+fn at_batch(error: batch::BatchError, at: usize) -> Problem {
+    let mut problem: Problem = error.into();
+    if at > 0 {
+        problem.detail = format!("batch at byte {at}: {}", problem.detail);
+    }
+    problem
+}

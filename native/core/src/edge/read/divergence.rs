@@ -1,0 +1,185 @@
+//! Detects cursors that point past the recovery point of a restored log.
+//!
+//! A log that is restored from an older copy assigns the lost offsets to new messages, and it cannot tell a restore
+//! from a restart. The cursor therefore carries the evidence: a stamp with the append time of the newest message in
+//! its partitions. Every message below the cursor was appended by that time. If the log now has a later message below
+//! the cursor, the histories have diverged, and the first such message is where the reader must resume.
+//!
+//! The stamp is stored in each entry's `epoch`: the top bit, then the time in ticks modulo 2^31 (6.8 years). Entries
+//! without the top bit are not checked. Append times are replicated, so every node reaches the same result.
+
+use super::page::{Page, Want};
+use super::position::{Check, Place};
+use crate::cursor::{self, Entry};
+use crate::log::Log;
+use crate::problem::{Code, Problem};
+
+/// The resolution of a stamp. Stopping, restoring and starting a node takes longer.
+const TICK_NS: i64 = 100_000_000;
+const STAMPED: u32 = 1 << 31;
+const PERIOD_TICKS: i64 = 1 << 31;
+
+impl Check {
+    /// Checks a cursor entry against its partition, without reading from disk.
+    #[must_use]
+    pub fn of(log: &Log, handle: u32, entry: &Entry) -> Self {
+        let part = log.part(handle);
+        if entry.epoch & STAMPED == 0 || entry.next <= log.extent(handle).low {
+            return Self::Valid;
+        }
+        if log.is_remote(handle) {
+            return Self::of_remote(log, handle, entry);
+        }
+        let started_ns = log.downtime.spans().last().map_or(0, |(_, end_ns)| *end_ns);
+        let since_ns = tick_end_ns(entry.epoch, log.now_ns().max(started_ns));
+        // A lagging follower or a deposed leader can also differ from the cursor, but only above what it has committed.
+        let is_authoritative = log.leads(handle) && since_ns - TICK_NS < started_ns;
+        let mut resume_at = if is_authoritative { entry.next.min(part.end) } else { entry.next };
+        if log.memory_times(handle).is_some_and(|(_, newest_ns)| newest_ns >= since_ns) {
+            let first = log.first_since(handle, since_ns);
+            if is_authoritative || first < part.visible {
+                resume_at = resume_at.min(first);
+            }
+        }
+        let evicted_ns = part.moved.newest_ns.max(part.in_cloud().newest_ns);
+        if evicted_ns >= since_ns && part.low < part.memory_start() {
+            return Self::Pending { since_ns, resume_at };
+        }
+        Self::decide(entry.next, resume_at)
+    }
+
+    /// Checks a stamped entry against the offsets that the partition's leader reported.
+    fn of_remote(log: &Log, handle: u32, entry: &Entry) -> Self {
+        let since_ns = tick_end_ns(entry.epoch, log.now_ns());
+        let Some(leader) = log.reported(handle).filter(|offsets| offsets.started_ns != 0) else {
+            return Self::Pending { since_ns, resume_at: entry.next };
+        };
+        // A restore restarts every node.
+        if leader.started_ns <= since_ns - TICK_NS {
+            return Self::Valid;
+        }
+        let resume_at = entry.next.min(leader.end);
+        if leader.newest_ns >= since_ns {
+            return Self::Pending { since_ns, resume_at };
+        }
+        Self::decide(entry.next, resume_at)
+    }
+
+    /// Returns the offset at which a reader whose cursor is at `next` resumes, as far as it is known.
+    pub(crate) fn resume_at(self, next: u64) -> u64 {
+        match self {
+            Self::Valid => next,
+            Self::Pending { resume_at, .. } | Self::Diverged(resume_at) => resume_at,
+        }
+    }
+
+    pub(crate) fn decide(next: u64, resume_at: u64) -> Self {
+        if resume_at < next {
+            Self::Diverged(resume_at)
+        } else {
+            Self::Valid
+        }
+    }
+}
+
+fn stamp_of(append_ns: i64) -> u32 {
+    STAMPED | append_ns.div_euclid(TICK_NS) as u32
+}
+
+/// Returns the end of a stamp's tick, in the period that is closest to `near_ns`.
+fn tick_end_ns(stamp: u32, near_ns: i64) -> i64 {
+    let earliest = near_ns.div_euclid(TICK_NS) - PERIOD_TICKS / 2;
+    let tick = earliest + (i64::from(stamp) - earliest).rem_euclid(PERIOD_TICKS);
+    (tick + 1).saturating_mul(TICK_NS)
+}
+
+/// Renews the stamp before a reader advances. All partitions get the same one, which keeps a packed cursor short.
+/// A cursor that has not passed its check keeps the stamp it came with.
+pub(crate) fn stamp(log: &Log, places: &mut [Place]) {
+    if places.iter().any(|place| place.check != Check::Valid) {
+        return;
+    }
+    // The append time of a message that was read from another replica may be unknown here.
+    let newest_ns = places.iter().try_fold(0, |newest_ns: i64, place| {
+        let extent = log.extent(place.part);
+        (log.leads(place.part) || place.next <= extent.visible).then(|| newest_ns.max(extent.newest_ns))
+    });
+    let stamp = newest_ns.filter(|ns| *ns != 0).map_or(0, stamp_of);
+    for place in places {
+        place.epoch = stamp;
+    }
+}
+
+/// Returns the disk lookup for the first pending check.
+pub(crate) fn lookup(log: &Log, places: &[Place]) -> Option<Want> {
+    places.iter().find_map(|place| {
+        let Check::Pending { since_ns, .. } = place.check else { return None };
+        let part = log.part(place.part);
+        let (topic_id, partition) = (place.topic_id, place.number);
+        Some(Want { topic_id, partition, offset: part.low, since_ns, end: part.memory_start(), records: 1 })
+    })
+}
+
+/// Completes a pending check. Returns `false` if the page is not the result of a [`lookup`].
+pub(crate) fn complete(log: &Log, places: &mut [Place], page: &Page) -> bool {
+    let found = places.iter_mut().find(|place| (place.topic_id, place.number) == page.place());
+    let Some(place) = found else { return false };
+    let Check::Pending { since_ns, resume_at } = place.check else { return false };
+    let newer = page.all().find(|batch| batch.envelope.append_ns >= since_ns);
+    let first = newer.map_or(resume_at, |batch| batch.base.max(log.part(place.part).low));
+    place.check = Check::decide(place.next, resume_at.min(first));
+    true
+}
+
+/// Rejects a diverged cursor once all of its partitions have been checked.
+pub(crate) fn reject_diverged(places: &[Place]) -> Result<(), Problem> {
+    if places.iter().any(|place| matches!(place.check, Check::Pending { .. })) {
+        return Ok(());
+    }
+    let entry = |p: &Place| Entry { topic_id: p.topic_id, partition: p.number, epoch: p.epoch, next: p.next };
+    reject_entries(places.iter().map(|place| (entry(place), place.check)))
+}
+
+/// Checks a cursor for a caller that cannot wait for the disk. Partitions that need a lookup pass.
+///
+/// # Errors
+/// `cursor_diverged`, with the cursor of the first messages that the reader has not seen.
+pub fn check_in_memory(log: &Log, entries: &[Entry]) -> Result<(), Problem> {
+    let check = |entry: &Entry| {
+        let topic = log.topics().get(log.topics().find_id(entry.topic_id)?);
+        let handle = topic.parts.as_slice().get(usize::from(entry.partition))?;
+        Some(Check::of(log, *handle, entry))
+    };
+    reject_entries(entries.iter().map(|entry| (*entry, check(entry).unwrap_or(Check::Valid))))
+}
+
+fn reject_entries(entries: impl Iterator<Item = (Entry, Check)> + Clone) -> Result<(), Problem> {
+    let rewound = |(entry, check): (Entry, Check)| match check {
+        Check::Diverged(next) => Some(Entry { next, ..entry }),
+        _ => None,
+    };
+    let Some(Entry { partition, next, .. }) = entries.clone().find_map(rewound) else { return Ok(()) };
+    let entries: Vec<_> = entries.map(|pair| rewound(pair).unwrap_or(pair.0)).collect();
+    let cursor = cursor::encode(&entries);
+    let detail = format!(
+        "the log was restored to an earlier state after this cursor was issued: messages of partition {partition} from \
+         offset {next} on were lost and their ids are reused; resume with from=cursor:{cursor}"
+    );
+    Err(Problem::new(Code::CursorDiverged, detail).resuming_at(cursor))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const YEAR_NS: i64 = 365 * 86_400 * 1_000_000_000;
+
+    proptest! {
+        #[test]
+        fn a_stamp_decodes_to_the_end_of_its_tick(ns in 1..200 * YEAR_NS, age_ns in -3 * YEAR_NS..3 * YEAR_NS) {
+            let end_ns = tick_end_ns(stamp_of(ns), ns + age_ns);
+            prop_assert!(ns < end_ns && end_ns <= ns + TICK_NS);
+        }
+    }
+}

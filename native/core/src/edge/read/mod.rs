@@ -1,0 +1,10 @@
+//! Reads messages from the log and encodes them. HTTP reads, Kafka fetches and subscriptions share
+//! this code. Start at [`reader::Reader`].
+
+pub mod divergence;
+pub mod encode;
+pub mod encode_cache;
+pub mod page;
+pub mod position;
+pub mod query;
+pub mod reader;

@@ -1,0 +1,73 @@
+//! A reader's position in one partition.
+
+use super::page::Want;
+use crate::cursor;
+use crate::log::Log;
+use crate::problem::Problem;
+
+/// A reader's position in one partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    /// Partition handle.
+    pub part: u32,
+    /// Index of the topic.
+    pub topic: u32,
+    /// Id of the topic.
+    pub topic_id: u64,
+    /// Partition number.
+    pub number: u16,
+    /// The divergence stamp of the cursor entry.
+    pub epoch: u32,
+    /// Whether the cursor that the read resumed from matches the log.
+    pub check: Check,
+    /// Next offset to read.
+    pub next: u64,
+    /// A Unix start time that a disk read must still resolve to an offset, or 0.
+    pub since_ns: i64,
+}
+
+impl Place {
+    pub(crate) fn want(&self, log: &Log, records: u64) -> Want {
+        let Self { topic_id, number: partition, next: offset, since_ns, .. } = *self;
+        let extent = log.extent(self.part);
+        let end = if extent.is_remote { extent.visible } else { log.part(self.part).memory_start() };
+        Want { topic_id, partition, offset, since_ns, end, records }
+    }
+}
+
+/// The result of checking one partition of a cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// The log contains the history that the reader has seen.
+    Valid,
+    /// The first message appended at or after `since_ns` has left memory and must be looked up.
+    Pending {
+        /// The end of the stamp's tick.
+        since_ns: i64,
+        /// The offset to resume at unless the lookup finds a lower one.
+        resume_at: u64,
+    },
+    /// The reader has not seen the messages from this offset on.
+    Diverged(u64),
+}
+
+/// Creates a position at offset `next` of a partition.
+#[must_use]
+pub fn place(log: &Log, topic: u32, part: u32, next: u64) -> Place {
+    let topic_id = log.topics().get(topic).id;
+    Place {
+        part,
+        topic,
+        topic_id,
+        number: log.part(part).number,
+        epoch: 0,
+        check: Check::Valid,
+        next,
+        since_ns: 0,
+    }
+}
+
+/// Rejects a read of more topics or partitions than a cursor holds.
+pub(crate) fn check_size(places: &[Place]) -> Result<(), Problem> {
+    cursor::check_size(places.iter().map(|place| place.topic_id))
+}

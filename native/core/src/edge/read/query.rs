@@ -1,0 +1,483 @@
+//! Parses the query parameters of a topic read and creates its [`Reader`].
+
+use super::divergence;
+use super::encode::Form;
+use super::position::{check_size, place, Check, Place};
+use super::reader::{is_pattern, Checkpoints, Filter, Reader};
+use crate::cursor;
+use crate::edge::time::{parse_duration, parse_rfc3339};
+use crate::http::query;
+use crate::limits::{
+    FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX, READ_PARTITIONS_MAX, RECORD_HEADERS_COUNT_MAX,
+};
+use crate::log::topics::name_hash;
+use crate::log::{Log, Start};
+use crate::problem::{Code, Problem};
+use crate::trie::{pattern_matches, valid_pattern};
+
+/// The default `limit` of a page.
+const LIMIT_DEFAULT: u64 = 1000;
+/// The default `max_bytes` of a page.
+const BYTES_DEFAULT: usize = 1024 * 1024;
+/// The default `wait` of a read from `latest`.
+const LATEST_WAIT_NS: i64 = 30_000_000_000;
+
+/// Where a read or a subscription begins.
+pub enum From {
+    /// The same start for every partition.
+    Place(Start),
+    /// Per-partition offsets from a cursor.
+    Cursor(Vec<cursor::Entry>),
+}
+
+/// The parameters of a topic read.
+pub struct Fetch {
+    from: Option<From>,
+    /// The start time, if `from` is an absolute time.
+    named_ns: Option<i64>,
+    partition: Option<u32>,
+    filter: Filter,
+    json_values: bool,
+    reports_cursors: bool,
+    /// The requested message limit.
+    pub limit: Option<u64>,
+    /// The size limit of a page.
+    pub bytes_max: usize,
+    /// The requested long-poll duration.
+    wait_ns: Option<i64>,
+    /// Whether a binary read streams instead of returning one page.
+    pub follow: bool,
+}
+
+fn bad(name: &str, value: &str, expected: &str) -> Problem {
+    let excerpt: String = value.chars().take(80).collect();
+    Problem::new(Code::InvalidParameter, format!("{name} is \"{excerpt}\", expected {expected}"))
+}
+
+fn number(name: &str, value: &str, max: u64) -> Result<u64, Problem> {
+    let number = value.parse::<u64>().ok().filter(|n| *n <= max && value.bytes().all(|b| b.is_ascii_digit()));
+    number.ok_or_else(|| bad(name, value, &format!("a whole number of at most {max}")))
+}
+
+fn boolean(name: &str, value: &str) -> Result<bool, Problem> {
+    match &*value.to_ascii_lowercase() {
+        "true" | "1" | "" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err(bad(name, value, "true or false")),
+    }
+}
+
+/// Decodes base64 or base64url. An unescaped `+` in a query string arrives as a space.
+fn base64_key(name: &str, value: &str) -> Result<Vec<u8>, Problem> {
+    let standard = value.replace([' ', '-'], "+").replace('_', "/");
+    crate::json::base64::decode(&standard).ok_or_else(|| bad(name, value, "base64"))
+}
+
+/// Parses the `from` parameter.
+///
+/// # Errors
+/// `invalid_parameter` or `invalid_cursor`.
+pub fn from(value: &str, now_ns: i64) -> Result<From, Problem> {
+    let expected = "earliest, latest, offset:N, time:RFC3339, -DURATION or cursor:C";
+    let start = match value {
+        "earliest" => Start::Earliest,
+        "latest" => Start::Latest,
+        _ if value.starts_with("offset:") => {
+            Start::Offset(number("from", &value[7..], i64::MAX.unsigned_abs())?)
+        }
+        _ if value.starts_with("time:") => {
+            let expected = "a valid date (time:2026-01-31) or time with a zone (time:2026-01-31T08:00:00Z)";
+            Start::Time(parse_rfc3339(&value[5..]).ok_or_else(|| bad("from", value, expected))?)
+        }
+        _ if value.starts_with("cursor:") => return Ok(From::Cursor(cursor::decode(&value[7..])?)),
+        _ if value.starts_with('-') => {
+            let ago = parse_duration(&value[1..]).ok_or_else(|| bad("from", value, expected))?;
+            Start::Time(now_ns.saturating_sub(ago))
+        }
+        _ => return Err(bad("from", value, expected)),
+    };
+    Ok(From::Place(start))
+}
+
+/// Returns the `partition` parameter without parsing the rest of the query.
+pub(crate) fn partition_of(query: &str) -> Option<u32> {
+    let pairs = query::pairs(query).map_while(Result::ok);
+    pairs.filter(|(name, _)| name == "partition").last()?.1.parse().ok()
+}
+
+impl Fetch {
+    /// Parses a query string. `last_event_id`, as a header or parameter, overrides `from`.
+    ///
+    /// # Errors
+    /// `invalid_parameter` or `invalid_cursor`, naming parameter, bound and value.
+    pub fn parse(query: &str, last_event_id: Option<&str>, now_ns: i64) -> Result<Self, Problem> {
+        let mut fetch = Self {
+            from: None,
+            named_ns: None,
+            partition: None,
+            filter: Filter::default(),
+            json_values: false,
+            reports_cursors: false,
+            limit: None,
+            bytes_max: BYTES_DEFAULT,
+            wait_ns: None,
+            follow: false,
+        };
+        let mut resume = None;
+        for pair in query::pairs(query) {
+            let (name, value) = pair?;
+            let (name, value) = (&*name, &*value);
+            match name {
+                "from" => {
+                    fetch.from = Some(from(value, now_ns)?);
+                    fetch.named_ns = value.strip_prefix("time:").and_then(parse_rfc3339);
+                }
+                "partition" => fetch.partition = Some(u32::try_from(number(name, value, 1023)?).unwrap_or(0)),
+                "limit" => fetch.limit = Some(number(name, value, FETCH_MESSAGES_MAX)?.max(1)),
+                "max_bytes" => {
+                    fetch.bytes_max =
+                        usize::try_from(number(name, value, FETCH_BYTES_MAX as u64)?).unwrap_or(1).max(1);
+                }
+                "wait" => fetch.wait_ns = Some(seconds(value)?),
+                "key" => fetch.filter.key = Some(value.as_bytes().to_vec()),
+                "key_base64" => fetch.filter.key = Some(base64_key(name, value)?),
+                "value" if value == "json" => fetch.json_values = true,
+                "value" => return Err(bad(name, value, "json")),
+                "cursors" => fetch.reports_cursors = boolean(name, value)?,
+                "follow" => fetch.follow = boolean(name, value)?,
+                "read" if matches!(value, "leader" | "follower") => {}
+                "read" => return Err(bad(name, value, "leader or follower")),
+                "ticket" => {}
+                "last_event_id" => resume = Some(value.to_owned()),
+                _ => match name.strip_prefix("header.") {
+                    Some(header) if !header.is_empty() => {
+                        if fetch.filter.headers.len() == RECORD_HEADERS_COUNT_MAX {
+                            let detail =
+                                format!("a read filters by {RECORD_HEADERS_COUNT_MAX} headers at most");
+                            return Err(Problem::new(Code::InvalidParameter, detail));
+                        }
+                        fetch.filter.headers.push((header.as_bytes().to_vec(), value.as_bytes().to_vec()));
+                    }
+                    _ => {
+                        let excerpt: String = name.chars().take(64).collect();
+                        let detail = format!("unknown query parameter {excerpt}");
+                        return Err(Problem::new(Code::InvalidParameter, detail));
+                    }
+                },
+            }
+        }
+        if let Some(id) = last_event_id.map(str::to_owned).or(resume).filter(|id| !id.is_empty()) {
+            fetch.from = Some(From::Cursor(cursor::decode(&id)?));
+        }
+        Ok(fetch)
+    }
+
+    /// Returns how long a page read waits for its first message.
+    #[must_use]
+    pub fn wait_ns(&self) -> i64 {
+        let latest = matches!(self.from, Some(From::Place(Start::Latest)));
+        self.wait_ns.unwrap_or(if latest { LATEST_WAIT_NS } else { 0 })
+    }
+
+    /// Returns the resolved Unix start time if `from` is relative, such as `-5m`.
+    #[must_use]
+    pub fn relative_start_ns(&self) -> Option<i64> {
+        match self.from {
+            Some(From::Place(Start::Time(ns))) if self.named_ns.is_none() => Some(ns),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the read resumes from a cursor.
+    #[must_use]
+    pub fn has_cursor(&self) -> bool {
+        matches!(self.from, Some(From::Cursor(_)))
+    }
+
+    /// Returns the message limit of a page.
+    #[must_use]
+    pub fn messages_max(&self) -> u64 {
+        self.limit.unwrap_or(LIMIT_DEFAULT)
+    }
+
+    /// Returns true if the read starts at an offset, partition or topic that has not been
+    /// replicated to this node yet. `topic` is the topic's index, if known.
+    #[must_use]
+    pub fn is_ahead(&self, log: &Log, topic: Option<u32>) -> bool {
+        let parts_of = |topic: u32| log.topics().get(topic).parts.as_slice();
+        let is_remote = |topic: u32| parts_of(topic).first().is_some_and(|part| !log.leads(*part));
+        let is_behind =
+            |part: u32, next: u64| !log.leads(part) && !log.is_remote(part) && next > log.part(part).end;
+        let lacks = |topic: u32, number: u32, next: u64| {
+            let part = parts_of(topic).get(number as usize);
+            part.map_or_else(|| is_remote(topic), |part| is_behind(*part, next))
+        };
+        match (&self.from, self.partition) {
+            (Some(From::Cursor(entries)), _) => entries.iter().any(|entry| {
+                let known = log.topics().find_id(entry.topic_id);
+                known.map_or_else(
+                    || topic.is_some_and(is_remote),
+                    |known| lacks(known, u32::from(entry.partition), entry.next),
+                )
+            }),
+            (Some(From::Place(Start::Offset(next))), None) => {
+                topic.is_some_and(|topic| parts_of(topic).iter().any(|part| is_behind(*part, *next)))
+            }
+            (from, Some(number)) => {
+                let next = if let Some(From::Place(Start::Offset(next))) = from { *next } else { 0 };
+                topic.is_some_and(|topic| lacks(topic, number, next))
+            }
+            _ => false,
+        }
+    }
+
+    /// Creates a reader for a topic or pattern.
+    ///
+    /// # Errors
+    /// `topic_not_found`, `offset_expired` (with the earliest cursor), `offset_out_of_range`, `invalid_cursor`,
+    /// `too_many_partitions`.
+    pub fn reader(self, log: &mut Log, topic: &str, form: Form) -> Result<Reader, Problem> {
+        if self.follow && form == Form::Json {
+            let detail =
+                "follow=true has no meaning for a JSON read; use Accept: application/x-ndjson for a stream";
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
+        if self.reports_cursors && form == Form::Binary && self.follow {
+            let detail = "a binary stream cannot carry cursors; omit follow=true and use each page's Sprawl-Cursor header";
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
+        let is_pattern = is_pattern(topic);
+        let streams = matches!(form, Form::Sse | Form::Ndjson | Form::WsJson | Form::WsBinary)
+            || (form == Form::Binary && self.follow);
+        let topics = match existing(log, topic) {
+            _ if is_pattern => matching(log, topic)?,
+            // A stream may open before its topic exists and picks it up on creation.
+            Err(problem) if streams && problem.code == Code::TopicNotFound && self.partition.is_none() => {
+                Vec::new()
+            }
+            found => vec![found?],
+        };
+        let is_early = topics.is_empty() && !is_pattern;
+        let mut places = Vec::new();
+        for index in topics {
+            for (number, part) in log.topics().get(index).parts.as_slice().to_vec().into_iter().enumerate() {
+                if self.partition.is_none_or(|wanted| wanted as usize == number) {
+                    places.push(place(log, index, part, 0));
+                }
+            }
+            if places.len() > READ_PARTITIONS_MAX {
+                break;
+            }
+        }
+        check_size(&places)?;
+        if places.is_empty() && !is_pattern && !is_early {
+            let (number, name) = (self.partition.unwrap_or(0), topic);
+            let detail = format!("topic {name} has no partition {number}");
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
+        let mut retained = Vec::new();
+        let is_next_page = !streams && self.has_cursor();
+        let names_no_offset = matches!(self.from, None | Some(From::Place(Start::Earliest | Start::Time(_))));
+        match self.from.unwrap_or(From::Place(Start::Earliest)) {
+            From::Place(start) => {
+                for place in &mut places {
+                    begin_at(log, place, start);
+                }
+            }
+            From::Cursor(entries) => {
+                resume(log, &mut places, &entries, topic)?;
+                if let Some(ns) = self.named_ns.filter(|_| streams) {
+                    for place in &mut places {
+                        leave_out_before(log, place, ns);
+                    }
+                }
+                if streams {
+                    // A resumed stream reports expired offsets in a gap event; a 410 would stop an
+                    // EventSource.
+                    let kept = |p: &Place| Place { next: p.next.max(log.extent(p.part).low), ..*p };
+                    retained = places.iter().map(kept).collect();
+                }
+            }
+        }
+        if matches!(form, Form::Json | Form::Binary) {
+            // The other forms report a diverged cursor in a gap event.
+            divergence::reject_diverged(&places)?;
+        }
+        divergence::stamp(log, &mut places);
+        check_range(log, if retained.is_empty() { &places } else { &retained }, true)?;
+        let awaited = (is_pattern || is_early).then(|| topic.to_owned());
+        let mut reader = Reader::new(places, form, self.json_values, self.filter, awaited);
+        reader.left = self.limit.filter(|_| streams);
+        reader.partition = self.partition;
+        reader.names_no_offset = names_no_offset;
+        if self.reports_cursors && matches!(form, Form::Ndjson | Form::WsJson | Form::WsBinary) {
+            reader.checkpoints = Checkpoints::Initial;
+        }
+        if is_next_page {
+            reader.start_with_backlog(log);
+        }
+        Ok(reader)
+    }
+}
+
+pub(crate) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
+    if log.is_remote(place.part) {
+        let reported = log.reported(place.part);
+        let earliest = reported.map_or(0, |offsets| offsets.earliest);
+        (place.next, place.since_ns) = match (start, reported) {
+            (Start::Earliest, _) => (earliest, 0),
+            (Start::Offset(offset), _) => (offset, 0),
+            (Start::Latest, Some(offsets)) => (offsets.visible, 0),
+            (Start::Latest, None) => (0, log.now_ns().max(1)),
+            (Start::Time(ns), Some(offsets)) if offsets.newest_ns < ns => (offsets.visible, 0),
+            (Start::Time(ns), _) => (log.extent(place.part).low, ns.max(1)),
+        };
+        return;
+    }
+    place.next = log.resolve(place.part, start);
+    if let Start::Time(ns) = start {
+        place.since_ns = log.time_on_disk(place.part, ns);
+        place.next = if place.since_ns == 0 { place.next } else { log.part(place.part).start_offset() };
+    }
+}
+
+/// Reapplies the start time `ns` to a cursor at the log start. Such a cursor may have been issued
+/// before the time was resolved to an offset.
+fn leave_out_before(log: &mut Log, place: &mut Place, ns: i64) {
+    let (next, start_offset) = (place.next, log.extent(place.part).low);
+    if next <= start_offset {
+        begin_at(log, place, Start::Time(ns));
+        if place.next == start_offset {
+            // Keep the gap: retention may have removed messages newer than `ns`.
+            place.next = next;
+        }
+    }
+}
+
+fn seconds(value: &str) -> Result<i64, Problem> {
+    let expected =
+        || bad("wait", value, &format!("seconds from 0 to {FETCH_WAIT_S_MAX}, such as 30, 500ms or 2m"));
+    if let Some(ns) = parse_duration(value) {
+        return (ns <= i64::from(FETCH_WAIT_S_MAX) * 1_000_000_000).then_some(ns).ok_or_else(expected);
+    }
+    let seconds: f64 = value.parse().map_err(|_| expected())?;
+    if !(0.0..=f64::from(FETCH_WAIT_S_MAX)).contains(&seconds) {
+        return Err(expected());
+    }
+    #[allow(clippy::cast_possible_truncation)] // bounded above
+    Ok((seconds * 1e9) as i64)
+}
+
+fn existing(log: &mut Log, topic: &str) -> Result<u32, Problem> {
+    if let Some(index) = log.topic(topic.as_bytes()) {
+        return Ok(index);
+    }
+    crate::ids::valid_topic(topic.as_bytes())?;
+    debug_assert!(log.topics().find(topic.as_bytes(), name_hash(topic.as_bytes())).is_none());
+    Err(Problem::new(Code::TopicNotFound, format!("topic {topic} does not exist")))
+}
+
+pub(crate) fn matching(log: &Log, pattern: &str) -> Result<Vec<u32>, Problem> {
+    if !valid_pattern(pattern.as_bytes()) {
+        let excerpt: String = pattern.chars().take(80).collect();
+        let detail = format!(
+            "pattern \"{excerpt}\" is not tokens joined by '.', with * for one token and > last for the rest"
+        );
+        return Err(Problem::new(Code::InvalidTopic, detail));
+    }
+    let count = u32::try_from(log.topics().len()).expect("topics_max is below 2^32");
+    let mut found = Vec::new();
+    for index in 0..count {
+        let topic = log.topics().get(index);
+        if topic.deleted_ns == 0 && pattern_matches(pattern.as_bytes(), &topic.name) {
+            found.push(index);
+            if found.len() > READ_PARTITIONS_MAX {
+                cursor::check_size(found.iter().map(|index| log.topics().get(*index).id))?;
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn resume(
+    log: &mut Log,
+    places: &mut [Place],
+    entries: &[cursor::Entry],
+    topic: &str,
+) -> Result<(), Problem> {
+    for place in places.iter_mut() {
+        log.settle(place.part);
+    }
+    let mut after = 0;
+    for entry in entries {
+        // Both lists have a topic's partitions in order, so the search usually ends at its first step.
+        let is_match =
+            |at: &usize| (places[*at].topic_id, places[*at].number) == (entry.topic_id, entry.partition);
+        let Some(at) = (after..places.len()).chain(0..after).find(is_match) else {
+            let known = log.topics().find_id(entry.topic_id).map(|index| log.topics().get(index));
+            if is_pattern(topic)
+                && known.is_none_or(|known| known.deleted_ns != 0 || known.has_restored_name())
+            {
+                continue; // a pattern outlives its topics
+            }
+            let is_beyond =
+                known.is_some_and(|known| usize::from(entry.partition) >= known.parts.as_slice().len());
+            if is_beyond && entry.next == 0 && after > 0 {
+                continue; // a failover rolled back uncommitted partition growth
+            }
+            let id = crate::ids::topic_id_text(entry.topic_id);
+            let id = String::from_utf8_lossy(&id);
+            let detail = format!(
+                "the cursor belongs to topic id {id}, partition {}, which is not part of {topic} (another topic, or this one before it was recreated)",
+                entry.partition
+            );
+            return Err(Problem::new(Code::InvalidCursor, detail));
+        };
+        let place = &mut places[at];
+        (place.next, place.epoch) = (entry.next, entry.epoch);
+        place.check = Check::of(log, place.part, entry);
+        after = at + 1;
+    }
+    Ok(())
+}
+
+/// Rejects positions outside the retained range of their partitions.
+///
+/// # Errors
+/// `offset_expired` with the earliest cursor, `offset_out_of_range`.
+pub(crate) fn check_range(log: &Log, places: &[Place], is_opening: bool) -> Result<(), Problem> {
+    for (at, requested) in places.iter().enumerate() {
+        if log.is_deleted(requested.topic, requested.topic_id) {
+            continue; // deleted during the wait: the read ends normally
+        }
+        let part = log.extent(requested.part);
+        if requested.next < part.low {
+            let earliest: Vec<_> = places
+                .iter()
+                .enumerate()
+                .map(|(i, p)| cursor::Entry {
+                    topic_id: p.topic_id,
+                    partition: p.number,
+                    epoch: p.epoch,
+                    next: if i == at { part.low } else { p.next.max(log.extent(p.part).low) },
+                })
+                .collect();
+            let cursor = cursor::encode(&earliest);
+            let detail = format!(
+                "offset {} of partition {} is no longer retained, the earliest is {}; resume with from=cursor:{cursor}",
+                requested.next, requested.number, part.low
+            );
+            return Err(Problem::new(Code::OffsetExpired, detail).resuming_at(cursor));
+        }
+        // An open read can be ahead of a replica that it has switched to.
+        let is_end_binding = is_opening || log.leads(requested.part);
+        if is_end_binding && requested.check.resume_at(requested.next) > part.end {
+            let detail = format!(
+                "offset {} of partition {} is above its end {}",
+                requested.next, requested.number, part.end
+            );
+            return Err(Problem::new(Code::OffsetOutOfRange, detail));
+        }
+    }
+    Ok(())
+}

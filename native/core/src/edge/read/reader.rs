@@ -1,0 +1,839 @@
+//! A cursor over the partitions of a topic or pattern that encodes messages for a client.
+//!
+//! A reader has no queue: [`Reader::pull`] writes from the log into the caller's buffer and
+//! advances. Readers with equal [`Reader::share_key`] values produce the same bytes, so the driver
+//! encodes once for all of them.
+
+mod remote;
+
+use super::divergence;
+use super::encode::{self, Form, Origin};
+use super::page::{Page, Want};
+use super::position::{check_size, place, Check, Place};
+use crate::arena::Slice;
+use crate::batch::{self, Builder, RecordRef};
+use crate::cursor;
+use crate::edge::time::Clock;
+use crate::envelope::ENVELOPE_LEN;
+use crate::http::response::write_number;
+use crate::limits::{READ_GAPS_MAX, READ_SCAN_BYTES_MAX};
+use crate::log::lifetimes::{expiry_ns, given_ttl_s};
+use crate::log::remote::Extent;
+use crate::log::{Batch, Log};
+use crate::trie::pattern_matches;
+use hashbrown::HashMap;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use xxhash_rust::xxh3::Xxh3Default;
+
+/// Selects messages by key and headers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Filter {
+    /// Only this key.
+    pub key: Option<Vec<u8>>,
+    /// Only messages with all of these headers.
+    pub headers: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Filter {
+    /// Returns true if the filter matches every record.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.key.is_none() && self.headers.is_empty()
+    }
+
+    pub(crate) fn takes(&self, record: &RecordRef<'_>) -> bool {
+        if self.key.is_some() && self.key.as_deref() != record.key {
+            return false;
+        }
+        self.headers
+            .iter()
+            .all(|(name, value)| record.headers.into_iter().any(|(n, v)| n == name && v == value))
+    }
+}
+
+/// A range of offsets that can no longer be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// Partition number.
+    pub partition: u16,
+    /// First offset.
+    pub from: u64,
+    /// Offset after the last.
+    pub to: u64,
+    /// `retention`, `damaged` or `lost_tail`; or `restored`, when the reader moves back and `to` is below `from`.
+    pub reason: &'static str,
+}
+
+impl std::fmt::Display for Gap {
+    /// Formats the gap for the `Sprawl-Gap` header.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { partition, from, to, reason } = self;
+        write!(f, "{partition};{from}-{to};{reason}")
+    }
+}
+
+impl Gap {
+    fn is_before(&self, next: &Self) -> bool {
+        (self.partition, self.to, self.reason) == (next.partition, next.from, next.reason)
+    }
+
+    /// Appends the gap as a JSON object.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"{\"partition\":");
+        write_number(out, u64::from(self.partition));
+        out.extend_from_slice(b",\"from\":");
+        write_number(out, self.from);
+        out.extend_from_slice(b",\"to\":");
+        write_number(out, self.to);
+        out.extend_from_slice(b",\"reason\":\"");
+        out.extend_from_slice(self.reason.as_bytes());
+        out.extend_from_slice(b"\"}");
+    }
+}
+
+/// The result of one [`Reader::pull`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pulled {
+    /// Messages written.
+    pub messages: u64,
+    /// Whether the pull stopped before the end of the log. The rest may not match the filter.
+    pub more: bool,
+    /// Whether the read is finished, for example because the topic was deleted.
+    pub ended: bool,
+    /// Batch bytes scanned, including decompressed bytes.
+    pub scanned: usize,
+}
+
+/// Whether a stream reports its cursor between messages (`cursors=true`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Checkpoints {
+    Off,
+    /// The next pull reports the cursor even if it finds no message.
+    Initial,
+    On,
+}
+
+/// A read position with a filter and an output format.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    places: Vec<Place>,
+    turn: usize,
+    form: Form,
+    json_values: bool,
+    show_topic: bool,
+    /// Whether a label goes before each binary frame.
+    is_labelled: bool,
+    filter: Filter,
+    /// Topics that may join: a pattern, or the name of a topic that does not exist yet.
+    awaited: Option<String>,
+    ended: bool,
+    /// The last page read from a lower tier.
+    page: Option<Arc<Page>>,
+    remote: remote::RemotePages,
+    /// Gaps to report at the end of a page response.
+    gaps: Vec<Gap>,
+    pub(crate) checkpoints: Checkpoints,
+    /// Restricts topics that are added later to this partition.
+    pub partition: Option<u32>,
+    /// Messages still wanted; `None` = no limit.
+    pub left: Option<u64>,
+    /// Whether gaps are collected for a page response.
+    pub reports_gaps: bool,
+    /// Whether the offsets that a restore skipped are reported as `lost_tail` instead of `damaged`.
+    pub crosses_restore_jumps: bool,
+    /// Whether the read starts at `earliest` or at a time instead of an explicit offset.
+    pub names_no_offset: bool,
+}
+
+impl Reader {
+    /// Creates a reader. `awaited` is a pattern, or the name of a topic that does not exist yet.
+    #[must_use]
+    pub fn new(
+        places: Vec<Place>,
+        form: Form,
+        json_values: bool,
+        filter: Filter,
+        awaited: Option<String>,
+    ) -> Self {
+        let show_topic = awaited.as_deref().is_some_and(is_pattern);
+        Self {
+            places,
+            turn: 0,
+            form,
+            json_values,
+            show_topic,
+            is_labelled: false,
+            filter,
+            awaited,
+            ended: false,
+            page: None,
+            remote: remote::RemotePages::default(),
+            gaps: Vec::new(),
+            checkpoints: Checkpoints::Off,
+            partition: None,
+            left: None,
+            reports_gaps: false,
+            crosses_restore_jumps: false,
+            names_no_offset: false,
+        }
+    }
+
+    /// Returns the output format.
+    #[must_use]
+    pub fn form(&self) -> Form {
+        self.form
+    }
+
+    /// Enables partition labels on binary WebSocket frames for a proxy. Returns the bytes added per
+    /// message.
+    pub fn label(&mut self) -> usize {
+        self.is_labelled = self.form == Form::WsBinary;
+        usize::from(self.is_labelled) * encode::LABEL_LEN
+    }
+
+    /// Returns the position in each partition.
+    #[must_use]
+    pub fn places(&self) -> &[Place] {
+        &self.places
+    }
+
+    /// Returns the name or pattern of topics that may be added later.
+    #[must_use]
+    pub fn awaited(&self) -> Option<&str> {
+        self.awaited.as_deref()
+    }
+
+    /// Returns the name or pattern of the topics whose new partitions [`Reader::adopt`] must be offered.
+    #[must_use]
+    pub fn followed<'a>(&'a self, log: &'a Log) -> Option<&'a str> {
+        self.awaited().or_else(|| {
+            let place = self.places.first().filter(|p| !log.is_deleted(p.topic, p.topic_id))?;
+            self.partition.is_none().then(|| log.topics().get(place.topic).name_str())
+        })
+    }
+
+    /// Encodes the position as an opaque cursor.
+    #[must_use]
+    pub fn cursor(&self) -> String {
+        self.cursor_with(None)
+    }
+
+    fn cursor_with(&self, override_at: Option<(usize, u64)>) -> String {
+        let entry = |(at, place): (usize, &Place)| cursor::Entry {
+            topic_id: place.topic_id,
+            partition: place.number,
+            epoch: place.epoch,
+            next: override_at.filter(|(i, _)| *i == at).map_or(place.next, |(_, next)| next),
+        };
+        if let [place] = &self.places[..] {
+            return cursor::encode(&[entry((0, place))]);
+        }
+        let entries: Vec<_> = self.places.iter().enumerate().map(entry).collect();
+        cursor::encode(&entries)
+    }
+
+    /// Returns a key that is equal for readers whose next pull writes the same bytes, or `None` if
+    /// the output cannot be shared.
+    ///
+    /// The key includes the partition's end and the current second, so a cached pull neither hides
+    /// a new record nor returns an expired one.
+    #[must_use]
+    pub fn share_key(&self, log: &Log, now_ns: i64) -> Option<u128> {
+        let [place] = &self.places[..] else { return None };
+        if self.awaited.is_some() || self.left.is_some() || place.check != Check::Valid {
+            return None;
+        }
+        let mut hash = Xxh3Default::default();
+        (place.topic_id, place.part, place.next, place.epoch, self.form, self.json_values).hash(&mut hash);
+        let part = log.part(place.part);
+        if log.is_remote(place.part) || Self::is_evicted(log, place) {
+            return None;
+        }
+        let is_deleted = log.is_deleted(place.topic, place.topic_id);
+        (part.start_offset(), part.visible, is_deleted, self.is_labelled, now_ns.div_euclid(1_000_000_000))
+            .hash(&mut hash);
+        if self.checkpoints != Checkpoints::Off {
+            self.checkpoints.hash(&mut hash);
+        }
+        if !self.filter.is_empty() {
+            self.filter.hash(&mut hash);
+        }
+        Some((u128::from(hash.finish()) << 64) | u128::from(place.next) ^ (u128::from(place.part) << 32))
+    }
+
+    /// Copies the position of a reader whose pull output this reader has reused.
+    pub fn follow(&mut self, other: &Self) {
+        if let ([mine], [theirs]) = (&mut self.places[..], &other.places[..]) {
+            *mine = *theirs;
+        }
+        self.ended = other.ended;
+        self.checkpoints = other.checkpoints;
+    }
+
+    /// Returns true if the next record at `place` must be read from a lower tier of this node.
+    fn is_evicted(log: &Log, place: &Place) -> bool {
+        if !log.has_disk() || log.is_remote(place.part) {
+            return false;
+        }
+        let part = log.part(place.part);
+        place.since_ns != 0 || (place.next < part.memory_start() && part.start_offset() <= place.next)
+    }
+
+    /// Starts with the first partition that needs a disk read. A page ends at such a partition, so steady traffic on an
+    /// earlier one would otherwise keep a paging client from ever reaching it.
+    pub(crate) fn start_with_backlog(&mut self, log: &Log) {
+        self.turn = self.places.iter().position(|place| Self::is_evicted(log, place)).unwrap_or(0);
+    }
+
+    /// Finds a partition whose start time has not been resolved to an offset. A page of several partitions resolves
+    /// all of them first, because its cursor holds only offsets.
+    fn unresolved(&self, log: &Log) -> Option<&Place> {
+        if !self.reports_gaps || self.places.len() == 1 {
+            return None;
+        }
+        self.places.iter().find(|place| place.since_ns != 0 && !log.is_deleted(place.topic, place.topic_id))
+    }
+
+    /// Returns the disk read needed before the next pull can make progress, if any.
+    #[must_use]
+    pub fn want(&self, log: &Log) -> Option<Want> {
+        if let Some(lookup) = divergence::lookup(log, &self.places) {
+            return Some(lookup);
+        }
+        if let Some(place) = self.unresolved(log) {
+            return Some(place.want(log, 1));
+        }
+        if let Some(place) = self.unfetched(log) {
+            return Some(place.want(log, 0));
+        }
+        let count = self.places.len();
+        for step in 0..count {
+            let place = &self.places[(self.turn + step) % count];
+            if log.is_deleted(place.topic, place.topic_id) {
+                continue;
+            }
+            if log.is_remote(place.part) {
+                if self.needs_remote_page(log, place) {
+                    return Some(place.want(log, 0));
+                }
+                if self.remote.get(place).is_some() {
+                    return None;
+                }
+                continue;
+            }
+            if !Self::is_evicted(log, place) {
+                if log.part(place.part).visible > place.next {
+                    return None; // this partition is next and is in memory
+                }
+                continue;
+            }
+            let has_page = |p: &Arc<Page>| p.covers(place.topic_id, place.number, place.next);
+            if place.since_ns == 0 && self.page.as_ref().is_some_and(has_page) {
+                return None;
+            }
+            return Some(place.want(log, 0));
+        }
+        None
+    }
+
+    /// Like [`Reader::want`], but sized for a page of `messages_max` messages.
+    #[must_use]
+    pub fn want_few(&self, log: &Log, messages_max: u64) -> Option<Want> {
+        let mut want = self.want(log)?;
+        // If the first read returned nothing usable, a long run of expired records may follow.
+        if self.page.is_none() && self.filter.is_empty() {
+            want.records = messages_max;
+        }
+        Some(want)
+    }
+
+    /// Advances a read without an explicit offset to the log start, in case retention removed
+    /// messages while it waited.
+    pub fn catch_up(&mut self, log: &Log) {
+        for place in self.places.iter_mut().filter(|_| self.names_no_offset) {
+            if !log.is_deleted(place.topic, place.topic_id) {
+                place.next = place.next.max(log.extent(place.part).low);
+            }
+        }
+    }
+
+    /// Supplies the page that [`Reader::want`] requested.
+    pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
+        // A page may be incomplete if its slot left this node during the disk read.
+        let (topic_id, number) = page.place();
+        let has_left =
+            !log.leads_all() && log.known_part(topic_id, number).is_some_and(|part| log.is_remote(part));
+        if has_left || divergence::complete(log, &mut self.places, &page) {
+            return;
+        }
+        divergence::stamp(log, &mut self.places);
+        for place in &mut self.places {
+            if page.place() == (place.topic_id, place.number) && place.since_ns != 0 {
+                let part = log.part(place.part);
+                place.next = page.first_record().max(part.start_offset());
+                if place.next >= part.memory_start() {
+                    place.next = log.first_since(place.part, place.since_ns);
+                }
+                place.since_ns = 0;
+            }
+        }
+        self.page = Some(page);
+    }
+
+    /// Returns and clears the gaps found by a page read.
+    pub fn take_gaps(&mut self) -> Vec<Gap> {
+        std::mem::take(&mut self.gaps)
+    }
+
+    /// Returns true if a page read has unreported gaps.
+    #[must_use]
+    pub fn has_gaps(&self) -> bool {
+        !self.gaps.is_empty()
+    }
+
+    /// Adds the partitions of a topic that was created, widened or undeleted after the read began, from offset 0.
+    /// Returns `true` if the reader gained partitions, or ended because a pattern outgrew the limits of a cursor.
+    pub fn adopt(&mut self, log: &Log, topic: u32) -> bool {
+        let entry = log.topics().get(topic);
+        let is_followed = match &self.awaited {
+            Some(awaited) => pattern_matches(awaited.as_bytes(), &entry.name),
+            None => self.places.first().is_some_and(|place| place.topic_id == entry.id),
+        };
+        if entry.deleted_ns != 0 || !is_followed {
+            return false;
+        }
+        let known = self.places.len();
+        let by_part: HashMap<u32, usize> = self.places.iter().map(|place| place.part).zip(0..).collect();
+        let mut grew = false;
+        for (number, &part) in (0..).zip(entry.parts.as_slice()) {
+            if self.partition.is_some_and(|wanted| wanted != number) {
+                continue;
+            }
+            match by_part.get(&part).map(|at| &mut self.places[*at]) {
+                Some(known) if known.topic_id == entry.id => continue,
+                // The handle of a purged topic's partition has been reused for this topic.
+                Some(left_over) => *left_over = place(log, topic, part, 0),
+                None => self.places.push(place(log, topic, part, 0)),
+            }
+            grew = true;
+        }
+        if check_size(&self.places).is_err() {
+            let added = self.places.split_off(known);
+            self.places.retain(|p| !log.is_deleted(p.topic, p.topic_id));
+            let kept = self.places.len();
+            self.places.extend(added);
+            if check_size(&self.places).is_err() {
+                self.places.truncate(kept);
+                self.ended = true;
+            }
+            return true;
+        }
+        if !self.awaited().is_some_and(is_pattern) {
+            self.awaited = None;
+        }
+        grew
+    }
+
+    /// Appends messages to `out` and advances the cursor.
+    ///
+    /// Stops at `messages_max`, at `bytes_max` (exceeded by at most one message), or after skipping
+    /// `READ_SCAN_BYTES_MAX` bytes. It then sets `more`, even if nothing was written.
+    pub fn pull(
+        &mut self,
+        log: &mut Log,
+        clock: &mut Clock,
+        bytes_max: usize,
+        messages_max: u64,
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Pulled {
+        if self.unresolved(log).or_else(|| self.unfetched(log)).is_some()
+            || divergence::lookup(log, &self.places).is_some()
+        {
+            return Pulled { more: true, ..Pulled::default() };
+        }
+        let start = out.len();
+        for at in 0..self.places.len() {
+            log.settle(self.places[at].part);
+            if let Check::Diverged(offset) = self.places[at].check {
+                if self.form == Form::Binary {
+                    // A binary stream has sent its status and cannot carry a gap event.
+                    return Pulled { ended: true, ..Pulled::default() };
+                }
+                self.places[at].check = Check::Valid;
+                self.write_gap(at, offset, "restored", out);
+            }
+        }
+        divergence::stamp(log, &mut self.places);
+        let messages_max = messages_max.min(self.left.unwrap_or(u64::MAX));
+        let mut pulled = Pulled::default();
+        let (mut scanned, mut unfetched) = (0, None);
+        for step in 0..self.places.len() {
+            let at = (self.turn + step) % self.places.len();
+            if log.is_deleted(self.places[at].topic, self.places[at].topic_id) {
+                // A pattern read continues, and includes this topic again if it is undeleted.
+                self.ended |= self.awaited.is_none();
+                self.remote.release(&self.places[at]);
+                continue;
+            }
+            let Extent { low: start_offset, is_remote, .. } = log.extent(self.places[at].part);
+            if self.places[at].next < start_offset {
+                self.write_gap(at, start_offset, "retention", out);
+            }
+            let before = self.places[at].next;
+            let bytes_end = start + bytes_max;
+            let mut pull = Pull { reader: self, at, clock, start, bytes_end, messages_max, now_ns, scanned };
+            pull.run(log, is_remote, out, &mut pulled);
+            scanned = pull.scanned;
+            if is_remote && !pulled.more && self.needs_remote_page(log, &self.places[at]) {
+                let has_advanced = self.places[at].next > before;
+                unfetched = unfetched.or(Some((at + usize::from(has_advanced)) % self.places.len()));
+                // Without output the driver fetches the page, so local traffic cannot starve it.
+                pulled.more = step == 0 && !has_advanced && !self.reports_gaps;
+            }
+            if pulled.more {
+                // Rotate so that a busy partition cannot starve the others, unless this one made no
+                // progress or still holds a page from another node.
+                let had_its_turn = usize::from(self.places[at].next > before && !is_remote);
+                self.turn = (at + had_its_turn) % self.places.len();
+                break;
+            }
+        }
+        if let Some(at) = unfetched {
+            (self.turn, pulled.more) = (at, true);
+        }
+        if let Some(left) = &mut self.left {
+            *left -= pulled.messages;
+        }
+        if self.checkpoints == Checkpoints::Initial
+            || (self.checkpoints == Checkpoints::On && out.len() > start)
+        {
+            self.write_checkpoint(out);
+        }
+        pulled.scanned = scanned;
+        pulled.ended = (self.ended && !pulled.more) || self.left == Some(0);
+        pulled
+    }
+
+    /// Returns a zero-copy view of the next batch and its message count, and advances past it.
+    /// Returns `None` if the batch is under `bytes_min` or needs [`Reader::pull`] to process it.
+    pub fn lease(&mut self, log: &mut Log, bytes_min: usize, now_ns: i64) -> Option<(Slice, u64)> {
+        let [place] = &self.places[..] else { return None };
+        let place = *place;
+        if self.form != Form::Binary || !self.filter.is_empty() || self.left.is_some() {
+            return None;
+        }
+        log.settle(place.part);
+        if place.next < log.part(place.part).start_offset() || log.is_deleted(place.topic, place.topic_id) {
+            return None;
+        }
+        let batch = log.batches(place.part, place.next).next()?;
+        let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= now_ns;
+        if batch.bytes.len() < bytes_min || expires || batch.base < place.next {
+            return None;
+        }
+        if log.is_remote(place.part) || Self::is_evicted(log, &place) || place.check != Check::Valid {
+            return None;
+        }
+        let (slice, end) = (log.lease(&batch)?, batch.end());
+        let messages = u64::from(batch.envelope.records_count);
+        self.places[0].next = end;
+        divergence::stamp(log, &mut self.places);
+        Some((slice, messages))
+    }
+
+    fn write_checkpoint(&mut self, out: &mut Vec<u8>) {
+        self.checkpoints = Checkpoints::On;
+        let object = format!("{{\"cursor\":\"{}\"}}", self.cursor());
+        if self.form == Form::Ndjson {
+            out.extend_from_slice(object.as_bytes());
+            out.push(b'\n');
+        } else {
+            encode::write_frame(out, 1, |out| out.extend_from_slice(object.as_bytes()));
+        }
+    }
+
+    fn write_gap(&mut self, at: usize, to: u64, reason: &'static str, out: &mut Vec<u8>) {
+        let Place { number, next, .. } = self.places[at];
+        let gap = Gap { partition: number, from: next, to, reason };
+        let body = |out: &mut Vec<u8>| gap.write(out);
+        self.places[at].next = to;
+        let object = |out: &mut Vec<u8>| {
+            out.extend_from_slice(b"{\"gap\":");
+            body(out);
+            out.push(b'}');
+        };
+        match self.form {
+            Form::Sse => encode::write_event(out, &self.cursor(), "gap", body),
+            Form::Ndjson => {
+                object(out);
+                out.push(b'\n');
+            }
+            Form::WsJson | Form::WsBinary => encode::write_frame(out, 1, object),
+            // A page read reports retention gaps earlier, as a 410, and other gaps in its response.
+            // In a binary stream, gaps show only in the batch offsets.
+            Form::Json | Form::Binary => {
+                if !self.reports_gaps || reason == "retention" {
+                    return;
+                }
+                match self.gaps.last_mut().filter(|last| last.is_before(&gap)) {
+                    Some(last) => last.to = to,
+                    None => self.gaps.push(gap),
+                }
+            }
+        }
+    }
+}
+
+/// One pull over one partition.
+struct Pull<'r, 'c> {
+    reader: &'r mut Reader,
+    at: usize,
+    clock: &'c mut Clock,
+    start: usize,
+    bytes_end: usize,
+    messages_max: u64,
+    now_ns: i64,
+    /// Batch bytes scanned, including decompressed bytes.
+    scanned: usize,
+}
+
+impl Pull<'_, '_> {
+    fn run(&mut self, log: &Log, is_remote: bool, out: &mut Vec<u8>, pulled: &mut Pulled) {
+        let place = self.reader.places[self.at];
+        let entry = log.topics().get(place.topic);
+        let topic = self.reader.show_topic.then(|| entry.name_str());
+        let origin = Origin {
+            topic_id: place.topic_id,
+            topic,
+            partition: u32::from(place.number),
+            json_values: self.reader.json_values,
+        };
+        let mut scratch = Vec::new();
+        if is_remote {
+            while let Some(page) = self.reader.remote.get(&self.reader.places[self.at]).cloned() {
+                if !self.read_page(log, &page, &origin, &mut scratch, out, pulled) {
+                    pulled.more = true;
+                    return;
+                }
+            }
+            return self.reader.remote.release(&place);
+        }
+        self.reader.remote.release(&place);
+        while Reader::is_evicted(log, &self.reader.places[self.at]) {
+            let page = self.reader.page.clone();
+            if !page.is_some_and(|page| self.read_page(log, &page, &origin, &mut scratch, out, pulled)) {
+                pulled.more = true;
+                return;
+            }
+        }
+        for batch in log.batches(place.part, self.reader.places[self.at].next) {
+            if !self.batch(log, &batch, &origin, &mut scratch, out, pulled) {
+                pulled.more = true;
+                return;
+            }
+        }
+        // Any remaining offsets below the visible end have expired.
+        let next = &mut self.reader.places[self.at].next;
+        *next = log.part(place.part).visible.max(*next);
+    }
+
+    /// Writes records from a page. Returns false at a limit or if another page is needed.
+    fn read_page(
+        &mut self,
+        log: &Log,
+        page: &Page,
+        origin: &Origin<'_>,
+        scratch: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+        pulled: &mut Pulled,
+    ) -> bool {
+        let place = self.reader.places[self.at];
+        if place.since_ns != 0 || !page.covers(place.topic_id, place.number, place.next) {
+            return false;
+        }
+        if let Some((_, to)) = page.gap_at(place.next) {
+            self.reader.write_gap(self.at, to, "damaged", out);
+            return true;
+        }
+        for batch in page.batches(place.next) {
+            self.hole(log, batch.base, out);
+            if !self.batch(log, &batch, origin, scratch, out, pulled) {
+                return false;
+            }
+        }
+        let after = self.reader.places[self.at].next;
+        let (to, is_at_end) = page.gap_after(after).map_or((page.end(), true), |from| (from, false));
+        self.hole(log, to, out);
+        if is_at_end {
+            // The remaining offsets expired before they were written to a window.
+            let next = &mut self.reader.places[self.at].next;
+            *next = page.end().max(*next);
+        }
+        true
+    }
+
+    /// Reports missing offsets between the cursor and `to` as a gap.
+    fn hole(&mut self, log: &Log, to: u64, out: &mut Vec<u8>) {
+        let place = self.reader.places[self.at];
+        if let Some((to, reason)) = log.hole(place.part, place.next, to) {
+            let is_jump = self.reader.crosses_restore_jumps && log.is_restore_jump(place.next, to);
+            self.reader.write_gap(self.at, to, if is_jump { "lost_tail" } else { reason }, out);
+        }
+    }
+
+    /// Writes one batch, starting at the cursor. Returns false if a limit was reached.
+    fn batch(
+        &mut self,
+        log: &Log,
+        batch: &Batch<'_>,
+        origin: &Origin<'_>,
+        scratch: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+        pulled: &mut Pulled,
+    ) -> bool {
+        let is_scan_limit = self.scanned >= READ_SCAN_BYTES_MAX + (out.len() - self.start);
+        let is_gap_limit = self.reader.gaps.len() >= READ_GAPS_MAX;
+        let is_full = out.len() >= self.bytes_end || pulled.messages >= self.messages_max || is_gap_limit;
+        if is_full || is_scan_limit {
+            return false;
+        }
+        let next = self.reader.places[self.at].next;
+        if batch.end() <= next {
+            // Already delivered: cloud and disk can hold the same records in different batches.
+            return true;
+        }
+        self.scanned += ENVELOPE_LEN + batch.bytes.len();
+        let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= self.now_ns;
+        let filtered = !self.reader.filter.is_empty();
+        let count = u64::from(batch.envelope.records_count);
+        let whole =
+            !expires && !filtered && batch.base >= next && pulled.messages + count <= self.messages_max;
+        if whole && self.reader.form == Form::Binary {
+            out.extend_from_slice(batch.bytes);
+            pulled.messages += count;
+        } else if whole && count == 1 && self.reader.form == Form::WsBinary {
+            self.batch_frame(out, |out| out.extend_from_slice(batch.bytes));
+            pulled.messages += 1;
+        } else {
+            let topic = self.reader.places[self.at].topic;
+            let of_topic = || log.topic_ttl_s(topic, batch.envelope.append_ns);
+            let ttl = expires.then(|| given_ttl_s(&batch.envelope, batch.bytes, of_topic));
+            if !self.records(batch, origin, ttl, scratch, out, pulled) {
+                return false;
+            }
+        }
+        self.reader.places[self.at].next = batch.end();
+        true
+    }
+
+    /// Writes a batch record by record. Returns false if a limit was reached.
+    fn records(
+        &mut self,
+        batch: &Batch<'_>,
+        origin: &Origin<'_>,
+        expires: Option<u64>,
+        scratch: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+        pulled: &mut Pulled,
+    ) -> bool {
+        let from = self.reader.places[self.at].next;
+        let mut builder = (self.reader.form == Form::Binary).then(Builder::default);
+        let mut first = 0;
+        let mut epoch = 0;
+        let mut finished = true;
+        scratch.clear();
+        let records = batch::records(batch.bytes, scratch).expect("stored batches were verified");
+        epoch = epoch.max(records.header().leader_epoch);
+        for record in records {
+            let record = record.expect("stored batches were verified");
+            let offset = u64::try_from(record.offset).unwrap_or_default();
+            if offset < from {
+                continue;
+            }
+            let built = builder.as_ref().filter(|b| !b.is_empty()).map_or(0, Builder::encoded_len);
+            if pulled.messages >= self.messages_max || out.len() + built >= self.bytes_end {
+                finished = false;
+                break;
+            }
+            self.reader.places[self.at].next = offset + 1;
+            if let Some(given_s) = expires {
+                let expiry_ns = expiry_ns(record.ttl_s, given_s, batch.envelope.append_ns);
+                if expiry_ns != 0 && expiry_ns <= self.now_ns {
+                    continue;
+                }
+            }
+            if !self.reader.filter.takes(&record) {
+                continue;
+            }
+            pulled.messages += 1;
+            if let Some(builder) = &mut builder {
+                if builder.is_empty() {
+                    first = offset;
+                } else {
+                    let delta = u64::from(builder.next_delta());
+                    builder.skip(u32::try_from(offset - first - delta).unwrap_or_default());
+                }
+                if builder.push_copy(&record).is_err() {
+                    // Decompressed records or distant timestamps may not fit in one batch.
+                    let full = std::mem::take(builder);
+                    full.finish_into(out, i64::try_from(first).unwrap_or_default(), epoch, None);
+                    first = offset;
+                    builder.push_copy(&record).expect("one record of a verified batch fits a batch");
+                }
+            } else {
+                self.message(origin, &record, epoch, out);
+            }
+        }
+        self.scanned += scratch.len();
+        if let Some(builder) = builder.filter(|b| !b.is_empty()) {
+            builder.finish_into(out, i64::try_from(first).unwrap_or_default(), epoch, None);
+        }
+        finished
+    }
+
+    fn message(&mut self, origin: &Origin<'_>, record: &RecordRef<'_>, epoch: i32, out: &mut Vec<u8>) {
+        match self.reader.form {
+            Form::Json => {
+                if out.last() == Some(&b'}') {
+                    out.push(b',');
+                }
+                encode::write_message(out, self.clock, origin, record);
+            }
+            Form::Ndjson => {
+                encode::write_message(out, self.clock, origin, record);
+                out.push(b'\n');
+            }
+            Form::Sse => {
+                let id = self.reader.cursor();
+                encode::write_event(out, &id, "message", |out| {
+                    encode::write_message(out, self.clock, origin, record);
+                });
+            }
+            Form::WsJson => {
+                encode::write_frame(out, 1, |out| encode::write_message(out, self.clock, origin, record));
+            }
+            Form::WsBinary => {
+                let mut builder = Builder::default();
+                builder.push_copy(record).expect("one record of a verified batch fits a batch");
+                self.batch_frame(out, |out| builder.finish_into(out, record.offset, epoch, None));
+            }
+            Form::Binary => unreachable!("binary reads write whole batches"),
+        }
+    }
+
+    fn batch_frame(&self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        if self.reader.is_labelled {
+            let place = &self.reader.places[self.at];
+            encode::write_label(out, place.topic_id, place.number);
+        }
+        encode::write_frame(out, 2, write);
+    }
+}
+
+/// Returns true if the name contains a wildcard.
+#[must_use]
+pub fn is_pattern(name: &str) -> bool {
+    name.contains(['*', '>'])
+}

@@ -1,0 +1,131 @@
+//! The part of a reader that covers partitions on other nodes.
+//!
+//! A reader holds at most one page per remote partition, and requests several pages at once so that
+//! a response can span many leaders. A partition whose leader is unreachable is skipped until the
+//! leader reports again.
+
+use super::Reader;
+use crate::edge::read::divergence;
+use crate::edge::read::page::{Page, Want};
+use crate::edge::read::position::{Check, Place};
+use crate::log::{Log, Place as Leader};
+use hashbrown::HashMap;
+use std::sync::Arc;
+
+/// A reader that holds this many bytes of pages requests only the page that it needs next.
+const PREFETCH_BYTES_MAX: usize = 1024 * 1024;
+/// The number of leaders from which a reader requests large pages at the same time.
+const PREFETCH_LEADERS_MAX: usize = 8;
+/// A page of at most this many records does not count as large.
+const SMALL_PAGE_RECORDS: u64 = 64;
+
+/// The pages that a reader has fetched from other nodes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RemotePages {
+    by_partition: HashMap<(u64, u16), Arc<Page>>,
+    /// Whether any request for pages has completed.
+    has_fetched: bool,
+}
+
+impl RemotePages {
+    pub(super) fn get(&self, place: &Place) -> Option<&Arc<Page>> {
+        let page = self.by_partition.get(&(place.topic_id, place.number))?;
+        page.covers(place.topic_id, place.number, place.next).then_some(page)
+    }
+
+    #[inline]
+    pub(super) fn release(&mut self, place: &Place) {
+        if !self.by_partition.is_empty() {
+            self.by_partition.remove(&(place.topic_id, place.number));
+        }
+    }
+}
+
+impl Reader {
+    /// Returns true if a reachable node has records at `place` that this reader has not fetched.
+    pub(super) fn needs_remote_page(&self, log: &Log, place: &Place) -> bool {
+        let extent = log.extent(place.part);
+        extent.is_remote
+            && (place.since_ns != 0 || (place.next < extent.visible && self.remote.get(place).is_none()))
+            && !log.is_unreachable(place.part)
+            && !log.is_deleted(place.topic, place.topic_id)
+    }
+
+    /// Finds a remote partition that a page response should include before it writes anything.
+    pub(super) fn unfetched(&self, log: &Log) -> Option<&Place> {
+        if !self.reports_gaps || self.remote.has_fetched || log.leads_all() {
+            return None;
+        }
+        self.places.iter().find(|place| self.needs_remote_page(log, place))
+    }
+
+    /// Returns the requests to send to other nodes, or none if [`Reader::want`] is for the local disk.
+    ///
+    /// They are either all time lookups, or all requests for pages of about `messages_max` in total.
+    #[must_use]
+    pub fn remote_wants(&self, log: &Log, messages_max: u64) -> Vec<Want> {
+        let handle = self.want(log).and_then(|want| log.known_part(want.topic_id, want.partition));
+        if !handle.is_some_and(|handle| log.is_remote(handle)) {
+            return Vec::new();
+        }
+        let (before, after) = self.places.split_at(self.turn % self.places.len());
+        let places = after.iter().chain(before).filter(|place| log.is_remote(place.part));
+        let lookup = |place: &Place| match place.check {
+            Check::Pending { since_ns, .. } => Some(Want { since_ns, ..place.want(log, 1) }),
+            _ if log.is_deleted(place.topic, place.topic_id) => None,
+            _ if !self.reports_gaps && log.is_unreachable(place.part) => None,
+            _ => (place.since_ns != 0).then(|| place.want(log, 1)),
+        };
+        let mut wants: Vec<Want> = places.clone().filter_map(lookup).collect();
+        if !wants.is_empty() {
+            return wants;
+        }
+        let held_bytes: usize = self.remote.by_partition.values().map(|page| page.entries().len()).sum();
+        // If the first pages had nothing to return, a long run of expired records may follow.
+        let is_exact = self.filter.is_empty() && !self.remote.has_fetched;
+        let mut left = if is_exact { messages_max } else { u64::MAX };
+        let mut leaders: Vec<Leader> = Vec::new();
+        for place in places.filter(|place| self.needs_remote_page(log, place)) {
+            let want = place.want(log, 0);
+            let records = left.min(want.end - want.offset);
+            wants.push(Want { records, ..want });
+            left -= records;
+            let leader = log.place(log.part(place.part).slot);
+            if records > SMALL_PAGE_RECORDS && !leaders.contains(&leader) {
+                leaders.push(leader);
+            }
+            if left == 0 || held_bytes >= PREFETCH_BYTES_MAX || leaders.len() >= PREFETCH_LEADERS_MAX {
+                break;
+            }
+        }
+        wants
+    }
+
+    /// Supplies the pages that other nodes returned for [`Reader::remote_wants`].
+    pub fn feed_remote(&mut self, pages: impl Iterator<Item = Arc<Page>>) {
+        self.remote.has_fetched = true;
+        self.remote.by_partition.extend(pages.map(|page| (page.place(), page)));
+    }
+
+    /// Supplies the result of a time lookup: the first offset appended at or after the time, or
+    /// the high watermark `visible` if there is none.
+    pub fn feed_offset(&mut self, log: &Log, partition: (u64, u16), offset: u64, visible: u64) {
+        let found = self.places.iter_mut().find(|place| (place.topic_id, place.number) == partition);
+        let Some(place) = found else { return };
+        if let Check::Pending { resume_at, .. } = place.check {
+            let resume_at = if offset < visible { resume_at.min(offset) } else { resume_at };
+            place.check = Check::decide(place.next, resume_at);
+        } else if place.since_ns != 0 {
+            (place.next, place.since_ns) = (offset, 0);
+            divergence::stamp(log, &mut self.places);
+        }
+    }
+
+    /// Iterates over the handles of the partitions whose topics have not been deleted.
+    pub fn live_partitions<'a>(&'a self, log: &'a Log) -> impl Iterator<Item = u32> + 'a {
+        self.places
+            .iter()
+            .filter(|place| !log.is_deleted(place.topic, place.topic_id))
+            .map(|place| place.part)
+    }
+}

@@ -1,0 +1,219 @@
+//! Parses and validates the query parameters and headers of a publish.
+
+use super::exchange::Exchange;
+use super::route::MESSAGES_JSON;
+use crate::http::known::record_header_name;
+use crate::http::{query, Head, Known};
+use crate::limits;
+use crate::log::dedup::Producer;
+use crate::log::durable::Level;
+use crate::log::{Expect, Options};
+use crate::problem::{Code, Problem};
+
+/// The `Sprawl-Delay` of a batch whose records carry their own delays. It has no effect here, but makes
+/// older nodes report delays as unsupported instead of the batch as invalid.
+const DELAY_PER_RECORD: &[u8] = b"per-record";
+
+/// The options in a publish request's query and headers.
+#[derive(Clone, Copy, Default)]
+pub struct PublishOptions {
+    /// The partition, preconditions and producer sequence.
+    pub options: Options,
+    /// Whether to store all messages or none.
+    pub is_atomic: bool,
+    /// Whether the message's value is null.
+    pub is_tombstone: bool,
+    /// Whether to respond without waiting for the durability level.
+    pub is_async: bool,
+    /// The requested durability level, or `None` for the topic's default.
+    pub level: Option<Level>,
+}
+
+pub(crate) fn invalid(name: &str, value: &[u8], expected: &str) -> Problem {
+    let excerpt: String = String::from_utf8_lossy(value).chars().take(80).collect();
+    Problem::new(Code::InvalidHeader, format!("header {name} is \"{excerpt}\", expected {expected}"))
+}
+
+fn integer(name: &str, value: &[u8], max: u64) -> Result<u64, Problem> {
+    let digits = !value.is_empty() && value.len() <= 20 && value.iter().all(u8::is_ascii_digit);
+    let number = std::str::from_utf8(value).ok().filter(|_| digits).and_then(|text| text.parse::<u64>().ok());
+    number
+        .filter(|n| *n <= max)
+        .ok_or_else(|| invalid(name, value, &format!("a whole number of at most {max}")))
+}
+
+/// Parses a durability level. `None` means the topic's default.
+///
+/// # Errors
+/// `durability_unavailable` for a level not in `offered`, `invalid_header` for an unknown name.
+pub fn level(requested: &[u8], offered: &[&str]) -> Result<Option<Level>, Problem> {
+    let has_disk = offered.len() > 1 && offered != ["memory", "quorum"];
+    // On diskless nodes, `Level::Disk` means that a majority has the write.
+    let quorum = if has_disk { Level::Quorum } else { Level::Disk };
+    match requested {
+        b"default" => Ok(None),
+        b"memory" => Ok(Some(Level::Memory)),
+        b"disk" if has_disk => Ok(Some(Level::Disk)),
+        b"quorum" if offered.contains(&"quorum") => Ok(Some(quorum)),
+        b"quorum-disk" if offered.contains(&"quorum-disk") => Ok(Some(Level::Disk)),
+        b"disk" | b"quorum" | b"quorum-disk" | b"cloud" => {
+            let requested = String::from_utf8_lossy(requested);
+            let offered = offered.join(", ");
+            let detail = format!("durability {requested} is not offered by this node, it offers: {offered}");
+            Err(Problem::new(Code::DurabilityUnavailable, detail))
+        }
+        _ => Err(invalid("Sprawl-Durability", requested, "default, memory, disk, quorum or quorum-disk")),
+    }
+}
+
+impl PublishOptions {
+    /// Parses the query and headers of a publish.
+    ///
+    /// # Errors
+    /// `invalid_header`, `invalid_parameter`, `durability_unavailable`.
+    pub fn parse(exchange: &Exchange<'_>, offered: &[&str]) -> Result<Self, Problem> {
+        let head = exchange.head;
+        let mut requested =
+            Self { options: Options { sticky: exchange.sticky, ..Options::default() }, ..Self::default() };
+        for pair in query::pairs(head.query) {
+            let (name, value) = pair?;
+            match &*name {
+                "partition" => requested.options.partition = Some(partition(value.as_bytes())?),
+                "atomic" if matches!(&*value.to_ascii_lowercase(), "true" | "1" | "") => {
+                    requested.is_atomic = true;
+                }
+                "tombstone" if matches!(&*value.to_ascii_lowercase(), "true" | "1" | "") => {
+                    requested.is_tombstone = true;
+                }
+                "atomic" | "tombstone" if matches!(&*value.to_ascii_lowercase(), "false" | "0") => {}
+                "durability" => requested.level = level(value.as_bytes(), offered)?,
+                _ => {
+                    let excerpt: String = name.chars().take(64).collect();
+                    let detail = format!("unknown query parameter {excerpt}={value}");
+                    return Err(Problem::new(Code::InvalidParameter, detail));
+                }
+            }
+        }
+        if let Some(value) = head.get(Known::SprawlPartition) {
+            requested.options.partition = Some(partition(value)?);
+        }
+        if let Some(value) = head.get(Known::SprawlDurability) {
+            requested.level = level(value, offered)?;
+        }
+        if let Some(coding) = head.get(Known::ContentEncoding) {
+            if !coding.eq_ignore_ascii_case(b"identity") {
+                let detail =
+                    "Content-Encoding is not supported; send a compressed binary batch instead".to_owned();
+                return Err(Problem::new(Code::UnsupportedMediaType, detail));
+            }
+        }
+        if let Some(value) = head.get(Known::IfMatch) {
+            let text = value.strip_prefix(b"\"").and_then(|v| v.strip_suffix(b"\"")).unwrap_or(value);
+            let offset = integer("If-Match", text, i64::MAX.unsigned_abs())?;
+            requested.options.expect = Some(Expect::Last(offset));
+        }
+        if let Some(value) = head.get(Known::IfNoneMatch) {
+            if value != b"*" {
+                return Err(invalid("If-None-Match", value, "*"));
+            }
+            requested.options.expect = Some(Expect::Empty);
+        }
+        if let Some(value) = head.get(Known::Prefer) {
+            requested.is_async = value.split(|b| *b == b',').any(|p| p.trim_ascii() == b"respond-async");
+        }
+        requested.options.producer = producer(exchange)?;
+        Ok(requested)
+    }
+
+    /// Rejects options that do not apply to an NDJSON body.
+    ///
+    /// # Errors
+    /// `invalid_header` for single-message headers, `invalid_parameter` for `atomic`.
+    pub fn check_lines(&self, head: &Head<'_>) -> Result<(), Problem> {
+        if self.is_atomic {
+            let detail = format!("NDJSON lines are stored individually; atomic=true needs {MESSAGES_JSON}");
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
+        self.check_items(head)
+    }
+
+    /// Rejects options that do not apply to binary batches.
+    ///
+    /// # Errors
+    /// `invalid_header` for values that belong inside a batch, `invalid_parameter` for `atomic`
+    /// with several batches, which are stored independently.
+    pub(crate) fn check_batches(&self, head: &Head<'_>, count: usize) -> Result<(), Problem> {
+        check_single(head, self.is_tombstone, "each record of a batch carries its own")?;
+        if self.options.producer.is_some() {
+            let detail =
+                "Producer-Id, Producer-Epoch and Producer-Seq number a single message; a batch carries \
+                          these numbers in its own header";
+            return Err(Problem::new(Code::InvalidHeader, detail));
+        }
+        if self.is_atomic && count > 1 {
+            let detail = format!(
+                "atomic=true applies to one batch, the body has {count}: send one batch, or {MESSAGES_JSON}"
+            );
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
+        Ok(())
+    }
+
+    /// Rejects single-message headers on a JSON batch. A shared idempotency key or producer
+    /// sequence would make every message after the first a duplicate.
+    pub(crate) fn check_items(&self, head: &Head<'_>) -> Result<(), Problem> {
+        check_single(head, self.is_tombstone, "set it as a field of each message")?;
+        if self.options.producer.is_none() {
+            return Ok(());
+        }
+        let detail = "producer headers apply to one message; use a binary batch for several";
+        Err(Problem::new(Code::InvalidHeader, detail))
+    }
+}
+
+/// Rejects options that apply only to a single message. `instead` is the advice in the error.
+fn check_single(head: &Head<'_>, is_tombstone: bool, instead: &str) -> Result<(), Problem> {
+    if is_tombstone {
+        return Err(Problem::new(
+            Code::InvalidParameter,
+            format!("tombstone=true applies to a single message; {instead}"),
+        ));
+    }
+    let singles = [Known::SprawlKey, Known::SprawlTtl, Known::IdempotencyKey, Known::SprawlAt];
+    let name =
+        if head.has_record_headers && head.headers().any(|(name, _)| record_header_name(name).is_some()) {
+            "Sprawl-Header-<name>"
+        } else if let Some(known) = singles.into_iter().find(|known| head.get(*known).is_some()) {
+            known.name()
+        } else if head.get(Known::SprawlDelay).is_some_and(|value| value != DELAY_PER_RECORD) {
+            Known::SprawlDelay.name()
+        } else {
+            return Ok(());
+        };
+    Err(Problem::new(Code::InvalidHeader, format!("header {name} applies to a single message; {instead}")))
+}
+
+fn partition(value: &[u8]) -> Result<u32, Problem> {
+    let number = integer("Sprawl-Partition", value, u64::from(limits::PARTITIONS_MAX) - 1)?;
+    Ok(u32::try_from(number).unwrap_or_default())
+}
+
+fn producer(exchange: &Exchange<'_>) -> Result<Option<Producer>, Problem> {
+    let get = |known| exchange.head.get(known);
+    let numbers = (get(Known::ProducerId), get(Known::ProducerEpoch), get(Known::ProducerSeq));
+    let (Some(id), Some(epoch), Some(sequence)) = numbers else {
+        if numbers == (None, None, None) {
+            return Ok(None);
+        }
+        let detail = "Producer-Id, Producer-Epoch and Producer-Seq go together, one is missing";
+        return Err(Problem::new(Code::InvalidHeader, detail));
+    };
+    let id = integer("Producer-Id", id, i64::MAX.unsigned_abs())?;
+    let epoch = integer("Producer-Epoch", epoch, 32_767)?;
+    let sequence = integer("Producer-Seq", sequence, 2_147_483_647)?;
+    Ok(Some(Producer {
+        id: i64::try_from(id).unwrap_or_default(),
+        epoch: i16::try_from(epoch).unwrap_or_default(),
+        sequence: i32::try_from(sequence).unwrap_or_default(),
+    }))
+}

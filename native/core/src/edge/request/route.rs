@@ -1,0 +1,78 @@
+//! Classifies a request by its head: fast-path route, response format and origin.
+
+use crate::edge::cors::Origins;
+use crate::edge::read::encode::Form;
+use crate::http::{Head, Known, Method};
+use crate::problem::{Code, Problem};
+
+/// A route that is served on the fast path, with its topic.
+pub(crate) enum FastRoute<'a> {
+    Publish(std::borrow::Cow<'a, str>),
+    Fetch(std::borrow::Cow<'a, str>),
+    LegacyPublish,
+}
+
+pub(crate) fn route<'a>(head: &Head<'a>) -> Option<FastRoute<'a>> {
+    if let Some(rest) = head.path.strip_prefix("/v1/topics/") {
+        let topic = rest.strip_suffix("/messages")?;
+        if topic.is_empty() || topic.contains('/') {
+            return None;
+        }
+        let topic = crate::http::query::percent_decode_path(topic).ok()?;
+        return match head.method {
+            Method::Post => Some(FastRoute::Publish(topic)),
+            Method::Get => Some(FastRoute::Fetch(topic)),
+            _ => None,
+        };
+    }
+    (matches!(head.path, "/publish" | "/publish/") && head.method == Method::Post)
+        .then_some(FastRoute::LegacyPublish)
+}
+
+/// Returns the first supported format in an `Accept` header, or JSON if there is none.
+pub(crate) fn wanted_form(accept: &[u8]) -> Form {
+    for part in accept.split(|b| *b == b',') {
+        let end = memchr::memchr(b';', part).unwrap_or(part.len());
+        match part[..end].trim_ascii() {
+            b"text/event-stream" => return Form::Sse,
+            b"application/x-ndjson" => return Form::Ndjson,
+            b"application/x-sprawl-batch" => return Form::Binary,
+            b"application/json" => return Form::Json,
+            _ => {}
+        }
+    }
+    Form::Json
+}
+
+/// Rejects cross-origin browser requests, unless their origin is in `allowed`.
+pub(crate) fn check_origin(head: &Head<'_>, allowed: &Origins) -> Result<(), Problem> {
+    if allowed.find(head.get(Known::Origin)).is_some() {
+        return Ok(());
+    }
+    if head.get(Known::SecFetchSite) == Some(b"cross-site") {
+        return Err(Problem::new(Code::ForeignOrigin, "Sec-Fetch-Site is cross-site"));
+    }
+    let Some(origin) = head.get(Known::Origin) else { return Ok(()) };
+    let host = head.get(Known::Host).unwrap_or_default();
+    let authority = origin.iter().position(|b| *b == b'/').map(|at| &origin[(at + 2).min(origin.len())..]);
+    if authority.is_some_and(|a| a.eq_ignore_ascii_case(host)) {
+        return Ok(());
+    }
+    let excerpt: String = String::from_utf8_lossy(origin).chars().take(80).collect();
+    Err(Problem::new(Code::ForeignOrigin, format!("Origin {excerpt} is not this node's host")))
+}
+
+/// Media type of a JSON batch.
+pub const MESSAGES_JSON: &str = "application/vnd.sprawl.messages+json";
+/// Media type of a stream of JSON lines.
+pub const NDJSON: &str = "application/x-ndjson";
+/// Media type of RecordBatch v2 bytes.
+pub const BATCH: &str = "application/x-sprawl-batch";
+
+/// Returns true if a `Content-Type` value has this media type, ignoring parameters.
+#[must_use]
+pub fn is_media_type(value: Option<&[u8]>, wanted: &str) -> bool {
+    let Some(value) = value else { return false };
+    let end = memchr::memchr(b';', value).unwrap_or(value.len());
+    value[..end].trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
+}

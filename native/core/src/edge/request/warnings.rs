@@ -1,0 +1,145 @@
+//! Reports input that a fast-path route accepts but ignores, in the `Sprawl-Warning` header.
+//!
+//! The header is a comma-separated list, so a warning never contains a comma. It names the input but
+//! never its value, which could be a secret. `sprawl/edge/request/ignored_input.py` covers the slow path.
+
+use super::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
+use crate::http::known::{has_sprawl_prefix, is_cloud_event_attribute, record_header_name};
+use crate::http::{query, response, Head, Known};
+use crate::json::publish::IGNORED_FIELDS_MAX as WARNINGS_MAX;
+
+const NAME_CHARS_MAX: usize = 64;
+
+/// The headers that only a `/v1` publish interprets.
+const PUBLISH_HEADERS: [Known; 11] = [
+    Known::SprawlAt,
+    Known::SprawlDelay,
+    Known::SprawlKey,
+    Known::SprawlPartition,
+    Known::SprawlTtl,
+    Known::IdempotencyKey,
+    Known::IfMatch,
+    Known::IfNoneMatch,
+    Known::ProducerEpoch,
+    Known::ProducerId,
+    Known::ProducerSeq,
+];
+
+const SUGGESTIONS: [&str; 6] =
+    ["Sprawl-Key", "Sprawl-TTL", "Sprawl-Delay", "Sprawl-At", "Sprawl-Partition", "Sprawl-Durability"];
+
+const USE_V1: &str = "use POST /v1/topics/{topic}/messages";
+
+/// The warnings of one request. A request without any allocates nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Warnings(Vec<String>);
+
+impl Warnings {
+    /// Checks a `/v1` publish.
+    #[inline]
+    pub(crate) fn for_publish(head: &Head<'_>) -> Self {
+        let is_batch = || {
+            let content_type = head.get(Known::ContentType);
+            [BATCH, MESSAGES_JSON, NDJSON].iter().any(|media| is_media_type(content_type, media))
+        };
+        if !(head.has_unknown_sprawl_headers || (head.has_record_headers && is_batch())) {
+            return Self::default();
+        }
+        Self::for_headers(head, "it applies to a single message", |name| {
+            is_cloud_event_attribute(name) && is_batch()
+        })
+    }
+
+    /// Checks a topic read.
+    pub(crate) fn for_read(head: &Head<'_>) -> Self {
+        if !has_publish_headers(head) && head.get(Known::SprawlDurability).is_none() {
+            return Self::default();
+        }
+        Self::for_headers(head, "a read takes its options from the query", has_sprawl_prefix)
+    }
+
+    /// Checks a legacy publish whose body has `ignored_fields`.
+    pub(crate) fn for_legacy_publish(head: &Head<'_>, ignored_fields: &[String]) -> Self {
+        let mut warnings = Self::default();
+        if has_publish_headers(head) {
+            warnings = Self::for_headers(head, USE_V1, |name| match Known::lookup(name.as_bytes()) {
+                Some(known) => PUBLISH_HEADERS.contains(&known),
+                None => record_header_name(name).is_some() || is_cloud_event_attribute(name),
+            });
+        }
+        for name in ignored_fields {
+            let reason = match name.as_str() {
+                "delay" | "delay_s" | "at" => {
+                    "use Sprawl-Delay or Sprawl-At on POST /v1/topics/{topic}/messages"
+                }
+                "partition" | "json" | "base64" => USE_V1,
+                "ttl_s" => "did you mean ttl?",
+                "idempotency_key" => "did you mean id?",
+                "message" => "payload takes precedence",
+                _ => "this endpoint does not use it",
+            };
+            warnings.add("field", name, reason);
+        }
+        for (name, _) in query::pairs(head.query).flatten() {
+            warnings.add("query parameter", &name, "this endpoint does not use it");
+        }
+        warnings
+    }
+
+    /// Reports unknown `Sprawl-*` headers, and gives `reason` for others that match `is_ignored`.
+    #[cold]
+    fn for_headers(head: &Head<'_>, reason: &str, is_ignored: impl Fn(&str) -> bool) -> Self {
+        let mut warnings = Self::default();
+        for (name, _) in head.headers() {
+            let is_known = Known::lookup(name.as_bytes()).is_some() || record_header_name(name).is_some();
+            if has_sprawl_prefix(name) && !is_known {
+                warnings.add("header", name, &suggest(name));
+            } else if is_ignored(name) {
+                warnings.add("header", name, reason);
+            }
+        }
+        warnings
+    }
+
+    fn add(&mut self, kind: &str, name: &str, reason: &str) {
+        if self.0.len() < WARNINGS_MAX {
+            let printable = |c: char| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '?' };
+            let name: String = name.chars().take(NAME_CHARS_MAX).map(printable).collect();
+            self.0.push(format!("{kind} {name} was ignored: {reason}"));
+        }
+    }
+
+    /// Appends the response header, if there are warnings.
+    #[inline]
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        if !self.0.is_empty() {
+            response::header(out, "Sprawl-Warning", self.0.join(", ").as_bytes());
+        }
+    }
+}
+
+fn has_publish_headers(head: &Head<'_>) -> bool {
+    head.has_unknown_sprawl_headers
+        || head.has_record_headers
+        || PUBLISH_HEADERS.iter().any(|known| head.get(*known).is_some())
+}
+
+/// Returns advice for an unknown `Sprawl-*` header.
+fn suggest(name: &str) -> String {
+    SUGGESTIONS
+        .into_iter()
+        .filter(|known| known.len().abs_diff(name.len()) <= 2)
+        .map(|known| (letter_difference(name, known), known))
+        .filter(|(difference, _)| *difference <= 2)
+        .min()
+        .map_or_else(
+            || "it is unknown; message headers are named Sprawl-Header-NAME".to_owned(),
+            |(_, known)| format!("did you mean {known}?"),
+        )
+}
+
+/// Counts the letters that only one of two names has, ignoring order and case.
+fn letter_difference(first: &str, second: &str) -> usize {
+    let count = |name: &str, letter: u8| name.bytes().filter(|b| b.eq_ignore_ascii_case(&letter)).count();
+    (b'a'..=b'z').map(|letter| count(first, letter).abs_diff(count(second, letter))).sum()
+}

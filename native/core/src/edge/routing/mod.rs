@@ -1,0 +1,7 @@
+//! Decides which node serves a request (`destination`), and forwards it there (`forward`).
+
+pub(super) mod destination;
+pub(super) mod forward;
+pub(super) mod publish;
+pub(super) mod read_barrier;
+pub(super) mod subscription;

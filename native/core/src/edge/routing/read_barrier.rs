@@ -1,0 +1,113 @@
+//! Delays a topic read until this node has the current offsets of the partitions it does not lead.
+//!
+//! The read then includes every message that was committed before it arrived, and `from=latest`
+//! excludes them. Concurrent reads share one request per leader.
+
+use super::destination::{is_follower_read, no_leader};
+use crate::edge::connection::Connection;
+use crate::edge::proxy::retry;
+use crate::edge::read::query::{self, Fetch};
+use crate::edge::read::reader::is_pattern;
+use crate::edge::request::route::FastRoute;
+use crate::edge::state::Edge;
+use crate::http::query::percent_decode_path;
+use crate::http::{Head, Known, Method};
+use crate::limits::{LEADER_WAIT_NS, READ_PARTITIONS_MAX};
+use crate::log::remote::Refresh;
+use crate::log::Log;
+use crate::problem::Problem;
+use std::borrow::Cow;
+
+/// Returns the topic or pattern of a GET or HEAD of its messages.
+fn topic_of<'a>(head: &'a Head<'_>, fast_route: Option<&'a FastRoute<'_>>) -> Option<Cow<'a, str>> {
+    match fast_route {
+        Some(FastRoute::Fetch(topic)) => Some(Cow::Borrowed(topic)),
+        None if head.method == Method::Head => {
+            percent_decode_path(head.path.strip_prefix("/v1/topics/")?.strip_suffix("/messages")?).ok()
+        }
+        _ => None,
+    }
+}
+
+/// Returns the partitions of a topic or pattern whose high watermark this node cannot be sure of.
+fn unconfirmed(log: &mut Log, topic: &str, number: Option<u32>) -> Vec<u32> {
+    let matching =
+        if is_pattern(topic) { query::matching(log, topic).unwrap_or_default() } else { Vec::new() };
+    let topics = log.topic(topic.as_bytes()).into_iter().chain(matching);
+    let parts = topics.flat_map(|topic| log.topics().get(topic).parts.as_slice()).copied();
+    let parts = parts.filter(|part| number.is_none_or(|number| number == u32::from(log.part(*part).number)));
+    parts.filter(|part| !(log.leads(*part) && log.knows_end(*part))).take(READ_PARTITIONS_MAX).collect()
+}
+
+/// Returns the error for a partition whose leader cannot be reached.
+pub(crate) fn unreachable(log: &Log, handle: u32) -> Problem {
+    let part = log.part(handle);
+    let topic = log.topics().get(part.topic).name_str();
+    no_leader(&format!("partition {} of topic {topic} has no reachable leader at the moment", part.number))
+}
+
+impl Edge {
+    /// Blocks a read that this node will serve until the leaders have responded. Returns true if it did.
+    ///
+    /// A local replica is used after a second, and the response is then not `up_to_date`. Without
+    /// one, a failed request is an error.
+    pub(crate) fn await_offsets(
+        &mut self,
+        connection: &mut Connection,
+        head: &Head<'_>,
+        fast_route: Option<&FastRoute<'_>>,
+        now_ns: i64,
+    ) -> Result<bool, Problem> {
+        let log = &mut self.log;
+        let Some(topic) = topic_of(head, fast_route).filter(|_| log.has_remote_reads()) else {
+            return Ok(false);
+        };
+        let parts = unconfirmed(log, &topic, query::partition_of(head.query));
+        let lacks_topics = is_pattern(&topic) && !log.knows_topics();
+        if parts.is_empty() && !lacks_topics {
+            return Ok(false);
+        }
+        let Ok(fetch) = Fetch::parse(head.query, head.get_str(Known::LastEventId), now_ns) else {
+            return Ok(false);
+        };
+        // A consumer that waits at its cursor gets the remaining messages when they are replicated.
+        let is_tailing =
+            fetch.has_cursor() && retry::leader_wait_ns(head, &[]) > 0 && !fetch.is_ahead(log, None);
+        let (round, since_ns) = *connection.read_barrier.get_or_insert((log.next_refresh_round(), now_ns));
+        let accepts_replica = is_tailing || is_follower_read(head) || self.no_quorum.is_some();
+        let is_late = now_ns >= since_ns + LEADER_WAIT_NS;
+        let mut waits = lacks_topics && !is_late;
+        for part in parts {
+            if accepts_replica && !log.is_remote(part) {
+                if log.is_unconfirmed(part) {
+                    // Do not wait: the response only lets later reads be `up_to_date` again.
+                    log.refresh(part, round);
+                }
+                continue;
+            }
+            if is_late && !log.is_remote(part) {
+                if !log.leads(part) && log.refresh(part, round) == Refresh::Pending {
+                    log.apply_report(part, None, 0);
+                }
+                continue;
+            }
+            waits |= log.leads(part)
+                || match log.refresh(part, round) {
+                    Refresh::Pending => true,
+                    Refresh::Done => false,
+                    Refresh::Failed if log.is_remote(part) => {
+                        connection.read_barrier = None;
+                        return Err(unreachable(log, part));
+                    }
+                    Refresh::Failed => {
+                        // Ask again: a new leader responds once it has committed earlier epochs.
+                        log.refresh(part, log.next_refresh_round());
+                        true
+                    }
+                };
+        }
+        connection.is_blocked |= waits;
+        connection.awaits_leader |= waits;
+        Ok(waits)
+    }
+}

@@ -1,0 +1,230 @@
+//! Parses one request, enforces body limits, and passes it to its handler.
+
+use super::guard;
+use crate::edge::connection::{Connection, Served, State, Step};
+use crate::edge::handlers::ndjson::{check_lines_count, streams_lines};
+use crate::edge::proxy::retry;
+use crate::edge::read::encode::write_event_id;
+use crate::edge::request::exchange::Exchange;
+use crate::edge::request::route::{check_origin, is_media_type, route, FastRoute, NDJSON};
+use crate::edge::request::slow_path::Request;
+use crate::edge::state::Edge;
+use crate::http::chunked::Decoder;
+use crate::http::head;
+use crate::http::response;
+use crate::http::{Framing, Head, HttpError, Known};
+use crate::limits::{BODY_BYTES_MAX, BUFFERED_BYTES_MAX, COLD_BODY_BYTES_MAX};
+use crate::problem::Problem;
+
+/// Incomplete requests up to this size are buffered even when the shared budget is exhausted.
+pub(crate) const SMALL_BODY_BYTES: usize = 65_536;
+
+impl Edge {
+    /// Serves the request at the start of `input`.
+    pub(crate) fn serve(
+        &mut self,
+        connection: &mut Connection,
+        input: &[u8],
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Result<Served, Problem> {
+        let Some(head) = head::parse(input).map_err(HttpError::problem)? else {
+            return Ok(Served::Incomplete);
+        };
+        let fast_route = route(&head).filter(|_| connection.is_hot);
+        let is_publish = matches!(fast_route, Some(FastRoute::Publish(_) | FastRoute::LegacyPublish));
+        if connection.pipeline.is_some() && !is_publish {
+            return Ok(Served::Incomplete);
+        }
+        if connection.holds() && !is_publish {
+            connection.is_blocked = true;
+            return Ok(Served::Incomplete);
+        }
+        if connection.session.is_some() {
+            if let Some(served) =
+                guard::check(connection, &head, fast_route.as_ref(), &input[head.consumed..], now_ns)
+            {
+                return Ok(served);
+            }
+        }
+        let bound = if fast_route.is_some() { BODY_BYTES_MAX } else { COLD_BODY_BYTES_MAX };
+        let is_lines = matches!(fast_route, Some(FastRoute::Publish(_)))
+            && is_media_type(head.get(Known::ContentType), NDJSON);
+        // Two kinds of NDJSON body are buffered in full: HTTP/1.0, which cannot stream results in
+        // chunks, and a sub-request of a split publish, which can only be routed once complete.
+        let is_sub_request = connection.hops > 0
+            && matches!(head.framing, Framing::Length(_))
+            && matches!(&fast_route, Some(FastRoute::Publish(topic)) if !self.log.leads_topic(topic.as_bytes()));
+        let body_at = head.consumed;
+        let has_whole_body = match head.framing {
+            Framing::None => true,
+            Framing::Length(length) => (input.len() - body_at) as u64 >= length,
+            Framing::Chunked => false,
+        };
+        let streams = is_lines
+            && head.minor_version == 1
+            && !is_sub_request
+            && streams_lines(head.framing, has_whole_body, connection.hops > 0);
+        let is_incremental = streams || !has_whole_body;
+        if is_incremental && connection.pipeline.is_some() {
+            return Ok(Served::Incomplete);
+        }
+        if is_incremental && connection.is_hot && (!self.log.leads_all() || connection.is_forwarding()) {
+            if streams {
+                if let Some(served) = self.begin_relay(connection, &head, now_ns, out)? {
+                    return Ok(served);
+                }
+            }
+            let asks =
+                head.framing == Framing::Chunked || (head.expect_continue && !connection.has_continued);
+            if asks && (connection.is_forwarding() || connection.holds()) {
+                connection.is_blocked = true;
+                return Ok(Served::Incomplete);
+            }
+        }
+        if streams {
+            return self.begin_lines(connection, &head, now_ns, out);
+        }
+        let length = match head.framing {
+            Framing::None => 0,
+            Framing::Length(length) => length,
+            Framing::Chunked => {
+                connection.send_continue(&head, out);
+                let head = input[..body_at].to_vec();
+                connection.has_continued = false;
+                connection.state = State::Chunked { head, decoder: Decoder::new(), body: Vec::new(), bound };
+                return Ok(Served::Next(body_at));
+            }
+        };
+        let available = (input.len() - body_at) as u64;
+        if available < length {
+            let total = admit_body(length, bound)?;
+            if total > SMALL_BODY_BYTES && self.bodies.left() < total as i64 {
+                return Err(body_budget_exceeded());
+            }
+            connection.send_continue(&head, out);
+            connection.needed = body_at + total;
+            return Ok(Served::Incomplete);
+        }
+        connection.has_continued = false;
+        let length = admit_body(length, bound)?;
+        let body = &input[body_at..body_at + length];
+        if is_lines {
+            check_lines_count(body)?;
+        }
+        Ok(self.dispatch(connection, &head, fast_route, body, body_at + length, now_ns, out))
+    }
+
+    #[allow(clippy::too_many_arguments)] // one complete request
+    fn dispatch(
+        &mut self,
+        connection: &mut Connection,
+        head: &Head<'_>,
+        fast_route: Option<FastRoute<'_>>,
+        body: &[u8],
+        consumed: usize,
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Served {
+        // Requests forwarded before a leader change must get their responses first.
+        if connection.is_hot
+            && (!self.log.serves_all() || connection.is_forwarding() || self.no_quorum.is_some())
+        {
+            let served = self.forward(connection, head, fast_route.as_ref(), body, consumed, now_ns, out);
+            if let Some(served) = served {
+                return served;
+            }
+        }
+        connection.requests += 1;
+        let is_legacy = matches!(fast_route, Some(FastRoute::LegacyPublish));
+        connection.is_legacy = is_legacy;
+        let exchange = Exchange {
+            head,
+            now_ns,
+            address: connection.address,
+            sticky: connection.id,
+            number: connection.requests,
+            is_legacy,
+        };
+        let step = match fast_route {
+            // The driver decides which paths accept a WebSocket.
+            Some(FastRoute::Fetch(_)) | None if head.upgrade_websocket => {
+                Step::Upgrade(Box::new(Request::new(head, body)))
+            }
+            Some(FastRoute::Fetch(topic)) => self.get_messages(&exchange, &topic, out),
+            Some(fast_route) => {
+                match (check_origin(head, &self.cors_origins), fast_route) {
+                    (Err(problem), _) => self.reject(&exchange, &problem, out),
+                    (Ok(()), FastRoute::Publish(topic)) => self.post_messages(&exchange, &topic, body, out),
+                    (Ok(()), _) => self.post_legacy(&exchange, body, out),
+                }
+                Step::More
+            }
+            None if self.no_quorum.is_some() && self.is_write(head, body) => {
+                if let Err(problem) = self.check_quorum() {
+                    self.reject(&exchange, &problem, out);
+                }
+                Step::More
+            }
+            None => {
+                self.stats.cold_requests += 1;
+                Step::Cold(Box::new(Request::new(head, body)))
+            }
+        };
+        if let Step::Wait(waiting, _) = &step {
+            if connection.hops > 0 && retry::begins_at_end(head) {
+                // Send the cursor to the proxy, or a retry would skip messages published in
+                // between.
+                response::early_cursor(out, &waiting.reader.cursor());
+            }
+        }
+        if let Step::Stream(waiting) = &step {
+            if retry::needs_initial_id(head, &waiting.reader) {
+                write_event_id(out, &waiting.reader.cursor(), waiting.is_chunked);
+            }
+        }
+        match step {
+            Step::More if head.keep_alive => Served::Next(consumed),
+            Step::More => Served::Step(consumed, Step::Close),
+            step => Served::Step(consumed, step),
+        }
+    }
+
+    pub(crate) fn collect(
+        &mut self,
+        connection: &mut Connection,
+        input: &[u8],
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Result<Served, Problem> {
+        let State::Chunked { decoder, body, bound, .. } = &mut connection.state else {
+            return Ok(Served::Incomplete);
+        };
+        let progress = decoder.decode(input, body, *bound).map_err(HttpError::problem)?;
+        if !progress.done {
+            return Ok(Served::Next(progress.consumed));
+        }
+        let done = std::mem::replace(&mut connection.state, State::Request);
+        let State::Chunked { head, body, .. } = done else { return Ok(Served::Incomplete) };
+        let head = head::parse(&head).map_err(HttpError::problem)?.expect("it was parsed before");
+        let fast_route = route(&head).filter(|_| connection.is_hot);
+        if matches!(fast_route, Some(FastRoute::LegacyPublish)) {
+            if let Some(denied) = guard::check_chunked(connection, &head, &body, progress.consumed) {
+                return Ok(denied);
+            }
+        }
+        Ok(self.dispatch(connection, &head, fast_route, &body, progress.consumed, now_ns, out))
+    }
+}
+
+pub(crate) fn body_budget_exceeded() -> Problem {
+    let detail = format!("bodies in flight would exceed buffered_bytes_max {BUFFERED_BYTES_MAX}");
+    Problem::of_bytes("bodies", BUFFERED_BYTES_MAX, detail)
+}
+
+fn admit_body(length: u64, bound: usize) -> Result<usize, Problem> {
+    usize::try_from(length)
+        .ok()
+        .filter(|n| *n <= bound)
+        .ok_or_else(|| HttpError::BodyTooLarge { bytes: length, bytes_max: bound as u64 }.problem())
+}

@@ -1,0 +1,185 @@
+//! Checks a request's credential, topic rights and quotas before its body is buffered or forwarded.
+//!
+//! A connection remembers its last credential and the driver's verdict on it, so the driver only
+//! authenticates a credential that differs. The verdict is replaced only while no response is
+//! outstanding. The rights of slow-path requests are checked by their handlers.
+
+use crate::access::{Denial, Grant};
+use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
+use crate::edge::request::route::FastRoute;
+use crate::edge::request::slow_path::Request;
+use crate::edge::session::{Credential, Denied, Session, Verdict};
+use crate::http::chunked::Decoder;
+use crate::http::{Framing, Head, Known, Method};
+use crate::json::publish::parse_legacy;
+use crate::limits::BODY_BYTES_MAX;
+
+/// Returns `None` if the request may proceed. `received` is the input after its head.
+///
+/// A request is parsed again whenever it has had to wait, so this may run several times for it.
+#[inline(never)]
+pub(crate) fn check(
+    connection: &mut Connection,
+    head: &Head<'_>,
+    fast_route: Option<&FastRoute<'_>>,
+    received: &[u8],
+    now_ns: i64,
+) -> Option<Served> {
+    if head.framing == Framing::Chunked && matches!(fast_route, Some(FastRoute::LegacyPublish)) {
+        // A chunked body cannot be parsed again, so its denial must never have to wait.
+        if let Some(waiting) = await_earlier_responses(connection) {
+            return Some(waiting);
+        }
+    }
+    let number = connection.requests;
+    let session = connection.session.as_deref_mut()?;
+    let (is_ticket, value) = credential(head, fast_route);
+    if !session.is_current(is_ticket, value, number) {
+        return await_earlier_responses(connection).or_else(|| {
+            let credential = Credential { is_ticket, value: value.to_vec() };
+            connection.session.as_deref_mut()?.begin(credential.clone(), number);
+            Some(Served::Step(0, Step::Authenticate(Box::new(credential))))
+        });
+    }
+    let is_bodiless = matches!(head.framing, Framing::None | Framing::Length(0));
+    if matches!(session.verdict, Verdict::Anonymous)
+        && is_bodiless
+        && fast_route.is_none()
+        && !head.upgrade_websocket
+    {
+        // The endpoint table decides whether the route is public. The request is never forwarded.
+        connection.requests += 1;
+        return Some(Served::Step(head.consumed, Step::Cold(Box::new(Request::new(head, &[])))));
+    }
+    let denial = admit(session, head, fast_route, received, number, now_ns).err()?;
+    await_earlier_responses(connection)
+        .or_else(|| Some(deny(connection, head, denial, head.framing, head.consumed)))
+}
+
+/// Checks the topic in the decoded body of a chunked legacy publish.
+pub(crate) fn check_chunked(
+    connection: &mut Connection,
+    head: &Head<'_>,
+    body: &[u8],
+    consumed: usize,
+) -> Option<Served> {
+    let denial = match &connection.session.as_deref()?.verdict {
+        Verdict::Granted(grant) | Verdict::Forwarded(grant) => check_legacy(grant, body).err()?,
+        _ => Denial::Credential,
+    };
+    Some(deny(connection, head, denial, Framing::None, consumed))
+}
+
+/// Skips the body of a denied request. Closing instead could reset the connection before the client
+/// has read the response.
+pub(crate) fn discard(connection: &mut Connection, input: &[u8]) -> Served {
+    let State::Discard(state) = &mut connection.state else { return Served::Incomplete };
+    let (rest, keep_alive) = &mut **state;
+    match rest.skip(input) {
+        Some((consumed, false)) => Served::Next(consumed),
+        Some((consumed, true)) if *keep_alive => {
+            connection.state = State::Request;
+            Served::Next(consumed)
+        }
+        _ => Served::Step(input.len(), Step::Close),
+    }
+}
+
+/// Returns whether the request's credential is a ticket, and its value, which is empty without one.
+fn credential<'a>(head: &Head<'a>, fast_route: Option<&FastRoute<'_>>) -> (bool, &'a [u8]) {
+    if let Some(header) = head.get(Known::Authorization) {
+        return (false, header);
+    }
+    let takes_ticket = head.method == Method::Get
+        && (fast_route.is_some()
+            || (head.path.starts_with("/v1/subscriptions/") && head.path.ends_with(":pull")));
+    let ticket = head.query.split('&').find_map(|pair| pair.strip_prefix("ticket=")).filter(|_| takes_ticket);
+    (ticket.is_some(), ticket.unwrap_or_default().as_bytes())
+}
+
+fn admit(
+    session: &mut Session,
+    head: &Head<'_>,
+    fast_route: Option<&FastRoute<'_>>,
+    received: &[u8],
+    number: u64,
+    now_ns: i64,
+) -> Result<(), Denial> {
+    let (Verdict::Granted(grant) | Verdict::Forwarded(grant)) = &session.verdict else {
+        return Err(Denial::Credential);
+    };
+    let length = if let Framing::Length(length) = head.framing { length } else { 0 };
+    let publishes = match fast_route {
+        Some(FastRoute::Publish(topic)) if !grant.may_publish(topic) => {
+            return Err(Denial::Publish(topic.to_string()))
+        }
+        Some(FastRoute::Fetch(topic)) if !grant.may_read(topic) => {
+            return Err(Denial::Read(topic.to_string()))
+        }
+        Some(FastRoute::LegacyPublish) => {
+            let body = usize::try_from(length).ok().and_then(|length| received.get(..length));
+            check_legacy(grant, body.unwrap_or_default())?;
+            true
+        }
+        Some(FastRoute::Publish(_)) => true,
+        Some(FastRoute::Fetch(_)) | None => false,
+    };
+    if session.charged != Some(number) && matches!(session.verdict, Verdict::Granted(_)) {
+        // A longer body is either rejected or streamed, so it is charged as it arrives.
+        let is_unbounded = head.framing == Framing::Chunked || length > BODY_BYTES_MAX as u64;
+        grant.charge_request(publishes.then_some(if is_unbounded { 0 } else { length }), now_ns)?;
+        session.charged = Some(number);
+        session.is_uploading =
+            (publishes && is_unbounded) || (head.upgrade_websocket && fast_route.is_some());
+    }
+    Ok(())
+}
+
+/// Checks the topic of a legacy publish. The handler rejects a body that does not parse.
+fn check_legacy(grant: &Grant, body: &[u8]) -> Result<(), Denial> {
+    if grant.is_admin {
+        return Ok(());
+    }
+    match parse_legacy(body) {
+        Ok(publish) if !grant.may_publish(&publish.topic) => Err(Denial::Publish(publish.topic.to_string())),
+        _ if grant.publish.is_empty() => Err(Denial::Publish(String::new())),
+        _ => Ok(()),
+    }
+}
+
+/// Blocks the request if earlier responses are outstanding.
+fn await_earlier_responses(connection: &mut Connection) -> Option<Served> {
+    if connection.pipeline.is_some() {
+        return Some(Served::Incomplete);
+    }
+    connection.is_blocked = connection.holds() || connection.is_forwarding();
+    connection.is_blocked.then_some(Served::Incomplete)
+}
+
+/// Has the driver respond with an error. `unread` describes the body that is still to be skipped.
+fn deny(
+    connection: &mut Connection,
+    head: &Head<'_>,
+    denial: Denial,
+    unread: Framing,
+    consumed: usize,
+) -> Served {
+    connection.requests += 1;
+    let is_rejected = connection.session.as_ref().is_some_and(|it| matches!(it.verdict, Verdict::Rejected));
+    // A client that waits for 100 Continue may or may not send its body.
+    let awaits_continue = !std::mem::take(&mut connection.has_continued) && head.expect_continue;
+    let keep_alive = head.keep_alive && !is_rejected && !awaits_continue && !head.upgrade_websocket;
+    let rest = match unread {
+        Framing::None | Framing::Length(0) => None,
+        Framing::Length(length) => Some(RemainingBody::Length(length)),
+        Framing::Chunked => Some(RemainingBody::Chunked(Decoder::new())),
+    };
+    connection.state = match rest.filter(|_| !awaits_continue) {
+        Some(rest) => State::Discard(Box::new((rest, keep_alive))),
+        None if keep_alive => State::Request,
+        None => State::Closed,
+    };
+    let closes = matches!(connection.state, State::Closed);
+    let request = Request { keep_alive, ..Request::new(head, &[]) };
+    Served::Step(consumed, Step::Deny(Box::new(Denied { request, denial, closes })))
+}
