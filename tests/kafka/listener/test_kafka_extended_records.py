@@ -18,7 +18,8 @@ from tests.support.api.dead_letters import listed, run_job
 from tests.support.api.queues import Queue
 from tests.support.api.tiers import put, to_disk
 from tests.support.cloud.compacted_topic import cloud, upload
-from tests.support.cloud.tier import minio_place, restored
+from tests.support.cloud.queries import settings_of
+from tests.support.cloud.tier import minio_place, restored, to_cloud
 from tests.support.kafka.extended_records import (
     MANY,
     ODD,
@@ -42,6 +43,17 @@ def test_every_reader_gets_them_from_memory_and_disk(node, topic):
     assert_readable(node, node, topic)
     to_disk(node, topic)
     assert_readable(node, node, topic)
+
+
+@pytest.mark.long
+def test_a_record_with_very_many_headers_round_trips_through_the_bucket(nodes, tmp_path):
+    settings = settings_of(tmp_path / "objects")
+    node = nodes.start("a", SPRAWL_KAFKA_PORT=str(free_port()), **settings)
+    sent = [(b"k", b"v", [(b"\xff", None), *[(b"", b"")] * 100_000]), *ODD]
+    http(node, "PUT", "/v1/topics/t", json={})
+    produce(node, "t", raw_batch(sent))
+    to_cloud(node, "t")
+    assert fetch_all(node, "t") == sent
 
 
 def test_the_pure_python_decoder_keeps_an_empty_header_name():

@@ -105,6 +105,21 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
+    /// Parses the result of [`Headers::encoded`]. Returns `None` if it is malformed.
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let (mut reader, mut left) = (Reader::new(bytes), 0);
+        while reader.at < bytes.len() {
+            header(&mut reader)?;
+            left += 1;
+        }
+        Some(Self { reader: Reader::new(bytes), left })
+    }
+
+    /// Returns the number and the bytes of the remaining headers, including reserved ones.
+    pub(crate) fn encoded(&self) -> (usize, &'a [u8]) {
+        (self.left, &self.reader.data[self.reader.at..])
+    }
+
     /// Iterates over the headers with `None` for null values.
     pub fn nullable(mut self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone {
         std::iter::from_fn(move || self.next_nullable())

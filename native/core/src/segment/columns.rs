@@ -6,9 +6,12 @@ use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int32Type, Int64Typ
 use parquet::errors::{ParquetError, Result};
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 
-use super::schema::RAW_NAME;
+use super::schema::{LISTED_HEADERS_MAX, PACKED_NAME, RAW_NAME};
 use crate::batch::{Header, RecordRef};
 use crate::envelope::Envelope;
+
+/// The least that a header counts towards the size of a row group, which bounds their number.
+const HEADER_BYTES_MIN: usize = 16;
 
 /// A nullable column: a Parquet definition level per row, and a value per non-null row.
 struct Nullable<T> {
@@ -86,7 +89,7 @@ impl Rows {
 
     /// Returns the buffered bytes of keys, values and strings. Empty headers take memory too.
     pub(super) fn bytes(&self) -> usize {
-        self.blob.len().max(self.header_names.values.len())
+        self.blob.len().max(self.header_names.values.len() * HEADER_BYTES_MIN)
     }
 
     fn span(&mut self, bytes: &[u8]) -> Span {
@@ -129,6 +132,10 @@ impl Rows {
 
     fn push_headers(&mut self, record: &RecordRef<'_>) {
         let first = self.header_repeats.len();
+        let (count, encoded) = record.headers.encoded();
+        if count > LISTED_HEADERS_MAX {
+            return self.push_header(first, PACKED_NAME, Some(encoded));
+        }
         for (name, value) in record.headers.nullable() {
             let text = String::from_utf8_lossy(name);
             if matches!(text, std::borrow::Cow::Owned(_)) {

@@ -13,9 +13,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::columns::sequence_at;
 use super::manifest::{Group, Manifest, PartitionRange, Seek};
-use super::schema::{Index, COLUMNS_COUNT, RAW_NAME};
+use super::schema::{Index, COLUMNS_COUNT, PACKED_NAME, RAW_NAME};
 use super::SegmentError;
-use crate::batch::{Builder, Producer, Record};
+use crate::batch::{Builder, Headers, Producer, Record};
 use crate::envelope::{Envelope, KIND_BATCH};
 use crate::limits::BATCH_RECORDS_MAX;
 
@@ -390,18 +390,42 @@ impl Encoder {
             content_type: rows.content_types[index].as_ref().map(ByteArray::data),
         };
         let headers = &rows.headers[rows.header_starts[index]..rows.header_starts[index + 1]];
-        let headers = headers.iter().map(|(name, value)| (name.data(), value.as_ref().map(ByteArray::data)));
-        if self.builder.push_extended(&record, headers.clone()).is_err() {
-            // The record's size or timestamp does not fit the current batch, so start a new one.
-            self.finish()?;
-            let pushed = self.builder.push_extended(&record, headers);
-            pushed.map_err(|error| SegmentError::new(format!("offset {offset}: {error}")))?;
-        }
+        match headers {
+            [(name, Some(packed))] if name.data() == PACKED_NAME => {
+                let malformed =
+                    || SegmentError::new(format!("offset {offset}: packed headers are malformed"));
+                self.push_record(
+                    offset,
+                    &record,
+                    Headers::decode(packed.data()).ok_or_else(malformed)?.nullable(),
+                )
+            }
+            _ => self.push_record(
+                offset,
+                &record,
+                headers.iter().map(|(name, value)| (name.data(), value.as_ref().map(ByteArray::data))),
+            ),
+        }?;
         self.common.get_or_insert(row);
         self.records += 1;
         if let Some(expiry_us) = rows.expiry_us[index] {
             let expiry_ns = expiry_us.saturating_mul(1_000).saturating_add(rest_ns);
             self.expiry_ns = if self.expiry_ns == 0 { expiry_ns } else { self.expiry_ns.min(expiry_ns) };
+        }
+        Ok(())
+    }
+
+    fn push_record<'h>(
+        &mut self,
+        offset: u64,
+        record: &Record<'_>,
+        headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone,
+    ) -> Result<(), SegmentError> {
+        if self.builder.push_extended(record, headers.clone()).is_err() {
+            // The record's size or timestamp does not fit the current batch, so start a new one.
+            self.finish()?;
+            let pushed = self.builder.push_extended(record, headers);
+            pushed.map_err(|error| SegmentError::new(format!("offset {offset}: {error}")))?;
         }
         Ok(())
     }

@@ -62,6 +62,12 @@ pub(super) enum Index {
 /// The name column is a string. A header whose name is not UTF-8 is stored under a lossy name, after
 /// a header with this reserved name whose value is the exact one.
 pub(super) const RAW_NAME: &[u8] = b"\x1f";
+/// A row with more than [`LISTED_HEADERS_MAX`] headers has only one, with this reserved name. Its
+/// value holds them all in the encoding of a record batch.
+pub(super) const PACKED_NAME: &[u8] = b"\x1e";
+/// The most headers that a row stores as list elements. Parquet encodes and decodes whole rows, at
+/// over 50 bytes of memory per element, whereas an empty header takes 2 bytes in a batch.
+pub(super) const LISTED_HEADERS_MAX: usize = 1_024;
 
 /// Leaves of the schema.
 pub(super) const COLUMNS_COUNT: usize = 19;

@@ -118,17 +118,17 @@ fn id_of(topic: usize) -> u64 {
 fn window(batches: &[BatchSpec]) -> Vec<u8> {
     let (mut out, mut ends, mut sequences) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
     let (mut now_ns, mut epoch) = (1_700_000_000_123_456_789i64, 3);
-    for batch_spec in batches {
-        now_ns += batch_spec.step_ns;
-        epoch += batch_spec.epoch_step;
-        let slot = ids::slot_of(NAMES[batch_spec.topic].as_bytes(), u32::from(batch_spec.partition));
-        let base: &mut u64 = ends.entry((batch_spec.topic, batch_spec.partition)).or_insert(5);
-        *base += batch_spec.gap;
+    for spec in batches {
+        now_ns += spec.step_ns;
+        epoch += spec.epoch_step;
+        let slot = ids::slot_of(NAMES[spec.topic].as_bytes(), u32::from(spec.partition));
+        let base: &mut u64 = ends.entry((spec.topic, spec.partition)).or_insert(5);
+        *base += spec.gap;
         let sequence: &mut u64 = sequences.entry(slot).or_insert(0);
         let mut builder = Builder::new();
-        let given_s = if batch_spec.topic == 1 && now_ns < 1_700_100_000_000_000_000 { 60 } else { 0 };
+        let given_s = if spec.topic == 1 && now_ns < 1_700_100_000_000_000_000 { 60 } else { 0 };
         let mut first_s = None;
-        for (timestamp_ms, key, value, headers, ttl_s, idempotency_key, content_type) in &batch_spec.records {
+        for (timestamp_ms, key, value, headers, ttl_s, idempotency_key, content_type) in &spec.records {
             let record = Record {
                 timestamp_ms: *timestamp_ms,
                 key: key.as_deref(),
@@ -140,21 +140,21 @@ fn window(batches: &[BatchSpec]) -> Vec<u8> {
             };
             // Skip records whose timestamp delta would overflow.
             if builder.is_empty() || timestamp_ms.checked_sub(builder.base_timestamp_ms()).is_some() {
-                builder.push_with(&record, headers.iter().map(|(n, v)| (&n[..], v.as_deref()))).unwrap();
+                builder.push_extended(&record, headers.iter().map(|(n, v)| (&n[..], v.as_deref()))).unwrap();
                 let ttl_s = ttl_s.filter(|ttl_s| *ttl_s > 0).map_or(given_s, i64::from);
                 first_s = first_s.into_iter().chain((ttl_s > 0).then_some(ttl_s)).min();
             }
         }
         let mut batch = Vec::new();
-        let producer = batch_spec.producer.map(Producer::from);
-        builder.compress_into(batch_spec.codec, &mut batch, *base as i64, epoch as i32, producer).unwrap();
+        let producer = spec.producer.map(Producer::from);
+        builder.compress_into(spec.codec, &mut batch, *base as i64, epoch as i32, producer).unwrap();
         let envelope = Envelope {
             kind: KIND_BATCH,
             slot,
             epoch,
-            partition: batch_spec.partition,
+            partition: spec.partition,
             sequence: *sequence,
-            topic_id: id_of(batch_spec.topic),
+            topic_id: id_of(spec.topic),
             append_ns: now_ns,
             expiry_ns: first_s.map_or(0, |ttl_s| now_ns + ttl_s * 1_000_000_000),
             records_count: builder.count(),
@@ -623,4 +623,35 @@ fn object_keys_differ_between_leader_epochs() {
     assert_ne!(built(7).0, built(8).0);
     assert_ne!(built(7).0, built(0).0);
     assert_eq!(built(7).1, built(0).1);
+}
+
+/// A batch of `count` records, each with `headers_count` tiny headers and every reserved header.
+fn batch_with_headers(count: usize, headers_count: usize) -> BatchSpec {
+    let header = |n: usize| (vec![0xff; usize::from(n == 1)], (n % 3 > 0).then(|| vec![n as u8; n % 2]));
+    let headers: Headers = (0..headers_count).map(header).collect();
+    let record = (0, None, None, headers, Some(9), Some("k".to_owned()), Some("a/b".to_owned()));
+    BatchSpec { records: vec![record; count], ..batch_spec(0, 0) }
+}
+
+#[test]
+fn headers_round_trip_and_a_row_group_lists_a_bounded_number() {
+    use parquet::file::reader::{FileReader, SerializedFileReader};
+
+    let listed_max = schema::LISTED_HEADERS_MAX - 3; // the reserved headers count too
+    let sizes = [(1, listed_max), (1, listed_max + 1), (1, 100_000), (20, 1_000), (1, 0)];
+    let log = window(&sizes.map(|(count, headers_count)| batch_with_headers(count, headers_count)));
+    let bounds = Bounds { group_bytes: 64 * 1024, ..Bounds::default() };
+    let segments = build(&[&log], &topics(), &bounds).unwrap();
+    let Segment { data, manifest } = &segments.segments[0];
+    let file = SerializedFileReader::new(bytes::Bytes::from(data.clone())).unwrap();
+    for group in file.metadata().row_groups() {
+        let listed = group.column(schema::Index::HeaderName as usize).num_values() as usize;
+        assert!(listed <= 4_096 + schema::LISTED_HEADERS_MAX, "{listed} headers in one row group");
+    }
+    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 0, since_ns: 0 };
+    let at = manifest.locate(&seek, 100, u64::MAX).unwrap();
+    let bytes = data[at.at as usize..(at.at + at.length) as usize].to_vec();
+    let footer = &data[manifest.footer_at as usize..];
+    let page = page(manifest, footer, at.at, bytes, &seek, 0, usize::MAX).unwrap().unwrap();
+    assert!(records_of(&page.envelopes) == records_of(&log));
 }
