@@ -32,14 +32,18 @@ def _values(kafka, sprawl):
     return lambda one: (one.kafka, one.sprawl) == (kafka, sprawl)
 
 
-def _omits_earlier_records(one):
+def _omits_deleted_records(one):
+    # Version 4 does not report the log start offset.
+    start_offset = one.kafka_response.get(one.path.replace(".records", ".log_start_offset"))
+    if not one.kafka or (start_offset is not None and one.kafka[0][0] >= start_offset):
+        return False
     (fetch_offset,) = (
         partition["fetch_offset"]
         for topic in one.request.fields["topics"]
         for partition in topic["partitions"]
         if one.path == f"responses[{topic['name']}].partitions[{partition['partition']}].records"
     )
-    return one.sprawl == [record for record in one.kafka or () if record[0] >= fetch_offset]
+    return one.sprawl == [record for record in one.kafka if record[0] >= fetch_offset]
 
 
 def _is_rebalancing(one):
@@ -77,14 +81,6 @@ def _is_commit_to_recreated_topic(one):
     )
 
 
-def _is_acks_error_first(one):
-    return (
-        one.request.fields["acks"] not in {-1, 0, 1}
-        and one.sprawl == "invalid_required_acks"
-        and one.kafka in {"unknown_topic_or_partition", "unknown_topic_id", "invalid_record"}
-    )
-
-
 _MAX_TIMESTAMP = -3
 _CONFIG_APIS = "create_topics|describe_configs"
 _DYNAMIC_DEFAULT_BROKER_CONFIG, _DEFAULT_CONFIG = 3, 5
@@ -115,10 +111,10 @@ KNOWN_DIFFERENCES = (
         _values(_DYNAMIC_DEFAULT_BROKER_CONFIG, _DEFAULT_CONFIG),
     ),
     KnownDifference(
-        "Kafka returns the whole first batch, and clients skip the records before their offset.",
+        "Kafka returns the whole first batch even if DeleteRecords has removed its start.",
         "fetch",
         r"\.records$",
-        _omits_earlier_records,
+        _omits_deleted_records,
     ),
     KnownDifference(
         "Kafka creates a topic after the response to Metadata, and Sprawl before it.",
@@ -131,12 +127,6 @@ KNOWN_DIFFERENCES = (
         "list_offsets",
         r"\.(offset|timestamp)$",
         _is_deleted_maximum,
-    ),
-    KnownDifference(
-        "Sprawl checks acks before it looks at the partitions of a request.",
-        "produce",
-        r"\.error_code$",
-        _is_acks_error_first,
     ),
     KnownDifference(
         "A dry run creates no topic, so Sprawl does not invent an id for it.",

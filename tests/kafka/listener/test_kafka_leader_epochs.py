@@ -58,7 +58,7 @@ def test_a_connection_is_told_once_that_its_topic_was_replaced(node, wire, topic
     assert values(wire.fetch(topic)) == OLD
     recreate(node, wire, topic, NEW)
     assert wire.fetch(topic, 5).error_code == ErrorCode.offset_out_of_range
-    assert values(wire.fetch(topic, 5)) == NEW[5:]
+    assert values(wire.fetch(topic, 5)) == NEW
 
 
 def read(consumer, count):

@@ -2,6 +2,7 @@
 
 import struct
 import time
+from datetime import timedelta
 
 import pytest
 
@@ -17,6 +18,7 @@ from tests.support.kafka.wire import (
     produce_request,
     values,
 )
+from tests.support.polling import until
 
 
 def test_every_version_matches_the_published_schema(wire, topic):
@@ -54,7 +56,33 @@ def test_newer_clients_get_the_supported_versions_without_transactions(wire):
 def test_batches_are_returned_as_they_were_sent(wire, topic, codec):
     sent = batch(b"a" * 200, None, codec=codec)
     assert not wire.produce(topic, sent).error_code
-    assert wire.fetch(topic).records == sent[:12] + wire.leader_epoch(topic).to_bytes(4) + sent[16:]
+    stored = sent[:12] + wire.leader_epoch(topic).to_bytes(4) + sent[16:]
+    assert [wire.fetch(topic, offset).records for offset in (0, 1)] == [stored, stored]
+
+
+def test_a_fetch_inside_a_batch_never_returns_deleted_records(wire, topic):
+    wire.produce(topic, batch(b"a", b"b", b"c"))
+    wire.produce(topic, batch(b"d", b"e"))
+    deleted = {"name": topic, "partitions": [{"partition_index": 0, "offset": 1}]}
+    response = wire.call(21, 2, {"topics": [deleted], "timeout": timedelta(seconds=30)})
+    assert response.topics[0].partitions[0].low_watermark == 1
+    found = [b"".join(values(wire.fetch(topic, offset))) for offset in range(1, 5)]
+    assert found == [b"bcde", b"cde", b"de", b"de"]
+
+
+@pytest.mark.long
+def test_a_fetch_inside_a_batch_never_returns_expired_records(node, wire, topic):
+    messages = [{"payload": "a", "ttl_s": 1}, {"payload": "b"}, {"payload": "c"}]
+    content_type = {"Content-Type": "application/vnd.sprawl.messages+json"}
+    http(
+        node,
+        "POST",
+        f"/v1/topics/{topic}/messages",
+        json={"messages": messages},
+        headers=content_type,
+    )
+    until(lambda: values(wire.fetch(topic)) == [b"b", b"c"], "the first record expires")
+    assert values(wire.fetch(topic, 2)) == [b"c"]
 
 
 def test_pipelined_responses_keep_their_order(wire, topic):
@@ -102,6 +130,11 @@ def test_rejected_requests_store_nothing(node, wire, topic):
         (wire.produce("missing", good), "unknown_topic_or_partition"),
         (wire.produce(topic, good, partition=1), "unknown_topic_or_partition"),
         (wire.produce(topic, good, acks=2), "invalid_required_acks"),
+        (wire.produce("missing", good, acks=2), "unknown_topic_or_partition"),
+        (wire.produce(topic, good, partition=1, acks=2), "unknown_topic_or_partition"),
+        (wire.produce(topic, good[:-1], acks=2), "invalid_record"),
+        (wire.produce(topic, good + good, acks=2), "invalid_record"),
+        (wire.produce(topic, good[:-1] + b"!", acks=2), "invalid_required_acks"),
         (wire.produce(topic, good[:-1] + b"!"), "corrupt_message"),
         (wire.produce(topic, good[:-1]), "invalid_record"),
         (wire.produce(topic, good + good), "invalid_record"),

@@ -58,13 +58,13 @@ def decode(data, decoder=decode_batches):
 
 
 def fetch_all(node, topic, offset=0):
-    found = {}
+    found, start = {}, offset
     with connect(node) as wire:
         while offset < wire.offset(topic, -1).offset:
             fetched = wire.fetch(topic, offset).records
             found |= decode(fetched)
             offset = max(found) + 1
-    return list(found.values())
+    return [record for at, record in found.items() if at >= start]
 
 
 def assert_readable(leader, reader, topic):

@@ -118,6 +118,7 @@ impl Partition {
     ) -> Result<u64, ErrorCode> {
         let epochs = Epochs::of(&edge.log, place);
         let mut reader = batch_reader(place);
+        reader.skipped_by_client = edge.log.resolve(place.part, Start::Earliest)..place.next;
         if let Some(page) = &self.page {
             reader.feed(&edge.log, Arc::clone(page));
         }

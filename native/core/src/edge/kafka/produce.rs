@@ -133,12 +133,14 @@ impl Producer {
                 pause_ns = Some(0);
                 break;
             }
-            let outcome = if !(-1..=1).contains(&request.acks) {
-                Err(ErrorCode::InvalidRequiredAcks.into())
-            } else if topic.is_unresolved() {
+            let outcome = if topic.is_unresolved() {
                 Err(ErrorCode::UnknownTopicId.into())
             } else if caller.grant.as_ref().is_some_and(|grant| grant.may_publish(name)) {
-                self.append_batch(edge, caller.address, (name, number), bytes, request.acks, now_ns)
+                if (-1..=1).contains(&request.acks) {
+                    self.append_batch(edge, caller.address, (name, number), bytes, request.acks, now_ns)
+                } else {
+                    Err(reject_invalid_acks(edge, name, number, bytes))
+                }
             } else {
                 caller.denial = Some(Denial::Publish(name.to_string()));
                 Err(ErrorCode::TopicAuthorizationFailed.into())
@@ -260,6 +262,21 @@ impl Producer {
             append_time_ms,
         })
     }
+}
+
+/// Returns the error for one partition of a request whose `acks` is invalid. Kafka first checks that
+/// the partition exists and has exactly one batch. Leadership and the batch's contents come later.
+#[cold]
+fn reject_invalid_acks(edge: &mut Edge, name: &str, number: i32, bytes: &[u8]) -> Rejection {
+    if matches!(led_partition(edge, name, number), Err(ErrorCode::UnknownTopicOrPartition)) {
+        return ErrorCode::UnknownTopicOrPartition.into();
+    }
+    // A batch starts with its base offset, the length of the rest, the leader epoch and magic 2.
+    let is_one_batch = bytes.len() >= batch::HEADER_LEN
+        && bytes[8..12] == ((bytes.len() - 12) as u32).to_be_bytes()
+        && bytes[16] == 2;
+    let framing_error = if is_one_batch { None } else { verify(edge, bytes).err() };
+    framing_error.unwrap_or_else(|| ErrorCode::InvalidRequiredAcks.into())
 }
 
 /// Applies `min.insync.replicas`. As in Kafka, it is capped at the number of replicas.

@@ -23,6 +23,7 @@ use crate::log::{Batch, Log};
 use crate::trie::pattern_matches;
 use hashbrown::HashMap;
 use std::hash::{Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -144,6 +145,9 @@ pub struct Reader {
     pub crosses_restore_jumps: bool,
     /// Whether the read starts at `earliest` or at a time instead of an explicit offset.
     pub names_no_offset: bool,
+    /// Offsets before the start of a binary read that the client skips itself. A batch that begins
+    /// in this range is written whole instead of being re-encoded.
+    pub skipped_by_client: Range<u64>,
 }
 
 impl Reader {
@@ -176,6 +180,7 @@ impl Reader {
             reports_gaps: false,
             crosses_restore_jumps: false,
             names_no_offset: false,
+            skipped_by_client: 0..0,
         }
     }
 
@@ -708,8 +713,10 @@ impl Pull<'_, '_> {
         let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= self.now_ns;
         let filtered = !self.reader.filter.is_empty();
         let count = u64::from(batch.envelope.records_count);
-        let whole =
-            !expires && !filtered && batch.base >= next && pulled.messages + count <= self.messages_max;
+        let whole = !expires
+            && !filtered
+            && (batch.base >= next || self.may_start_before(next, batch))
+            && pulled.messages + count <= self.messages_max;
         if whole && self.reader.form == Form::Binary {
             out.extend_from_slice(batch.bytes);
             pulled.messages += count;
@@ -726,6 +733,16 @@ impl Pull<'_, '_> {
         }
         self.reader.places[self.at].next = batch.end();
         true
+    }
+
+    /// Returns true if a batch that starts before the cursor `next` may be written whole. A compacted
+    /// batch may not: it can lack records from the cursor on, and the client would not advance.
+    #[cold]
+    fn may_start_before(&self, next: u64, batch: &Batch<'_>) -> bool {
+        let skipped = &self.reader.skipped_by_client;
+        next == skipped.end
+            && skipped.contains(&batch.base)
+            && matches!(batch::Header::parse(batch.bytes), Ok(Some(header)) if !header.is_compacted())
     }
 
     /// Writes a batch record by record. Returns false if a limit was reached.
