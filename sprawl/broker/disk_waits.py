@@ -20,7 +20,7 @@ None: no windows remain.
 """
 
 
-class Disk(Protocol):
+class DiskCallbacks(Protocol):
     """The disk tier callbacks that the listener provides."""
 
     def when_synced(
@@ -34,6 +34,9 @@ class Disk(Protocol):
     def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
         """Read the batches that ``want`` describes. Pass them to ``done``, or None on failure."""
 
+    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
+        """Load the page that a reader needs and report the success. Return False if it needs none."""
+
 
 def leader_lost() -> Timeout:
     """Return the error for a write whose outcome is unknown after a leader change or timeout."""
@@ -45,10 +48,10 @@ class DiskWaits:
     """Lets coroutines wait for syncs and reads of the disk tier."""
 
     def __init__(self, find_key: FindKey | None = None) -> None:
-        self._disk: Disk | None = None
+        self._disk: DiskCallbacks | None = None
         self._find_key = find_key
 
-    def attach(self, disk: Disk) -> None:
+    def attach(self, disk: DiskCallbacks) -> None:
         """Set the source of callbacks. Must be called before the first wait."""
         self._disk = disk
 
@@ -102,5 +105,19 @@ class DiskWaits:
         self._disk.read_page(want, lambda page: None if read.done() else read.set_result(page))
         page = await read
         if page is None:
-            raise Unavailable("the disk tier cannot be read now", retry_after_s=1)
+            raise _unreadable()
         return page
+
+    async def fetch(self, reader: object) -> bool:
+        """Load the page that a reader needs, or return False if it needs none. Raises Unavailable."""
+        assert self._disk is not None, "attach must be called first"
+        read: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        if not self._disk.fetch(reader, lambda ok: None if read.done() else read.set_result(ok)):
+            return False
+        if not await read:
+            raise _unreadable()
+        return True
+
+
+def _unreadable() -> Unavailable:
+    return Unavailable("the disk tier cannot be read now", retry_after_s=1)

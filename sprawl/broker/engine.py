@@ -158,6 +158,9 @@ class Engine(Protocol):
     def leads_all(self) -> bool:
         """Whether this node leads every slot, so that no request is forwarded."""
 
+    def led_slots(self) -> list[int]:
+        """Return the slots that this node leads."""
+
     def add_unsent(self, size: int, /) -> None:
         """Adjust the count of response bytes that clients have not read yet."""
 
@@ -265,8 +268,8 @@ class Engine(Protocol):
     ) -> Reader:
         """Open a reader on a topic or pattern.
 
-        ``query`` is a URL query such as ``from=latest&partition=0``. ``form`` is ``ndjson``, or
-        ``ws-json`` or ``ws-binary`` for one unmasked WebSocket frame per message.
+        ``query`` is a URL query such as ``from=latest&partition=0``. ``form`` is ``ndjson``,
+        ``binary``, or ``ws-json`` or ``ws-binary`` for one unmasked WebSocket frame per message.
         ``last_event_id`` is a cursor to resume from. Raises InvalidRequest, NotFound or Expired.
         """
 

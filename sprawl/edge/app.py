@@ -62,7 +62,7 @@ class Application:
 
     def __init__(self, context: Context, endpoints: Iterable[Endpoint]) -> None:
         self._context = context
-        self._ids = request_ids(context.view.node_id)
+        self._ids = request_ids(context.broker.view.node_id)
         by_path: dict[str, dict[str, Endpoint]] = {}
         for endpoint in endpoints:
             methods = by_path.setdefault(endpoint.path, {})
@@ -213,7 +213,7 @@ async def _read(endpoint: Endpoint, request: Request, context: Context, request_
     if (guard := _guard(request)) is not None:
         if guard.error is not None and endpoint.permission != "public":
             raise guard.error
-        authorize(guard.principal, endpoint.permission, parameters, context.delivery)
+        authorize(guard.principal, endpoint.permission, parameters, context.broker.delivery)
     elif endpoint.guard == "local":
         check_local(peer, request.headers)
     body = await request.body()

@@ -4,13 +4,11 @@ The node that runs the handler writes the record, so a forwarded request is reco
 route with an unsafe method is audited unless it is listed in ``UNAUDITED``.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
-from urllib.parse import urlsplit
 
-import orjson
 from msgspec import inspect
 from starlette.responses import Response
 
@@ -19,7 +17,7 @@ from sprawl.edge.endpoints.endpoint import Endpoint
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.first_use import RelayedResponse
 from sprawl.edge.request.json_body import parse
-from sprawl.errors import InvalidRequest, NotAllowed, SprawlError
+from sprawl.errors import InvalidRequest
 from sprawl.predictor.thresholds import ROWS
 from sprawl.security import audit
 
@@ -31,9 +29,6 @@ UNAUDITED: Final = frozenset(
 )
 """Message traffic, and POST routes that change nothing."""
 
-# Free-form fields, which may hold credentials or message contents.
-_REDACTED: Final = frozenset({"headers", "metadata", "payload", "session"})
-
 
 def is_audited(endpoint: Endpoint) -> bool:
     """Return True if requests to the endpoint must go through ``run_audited``."""
@@ -43,18 +38,9 @@ def is_audited(endpoint: Endpoint) -> bool:
 async def run_audited(endpoint: Endpoint, call: Call) -> Response:
     """Run the handler and record its outcome, even if the client disconnects first."""
     assert endpoint.handler is not None
-    try:
+    with audit.recording_failures(partial(_record, endpoint, call)):
         result = endpoint.handler(call)
         response = result if isinstance(result, Response) else await result
-    except SprawlError as error:
-        # Denials have their own records, and a misrouted request is retried on its leader.
-        if not isinstance(error, NotAllowed) and error.code != "no_leader":
-            outcome = "unknown" if error.outcome == "unknown" else "failed"
-            _record(endpoint, call, outcome, status=error.status, reason=error.code)
-        raise
-    except BaseException:
-        _record(endpoint, call, "unknown", reason="interrupted")
-        raise
     if not isinstance(response, RelayedResponse):
         status = response.status_code
         _record(endpoint, call, "ok" if status < 400 else "failed", status=status)
@@ -73,7 +59,7 @@ def _record(endpoint: Endpoint, call: Call, outcome: str, **result: object) -> N
             fields[f"query.{parameter.name}"] = call.query[parameter.name]
     # A rejected body may have a secret in the wrong field.
     if outcome != "failed":
-        fields.update(_flatten("body", body, descend=not endpoint.is_legacy))
+        fields.update(audit.body_fields(body, descend=not endpoint.is_legacy))
     audit.record(endpoint.name, outcome, fields)
 
 
@@ -99,30 +85,3 @@ def _field_names(model: Any) -> set[str]:
     fields = getattr(inspect.type_info(model), "fields", ())
     names = {field.encode_name for field in fields}
     return names | {ROWS[name].camel for name in names & ROWS.keys()}
-
-
-def _flatten(
-    prefix: str, fields: Mapping[str, object], *, descend: bool
-) -> Iterator[tuple[str, object]]:
-    """Yield one log field per value, so that truncating a long value cannot hide another."""
-    for name, value in fields.items():
-        key = f"{prefix}.{name}"
-        if name in _REDACTED:
-            yield key, "***"
-        elif name == "url":
-            yield key, _origin(str(value))
-        elif isinstance(value, dict) and descend:
-            yield from _flatten(key, value, descend=False)
-        elif isinstance(value, str | int | float):
-            yield key, value
-        else:
-            yield key, orjson.dumps(value).decode()
-
-
-def _origin(url: str) -> str:
-    """Drop the parts of a webhook URL that often hold a secret."""
-    try:
-        parts = urlsplit(url)
-    except ValueError:
-        return "***"
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"

@@ -13,12 +13,9 @@ from urllib.parse import parse_qs, unquote
 
 from starlette.responses import Response
 
-from sprawl.broker.engine import Engine
 from sprawl.broker.subscriptions.access import require_consume
-from sprawl.broker.subscriptions.acks import Acks
-from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.access.origin import check_origin
+from sprawl.edge.request.call import Context
 from sprawl.edge.request.ignored_input import (
     WARNING_HEADER,
     encode_warnings,
@@ -31,7 +28,6 @@ from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.transport.asgi import AsgiHost
 from sprawl.edge.transport.interfaces import ColdRequest, Connection, Spawn, Watcher
-from sprawl.edge.transport.loopback import Connect
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
@@ -50,57 +46,40 @@ class Dispatcher:
     """Dispatches one port's Python-handled requests and tracks its open WebSockets."""
 
     def __init__(
-        self,
-        asgi: AsgiHost,
-        engine: Engine,
-        subscriptions: Subscriptions,
-        pulls: Pulls,
-        acks: Acks,
-        *,
-        spawn: Spawn,
-        node_id: str,
-        now_ns: Callable[[], int],
-        loop: asyncio.AbstractEventLoop,
-        is_health_port: bool = False,
-        cors_origins: tuple[str, ...] = (),
+        self, asgi: AsgiHost, context: Context, *, spawn: Spawn, loop: asyncio.AbstractEventLoop
     ) -> None:
+        broker = context.broker
         self._asgi = asgi
-        self._cors_origins = cors_origins
-        self._is_health_port = is_health_port
-        self._engine = engine
-        self._subscriptions = subscriptions
-        self._pulls = pulls
-        self._acks = acks
+        self._cors_origins = context.cors_origins
+        self._is_health_port = context.is_health_port
+        self._connect = context.connect
+        self._engine = broker.engine
+        self._subscriptions = broker.delivery
+        self._pulls = broker.pulls
+        self._acks = broker.acks
         self._spawn = spawn
-        self._now_ns = now_ns
+        self._now_ns = broker.view.now_ns
         self._loop = loop
         self._dates = DateCache()
-        self._ids = request_ids(node_id)
+        self._ids = request_ids(broker.view.node_id)
         self._watcher: Watcher | None = None
-        self._connect: Connect | None = None
         self._sockets: set[WebSocket] = set()
         self._input_budget = InputBudget()
         self._is_draining = False
         self._fast_path = PullFastPath(
-            subscriptions,
-            pulls,
-            acks,
+            broker.delivery,
+            broker.pulls,
+            broker.acks,
             spawn=spawn,
             reject=partial(self._reject, closes=False),
             fallback=asgi.request,
-            now_ns=now_ns,
+            now_ns=self._now_ns,
             loop=loop,
         )
 
-    @property
-    def sockets_count(self) -> int:
-        """Open WebSocket connections."""
-        return len(self._sockets)
-
-    def attach(self, watcher: Watcher, connect: Connect) -> None:
-        """Provide the reader notifications and loopback connections that topic WebSockets need."""
+    def attach(self, watcher: Watcher) -> None:
+        """Provide the reader notifications that topic WebSockets need."""
         self._watcher = watcher
-        self._connect = connect
 
     def request(self, protocol: Connection, request: ColdRequest) -> None:
         """Handle a request on the pull fast path if possible, else in the ASGI application."""
@@ -186,7 +165,6 @@ class Dispatcher:
         headers: dict[str, str],
     ) -> WebSocketApplication:
         assert self._watcher is not None, "attach is called before the port opens"
-        assert self._connect is not None, "attach is called before the port opens"
         if protocol.guard is not None:
             require_read(protocol.guard.principal, topic)
         is_binary = _wants_binary(headers)

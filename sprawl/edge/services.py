@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from sprawl.edge.request.call import Context
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.interfaces import Listener
 from sprawl.edge.transport.tls_certificate import ServerCertificate
@@ -14,7 +14,7 @@ from sprawl.security.sessions import Sessions
 class Services:
     """``listener`` reports commits and new messages. ``sessions`` is None without authentication."""
 
-    context: Context
+    broker: LocalBroker
     listener: Listener
     caps: ConnectionCaps
     sessions: Sessions | None

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
-from sprawl.edge.request.call import Context
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.login import Login
 from sprawl.security.principal import Principal
@@ -21,7 +21,7 @@ class Call:
     version: int
     client_id: str
     login: Login
-    node: Context
+    node: LocalBroker
     brokers: Brokers
 
     @property

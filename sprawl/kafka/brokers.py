@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.cluster.view import MemberView
-from sprawl.edge.request.call import Context
 
 _POLL_INTERVAL_S: Final = 0.25
 _ADDRESS_TTL_S: Final = 30
@@ -36,7 +36,7 @@ def _broker(node_id: str, address: str) -> Broker:
 class Brokers:
     """Learns the Kafka addresses of the other members from their load reports."""
 
-    def __init__(self, node: Context, address: str) -> None:
+    def __init__(self, node: LocalBroker, address: str) -> None:
         self._node: Final = node
         self.local: Final = _broker(node.view.node_id, address)
         # None stands for a member without a Kafka port.

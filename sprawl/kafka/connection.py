@@ -49,7 +49,7 @@ class Connection(asyncio.Protocol):
         self._registry: Final = registry
         self._log_close: Final = log_close
         self._log_rejection: Final = log_rejection
-        self._now_ns: Final = services.context.view.now_ns
+        self._now_ns: Final = services.broker.view.now_ns
         self._task: asyncio.Task[_Response] | None = None
         self._commits_pending = 0
         self._unsent_bytes = 0
@@ -89,7 +89,7 @@ class Connection(asyncio.Protocol):
             return
         self._registry.add(self)
         self._transport.set_write_buffer_limits(limits.WRITE_BUFFER_BYTES_MAX)
-        self._native = KafkaConnection(services.context.engine, address)
+        self._native = KafkaConnection(services.broker.engine, address)
         self._login = Login(services.sessions, self._native, address, self.abort)
         if name := transport.get_extra_info("client_name"):
             self._start(self._authenticate_certificate(name))
@@ -261,5 +261,5 @@ class Connection(asyncio.Protocol):
                 self._set_unsent(self._transport.get_write_buffer_size())
 
     def _set_unsent(self, size: int) -> None:
-        self._services.context.engine.add_unsent(size - self._unsent_bytes)
+        self._services.broker.engine.add_unsent(size - self._unsent_bytes)
         self._unsent_bytes = size

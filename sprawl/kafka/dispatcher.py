@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from sprawl.edge.request.call import Context
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.kafka.api import Api, Call, Fields
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.decoder import Decoder
@@ -22,7 +22,7 @@ _INLINE_ITEMS_MAX: Final = 256
 class Dispatcher:
     """Serves ApiVersions and the APIs that have a Python handler."""
 
-    def __init__(self, apis: Iterable[Api], node: Context, brokers: Brokers) -> None:
+    def __init__(self, apis: Iterable[Api], node: LocalBroker, brokers: Brokers) -> None:
         self._node: Final = node
         self._brokers: Final = brokers
         own = Api(_API_VERSIONS, 0, 4, self._api_versions, is_public=True)

@@ -34,7 +34,7 @@ async def complete_fetch(
     if not fetch.is_ready():
         await _wait(services, fetch)
     if fetch.is_past_end():
-        peers = services.context.peers
+        peers = services.broker.peers
         if peers is None or await peers.confirm_leadership(time.monotonic()):
             fetch.confirm_leadership()
     # Disk reads run one at a time, because concurrent ones mostly contend for the GIL. Bucket reads
@@ -43,7 +43,7 @@ async def complete_fetch(
     for want in wants:
         if not await load(*want):
             await asyncio.gather(*(load(*other) for other in wants))
-    response = fetch.respond(connection, services.context.view.now_ns())
+    response = fetch.respond(connection, services.broker.view.now_ns())
     for index, following in fetch.wants() if on_disk else ():
         if index in on_disk:
             pages.prefetch(following)

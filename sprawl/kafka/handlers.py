@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from sprawl.edge.request.call import Context
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.edge.transport.interfaces import Spawn
 from sprawl.kafka import sasl
 from sprawl.kafka.admin.apis import admin_apis
@@ -14,7 +14,7 @@ from sprawl.kafka.producers import init_producer_id
 from sprawl.kafka.time_index import TimeIndexes
 
 
-def build_apis(node: Context, spawn: Spawn) -> list[Api]:
+def build_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
     """Return each API's key, version range and handler."""
     return [
         # Produce is served from version 3, but librdkafka compresses only if version 0 is listed.

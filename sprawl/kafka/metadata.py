@@ -2,15 +2,14 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from sprawl._native import kafka_topics_with_lowered_epochs, slot_of
+from sprawl.broker.operations.requests import DescribeTopic, ListTopics
 from sprawl.broker.pacing import paced
-from sprawl.broker.topics.lookup import topics_page
+from sprawl.broker.topics.lookup import list_topics
 from sprawl.broker.topics.names import check_topic_name
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.view import SlotView
 from sprawl.errors import NotFound, SprawlError
 from sprawl.kafka.api import Call, Fields
@@ -21,7 +20,6 @@ from sprawl.kafka.errors import ErrorCode, error_code
 from sprawl.kafka.leader_epochs import leader_epoch
 from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_name_of, topic_uuid
-from sprawl.limits import TOPICS_PAGE_MAX
 from sprawl.security import rights
 
 _BROKER_ENDPOINTS: Final = 1
@@ -174,14 +172,13 @@ def _knows_topics(call: Call) -> bool:
     return partitions is None or partitions.native.knows_topics()
 
 
-def _summarize(topic: Mapping[str, Any]) -> _Topic:
-    """Convert a topic's summary or details, as the engine or the HTTP API returns them."""
-    created_ns = topic.get("created_ns")
-    if created_ns is None:
-        created_ns = int(datetime.fromisoformat(topic["created"]).timestamp()) * SECOND_NS
-    partitions = topic["partitions"]
-    count = partitions if isinstance(partitions, int) else len(partitions)
-    return _Topic(topic_uuid(topic["topic_id"]), created_ns, count)
+def _summarize(topic_id: str, created_ns: int, partitions_count: int) -> _Topic:
+    return _Topic(topic_uuid(topic_id), created_ns, partitions_count)
+
+
+async def _ask_leader(call: Call, name: str) -> _Topic:
+    topic = await call.node.operations.run(DescribeTopic(name))
+    return _summarize(topic.topic_id, topic.created_ns, len(topic.partitions))
 
 
 async def _list_topics(call: Call) -> dict[str, _Topic]:
@@ -190,14 +187,14 @@ async def _list_topics(call: Call) -> dict[str, _Topic]:
     token: str | None = ""
     while token is not None:
         if _knows_topics(call):
-            page, token = topics_page(node.engine, "", TOPICS_PAGE_MAX, token)
+            page = list_topics(node.engine, token)
             await asyncio.sleep(0)
         else:
-            body = await node.api.get("/v1/topics", {"limit": TOPICS_PAGE_MAX, "page_token": token})
-            page, token = body["topics"], body.get("next_page_token")
-        for topic in page:
-            if rights.may_describe(call.principal, topic["name"]):
-                topics[topic["name"]] = _summarize(topic)
+            page = await node.operations.run(ListTopics(token))
+        for one in page.topics:
+            if rights.may_describe(call.principal, one.name):
+                topics[one.name] = _summarize(one.topic_id, one.created_ns, one.partitions_count)
+        token = page.next_page_token
     return topics
 
 
@@ -208,15 +205,15 @@ async def _find_topic(call: Call, name: str, *, may_create: bool) -> _Topic:
         error = rights.forbidden(call.principal, f"describe {name[:256]!r}")
         call.deny(error.detail)
         raise error
-    path = f"/v1/topics/{check_topic_name(name)}"
+    check_topic_name(name)
     if _knows_topics(call) and (topic := node.engine.topic_get(name)) is not None:
-        return _summarize(topic)
+        return _summarize(topic["topic_id"], topic["created_ns"], len(topic["partitions"]))
     try:
-        return _summarize(await node.api.get(path))
+        return await _ask_leader(call, name)
     except NotFound:
         if not (
             may_create and node.view.auto_create_topics and rights.may_publish(call.principal, name)
         ):
             raise
     await TopicClient(call, name, is_authorized=True).auto_create()
-    return _summarize(await node.api.get(path))
+    return await _ask_leader(call, name)

@@ -27,7 +27,7 @@ class KafkaServer:
     """Serves Kafka clients. ``address`` is the ``host:port`` that is advertised to them."""
 
     def __init__(self, services: Services, address: str, spawn: Spawn) -> None:
-        node = services.context
+        node = services.broker
         dispatcher = Dispatcher(build_apis(node, spawn), node, Brokers(node, address))
         pages = ReadAhead(node.disk.page)
         self._spawn: Final = spawn

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sprawl._native import KafkaOffsetSearch
-from sprawl.edge.request.call import Context
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.errors import Unavailable
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
@@ -29,7 +29,7 @@ class TimeSearch:
     The methods return a timestamp and an offset, or ``NO_RECORD``. They raise Rejected.
     """
 
-    node: Context
+    node: LocalBroker
     topic: str
     partition: int
     latest: int

@@ -1,17 +1,25 @@
-"""Run topic operations for a Kafka client through the HTTP API."""
+"""Run topic operations for a Kafka client, with its rights, on whichever node leads the topic."""
 
-import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
-from sprawl.broker.cluster_api import ClusterApi, TopicOffsets
 from sprawl.broker.engine import TopicInfo
+from sprawl.broker.operations.requests import (
+    Caller,
+    DeleteTopic,
+    DescribeTopic,
+    PurgeTopic,
+    PutMode,
+    PutTopic,
+    TopicDescription,
+)
+from sprawl.broker.topics.admin import await_metadata
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.topics.stats import leader_offsets
 from sprawl.edge.request.json_body import decode_fields
 from sprawl.edge.schemas.requests import TopicConfig
 from sprawl.errors import NotFound, PreconditionFailed, SprawlError
@@ -19,10 +27,8 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, outcome
 from sprawl.security import rights
-from sprawl.security.principal import Principal
 
-_POLL_S: Final = 0.01
-_POLLS_MAX: Final = 100
+_METADATA_WAIT_S: Final = 1
 
 _CODES: Final = {
     "forbidden": ErrorCode.topic_authorization_failed,
@@ -55,14 +61,13 @@ class TopicClient:
     """
 
     def __init__(self, call: Call, name: str, *, is_authorized: bool = False) -> None:
-        assert call.node.connect_as is not None, "the HTTP port always has a loopback connector"
-        guard = None
-        if (principal := call.principal) is not None:
-            guard = _Caller(call, replace(principal, admin=True) if is_authorized else principal)
-        self._api: Final = ClusterApi(partial(call.node.connect_as, (call.client_host, 0), guard))
+        principal = call.principal
+        if is_authorized and principal is not None:
+            principal = replace(principal, admin=True)
+        self._caller: Final = Caller(principal, call.client_host)
+        self._router: Final = call.node.operations
         self._call: Final = call
         self._name: Final = check_topic_name(name)
-        self._path: Final = f"/v1/topics/{name}"
 
     def require_admin(self) -> None:
         """Apply the access rule of a change early, so that it also covers a dry run."""
@@ -74,11 +79,7 @@ class TopicClient:
 
     async def config(self) -> Fields:
         """Return the topic's settings. Raises NotFound."""
-        return dict((await self._api.get(self._path))["config"])
-
-    async def topic_id(self) -> str:
-        """Return the id of the topic that has the name at present. Raises NotFound."""
-        return str((await self._api.get(self._path))["topic_id"])
+        return (await self._router.run(DescribeTopic(self._name), self._caller)).config
 
     async def require_absent(self) -> None:
         """Raise Rejected if the topic exists."""
@@ -88,55 +89,39 @@ class TopicClient:
             return
         raise Rejected(ErrorCode.topic_already_exists, f"topic {self._name!r} already exists")
 
-    async def put(self, mode: Literal["create", "update"], config: Fields) -> str | None:
+    async def put(self, mode: PutMode, config: Fields) -> str | None:
         """Store settings and return the topic's id, or only validate them if the request asks to."""
-        decode_fields(msgspec.json.encode(config), TopicConfig)
+        config = decode_fields(msgspec.json.encode(config), TopicConfig)
         if self._call.request.validate_only:
             return None
-        stored = await self._api.put(f"{self._path}?mode={mode}", config)
-        count = stored["config"]["partitions"]
+        stored = await self._router.run(PutTopic(self._name, config, mode), self._caller)
+        count = len(stored.partitions)
         await self._await_local(
             lambda local: local is not None and len(local["partitions"]) >= count
         )
-        return str(stored["topic_id"])
+        return stored.topic_id
 
     async def auto_create(self) -> None:
         """Create the topic with default settings, unless another client has just done so."""
         partitions = self._call.node.view.settings.kafka_num_partitions
         config = {"partitions": partitions, "partitioner": "murmur2"}
         with suppress(PreconditionFailed):
-            await self._api.put(f"{self._path}?mode=create", config)
+            await self._router.run(PutTopic(self._name, config, "create"), self._caller)
 
-    async def delete(self) -> None:
-        """Delete the topic. Raises NotFound."""
-        await self._api.delete(self._path)
-        await self._await_local(lambda local: local is None)
+    async def delete(self, topic_id: str | None) -> str:
+        """Delete the topic and return its id. Raises NotFound, also if ``topic_id`` is not its id."""
+        deleted = await self._router.run(DeleteTopic(self._name, topic_id), self._caller)
+        await self._await_local(lambda local: local is None or local["topic_id"] != deleted)
+        return deleted
 
-    async def offsets(self) -> TopicOffsets:
-        """Return the start and end offsets that the partition leaders report."""
-        return await self._api.offsets(self._name)
+    async def offsets(self) -> TopicDescription:
+        """Return the offsets that the partition leaders report. The caller must be an admin."""
+        return await leader_offsets(self._router, self._name)
 
-    async def purge(self, topic_id: str, below: Sequence[int]) -> None:
+    async def purge(self, topic_id: str, below: list[int]) -> None:
         """Remove the messages below one offset per partition."""
-        await self._api.post(f"{self._path}:purge", {"topic_id": topic_id, "below": below})
+        await self._router.run(PurgeTopic(self._name, topic_id, below), self._caller)
 
     async def _await_local(self, is_current: Callable[[TopicInfo | None], bool]) -> None:
         """Wait briefly for a change to reach this node, which the client may ask for metadata."""
-        engine = self._call.node.engine
-        for _ in range(_POLLS_MAX):
-            if is_current(engine.topic_get(self._name)):
-                return
-            await asyncio.sleep(_POLL_S)
-
-
-class _Caller:
-    """Presents a Kafka connection's principal as a ``sprawl.edge.transport.interfaces.Guard``."""
-
-    def __init__(self, call: Call, principal: Principal) -> None:
-        self._call = call
-        self.principal = principal
-        self.error: SprawlError | None = None
-        self.identity = msgspec.json.encode(principal).decode()
-
-    def record_denial(self, method: str, path: str, error: SprawlError) -> None:
-        self._call.deny(f"{method} {path}: {error.detail}")
+        await await_metadata(self._call.node.engine, self._name, is_current, _METADATA_WAIT_S)

@@ -9,8 +9,8 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
+from sprawl.broker.node_view import ClockState
 from sprawl.clock import SECOND_NS, Clock, go_duration, rfc3339
-from sprawl.edge.request.node_view import ClockState
 from sprawl.limits import DOWNTIME_S_MAX
 from sprawl.node.tasks import Tasks
 from sprawl.node.timekeeper import AdjustableClock, Timekeeper

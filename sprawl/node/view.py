@@ -3,10 +3,10 @@
 import logging
 from typing import Final
 
+from sprawl.broker.node_view import ClockState, NodeState
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.view import ClusterView, MemberView
-from sprawl.edge.request.node_view import ClockState, NodeState
 from sprawl.limits import SAMPLE_INTERVAL_S
 from sprawl.metrics.registry import SystemSample
 from sprawl.metrics.system import SystemLoad
@@ -20,7 +20,7 @@ _log: Final = logging.getLogger("sprawl.node")
 
 
 class LiveView:
-    """Implements ``sprawl.edge.request.node_view.NodeView``. Only ``Node`` sets state and settings."""
+    """Implements ``sprawl.broker.node_view.NodeView``. Only ``Node`` sets state and settings."""
 
     def __init__(
         self,

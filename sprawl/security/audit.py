@@ -6,13 +6,22 @@ Changes are never dropped. Denials are rate-limited, because anyone can cause th
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final
+from urllib.parse import urlsplit
+
+import orjson
+
+from sprawl.errors import NotAllowed, SprawlError
 
 LOGGER: Final = "sprawl.audit"
 DENIAL_WINDOW_S: Final = 10.0
 DENIALS_PER_CLIENT_MAX: Final = 10
 DENIALS_MAX: Final = 200
+
+# Free-form fields, which may hold credentials or message contents.
+_REDACTED: Final = frozenset({"headers", "metadata", "payload", "session"})
 
 _log: Final = logging.getLogger(LOGGER)
 
@@ -39,6 +48,54 @@ def request_fields(user: str | None, address: str, method: str, path: str) -> di
         "method": method,
         "path": path.partition("?")[0],
     }
+
+
+@contextmanager
+def recording_failures(record_outcome: Callable[..., None]) -> Iterator[None]:
+    """Call ``record_outcome(outcome, **fields)`` if a change fails or is interrupted."""
+    try:
+        yield
+    except SprawlError as error:
+        # Denials have their own records, and a misrouted request is retried on its leader.
+        if not isinstance(error, NotAllowed) and error.code != "no_leader":
+            outcome = "unknown" if error.outcome == "unknown" else "failed"
+            record_outcome(outcome, status=error.status, reason=error.code)
+        raise
+    except BaseException:
+        record_outcome("unknown", reason="interrupted")
+        raise
+
+
+def body_fields(body: Mapping[str, object], *, descend: bool = True) -> dict[str, object]:
+    """Return a request's parameters as log fields, without secrets. ``descend`` splits objects."""
+    return dict(_flatten("body", body, descend=descend))
+
+
+def _flatten(
+    prefix: str, fields: Mapping[str, object], *, descend: bool
+) -> Iterator[tuple[str, object]]:
+    """Yield one log field per value, so that truncating a long value cannot hide another."""
+    for name, value in fields.items():
+        key = f"{prefix}.{name}"
+        if name in _REDACTED:
+            yield key, "***"
+        elif name == "url":
+            yield key, _origin(str(value))
+        elif isinstance(value, dict) and descend:
+            yield from _flatten(key, value, descend=False)
+        elif isinstance(value, str | int | float):
+            yield key, value
+        else:
+            yield key, orjson.dumps(value).decode()
+
+
+def _origin(url: str) -> str:
+    """Drop the parts of a webhook URL that often hold a secret."""
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return "***"
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
 
 
 class _DenialLimiter:

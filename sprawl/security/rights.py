@@ -4,6 +4,7 @@ A principal of None means that authentication is off, which allows everything. A
 be a pattern, and is then allowed only if one granted pattern covers all that it can match.
 """
 
+import ipaddress
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from typing import Final
@@ -115,3 +116,25 @@ def _allows_subscription(
 def _matches_name(pattern: str, name: str) -> bool:
     # Only * is special. Group names may contain the other characters that fnmatch interprets.
     return fnmatchcase(name, pattern.replace("[", "[[]").replace("?", "[?]"))
+
+
+def require_local_host(address: str) -> None:
+    """Raise NotAllowed unless a client is on its node's host.
+
+    With authentication off, this is the rule for destructive operations.
+    """
+    if not _is_loopback(address):
+        raise NotAllowed(
+            f"this operation is allowed from this host only, not from {address or 'an unknown peer'}; "
+            "in a container, use docker exec or kubectl exec"
+        )
+
+
+def _is_loopback(address: str) -> bool:
+    """Whether ``address`` is a loopback address as text (IPv4, IPv6 or IPv4 inside IPv6)."""
+    try:
+        parsed = ipaddress.ip_address(address.partition("%")[0])
+    except ValueError:
+        return False
+    mapped = getattr(parsed, "ipv4_mapped", None)
+    return bool((mapped or parsed).is_loopback)

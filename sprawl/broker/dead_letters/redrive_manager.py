@@ -4,12 +4,12 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.dead_letters.redrive_ledger import Ledger
 from sprawl.broker.dead_letters.redrive_runner import JobRunner
 from sprawl.broker.dead_letters.redrive_store import RedriveStore
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
+from sprawl.broker.operations.router import OperationRouter
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -25,13 +25,13 @@ class Redrives:
         delivery: Subscriptions,
         engine: Engine,
         disk: DiskWaits,
-        api: ClusterApi,
+        router: OperationRouter,
         spawn: Spawn,
     ) -> None:
         self._delivery: Final = delivery
         self._engine: Final = engine
         self._disk: Final = disk
-        self._api: Final = api
+        self._router: Final = router
         self._spawn: Final = spawn
         self._runners: Final[dict[LiveSubscription, tuple[JobRunner, asyncio.Task[None]]]] = {}
 
@@ -49,8 +49,8 @@ class Redrives:
     def runner(self, live: LiveSubscription) -> JobRunner:
         """Return the runner of an owned subscription, starting it if needed."""
         if live not in self._runners:
-            store = RedriveStore(live, self._delivery, self._engine, self._disk, self._api)
-            runner = JobRunner(live, store, self._api, self._delivery.now_ns)
+            store = RedriveStore(live, self._delivery, self._engine, self._disk, self._router)
+            runner = JobRunner(live, store, self._router, self._delivery.now_ns)
             self._runners[live] = runner, self._spawn("delivery.redrive", self._run(live, runner))
         return self._runners[live][0]
 

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-from sprawl.broker.cluster_api import ClusterApi, PartitionPage, TopicOffsets
 from sprawl.broker.dead_letters.reader import belongs_to, check_source, remove_handled
 from sprawl.broker.dead_letters.redrive_ledger import (
     Job,
@@ -21,6 +20,9 @@ from sprawl.broker.dead_letters.redrive_ledger import (
     TopicScan,
 )
 from sprawl.broker.dead_letters.redrive_store import RedriveStore
+from sprawl.broker.messages.read import PartitionPage, read_partition
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.stats import leader_offsets
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge
@@ -42,12 +44,12 @@ class JobRunner:
         self,
         live: LiveSubscription,
         store: RedriveStore,
-        api: ClusterApi,
+        router: OperationRouter,
         now_ns: Callable[[], int],
     ) -> None:
         self._live: Final = live
         self._store: Final = store
-        self._api: Final = api
+        self._router: Final = router
         self._now_ns: Final = now_ns
         self._lock: Final = asyncio.Lock()
         self._started: Final = asyncio.Event()
@@ -122,13 +124,13 @@ class JobRunner:
     async def _plan(self, ledger: Ledger, topic: str) -> TopicScan:
         """Fix the offsets to scan, so that a message that fails again is left for the next job."""
         try:
-            found = await self._api.offsets(topic)
+            found = await leader_offsets(self._router, topic)
         except NotFound:
-            found = TopicOffsets("", [])
+            return TopicScan(topic, "", [])
         spans = []
         for one in found.partitions:
-            ledger.marks(found.topic_id, one.partition).add("purge", 0, one.low_offset)
-            spans.append(Span(one.partition, one.low_offset, one.low_offset, one.high_offset))
+            ledger.marks(found.topic_id, one.partition).add("purge", 0, one.start_offset)
+            spans.append(Span(one.partition, one.start_offset, one.start_offset, one.end_offset))
         return TopicScan(topic, found.topic_id, spans)
 
     async def _step(self, ledger: Ledger) -> float | None:
@@ -142,7 +144,7 @@ class JobRunner:
             if job.spec.action == "purge":
                 await self._save(ledger)
                 for scan in job.scans:
-                    await remove_handled(self._api, self._live.name, ledger, scan)
+                    await remove_handled(self._router, self._live.name, ledger, scan)
         except SprawlError as error:
             job.error = error.detail
             if error.retryable or error.code in _TEMPORARY or self._ledger is None:
@@ -155,7 +157,7 @@ class JobRunner:
         began_ns, messages, position = self._now_ns(), job.messages, span.next
         marks = ledger.marks(scan.topic_id, span.partition)
         span.next = min(span.end, marks.handled.next_missing(span.next))
-        page = await self._api.read(scan.topic, span.partition, span.next)
+        page = await read_partition(self._router, scan.topic, span.partition, span.next)
         if page.topic_id != scan.topic_id:
             raise Conflict(f"dead-letter topic {scan.topic} was deleted and recreated")
         try:

@@ -10,12 +10,13 @@ from typing import Final
 import msgspec
 import orjson
 
-from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.dead_letters.headers import LETTER, copy_headers
 from sprawl.broker.dead_letters.redrive_ledger import Ledger
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.publish import Record
+from sprawl.broker.messages.read import read_partition
+from sprawl.broker.operations.router import OperationRouter
 from sprawl.client.message import Message
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription, not_leader_error
@@ -35,13 +36,13 @@ class RedriveStore:
         delivery: Subscriptions,
         engine: Engine,
         disk: DiskWaits,
-        api: ClusterApi,
+        router: OperationRouter,
     ) -> None:
         self._live: Final = live
         self._delivery: Final = delivery
         self._engine: Final = engine
         self._disk: Final = disk
-        self._api: Final = api
+        self._router: Final = router
         self._topics: Final = redrive_topics(live.slot, live.number)
 
     @property
@@ -106,7 +107,7 @@ class RedriveStore:
         offsets = self._offsets(topic)
         offset = max(start, offsets.start)
         while offset < offsets.stop:
-            page = await self._api.read(topic, 0, offset)
+            page = await read_partition(self._router, topic, 0, offset)
             if page.next_offset <= offset:
                 raise not_leader_error()
             offset = page.next_offset

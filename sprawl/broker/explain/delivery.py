@@ -1,29 +1,31 @@
 """Explain what one subscription has done with a message. Runs on the subscription's owner.
 
-Nothing is recorded for this purpose. The answer comes from the partition leader's progress, the
+Nothing is recorded for this purpose. The result comes from the partition leader's progress, the
 dead-letter topic and the redrive ledger.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
-from operator import itemgetter
-from typing import Any, Final, Literal
+from operator import attrgetter
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from sprawl._native import slot_of
-from sprawl.broker.cluster_api import ClusterApi
 from sprawl.broker.dead_letters.headers import LETTER
 from sprawl.broker.dead_letters.redrive_manager import Redrives
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.explain.message_state import inspect_message
 from sprawl.broker.messages.lookup import parse_message_id
-from sprawl.broker.topics.stats import current_topic
-from sprawl.client.message import milliseconds
+from sprawl.broker.messages.read import read_partition
+from sprawl.broker.operations.requests import DeliveryState, DeliveryStatus
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.stats import current_topic, leader_offsets
+from sprawl.client.message import Message
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.rpc.messages import Inspect, MessageState
@@ -34,21 +36,10 @@ from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Expired, NotFound
 from sprawl.limits import CLOCK_STEP_S_MAX, EXPLAIN_SEARCH_S
 
-DeliveryState = Literal[
-    "waiting",
-    "delayed",
-    "blocked",
-    "leased",
-    "acknowledged",
-    "skipped",
-    "filtered",
-    "dead_lettered",
-    "unknown",
-]
-
 _MS_NS: Final = 1_000_000
 # The number of one message's dead letters, and of its copies, that an explanation considers.
 _MATCHES_MAX: Final = 16
+_LAG_POLL_S: Final = 0.05
 _STATES: Final[dict[str, tuple[DeliveryState, str]]] = {
     "unread": ("waiting", "no consumer has pulled it yet"),
     "full": ("waiting", "earlier messages of its partition have reached max_in_flight"),
@@ -67,29 +58,17 @@ _STATES: Final[dict[str, tuple[DeliveryState, str]]] = {
 }
 
 
-class Delivery(Struct, frozen=True):
-    """The state of a message in one subscription. ``until_ns`` ends its lease or delay."""
-
-    state: DeliveryState
-    reason: str
-    attempts: int | None = None
-    until_ns: int | None = None
-    blocked_by: str | None = None
-    dead_letter: str | None = None
-    redriven: bool = False
-
-
 class DeliveryExplainer(Struct, frozen=True):
     """Explains messages of the owned subscription ``live``."""
 
     live: LiveSubscription
     engine: Engine
     disk: DiskWaits
-    api: ClusterApi
+    router: OperationRouter
     redrives: Redrives
     partitions: Partitions | None
 
-    async def explain(self, message_id: str) -> Delivery:
+    async def explain(self, message_id: str) -> DeliveryStatus:
         """Explain the message with this broker id. Raises NotFound, Expired or Unavailable."""
         state = await self._inspect(message_id)
         if state.name == "missing":
@@ -103,7 +82,9 @@ class DeliveryExplainer(Struct, frozen=True):
             async with asyncio.timeout(EXPLAIN_SEARCH_S):
                 return await self._explain_settled(state)
         except (TimeoutError, Expired):
-            return Delivery("unknown", "it is settled, but the dead-letter search did not finish")
+            return DeliveryStatus(
+                "unknown", "it is settled, but the dead-letter search did not finish"
+            )
 
     async def _inspect(self, message_id: str) -> MessageState:
         if (position := parse_message_id(message_id)) is None:
@@ -116,7 +97,7 @@ class DeliveryExplainer(Struct, frozen=True):
             return await shards.inspect(slot_of(topic, request.partition), request)
         return await inspect_message(self.engine, self.disk, self.live, request)
 
-    def _describe(self, state: MessageState) -> Delivery:
+    def _describe(self, state: MessageState) -> DeliveryStatus:
         # Subscriptions from older versions have no record of their position.
         positioned = self.live.positioned or Positioned(NEVER_NS)
         may_be_skipped = state.name == "settled" and state.append_ns < positioned.at_ns
@@ -133,16 +114,16 @@ class DeliveryExplainer(Struct, frozen=True):
         elif state.detail and name != "acknowledged":
             reason += f": {state.detail}" if name == "filtered" else f"; last error: {state.detail}"
         attempts = None if name in {"acknowledged", "skipped"} else state.attempts
-        return Delivery(name, reason, attempts, state.until_ns or None, state.blocker)
+        return DeliveryStatus(name, reason, attempts, state.until_ns or None, state.blocker)
 
-    async def _explain_settled(self, state: MessageState) -> Delivery:
+    async def _explain_settled(self, state: MessageState) -> DeliveryStatus:
         """Explain a settled message by its dead letters and copies. A seek can leave several."""
         live = self.live
         headers = {"dead-letter-subscription": live.name, "dead-letter-origin": state.origin}
         letters = await self._find_newest(live.dead_letter_topics, state.append_ns, headers)
         ledger = await self.redrives.ledger(live)
         for letter in letters:
-            if ledger.action_on(letter["id"]) is None:
+            if ledger.action_on(letter.id) is None:
                 return _describe_letter(letter, is_purged=False)
         # A copy can outlive its dead letter.
         if ledger.job is not None and (pending := await self._explain_pending_copy(state)):
@@ -152,21 +133,21 @@ class DeliveryExplainer(Struct, frozen=True):
             if found.state == "skipped" or await self._has_all_letters():
                 return found
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
-        if ledger.action_on(letters[0]["id"]) == "purge":
+        if ledger.action_on(letters[0].id) == "purge":
             return _describe_letter(letters[0], is_purged=True)
-        state = MessageState("settled", append_ns=milliseconds(letters[0]["timestamp"]) * _MS_NS)
-        return self._describe_copy(state, letters[0]["id"])
+        state = MessageState("settled", append_ns=letters[0].timestamp_ms * _MS_NS)
+        return self._describe_copy(state, letters[0].id)
 
-    async def _explain_pending_copy(self, original: MessageState) -> Delivery | None:
+    async def _explain_pending_copy(self, original: MessageState) -> DeliveryStatus | None:
         topic = redrive_topics(self.live.slot, self.live.number).copies
         headers = {"redrive-origin": original.origin}
         for copy in await self._find_newest([topic], original.append_ns, headers):
-            state = await self._inspect(copy["id"])
+            state = await self._inspect(copy.id)
             if state.name in _STATES and state.name != "settled":
-                return self._describe_copy(state, copy["headers"][LETTER])
+                return self._describe_copy(state, copy.headers[LETTER])
         return None
 
-    def _describe_copy(self, state: MessageState, letter_id: str) -> Delivery:
+    def _describe_copy(self, state: MessageState, letter_id: str) -> DeliveryStatus:
         found = self._describe(state)
         reason = f"after a redrive, {found.reason}"
         return replace(found, reason=reason, dead_letter=letter_id, redriven=True)
@@ -180,25 +161,37 @@ class DeliveryExplainer(Struct, frozen=True):
 
     async def _find_newest(
         self, topics: Iterable[str], since_ns: int, headers: dict[str, str]
-    ) -> list[dict[str, Any]]:
+    ) -> list[Message]:
         """Return the last messages with these headers since ``since_ns``, newest first."""
         # Another leader's clock may be behind.
         since = datetime.fromtimestamp(since_ns // SECOND_NS - CLOCK_STEP_S_MAX, UTC)
-        query: dict[str, str | int] = {f"header.{name}": value for name, value in headers.items()}
-        found: list[dict[str, Any]] = []
+        found: list[Message] = []
         for topic in topics:
-            query["from"], is_done = f"time:{since:%Y-%m-%dT%H:%M:%SZ}", False
             with suppress(NotFound):
-                while not is_done:
-                    page = await self.api.get(f"/v1/topics/{topic}/messages", query)
-                    found = sorted([*found, *page["messages"]], key=itemgetter("timestamp"))
+                async for messages in self._search(topic, f"{since:%Y-%m-%dT%H:%M:%SZ}", headers):
+                    found = sorted([*found, *messages], key=attrgetter("timestamp_ms"))
                     del found[:-_MATCHES_MAX]
-                    query["from"], is_done = f"cursor:{page['cursor']}", page["up_to_date"]
         return found[::-1]
 
+    async def _search(
+        self, topic: str, since: str, headers: dict[str, str]
+    ) -> AsyncIterator[list[Message]]:
+        """Yield the pages of a topic's messages that have ``headers``, up to its present end."""
+        for partition in (await leader_offsets(self.router, topic)).partitions:
+            start: int | str = since
+            while not partition.is_empty:
+                page = await read_partition(self.router, topic, partition.partition, start, headers)
+                yield page.messages
+                if page.next_offset >= partition.end_offset:
+                    break
+                if page.next_offset == start:
+                    # A new leader has not made all of its messages visible yet.
+                    await asyncio.sleep(_LAG_POLL_S)
+                start = page.next_offset
 
-def _describe_letter(letter: dict[str, Any], *, is_purged: bool) -> Delivery:
-    headers = letter["headers"]
+
+def _describe_letter(letter: Message, *, is_purged: bool) -> DeliveryStatus:
+    headers = letter.headers
     is_terminated = headers.get("dead-letter-cause") == "terminated"
     reason = "a consumer terminated it" if is_terminated else "it reached max_attempts"
     if is_purged:
@@ -207,4 +200,4 @@ def _describe_letter(letter: dict[str, Any], *, is_purged: bool) -> Delivery:
         reason += f"; last error: {headers['dead-letter-reason']}"
     attempts = str(headers.get("dead-letter-attempts"))[:5]
     count = int(attempts) if attempts.isdecimal() else None
-    return Delivery("dead_lettered", reason, count, dead_letter=letter["id"])
+    return DeliveryStatus("dead_lettered", reason, count, dead_letter=letter.id)

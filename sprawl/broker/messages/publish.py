@@ -10,17 +10,18 @@ Publishing is implemented once, in the Rust engine, and has three entry points:
 A check that must apply to every publish therefore belongs in the engine.
 """
 
-from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 import orjson
 
 from sprawl._native import encode_batch
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
-from sprawl.broker.publish_remote import publish_remote
+from sprawl.broker.operations.requests import PublishRecord
+from sprawl.broker.operations.router import OperationRouter
 from sprawl.client.codec import headers_of
-from sprawl.client.http import Connection
-from sprawl.errors import InvalidRequest, TooLarge
+from sprawl.errors import error_for
 
 _MS_NS: Final = 1_000_000
 
@@ -45,20 +46,23 @@ class Record(NamedTuple):
         return encode_batch([record], is_extended=True)
 
 
-async def publish(
-    engine: Engine, connect: Callable[[], Connection], record: Record, now_ns: int
-) -> tuple[dict[str, Any], int]:
-    """Publish a record. Return its receipt or error, and the commit sequence to wait for.
+async def publish(router: OperationRouter, record: Record, now_ns: int) -> None:
+    """Publish a record that has a key or an idempotency key, and wait until it is durable.
 
-    ``connect`` opens a loopback connection, which is used if another node leads the topic. Raises
-    Unavailable if that node does not respond.
+    Raises the error with which it was rejected, or Timeout if the outcome is unknown.
     """
-    try:
-        batch = record.encode(now_ns)
-    except (InvalidRequest, TooLarge) as error:
-        return {"code": error.code, "detail": error.detail}, 0
-    if engine.leads_topic(record.topic):
-        result, mark = engine.publish_record(record.topic, batch, now_ns)
-        return orjson.loads(result), mark
-    keys = record.key, record.idempotency_key or ""
-    return await publish_remote(engine, connect(), record.topic, batch, *keys), 0
+    batch = record.encode(now_ns)
+    await router.run(PublishRecord(record.topic, batch, record.key, record.idempotency_key or ""))
+
+
+async def publish_local(
+    engine: Engine, disk: DiskWaits, request: PublishRecord, now_ns: int
+) -> None:
+    """Append a record on its partition's leader, and wait for the topic's durability level."""
+    result, mark = engine.publish_record(request.topic, request.batch, now_ns)
+    receipt = orjson.loads(result)
+    # The caller relies on the record with which its key conflicts, so that must be durable too.
+    if (code := receipt.get("code")) in (None, "idempotency_conflict"):
+        await disk.synced(mark or engine.mark())
+    if code is not None:
+        raise error_for(code, receipt["detail"])

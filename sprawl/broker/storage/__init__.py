@@ -1,1 +1,1 @@
-"""Report storage usage (``usage``), and move data between tiers on request (``tiers``)."""
+"""Report storage usage (``usage``), and move or compact data on request (``maintenance``)."""

@@ -10,7 +10,7 @@ from typing import Literal, TypedDict
 from msgspec import Struct
 
 from sprawl.broker.engine import Engine, TierUsage, TopicSummary
-from sprawl.broker.storage.tiers import Cloud, Disk
+from sprawl.broker.tiers import Cloud, Disk
 from sprawl.broker.topics.lookup import all_topics
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.state.redrive_topics import is_redrive_topic

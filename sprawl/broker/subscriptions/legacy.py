@@ -5,6 +5,7 @@ subscriptions to a topic share one reader, which starts at the latest offset. Me
 per-second limit are skipped, not queued.
 """
 
+import logging
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,6 +22,7 @@ from sprawl.limits import LOG_LINES_PER_EVENT_S_MAX, SUBSCRIPTIONS_MAX
 
 IDLE_EXPIRY_S: Final = 3_600
 
+_log: Final = logging.getLogger("sprawl.subscribe")
 _SECOND_NS: Final = 1_000_000_000
 _SWEEP_NS: Final = 60 * _SECOND_NS
 _PULL_BYTES_MAX: Final = 256 * 1024
@@ -85,7 +87,7 @@ class _Feed:
     lines_left: int = LOG_LINES_PER_EVENT_S_MAX
 
 
-class Subscriptions:
+class LoggedSubscriptions:
     """Follows the topics of the legacy HTTP API's ``/subscribe`` calls, to log their messages.
 
     Calls ``on_delivery`` for each message that a subscription receives.
@@ -263,3 +265,17 @@ def _deliveries(topic: str, document: bytes) -> Iterator[Callable[[str], Deliver
 
 def _decoded_bytes(base64: str) -> int:
     return len(base64) // 4 * 3 - base64.count("=", -2)
+
+
+def log_delivery(delivery: Delivery, *, logs_payload: bool) -> None:
+    """Log a delivery as the legacy HTTP API does, with the payload only if ``logs_payload``."""
+    if logs_payload:
+        escaped = delivery.payload[:256].encode("unicode_escape").decode("ascii")
+        _log.info("Received message on topic %s: %s", delivery.topic, escaped)
+        return
+    _log.info(
+        "Received message on topic %s: id=%s bytes=%d",
+        delivery.topic,
+        delivery.message_id,
+        delivery.payload_bytes,
+    )

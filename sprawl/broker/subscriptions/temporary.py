@@ -7,8 +7,7 @@ from typing import Final
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.subscriptions import access
-from sprawl.broker.subscriptions.legacy import IDLE_EXPIRY_S
-from sprawl.broker.subscriptions.legacy import Subscriptions as LoggedSubscriptions
+from sprawl.broker.subscriptions.legacy import IDLE_EXPIRY_S, LoggedSubscriptions
 from sprawl.delivery.groups.offsets import Groups, is_shared
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.state.config import SubscriptionConfig, read_config

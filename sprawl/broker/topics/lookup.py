@@ -14,7 +14,14 @@ from typing import Final
 
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.broker.engine import Engine, TopicInfo, TopicSummary
+from sprawl.broker.operations.requests import (
+    PartitionDescription,
+    TopicDescription,
+    TopicEntry,
+    TopicList,
+)
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.cluster.view import ClusterView
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX, TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
@@ -32,6 +39,34 @@ def find_topic(engine: Engine, name: str) -> TopicInfo:
     if found is None:
         raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
     return found
+
+
+def describe_topic(topic: TopicInfo, cluster: ClusterView) -> TopicDescription:
+    """Return a topic with its local offsets and the replicas of its partitions."""
+    slots = cluster.slots([one["slot"] for one in topic["partitions"]])
+    partitions = [
+        PartitionDescription(
+            one["partition"],
+            slot.leader,
+            slot.replicas,
+            one["low_offset"],
+            one["high_offset"],
+            is_empty=one["oldest_ns"] is None,
+        )
+        for one, slot in zip(topic["partitions"], slots, strict=True)
+    ]
+    config = {**topic["config"], "replicas": min(len(slot.replicas) for slot in slots)}
+    return TopicDescription(topic["topic_id"], topic["created_ns"], config, partitions)
+
+
+def list_topics(engine: Engine, page_token: str) -> TopicList:
+    """Return the largest page of topics after ``page_token``, without their statistics."""
+    page, token = topics_page(engine, "", TOPICS_PAGE_MAX, page_token)
+    entries = [
+        TopicEntry(one["name"], one["topic_id"], one["created_ns"], one["partitions"])
+        for one in page
+    ]
+    return TopicList(entries, token)
 
 
 def topics_page(

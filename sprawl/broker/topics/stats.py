@@ -1,7 +1,10 @@
 """Replace a topic's local offsets and counts with those of its partitions' leaders."""
 
+import asyncio
 from collections.abc import Sequence
 from typing import TypedDict, cast
+
+from msgspec import structs
 
 from sprawl._native import topic_id_parse
 from sprawl.broker.engine import (
@@ -12,6 +15,8 @@ from sprawl.broker.engine import (
     TopicSummary,
     UsageByTier,
 )
+from sprawl.broker.operations.requests import DescribeTopic, TopicDescription
+from sprawl.broker.operations.router import OperationRouter
 from sprawl.cluster.reads.messages import STALE, TARGETS_MAX, Key
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.errors import Unavailable
@@ -27,10 +32,31 @@ class Totals(TypedDict):
     tiers: UsageByTier
 
 
+async def leader_offsets(router: OperationRouter, name: str) -> TopicDescription:
+    """Describe a topic with the offsets of each partition's leader, because other replicas may lag.
+
+    Raises NotFound, or Unavailable if the leaders disagree about the topic.
+    """
+    first = await router.run(DescribeTopic(name))
+    by_leader = {first.partitions[0].leader: first}
+    others = {one.leader: one.partition for one in first.partitions if one.leader not in by_leader}
+    found = await asyncio.gather(*(router.run(DescribeTopic(name, at)) for at in others.values()))
+    by_leader.update(zip(others, found, strict=True))
+    if any(_layout(other) != _layout(first) for other in by_leader.values()):
+        detail = f"topic {name} or its leaders are changing; retry the request"
+        raise Unavailable(detail, retry_after_s=1)
+    partitions = [by_leader[one.leader].partitions[one.partition] for one in first.partitions]
+    return structs.replace(first, partitions=partitions)
+
+
+def _layout(topic: TopicDescription) -> tuple[str, list[str | None]]:
+    return topic.topic_id, [one.leader for one in topic.partitions]
+
+
 async def current_topic(
     engine: Engine, partitions: Partitions | None, name: str
 ) -> TopicInfo | None:
-    """Like ``Engine.topic_get``, with current figures. Raises Unavailable."""
+    """Like ``Engine.topic_get``, with current offsets and counts. Raises Unavailable."""
     topic = engine.topic_get(name)
     return None if topic is None else await refresh_topic(engine, partitions, topic)
 
@@ -41,7 +67,7 @@ async def refresh_topic(
     topic: TopicInfo,
     warnings: list[str] | None = None,
 ) -> TopicInfo:
-    """Return ``topic`` with current figures.
+    """Return ``topic`` with current offsets and counts.
 
     If a partition has no current replica, adds to ``warnings``, or raises Unavailable without it.
     """

@@ -25,6 +25,7 @@ class Channel(IntEnum):
     CLOUD = 8
     READS = 9
     BACKUP = 10
+    OPERATIONS = 11
 
 
 URGENT: Final = frozenset({Channel.RAFT, Channel.PUSH_PULL, Channel.ACKS})

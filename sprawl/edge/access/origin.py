@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from sprawl.errors import NotAllowed, error_for
+from sprawl.security.rights import require_local_host
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 _PROXY_HEADERS: Final = (
@@ -46,7 +47,7 @@ def check_origin(headers: Mapping[str, str], allowed: Sequence[str] = ()) -> Non
 def check_local(peer: str, headers: Mapping[str, str]) -> None:
     """Raise NotAllowed unless the request came directly from the host of the node it was sent to.
 
-    That node reports all of its own addresses as loopback (``Here.client_address``), so the
+    That node reports all of its own addresses as loopback (``LocalAddresses.client_address``), so the
     check gives the same result after the request is forwarded to a leader.
     """
     # A page does not act for the host that its browser runs on, even if CORS allows its origin.
@@ -57,11 +58,7 @@ def check_local(peer: str, headers: Mapping[str, str]) -> None:
                 f"this operation is not allowed through a proxy (found header {header}); "
                 "send it directly to a node from that node's host"
             )
-    if not is_loopback(peer):
-        raise NotAllowed(
-            f"this operation is allowed from this host only, not from {peer or 'an unknown peer'}; "
-            "in a container, use docker exec or kubectl exec"
-        )
+    require_local_host(peer)
     name = _hostname(headers.get("host", ""))
     # DNS rebinding needs a host name, so any IP address is safe.
     if name != "localhost" and not _is_ip_address(name):
@@ -77,16 +74,6 @@ def _is_ip_address(text: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def is_loopback(address: str) -> bool:
-    """Whether ``address`` is a loopback address as text (IPv4, IPv6 or IPv4 inside IPv6)."""
-    try:
-        parsed = ipaddress.ip_address(address.partition("%")[0])
-    except ValueError:
-        return False
-    mapped = getattr(parsed, "ipv4_mapped", None)
-    return bool((mapped or parsed).is_loopback)
 
 
 def _authority(origin: str) -> str:

@@ -67,13 +67,13 @@ async def put(call: Call) -> Response:
         raise _invalid_field("metadata", f"nested at most {JSON_DEPTH_MAX} levels deep", depth)
     if (response := await reroute_on_first_use(call)) is not None:
         return response
-    count = call.context.delivery.registry.groups_count
+    count = call.broker.delivery.registry.groups_count
     outcome = _groups(call, name, topics).put(
         name, topics, consumers, metadata, registered_count=count
     )
     # Build the response first: the group may change, move or be deleted during the wait.
     shown = _describe(call, _groups(call, name).get(name))
-    await call.wait_propagated()
+    await call.broker.wait_propagated()
     return json_response(shown, 201 if outcome == "created" else 200)
 
 
@@ -85,8 +85,8 @@ def get(call: Call) -> Response:
 
 async def page(call: Call) -> Response:
     """List all consumer groups, ordered by name."""
-    delivery = call.context.delivery
-    found = (*call.context.groups, *delivery.registry.groups(delivery.table.slots))
+    delivery = call.broker.delivery
+    found = (*call.broker.groups, *delivery.registry.groups(delivery.table.slots))
     # Groups are encoded one by one, because stored metadata may be as deep as the encoder allows.
     groups = [
         orjson.Fragment(orjson.dumps(_describe(call, group)))
@@ -100,7 +100,7 @@ async def delete(call: Call) -> Response:
     """Delete a consumer group."""
     name = call.path["group"]
     _groups(call, name).delete(name)
-    await call.wait_propagated()
+    await call.broker.wait_propagated()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
 
@@ -117,9 +117,9 @@ async def commit(call: Call) -> Response:
         raise missing("Missing required field: offset")
     place = (group, topic, _number(fields, "partition", PARTITIONS_MAX - 1) or 0)
     generation = _number(fields, "generation", OFFSET_MAX)
-    delivery, groups = call.context.delivery, call.context.groups
+    delivery, groups = call.broker.delivery, call.broker.groups
     rights.require_read(call.principal, topic)
-    require_group(call.principal, call.context.authenticator, groups, group, (topic,))
+    require_group(call.principal, call.broker.authenticator, groups, group, (topic,))
     if generation is None:
         if subscription_of(group) in delivery:
             access.require_manage(call.principal, delivery, subscription_of(group))
@@ -132,7 +132,7 @@ async def commit(call: Call) -> Response:
         except InvalidRequest as error:
             # The legacy API reports an out-of-range offset as 400.
             raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error
-    await call.wait_durable()
+    await call.broker.settled()
     return json_response(_offset(place, committed))
 
 
@@ -146,11 +146,9 @@ def offset(call: Call) -> Response:
 
 def _groups(call: Call, name: str, added_topics: Collection[str] = ()) -> Groups:
     """Return this node's consumer groups. Raises unless it leads ``name`` and the caller may use it."""
-    call.context.delivery.check_here(subscription_of(name))
-    require_group(
-        call.principal, call.context.authenticator, call.context.groups, name, added_topics
-    )
-    return call.context.groups
+    call.broker.delivery.check_here(subscription_of(name))
+    require_group(call.principal, call.broker.authenticator, call.broker.groups, name, added_topics)
+    return call.broker.groups
 
 
 def _group_name(call: Call, fields: dict[str, object]) -> str | None:

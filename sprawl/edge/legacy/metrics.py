@@ -39,9 +39,9 @@ def get(call: Call) -> Response:
 
 
 def _families(call: Call) -> Iterator[Family]:
-    context, view = call.context, call.view
-    stats, predictor = context.stats(), context.predictor
-    stats["gauges"] |= health_gauges(context)
+    broker, view = call.broker, call.view
+    stats, predictor = call.context.stats(), broker.predictor
+    stats["gauges"] |= health_gauges(broker)
     yield from families(
         stats,
         view.system(),
@@ -49,24 +49,24 @@ def _families(call: Call) -> Iterator[Family]:
         view.uptime_s(),
         None if predictor is None else predictor.scaling.advisor.stats(view.now_ns()),
         _times_to_loss_s(call),
-        authenticates=context.authenticator is not None,
+        authenticates=broker.authenticator is not None,
     )
     topics = {
         name or OTHER: (messages, size)
         for name, messages, size in call.engine.topic_traffic(view.now_ns())
         if name is None or rights.may_describe(call.principal, name)
     }
-    is_group_visible = partial(may_describe_group, call.principal, context.groups)
+    is_group_visible = partial(may_describe_group, call.principal, broker.groups)
     yield from labeled_families(
         topics,
-        context.delivery.metrics.scrape(partial(rights.may_describe_subscription, call.principal)),
-        {} if context.group_lag is None else context.group_lag.values(is_group_visible),
-        {} if context.peers is None else context.peers.follower_lags(),
+        broker.delivery.metrics.scrape(partial(rights.may_describe_subscription, call.principal)),
+        {} if broker.group_lag is None else broker.group_lag.values(is_group_visible),
+        {} if broker.peers is None else broker.peers.follower_lags(),
     )
 
 
 def _times_to_loss_s(call: Call) -> Mapping[str, float]:
-    delivery = call.context.delivery
+    delivery = call.broker.delivery
     times_s = delivery.losses.times_s()
     if not times_s or rights.is_admin(call.principal):
         return times_s
@@ -86,8 +86,8 @@ def _json(call: Call) -> dict[str, object]:
     sample = view.system()
     report = store_report(
         call.engine,
-        call.context.tier,
-        call.context.cloud,
+        call.broker.tier,
+        call.broker.cloud,
         disk_bytes_max=view.disk_bytes_max,
     )
     hits, misses = counter(stats, "route_cache_hits"), counter(stats, "route_cache_misses")

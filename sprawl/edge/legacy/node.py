@@ -8,12 +8,12 @@ from itertools import chain, islice
 from starlette.responses import Response
 
 from sprawl._native import HashRing, slot_of
+from sprawl.broker.node_view import NodeView
 from sprawl.broker.topics.lookup import all_topics, listed_topics
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
 from sprawl.edge.request.formats import go_duration, json_response, rfc3339
-from sprawl.edge.request.node_view import NodeView
 from sprawl.edge.request.query import flag
 from sprawl.errors import error_for
 from sprawl.limits import RING_WEIGHT, SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
@@ -45,7 +45,7 @@ def health(call: Call) -> Response:
     }
     is_detailed = flag(call.query, "detailed")
     if rights.may_monitor(call.principal):
-        fields |= health_fields(call.context)
+        fields |= health_fields(call.broker)
         if is_detailed:
             fields |= _details(call, sample)
     return json_response(fields, 503 if status == "critical" else 200)
@@ -56,16 +56,16 @@ def ready(call: Call) -> Response:
     view = call.view
     if view.state != "ready":
         detail = f"node {view.node_id} is {view.state}"
-        if call.context.peers is not None and (obstacle := call.context.peers.join_error):
+        if call.broker.peers is not None and (obstacle := call.broker.peers.join_error):
             detail += f" and has no cluster yet; {obstacle}"
         raise error_for(view.state, detail, retry_after_s=1)
     if view.cluster.leader_id is None:
         detail = f"node {view.node_id} has no known cluster leader"
-        peers = call.context.peers
+        peers = call.broker.peers
         if peers is not None and (obstacle := peers.join_error or peers.missing_quorum or ""):
             detail += f"; {obstacle}"
         raise error_for("no_quorum", detail, retry_after_s=1)
-    if call.context.peers is not None and (why := call.context.peers.missing_quorum):
+    if call.broker.peers is not None and (why := call.broker.peers.missing_quorum):
         raise error_for("no_quorum", why, retry_after_s=1)
     if pending := view.cluster.pending_replicas:
         detail = f"node {view.node_id} is waiting for replication to {', '.join(pending)} to start"
@@ -98,7 +98,7 @@ def status_of(view: NodeView) -> Response:
 async def dht(call: Call) -> Response:
     """Return the nodes that store each topic."""
     view, cluster = call.view, call.view.cluster
-    peers = call.context.peers
+    peers = call.broker.peers
     count, names = listed_topics(call.engine) if peers is None else await peers.topics()
     slots = cluster.slots()
     known = islice(all_topics(call.engine), TOPIC_NAMES_LISTED_MAX)

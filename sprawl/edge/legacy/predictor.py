@@ -49,7 +49,7 @@ def overview(call: Call) -> Response:
                 "message_rate": sample.message_rate,
                 "timestamp": rfc3339(call.view.now_ns()),
             },
-            "enabled": call.context.predictor is not None,
+            "enabled": call.broker.predictor is not None,
         }
     )
 
@@ -104,7 +104,7 @@ async def train(call: Call) -> Response:
 
 def anomalies(call: Call) -> Response:
     """List load anomalies, newest first. The list is empty if the predictor is disabled."""
-    predictor = call.context.predictor
+    predictor = call.broker.predictor
     found = [] if predictor is None else reversed(predictor.anomalies)
     entries = [
         {
@@ -124,7 +124,7 @@ def anomalies(call: Call) -> Response:
 
 async def recommendations(call: Call) -> Response:
     """List scaling advice for each resource with thresholds. Empty if the predictor is disabled."""
-    predictor = call.context.predictor
+    predictor = call.broker.predictor
     advice = {} if predictor is None else await predictor.advise()
     entries = [
         {
@@ -150,14 +150,14 @@ async def recommendations(call: Call) -> Response:
 
 def require_predictor(call: Call) -> Predictor:
     """Return the predictor. Raises NotAvailable if it is disabled."""
-    predictor = call.context.predictor
+    predictor = call.broker.predictor
     if predictor is None:
         raise NotAvailable("the predictor of this node is off (SPRAWL_ENABLE_AI)")
     return predictor
 
 
 def _status(call: Call) -> dict[str, object]:
-    predictor = call.context.predictor
+    predictor = call.broker.predictor
     return {
         "enabled": predictor is not None,
         "models": dict.fromkeys(RESOURCES, False) if predictor is None else predictor.trained,

@@ -2,7 +2,7 @@
 
 from starlette.responses import Response
 
-from sprawl.broker.storage.tiers import compact, move_topic
+from sprawl.broker.storage.maintenance import compact, move_topic
 from sprawl.broker.storage.usage import StoreReport, TierReport, store_report
 from sprawl.clock import SECOND_NS
 from sprawl.edge.legacy.bodies import missing, parse_fields, text_field
@@ -16,18 +16,18 @@ from sprawl.security import rights
 
 def get(call: Call) -> Response:
     """Return the usage of each tier."""
-    view, context = call.view, call.context
+    view, broker = call.view, call.broker
     report = store_report(
-        call.engine, context.tier, context.cloud, disk_bytes_max=view.disk_bytes_max
+        call.engine, broker.tier, broker.cloud, disk_bytes_max=view.disk_bytes_max
     )
     disk: dict[str, object] = {"enabled": False, "path": view.disk_path} | _off()
     if report.disk is not None:
         disk = {"enabled": True, "path": view.disk_path} | _tier(call, report, report.disk)
     cloud: dict[str, object] = {"enabled": False, "endpoint": "", "bucket": "", "degraded": False}
-    if report.cloud is None or call.context.cloud is None:
+    if report.cloud is None or call.broker.cloud is None:
         cloud |= _off()
     else:
-        stats = call.context.cloud.stats()
+        stats = call.broker.cloud.stats()
         cloud = {
             "enabled": True,
             "endpoint": stats.endpoint,
@@ -56,7 +56,7 @@ def tiers(call: Call) -> Response:
         "disk_to_cloud_age_seconds": view.disk_to_cloud_age_s,
         "disk_to_cloud_threshold_bytes": view.disk_bytes_max,
     }
-    has_disk, has_cloud = call.context.tier is not None, call.context.cloud is not None
+    has_disk, has_cloud = call.broker.tier is not None, call.broker.cloud is not None
     names = ["memory", *(["disk"] if has_disk else []), *(["cloud"] if has_cloud else [])]
     return json_response(
         {
@@ -79,9 +79,9 @@ async def set_tier(call: Call) -> Response:
     if tier is None:
         raise missing("Tier is required")
     try:
-        await move_topic(call.engine, call.context.tier, call.context.cloud, topic, tier)
-        if tier != "memory" and call.context.peers is not None:
-            await call.context.peers.evict_memory()
+        await move_topic(call.engine, call.broker.tier, call.broker.cloud, topic, tier)
+        if tier != "memory" and call.broker.peers is not None:
+            await call.broker.peers.evict_memory()
     except (InvalidRequest, NotAvailable, Unavailable) as error:
         if error.code not in ("invalid_member", "not_available", "unavailable"):
             raise
@@ -92,7 +92,7 @@ async def set_tier(call: Call) -> Response:
 
 async def compact_now(call: Call) -> Response:
     """Apply retention and reclaim space. After 30 s, respond and continue in the background."""
-    is_done = await compact(call.context.tier)
+    is_done = await compact(call.broker.tier)
     estimate_ns = call.view.now_ns() + (0 if is_done else int(COMPACT_WAIT_S * SECOND_NS))
     done = ("Storage compaction completed successfully", "compaction_completed")
     message, status = done if is_done else ("Storage compaction started", "compaction_started")

@@ -1,13 +1,10 @@
-"""Handlers for ``/subscribe`` and ``/unsubscribe``, and the legacy delivery log line."""
-
-import logging
-from typing import Final
+"""Handlers for ``/subscribe`` and ``/unsubscribe``."""
 
 from starlette.responses import Response
 
 from sprawl.broker.groups.access import require_group
-from sprawl.broker.subscriptions.legacy import Delivery
 from sprawl.broker.subscriptions.temporary import TemporarySubscriptions
+from sprawl.broker.topics.admin import ensure_topic
 from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.delivery.groups.offsets import subscription_of
 from sprawl.delivery.state.config import check_name
@@ -21,8 +18,6 @@ from sprawl.edge.schemas.legacy import OriginalSubscribe, OriginalUnsubscribe
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 from sprawl.security import rights
-
-_log: Final = logging.getLogger("sprawl.subscribe")
 
 
 async def subscribe(call: Call) -> Response:
@@ -43,16 +38,14 @@ async def subscribe(call: Call) -> Response:
     topics = _topics(fields)
     rights.require_read(call.principal, *topics)
     if group:
-        require_group(
-            call.principal, call.context.authenticator, call.context.groups, group, topics
-        )
+        require_group(call.principal, call.broker.authenticator, call.broker.groups, group, topics)
     for topic in topics:
-        if _needs_remote_creation(call, topic) and call.context.make_topic is not None:
-            await call.context.make_topic(topic)
+        if _needs_remote_creation(call, topic):
+            await ensure_topic(call.engine, call.broker.operations, topic)
     if (response := await reroute_on_first_use(call)) is not None:
         return response
     name, subscribed = await _operations(call).subscribe(topics, subscription_id, group)
-    await call.wait_durable()
+    await call.broker.settled()
     return json_response(
         {
             "id": name,
@@ -77,36 +70,22 @@ async def delete(call: Call) -> Response:
     return await _unsubscribe(call, call.path["id"])
 
 
-def log_delivery(delivery: Delivery, shows_payload: bool) -> None:
-    """Log a delivery as the legacy HTTP API does, with the payload only if ``shows_payload``."""
-    if shows_payload:
-        shown = delivery.payload[:256].encode("unicode_escape").decode("ascii")
-        _log.info("Received message on topic %s: %s", delivery.topic, shown)
-        return
-    _log.info(
-        "Received message on topic %s: id=%s bytes=%d",
-        delivery.topic,
-        delivery.message_id,
-        delivery.payload_bytes,
-    )
-
-
 async def _unsubscribe(call: Call, subscription_id: str) -> Response:
     _operations(call).unsubscribe(subscription_id)
-    await call.wait_durable()
+    await call.broker.settled()
     return json_response({"id": subscription_id, "status": "unsubscribed"})
 
 
 def _operations(call: Call) -> TemporarySubscriptions:
-    context = call.context
+    broker = call.broker
     return TemporarySubscriptions(
-        context.engine,
-        context.delivery,
-        context.subscriptions,
-        context.groups,
-        context.pushing,
+        broker.engine,
+        broker.delivery,
+        broker.logged_subscriptions,
+        broker.groups,
+        broker.push,
         call.principal,
-        context.authenticator,
+        broker.authenticator,
     )
 
 

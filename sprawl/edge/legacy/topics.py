@@ -27,7 +27,7 @@ async def page(call: Call) -> Response:
         part, token = topics_page(call.engine, "", wanted, token)
         topics += part
     topics = [topic for topic in topics if rights.may_describe(call.principal, topic["name"])]
-    topics = await refresh_summaries(call.engine, call.context.partitions, topics, call.warnings)
+    topics = await refresh_summaries(call.engine, call.broker.partitions, topics, call.warnings)
     fields: dict[str, object] = {
         "count": len(topics),
         "topics": _describe(call, topics),
@@ -40,7 +40,7 @@ async def page(call: Call) -> Response:
 async def get(call: Call) -> Response:
     """Return one topic's statistics, summed over its partitions."""
     found = find_topic(call.engine, call.path["topic"])
-    found = await refresh_topic(call.engine, call.context.partitions, found, call.warnings)
+    found = await refresh_topic(call.engine, call.broker.partitions, found, call.warnings)
     entries = found["partitions"]
     total = totals(entries)
     summary: TopicSummary = {
@@ -67,7 +67,7 @@ def _describe(call: Call, topics: Sequence[TopicSummary]) -> list[dict[str, obje
 
 
 def _topic(call: Call, topic: TopicSummary, nodes: list[str]) -> dict[str, object]:
-    subscribers = call.context.delivery.count(topic["name"])
+    subscribers = call.broker.delivery.count(topic["name"])
     return {
         "name": topic["name"],
         "message_count": topic["records"],

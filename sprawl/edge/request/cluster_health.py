@@ -1,21 +1,21 @@
 """The cluster's health in the forms that responses and metrics use. Nothing waits for a peer."""
 
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.cluster.diagnosis import Diagnosis, diagnose
 from sprawl.cluster.load import Reports
-from sprawl.edge.request.call import Context
 
 
-def health_fields(context: Context) -> dict[str, object]:
+def health_fields(broker: LocalBroker) -> dict[str, object]:
     """Return the response fields ``problems`` and ``slots``, which need the monitor right."""
-    found = _diagnose(context)
+    found = _diagnose(broker)
     return {"problems": [one._asdict() for one in found.problems], "slots": found.slots._asdict()}
 
 
-def health_gauges(context: Context) -> dict[str, int]:
+def health_gauges(broker: LocalBroker) -> dict[str, int]:
     """Return the cluster-wide gauges by metric name."""
-    found = _diagnose(context)
+    found = _diagnose(broker)
     return {
-        "cluster_members": len(context.view.cluster.members),
+        "cluster_members": len(broker.view.cluster.members),
         "cluster_unavailable_members": found.unavailable_count,
         "cluster_has_quorum": int(all(one.code != "no_quorum" for one in found.problems)),
         "under_replicated_slots": found.slots.under_replicated,
@@ -23,8 +23,8 @@ def health_gauges(context: Context) -> dict[str, int]:
     }
 
 
-def _diagnose(context: Context) -> Diagnosis:
-    cluster, peers = context.view.cluster, context.peers
+def _diagnose(broker: LocalBroker) -> Diagnosis:
+    cluster, peers = broker.view.cluster, broker.peers
     if peers is None:
         return diagnose(cluster, Reports({}, frozenset(cluster.node_ids)), None)
     return diagnose(cluster, peers.reports(), peers.missing_quorum)

@@ -4,9 +4,9 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.broker.publish_remote import request_leader
 from sprawl.client.http import Request
 from sprawl.edge.request.call import Call
+from sprawl.errors import ConnectionFailed, Unavailable
 
 _RELAYED_HEADERS: Final = ("content-type", "retry-after")
 # The leader may reject the first attempt because it has not seen the switch yet.
@@ -24,8 +24,8 @@ async def reroute_on_first_use(call: Call) -> Response | None:
     This happens only while no subscription or consumer group exists. Returns the slot leader's
     response, or None if this node should handle the request itself.
     """
-    upgrade, connect = call.context.upgrade, call.context.connect_as
-    if upgrade is None or connect is None or not await upgrade.begin_if_unused():
+    upgrade, connect = call.broker.upgrade, call.context.connect
+    if upgrade is None or not await upgrade.begin_if_unused():
         return None
     # The request was routed here because this node is the coordinator.
     target = f"{call.url_path}?{call.raw_query.decode('latin-1')}"
@@ -35,8 +35,13 @@ async def reroute_on_first_use(call: Call) -> Response | None:
         fields.append(("Authorization", credential))
     request = Request(call.method, target, tuple(fields), call.body)
     for _ in range(_TRIES_COUNT):
-        connection = connect((call.peer, 0), call.guard)
-        response = await request_leader(connection, request, "the leader of its slot")
+        connection = connect((call.peer, 0), call.principal)
+        try:
+            response = await connection.send(request)
+        except ConnectionFailed as error:
+            raise Unavailable(f"the slot's leader cannot be reached: {error.detail}") from error
+        finally:
+            connection.close()
         if response.status != _UNAVAILABLE:
             break
     headers = {name: response.headers[name] for name in response.headers.keys() & _RELAYED_HEADERS}

@@ -2,8 +2,8 @@
 
 from typing import Literal, TypedDict
 
-from sprawl.broker.explain.delivery import DeliveryState
 from sprawl.broker.explain.message import ExpiryCause
+from sprawl.broker.operations.requests import DeliveryState
 from sprawl.edge.schemas.fields import Count, Time
 
 

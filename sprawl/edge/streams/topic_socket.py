@@ -196,7 +196,8 @@ class TopicSocket:
         self._is_forwarding = True
         self._forward_queue_bytes -= sum(map(len, lines))
         if self._loopback is None or not self._loopback.is_open:
-            self._loopback = self._connect(self._peer, self._guard)
+            principal = None if self._guard is None else self._guard.principal
+            self._loopback = self._connect(self._peer, principal)
         target = f"/v1/topics/{quote(self._topic, safe='')}/messages"
         reply = self._loopback.send(Request("POST", target, _LINES, b"\n".join(lines)))
         reply.add_done_callback(partial(self._on_forwarded, len(lines)))

@@ -1,31 +1,35 @@
 """In-process HTTP connections from a node to itself.
 
-Their requests are forwarded to the right leader like any client's, and count against the limits of
-the client on whose behalf they are made.
+They are for requests that only the native edge implements: a WebSocket's publishes to other leaders,
+and the pages of a dead-letter listing. Everything else uses ``sprawl.broker.operations``. The
+requests are forwarded like any client's, and count against the limits of the client they are for.
 """
 
 import asyncio
 from collections.abc import Iterable
+from http import HTTPStatus
 from typing import Any, Final, Protocol
 
+import msgspec
+
 from sprawl.client.address import Address
-from sprawl.client.http import Connection
+from sprawl.client.http import Connection, Request, Response
+from sprawl.client.problem import error_of
 from sprawl.cluster.forward.forwarding import Forwarding
-from sprawl.edge.transport.interfaces import Guard, Listener, OpenStream, Stream
+from sprawl.edge.transport.interfaces import Listener, OpenStream, Stream
+from sprawl.errors import ConnectionFailed, Unavailable
+from sprawl.security.principal import Principal
 
 
 class Connect(Protocol):
     """Opens loopback connections."""
 
-    def __call__(self, peer: tuple[str, int], guard: Guard | None = None, /) -> Connection:
-        """Connect on behalf of the client at ``peer``, with the rights that ``guard`` gives it."""
+    def __call__(self, peer: tuple[str, int], principal: Principal | None = None, /) -> Connection:
+        """Connect on behalf of the client at ``peer``, with the rights of ``principal``."""
 
 
 NO_CLIENT: Final = ("", 0)
 """The client address of requests that the node makes on its own behalf, with all rights."""
-
-LOCAL_CLIENT: Final = ("127.0.0.1", 0)
-"""The address with which the node passes the host-only check while authentication is off."""
 
 _HOPS: Final = 1
 
@@ -38,16 +42,32 @@ def loopback_connector(listener: Listener, node_id: str) -> Connect:
     """
     address = Address(url=f"node {node_id}", host="localhost", port=80, prefix="", tls=None)
 
-    def connect(peer: tuple[str, int], guard: Guard | None = None) -> Connection:
+    def connect(peer: tuple[str, int], principal: Principal | None = None) -> Connection:
         open_stream = listener.open_stream or _without_peers(listener, node_id)
         connection = Connection(address)
         transport = _Transport(connection)
-        identity = "" if guard is None else guard.identity
+        identity = "" if principal is None else msgspec.json.encode(principal).decode()
         transport.stream = open_stream(node_id, *peer, _HOPS, transport, identity)
         connection.connection_made(transport)
         return connection
 
     return connect
+
+
+async def request_once(connection: Connection, request: Request) -> Response:
+    """Send one request, close the connection, and raise an error response as SprawlError.
+
+    Raises Unavailable if there is no response. The outcome is then unknown.
+    """
+    try:
+        response = await connection.send(request)
+    except ConnectionFailed as error:
+        raise Unavailable(f"a slot leader cannot be reached: {error.detail}") from error
+    finally:
+        connection.close()
+    if response.status >= HTTPStatus.BAD_REQUEST:
+        raise error_of(response)
+    return response
 
 
 def _without_peers(listener: Listener, node_id: str) -> OpenStream:

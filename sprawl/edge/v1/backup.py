@@ -20,7 +20,7 @@ async def run_step(call: Call) -> Response:
 
 
 async def _result(call: Call, request: BackupRequest) -> object:
-    tier, cloud, view = call.context.tier, call.context.cloud, call.view
+    tier, cloud, view = call.broker.tier, call.broker.cloud, call.view
     if tier is None:
         raise NotAvailable("a backup needs the disk tier, which is off on this node")
     if request.step == "begin" and not request.node:

@@ -6,13 +6,13 @@ from itertools import chain, groupby
 
 from starlette.responses import Response
 
+from sprawl.broker.peers import Peers
 from sprawl.broker.topics.lookup import topics_in_slots
 from sprawl.cluster.load import Load
 from sprawl.cluster.view import ClusterView, Reassignment
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
 from sprawl.edge.request.formats import json_response
-from sprawl.edge.request.peers import Peers
 from sprawl.edge.request.query import flag
 from sprawl.errors import NotAvailable
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
@@ -41,7 +41,7 @@ async def get(call: Call) -> Response:
                 "pending_slots": moves.pending_slots,
                 "under_replicated_slots": moves.under_replicated_slots,
             },
-            **({} if loads is None else health_fields(call.context)),
+            **({} if loads is None else health_fields(call.broker)),
         }
     )
 
@@ -57,9 +57,9 @@ async def _loads(call: Call) -> Mapping[str, Load] | None:
 
 def _peers(call: Call) -> Peers:
     """Return the cluster interface. Raises NotAvailable if the node has no cluster."""
-    if call.context.peers is None:
+    if call.broker.peers is None:
         raise NotAvailable("this node is not part of a cluster")
-    return call.context.peers
+    return call.broker.peers
 
 
 def _members(
@@ -194,8 +194,8 @@ async def accept_data_loss(call: Call) -> Response:
 
 async def upgrade(call: Call) -> Response:
     """Finalize an upgrade by enabling formats that earlier versions cannot read."""
-    is_changed = call.context.upgrade is not None and await call.context.upgrade.finish()
-    await call.wait_durable()
+    is_changed = call.broker.upgrade is not None and await call.broker.upgrade.finish()
+    await call.broker.settled()
     return json_response({"status": "finished", "changed": is_changed})
 
 

@@ -1,24 +1,32 @@
 """Handlers that list, redrive and purge a subscription's dead letters."""
 
-from typing import Final
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+from urllib.parse import urlencode
 
 import msgspec
+import orjson
 from starlette.responses import Response
 
-from sprawl.broker.dead_letters.reader import read_letters, topics_from
+from sprawl._native import cursor_decode
 from sprawl.broker.dead_letters.redrive_ledger import Action, JobSpec, Selection
+from sprawl.broker.engine import Engine
 from sprawl.broker.subscriptions.admin import flush_dead_letters
+from sprawl.client.http import Request
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.dead_letters import DeadLetterRequest
+from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.limits import READ_LIMIT_MAX
 from sprawl.security import rights
 
 _PAGE_DEFAULT: Final = 100
+_CURSOR: Final = "cursor:"
 # A small job finishes within this time, which saves its caller from polling.
 _JOB_WAIT_S: Final = 1.0
 
@@ -28,9 +36,9 @@ async def page(call: Call) -> Response:
     live = _subscription(call)
     limit = integer(call.query, "limit", _PAGE_DEFAULT, 1, READ_LIMIT_MAX)
     start = call.query.get("from", "earliest")
-    topics = topics_from(call.engine, _readable_topics(call, live), start)
-    found = await read_letters(call.context.api, live.name, topics, start, limit)
-    ledger = await call.context.redrives.ledger(live)
+    topics = _topics_from(call.engine, _readable_topics(call, live), start)
+    found = await _read_letters(call.context.connect, live.name, topics, start, limit)
+    ledger = await call.broker.redrives.ledger(live)
     letters = [one for one in found["messages"] if ledger.action_on(one["id"]) is None]
     return json_response({"topic": live.config.dead_letter, **found, "messages": letters})
 
@@ -48,15 +56,15 @@ async def purge(call: Call) -> Response:
 async def cancel(call: Call) -> Response:
     """Stop the running redrive or purge."""
     live = _subscription(call)
-    if (await call.context.redrives.ledger(live)).running:
-        await call.context.redrives.runner(live).cancel()
+    if (await call.broker.redrives.ledger(live)).running:
+        await call.broker.redrives.runner(live).cancel()
     return await status(call)
 
 
 async def status(call: Call) -> Response:
     """Return the progress of the latest redrive or purge."""
     live = _subscription(call)
-    job = (await call.context.redrives.ledger(live)).job
+    job = (await call.broker.redrives.ledger(live)).job
     if job is None:
         raise NotFound(f"subscription {live.name} has had no redrive or purge")
     spans = [span for scan in job.scans for span in scan.spans]
@@ -80,9 +88,9 @@ async def _start(call: Call, action: Action) -> Response:
     selection = msgspec.convert(msgspec.to_builtins(request.filter), Selection)
     spec = JobSpec(action, selection, request.limit or None, request.rate or None)
     call.view.cluster.require_upgraded(f"a {action}")
-    await flush_dead_letters(call.context.delivery, _subscription(call).name)
+    await flush_dead_letters(call.broker.delivery, _subscription(call).name)
     live = _subscription(call)
-    runner = call.context.redrives.runner(live)
+    runner = call.broker.redrives.runner(live)
     await runner.start(spec, request.id or None, _readable_topics(call, live))
     try:
         await runner.wait(_JOB_WAIT_S)
@@ -93,13 +101,49 @@ async def _start(call: Call, action: Action) -> Response:
         raise Timeout(detail, code="leader_lost") from error
 
 
+async def _read_letters(
+    connect: Connect, subscription: str, topics: Sequence[str], start: str, limit: int
+) -> dict[str, Any]:
+    """Return a JSON page of a subscription's dead letters, from one topic after the other.
+
+    ``start`` is the ``from`` of a topic read. The page's cursor is that of the last topic read. Each
+    read is a loopback request, because only the native route builds a page with a cursor over
+    several partitions, and with their gaps.
+    """
+    page: dict[str, Any] = {"messages": [], "cursor": None, "up_to_date": True}
+    query: dict[str, str | int] = {"header.dead-letter-subscription": subscription, "wait": 0}
+    for topic in topics:
+        if not page["up_to_date"] or len(page["messages"]) >= limit:
+            return page | {"up_to_date": False}
+        # A topic is created with its first dead letter.
+        with suppress(NotFound):
+            query |= {"from": start, "limit": limit - len(page["messages"])}
+            request = Request("GET", f"/v1/topics/{topic}/messages?{urlencode(query)}")
+            found = orjson.loads((await request_once(connect(NO_CLIENT), request)).body)
+            letters = [one | {"topic": topic} for one in found["messages"]]
+            page |= found | {"messages": page["messages"] + letters}
+        if start.startswith(_CURSOR):
+            start = "earliest"
+    return page
+
+
+def _topics_from(engine: Engine, topics: Sequence[str], start: str) -> Sequence[str]:
+    """Return the topics that a listing from ``start`` has yet to read."""
+    if len(topics) == 1 or not start.startswith(_CURSOR):
+        return topics
+    ids = [entry[0] for entry in cursor_decode(start.removeprefix(_CURSOR))[:1]]
+    names = {name for _, name, _ in engine.topics_for_segment(ids)}
+    # The read of the last topic reports a cursor that belongs to none of them.
+    return topics[next((at for at, topic in enumerate(topics) if topic in names), -1) :]
+
+
 def _readable_topics(call: Call, live: LiveSubscription) -> list[str]:
     """Return the subscription's dead-letter topics, without earlier ones hidden from the caller."""
     return [topic for topic in live.dead_letter_topics if rights.may_read(call.principal, topic)]
 
 
 def _subscription(call: Call) -> LiveSubscription:
-    live = call.context.delivery.table.get(call.path["name"])
+    live = call.broker.delivery.table.get(call.path["name"])
     # Dead letters may come from topics that the subscription no longer reads.
     if not rights.may_read(call.principal, live.config.dead_letter):
         raise rights.forbidden(call.principal, "read the subscription's dead-letter topic")

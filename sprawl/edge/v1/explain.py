@@ -6,8 +6,8 @@ from typing import Final
 from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
-from sprawl.broker.explain.delivery import Delivery, DeliveryExplainer
 from sprawl.broker.explain.message import expiry_of, subscribers_of
+from sprawl.broker.operations.requests import DeliveryStatus, ExplainDelivery
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.client.timestamps import format_timestamp
 from sprawl.delivery.state.config import check_name
@@ -47,17 +47,12 @@ async def message(call: Call) -> Response:
 
 async def delivery(call: Call) -> Response:
     """Return a message's state in one subscription."""
-    context = call.context
-    call.view.cluster.require_upgraded("explain")
-    live = context.delivery.table.get(call.path["name"])
-    explainer = DeliveryExplainer(
-        live, call.engine, context.disk, context.api, context.redrives, context.partitions
-    )
-    return json_response(_describe(live.name, await explainer.explain(call.path["id"])))
+    name = call.path["name"]
+    return json_response(_describe(name, await call.broker.explain_delivery(name, call.path["id"])))
 
 
 async def _subscriptions(call: Call, topic: str) -> list[str]:
-    names = await subscribers_of(call.context.delivery, topic, call.principal)
+    names = await subscribers_of(call.broker.delivery, topic, call.principal)
     if (wanted := call.query.get("subscription")) is None:
         return names
     check_name(wanted)
@@ -71,19 +66,18 @@ async def _ask_owners(call: Call, message_id: str, names: list[str]) -> list[Del
     limiter = asyncio.Semaphore(_REQUESTS_AT_ONCE)
 
     async def ask(name: str) -> DeliveryExplanation:
-        path = f"/v1/subscriptions/{name}/messages/{message_id}"
         try:
             async with limiter:
-                found: DeliveryExplanation = await call.context.api.get(path)
+                found = await call.broker.operations.run(ExplainDelivery(name, message_id))
         except SprawlError as error:
             # The detail could name a dead-letter topic that the caller may not see.
-            return _describe(name, Delivery("unknown", f"the lookup failed with {error.code}"))
-        return found
+            found = DeliveryStatus("unknown", f"the lookup failed with {error.code}")
+        return _describe(name, found)
 
     return await asyncio.gather(*map(ask, names[:EXPLAIN_SUBSCRIPTIONS_MAX]))
 
 
-def _describe(name: str, found: Delivery) -> DeliveryExplanation:
+def _describe(name: str, found: DeliveryStatus) -> DeliveryExplanation:
     return {
         "subscription": name,
         "state": found.state,

@@ -22,7 +22,7 @@ def get(call: Call) -> Response:
     resource = choice(call.query, "resource", "message_rate", tuple(RESOURCES))
     step_s = int(choice(call.query, "step_s", str(MINUTE), tuple(map(str, STEPS_S))))
     count = integer(call.query, "count", 60, 1, COUNT_MAX)
-    if (predictor := call.context.predictor) is None:
+    if (predictor := call.broker.predictor) is None:
         raise NotAvailable("load history needs the predictor, which is off (SPRAWL_ENABLE_AI)")
     now_s = call.view.now_ns() // SECOND_NS
     values = predictor.samples.series(resource, step_s, now_s, count)

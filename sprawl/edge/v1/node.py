@@ -2,11 +2,11 @@
 
 from starlette.responses import Response
 
+from sprawl.broker.node_view import ClockState
 from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.clock import SECOND_NS
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
-from sprawl.edge.request.node_view import ClockState
 from sprawl.metrics.registry import gauge
 
 
@@ -15,8 +15,8 @@ def get(call: Call) -> Response:
     view, stats = call.view, call.context.stats()
     report = store_report(
         call.engine,
-        call.context.tier,
-        call.context.cloud,
+        call.broker.tier,
+        call.broker.cloud,
         disk_bytes_max=view.disk_bytes_max,
     )
     tiers = {"memory": report.memory, "disk": report.disk, "cloud": report.cloud}

@@ -38,7 +38,7 @@ def stream_format(call: Call) -> Form | None:
 
 def stream_response(call: Call, form: Form, request: requests.Pull) -> Response:
     """Start a message stream. The limits in ``request`` cap its unacknowledged messages."""
-    live, ask = open_consumer(call.context.pulls, call.path["name"], request, form)
+    live, ask = open_consumer(call.broker.pulls, call.path["name"], request, form)
     kind = next(kind for kind, known in _STREAMS.items() if known == form)
     headers = {"Cache-Control": "no-store"}
     if call.method == "HEAD":
@@ -99,7 +99,7 @@ def _encode(given: PulledBatch, form: Form) -> bytes:
 
 
 async def _chunks(call: Call, live: LiveSubscription, ask: PullOptions) -> AsyncIterator[bytes]:
-    pulls = call.context.pulls
+    pulls = call.broker.pulls
     outlet = None if call.response_body is None else _Outlet(call.response_body, live, ask)
     # Flush the headers, so that the client knows it is connected.
     yield _HEARTBEATS[ask.form]

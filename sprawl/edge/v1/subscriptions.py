@@ -56,25 +56,25 @@ async def put(call: Call) -> Response:
     authorize = partial(
         access.require_put,
         call.principal,
-        call.context.authenticator,
+        call.broker.authenticator,
         call.engine,
-        call.context.delivery,
+        call.broker.delivery,
         name,
         config,
     )
     authorize()
     if config.push is not None:
-        await call.context.pushing.check(name, config.push)
+        await call.broker.push.check(name, config.push)
     if (response := await reroute_on_first_use(call)) is not None:
         return response
-    if call.context.delivery.applies_start(name, config, replaces=replaces):
+    if call.broker.delivery.applies_start(name, config, replaces=replaces):
         await _check_cursor(call, config.start)
-    elif "from" in fields and config.start != call.context.delivery.table.get(name).config.start:
+    elif "from" in fields and config.start != call.broker.delivery.table.get(name).config.start:
         reason = "it applies only to added topics; use seek to move the subscription"
         call.warnings.append(ignored("field", "from", reason))
     is_new = await put_subscription(
-        call.context.delivery,
-        call.context.pushing,
+        call.broker.delivery,
+        call.broker.push,
         name,
         config,
         replaces=replaces,
@@ -93,7 +93,7 @@ def page(call: Call) -> Response:
     """Return one page of subscriptions, ordered by name."""
     limit = integer(call.query, "limit", SUBSCRIPTIONS_PAGE_MAX, 1, SUBSCRIPTIONS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    found, next_token = call.context.delivery.page(
+    found, next_token = call.broker.delivery.page(
         prefix,
         limit,
         token,
@@ -105,8 +105,8 @@ def page(call: Call) -> Response:
 
 async def delete(call: Call) -> Response:
     """Delete a subscription."""
-    delete_subscription(call.context.delivery, call.context.pushing, call.path["name"])
-    await call.wait_propagated()
+    delete_subscription(call.broker.delivery, call.broker.push, call.path["name"])
+    await call.broker.wait_propagated()
     return Response(status_code=204)
 
 
@@ -127,11 +127,11 @@ async def pull(call: Call) -> Response:
         if request.wait_s:
             call.warnings.append(ignored("field", "wait_s", "a stream waits indefinitely"))
         return stream_response(call, form, request)
-    pulls = call.context.pulls
+    pulls = call.broker.pulls
     live, ask = open_consumer(pulls, call.path["name"], request)
     results = []
     if request.ack_ids:
-        results = await call.context.acks.execute(live.name, AckCommand("ack", request.ack_ids))
+        results = await call.broker.acks.execute(live.name, AckCommand("ack", request.ack_ids))
     ack_results = b"" if request.ack_ids is UNSET else b',"results":' + orjson.dumps(results)
     batch = await pulls.pull(live, ask, request.wait_s, has_acked=bool(request.ack_ids))
     body = encode_pull_response(batch, live.config.topics, ack_results)
@@ -168,18 +168,18 @@ def stream(call: Call) -> Response:
 async def seek(call: Call) -> Response:
     """Move a subscription to a new position."""
     start = _seek_target(decode(call.body, requests.Seek))
-    if isinstance(start, str) and call.path["name"] in call.context.delivery:
+    if isinstance(start, str) and call.path["name"] in call.broker.delivery:
         await _check_cursor(call, start)
-    await flush_dead_letters(call.context.delivery, call.path["name"], start)
+    await flush_dead_letters(call.broker.delivery, call.path["name"], start)
     # The subscription may have been replaced during the waits.
-    access.require_manage(call.principal, call.context.delivery, call.path["name"])
-    await seek_subscription(call.context.delivery, call.path["name"], start)
+    access.require_manage(call.principal, call.broker.delivery, call.path["name"])
+    await seek_subscription(call.broker.delivery, call.path["name"], start)
     return await _describe_when_durable(call)
 
 
 async def _check_cursor(call: Call, start: str) -> None:
     await reject_diverged_cursor(
-        call.engine, call.context.disk, call.context.delivery.positions, start, call.view.now_ns()
+        call.engine, call.broker.disk, call.broker.delivery.positions, start, call.view.now_ns()
     )
 
 
@@ -213,12 +213,12 @@ async def resume(call: Call) -> Response:
 
 async def _pause(call: Call, *, is_paused: bool) -> Response:
     decode(call.body, requests.Nothing)
-    call.context.delivery.pause(call.path["name"], is_paused=is_paused)
+    call.broker.delivery.pause(call.path["name"], is_paused=is_paused)
     return await _describe_when_durable(call)
 
 
 async def _describe_when_durable(call: Call, status: int = 200) -> Response:
-    await call.wait_propagated()
+    await call.broker.wait_propagated()
     try:
         return await _describe(call, status)
     except (NotFound, Unavailable) as error:
@@ -250,18 +250,18 @@ async def term(call: Call) -> Response:
 async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
     name = call.path["name"]
     request = decode(call.body, model)
-    command = ack_command(request, call.context.delivery.table.get(name).config.lease_s)
-    return json_response({"results": await call.context.acks.execute(name, command)})
+    command = ack_command(request, call.broker.delivery.table.get(name).config.lease_s)
+    return json_response({"results": await call.broker.acks.execute(name, command)})
 
 
 async def _describe(call: Call, status: int = 200) -> Response:
-    live = call.context.delivery.table.get(call.path["name"])
-    access.require_describe(call.principal, call.context.delivery, live.name)
-    standings = await call.context.delivery.stats(live)
+    live = call.broker.delivery.table.get(call.path["name"])
+    access.require_describe(call.principal, call.broker.delivery, live.name)
+    standings = await call.broker.delivery.stats(live)
     details = _details(call, live, standings, call.view.now_ns())
     # The status can quote the webhook's address.
     endpoint = (
-        call.context.pushing.circuit_status(live.name) if rights.is_admin(call.principal) else None
+        call.broker.push.circuit_status(live.name) if rights.is_admin(call.principal) else None
     )
     return json_response(details if endpoint is None else details | {"endpoint": endpoint}, status)
 

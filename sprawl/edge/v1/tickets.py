@@ -15,7 +15,7 @@ from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 def create(call: Call) -> Response:
     """Issue a ticket for a subset of the caller's read rights."""
     request = decode(call.body, TicketRequest)
-    authenticator = call.context.authenticator
+    authenticator = call.broker.authenticator
     if authenticator is None or call.principal is None:
         raise NotAvailable("authentication is off, so no ticket is needed; see -authFile")
     if request.topics is UNSET or not request.topics:

@@ -13,7 +13,7 @@ from sprawl.metrics.registry import gauge
 
 def get(call: Call) -> Response:
     """Return the usage, state and corrupt ranges of each enabled tier."""
-    disk, cloud, view = call.context.tier, call.context.cloud, call.view
+    disk, cloud, view = call.broker.tier, call.broker.cloud, call.view
     report = store_report(call.engine, disk, cloud, disk_bytes_max=view.disk_bytes_max)
     tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
     if disk is not None and report.disk is not None:
@@ -66,7 +66,7 @@ async def fork(call: Call) -> Response:
 
     ``GET /v1/tiers`` reports the progress.
     """
-    if (cloud := call.context.cloud) is None:
+    if (cloud := call.broker.cloud) is None:
         raise NotAvailable("the cloud tier is off")
     await cloud.fork()
     return json_response({"state": cloud.stats().state})

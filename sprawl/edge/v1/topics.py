@@ -1,22 +1,15 @@
 """Handlers for ``/v1/topics``. Changes are durable before the response."""
 
+from typing import cast, get_args
+
 from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
-from sprawl.broker.storage.tiers import reclaim_space
+from sprawl.broker.operations.requests import PutMode
+from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import (
-    check_remote_ttls,
-    put_topic,
     requests_compaction,
-    settings_needing_upgrade,
-)
-from sprawl.broker.topics.deletion import (
-    await_removal,
-    delete_topic,
-    purge_deleted_topic,
-    purge_topic,
-    undelete_topic,
 )
 from sprawl.broker.topics.lookup import find_topic, visible_topics_page
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
@@ -28,7 +21,7 @@ from sprawl.edge.request.json_body import decode, decode_fields
 from sprawl.edge.request.query import choice, flag, integer
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.requests import TopicConfig
-from sprawl.errors import InvalidRequest, PreconditionFailed
+from sprawl.errors import InvalidRequest
 from sprawl.limits import (
     PARTITIONS_MAX,
     TOPICS_PAGE_DEFAULT,
@@ -38,31 +31,16 @@ from sprawl.limits import (
 
 async def put(call: Call) -> Response:
     """Create (201) or update (200) a topic."""
-    name = call.path["topic"]
     config = decode_fields(call.body, TopicConfig)
-    for setting in settings_needing_upgrade(config):
-        call.view.cluster.require_upgraded(f"the topic setting {setting}")
-    mode = choice(call.query, "mode", "any", ("any", "create", "update"))
-    is_compacted = requests_compaction(config)
-    if is_compacted and mode != "create":
-        await check_remote_ttls(call.engine, call.context.partitions, name)
-    if mode == "update":
-        find_topic(call.engine, name)
-    elif mode == "create" and call.engine.topic_get(name) is not None:
-        raise PreconditionFailed(f"topic {name!r} already exists")
-    outcome = put_topic(call.engine, name, config)
-    if is_compacted and tuple(call.engine.levels) == ("memory",):
+    mode = cast("PutMode", choice(call.query, "mode", "any", get_args(PutMode)))
+    found, is_created = await call.broker.topics.put(call.path["topic"], config, mode)
+    if requests_compaction(config) and tuple(call.engine.levels) == ("memory",):
         call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"
         call.warnings.append(ignored("field", "replicas", reason))
-    found = find_topic(call.engine, name)
-    await call.wait_propagated()
-    if outcome == "created":
+    if is_created:
         return json_response(_details(found, call.view.cluster), 201)
-    if call.context.tier is not None:
-        # After a crash, the new settings may not remove what the old ones did.
-        await call.context.tier.save_start_offsets()
     return json_response(await _current_details(call, found))
 
 
@@ -87,39 +65,34 @@ async def page(call: Call) -> Response:
     topics, next_token = visible_topics_page(
         call.engine, call.principal, prefix, limit, token, deleted=deleted, search=search
     )
-    topics = await refresh_summaries(call.engine, call.context.partitions, topics, call.warnings)
+    topics = await refresh_summaries(call.engine, call.broker.partitions, topics, call.warnings)
     fields = {"topics": [_summary(topic) for topic in topics], "next_page_token": next_token}
     return json_response(fields)
 
 
 async def delete(call: Call) -> Response:
     """Delete a topic."""
-    delete_topic(call.engine, call.path["topic"], call.view.now_ns())
-    await call.wait_propagated()
+    await call.broker.topics.delete(call.path["topic"])
     return Response(status_code=204)
 
 
 async def purge(call: Call) -> Response:
     """Remove a topic's messages and return the topic. 202 means that removal is in progress."""
-    name, api = call.path["topic"], call.context.api
+    name = call.path["topic"]
     request = decode(call.body, TopicPurge)
-    call.view.cluster.require_upgraded("a purge")
     below = None if request.below is UNSET else request.below
     if request.deleted and below is not None:
         detail = "a deleted topic is purged whole; remove below or deleted"
         raise InvalidRequest(detail, code="invalid_member", location="/below")
     if request.deleted or (below is None and call.engine.topic_get(name) is None):
         return await _purge_deleted(call, name, request.topic_id or None)
-    offsets = await purge_topic(call.engine, api, name, below, request.topic_id or None)
-    await call.wait_propagated()
-    status = 200 if await await_removal(call.engine, api, name, offsets) else 202
+    status = 200 if await call.broker.topics.purge(name, below, request.topic_id or None) else 202
     return json_response(await _current_details(call, find_topic(call.engine, name)), status)
 
 
 async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Response:
-    details = _details(purge_deleted_topic(call.engine, name, topic_id), call.view.cluster)
-    await call.wait_propagated()
-    is_done = await reclaim_space(call.context.tier)
+    details = _details(await call.broker.topics.purge_deleted(name, topic_id), call.view.cluster)
+    is_done = await reclaim_space(call.broker.tier)
     details |= {"messages": 0, "bytes": 0, "partitions": []}
     return json_response(details, 200 if is_done else 202)
 
@@ -127,14 +100,12 @@ async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Respons
 async def undelete(call: Call) -> Response:
     """Restore a deleted topic and return it."""
     topic_id, rename = call.query.get("topic_id"), flag(call.query, "rename")
-    name = undelete_topic(call.engine, call.path["topic"], topic_id, rename=rename)
-    found = find_topic(call.engine, name)
-    await call.wait_propagated()
+    found = await call.broker.topics.undelete(call.path["topic"], topic_id, rename=rename)
     return json_response(await _current_details(call, found))
 
 
 async def _current_details(call: Call, topic: TopicInfo) -> dict[str, object]:
-    topic = await refresh_topic(call.engine, call.context.partitions, topic, call.warnings)
+    topic = await refresh_topic(call.engine, call.broker.partitions, topic, call.warnings)
     return _details(topic, call.view.cluster)
 
 

@@ -8,8 +8,9 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
+from sprawl._native import topic_id_text
 from sprawl.broker.pacing import paced
-from sprawl.errors import InvalidRequest, SprawlError
+from sprawl.errors import InvalidRequest, NotFound, SprawlError
 from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
@@ -19,7 +20,7 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_client import TopicClient, topic_outcome
-from sprawl.kafka.topic_ids import topic_uuid
+from sprawl.kafka.topic_ids import topic_id_of, topic_uuid
 from sprawl.limits import PARTITIONS_MAX
 
 _USE_DEFAULT: Final = -1
@@ -55,11 +56,15 @@ async def delete_topics(call: Call) -> Fields:
             raise unknown_id
         topic = _existing_topic(call, name)
         topic.require_admin()
-        current = topic_uuid(await topic.topic_id())
-        if uuid not in (None, current):
-            raise unknown_id
-        await topic.delete()
-        return {"name": name, "topic_id": current}
+        number = topic_id_of(uuid)
+        try:
+            # The leader compares the id, because the name may belong to a new topic by now.
+            deleted = await topic.delete(None if number is None else topic_id_text(number))
+        except NotFound as error:
+            if uuid is None:
+                raise
+            raise unknown_id from error
+        return {"name": name, "topic_id": topic_uuid(deleted)}
 
     deadline_s = _deadline_s(call)
     responses = [
@@ -184,11 +189,13 @@ async def _truncate(_call: Call, topic: TopicClient, request: Any) -> Fields:
     for number, wanted in {one.partition_index: one.offset for one in request.partitions}.items():
         if not 0 <= number < len(below):
             results.append(_truncated(number, ErrorCode.unknown_topic_or_partition))
-        elif not _END_OFFSET <= wanted <= (known := current.partitions[number]).high_offset:
+        elif not _END_OFFSET <= wanted <= (known := current.partitions[number]).end_offset:
             results.append(_truncated(number, ErrorCode.offset_out_of_range))
         else:
-            below[number] = known.high_offset if wanted == _END_OFFSET else wanted
-            results.append(_truncated(number, ErrorCode.none, max(below[number], known.low_offset)))
+            below[number] = known.end_offset if wanted == _END_OFFSET else wanted
+            results.append(
+                _truncated(number, ErrorCode.none, max(below[number], known.start_offset))
+            )
     if any(below):
         await topic.purge(current.topic_id, below)
     return {"partitions": results}

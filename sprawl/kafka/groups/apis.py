@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from sprawl.edge.request.call import Context
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.edge.transport.interfaces import Spawn
 from sprawl.kafka.api import Api
 from sprawl.kafka.groups import admin_api, discovery_api, heartbeat_api, membership_api, offsets_api
@@ -10,7 +10,7 @@ from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.topics import RegexResolver
 
 
-def group_apis(node: Context, spawn: Spawn) -> list[Api]:
+def group_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
     """Start the node's group coordinator and return its APIs."""
     coordinator = GroupCoordinator(node)
     spawn("kafka.groups", coordinator.run())

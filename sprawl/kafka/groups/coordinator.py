@@ -19,10 +19,10 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import GroupType, Member, Membership
 from sprawl.delivery.groups.offsets import subscription_of
-from sprawl.edge.request.call import Context
 from sprawl.errors import SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
@@ -58,7 +58,7 @@ class _Active:
 class GroupCoordinator:
     """Owns the state machines of active groups. Call ``require_serving`` before each operation."""
 
-    def __init__(self, node: Context) -> None:
+    def __init__(self, node: LocalBroker) -> None:
         self._node: Final = node
         self._store: Final = node.groups.memberships
         self._loop: Final = asyncio.get_running_loop()

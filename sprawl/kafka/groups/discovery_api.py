@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+from sprawl.broker.operations.requests import ListGroups
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.kafka.api import Call, Fields
@@ -55,11 +56,9 @@ async def _serving_broker(call: Call, slot: int) -> Broker | None:
     if call.node.groups.in_slots:
         return call.brokers.leader_of_slot(slot)
     # The leader of slot 0 may still serve all groups, and a proxy node cannot tell. See where an
-    # HTTP request is routed. The parameters keep the page small.
+    # operation is routed. The parameters keep the page small.
     with suppress(TimeoutError):
         async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
-            page = await call.node.api.get(
-                "/v1/consumer-groups", {"leader_of": slot, "prefix": "/", "limit": 1}
-            )
-        return next((one for one in call.brokers.live() if one.node_id == page["node_id"]), None)
+            page = await call.node.operations.run(ListGroups(slot, "/", "", 1))
+        return next((one for one in call.brokers.live() if one.node_id == page.node_id), None)
     return None

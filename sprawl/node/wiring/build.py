@@ -57,9 +57,12 @@ def build_components(
     """
     from sprawl._hot.listener import Listener
     from sprawl._hot.timing import NodeTime
+    from sprawl.broker.local_broker import LocalBroker
+    from sprawl.broker.tiers import Tiers
     from sprawl.cluster.reads.partitions import Partitions
     from sprawl.edge.server import EdgeServer
     from sprawl.edge.transport.connection_limits import ConnectionCaps
+    from sprawl.upgrade.http_operations import HttpOperations
 
     context = NodeContext(settings, view, tasks, directory)
     caps = ConnectionCaps(settings.connections_max, settings.connections_per_address_max)
@@ -111,29 +114,31 @@ def build_components(
         if disk is not None and replica_storage is not None:
             disk.start(listener)
             replica_storage.use(listener)
-        cluster.use(listener)
+        cluster.use(listener, broker.operations)
 
-    edge = EdgeServer(
+    find_key = None if disk is None else disk.lookups.find_key
+    broker = LocalBroker(
         engine,
-        view=view,
+        view,
+        delivery,
+        spawn=tasks.start,
+        tiers=Tiers(disk if settings.has_disk else None, cloud, find_key),
+        peers=cluster,
+        partitions=partitions,
+        predictor=predictor,
+        authenticator=authenticator,
+    )
+    edge = EdgeServer(
+        broker,
         spawn=tasks.start,
         new_listener=partial(Listener, time=time),
         caps=caps,
+        connected=connected,
         certificate=certificate,
         cors_origins=settings.cors_origins,
-        authenticator=authenticator,
-        delivery=delivery.subscriptions,
-        pushing=delivery.push,
-        groups=delivery.groups,
-        connected=connected,
-        tier=disk if settings.has_disk else None,
-        find_key=None if disk is None else disk.lookups.find_key,
-        cloud=cloud,
-        peers=cluster,
-        partitions=partitions,
-        upgrade=delivery.ownership,
-        predictor=predictor,
     )
+    over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)
+    broker.operations.upgrade_fallback = over_http.run
     return Components(
         engine, edge, disk, cloud, predictor, clock, cluster.new, cluster.is_alone, authentication
     )

@@ -30,6 +30,7 @@ from sprawl.security.authenticator import RuleAuthenticator
 
 if TYPE_CHECKING:
     from sprawl._native import Engine
+    from sprawl.broker.operations.router import OperationRouter
     from sprawl.cloud.tier import CloudTier
     from sprawl.cluster.membership import Cluster
     from sprawl.cluster.membership.removal import Removal
@@ -77,6 +78,7 @@ class LazyCluster:
         self._secrets = cluster_secrets(settings) or fallback_secrets(settings)
         self._certificates = cluster_certificates(settings)
         self._listener: Listening | None = None
+        self._operations: OperationRouter | None = None
         self._cluster: Cluster | None = None
         self._forecasts = forecasts
         self._meter = Meter(
@@ -98,9 +100,9 @@ class LazyCluster:
             engine.set_slots(leaderless)
             view.show_cluster(view.alone(leads=False))
 
-    def use(self, listener: "Listening") -> None:
-        """Attach the listener used for request forwarding, and start the background tasks."""
-        self._listener = listener
+    def use(self, listener: "Listening", operations: "OperationRouter") -> None:
+        """Attach what forwards requests to peers, and start the background tasks."""
+        self._listener, self._operations = listener, operations
         self._tasks.start("cluster.meter", self._meter.run(self._report))
         if self._settings.cluster_secret_file:
             self._tasks.start("cluster.secrets", self._renew_secrets())
@@ -108,10 +110,12 @@ class LazyCluster:
     def new(self, sockets: Sequence[socket.socket]) -> ClusterService:
         """Create the cluster service without starting it."""
         from sprawl.cluster.membership import Cluster, LocalNode
+        from sprawl.cluster.operation_rpc import OperationRpc
         from sprawl.cluster.reads.service import ReadService
         from sprawl.security import KeyRing
 
         assert self._listener is not None, "the edge must start before the cluster"
+        assert self._operations is not None
         if self._forecasts is not None:
             self._tasks.start("predictor.slots", self._forecasts.run())
         settings, view = self._settings, self._view
@@ -150,6 +154,7 @@ class LazyCluster:
             certificates=self._certificates,
             is_insecure=settings.insecure,
         )
+        self._operations.rpc = OperationRpc(self._cluster.links, self._operations.serve)
         if self._storage is not None:
             reads = ReadService(
                 self._partitions, self._cluster.links, self._listener, view.now_ns()

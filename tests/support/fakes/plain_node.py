@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from sprawl._native import Page
+from sprawl.broker.node_view import ClockState
 from sprawl.cluster.view import ClusterView, MemberView
-from sprawl.edge.request.node_view import ClockState
 from sprawl.edge.transport.interfaces import UpgradeHandler
 from sprawl.log.read.pages import Want
 from sprawl.metrics.registry import SystemSample

@@ -15,6 +15,7 @@ import pytest
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine, SlotTable
+from sprawl.broker.local_broker import LocalBroker
 from sprawl.cluster.forward import Forwarding
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.connector import Connector
@@ -26,6 +27,7 @@ from sprawl.edge.transport import interfaces
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.tasks import Tasks
+from sprawl.node.wiring.delivery import Delivery
 from tests.models.ids import slot_of
 from tests.support.fakes.plain_node import PlainView
 from tests.support.polling import async_until
@@ -69,20 +71,15 @@ class Node:
         records = Records(self.engine, has_disk=False, now_ns=self.view.now_ns)
         delivery = Subscriptions(self.engine, {}, records, now_ns=self.view.now_ns)
         self.delivery = delivery
+        spawn, now_ns = self.tasks.start, self.view.now_ns
+        push = PushManager(delivery, Connector(), spawn=spawn, now_ns=now_ns, rng=Random(1))
+        groups = Groups({}, records, self.engine, now_ns=now_ns)
+        components = Delivery(delivery, groups, push, None)
+        self.broker = LocalBroker(self.engine, self.view, components, spawn=spawn)
         self.edge = EdgeServer(
-            self.engine,
-            self.view,
-            spawn=self.tasks.start,
+            self.broker,
+            spawn=spawn,
             new_listener=partial(Listener, time=time),
-            delivery=delivery,
-            pushing=PushManager(
-                delivery,
-                Connector(),
-                spawn=self.tasks.start,
-                now_ns=self.view.now_ns,
-                rng=Random(1),
-            ),
-            groups=Groups({}, records, self.engine, now_ns=self.view.now_ns),
             connected=self._connected,
             caps=self.caps,
         )

@@ -8,7 +8,7 @@ from itertools import accumulate
 import pytest
 
 from sprawl._native import decode_envelopes, topic_id_text
-from sprawl.broker.dead_letters.writer import store_dead_letters
+from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.records import progress_place, slot_of_subscription, split_key
@@ -143,9 +143,8 @@ async def test_dead_records_of_a_deleted_topic_do_not_block() -> None:
     assert len(dead) == 1
     assert leader.engine.topic_delete("jobs", log.now_ns)
     log.replicate()
-    storing = store_dead_letters(
-        coordinator.engine, DiskWaits(), live, dead, log.now_ns, pytest.fail
-    )
+    writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, lambda: log.now_ns)
+    storing = writer.store_pending(live, 9)
     # It must not block, because dead letters of all subscriptions are stored sequentially.
     with pytest.raises(StopIteration):
         storing.send(None)

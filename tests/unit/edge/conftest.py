@@ -7,12 +7,8 @@ import httpx
 import pytest
 
 from sprawl._native import Engine
-from sprawl.broker.cluster_api import ClusterApi
-from sprawl.broker.dead_letters.redrive_manager import Redrives
-from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.subscriptions.acks import Acks
-from sprawl.broker.subscriptions.legacy import Delivery, Subscriptions
-from sprawl.broker.subscriptions.pull import Pulls
+from sprawl.broker.local_broker import LocalBroker
+from sprawl.broker.subscriptions.legacy import Delivery, LoggedSubscriptions
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager
@@ -21,6 +17,7 @@ from sprawl.delivery.subscriptions.manager import Subscriptions as Delivering
 from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.request.call import Context
 from sprawl.node.tasks import Tasks
+from sprawl.node.wiring.delivery import Delivery as DeliveryComponents
 from tests.support.fakes.plain_engine import PlainEngine
 from tests.support.fakes.plain_node import PlainView, PlainWatcher
 
@@ -58,9 +55,9 @@ def deliveries() -> list[Delivery]:
 @pytest.fixture
 def subscriptions(
     engine: PlainEngine, view: PlainView, watcher: PlainWatcher, deliveries: list[Delivery]
-) -> Subscriptions:
+) -> LoggedSubscriptions:
     numbers = iter(range(1, 1_000_000))
-    return Subscriptions(
+    return LoggedSubscriptions(
         engine,
         now_ns=view.now_ns,
         new_id=lambda: f"s{next(numbers)}",
@@ -89,29 +86,19 @@ def delivery(view: PlainView, watcher: PlainWatcher) -> Delivering:
 def context(
     engine: PlainEngine,
     view: PlainView,
-    subscriptions: Subscriptions,
+    subscriptions: LoggedSubscriptions,
     delivery: Delivering,
     watcher: PlainWatcher,
 ) -> Context:
-    disk = DiskWaits()
-    disk.attach(watcher)
-    api = ClusterApi(lambda: pytest.fail("unexpected loopback request"))
-    return Context(
-        engine=engine,
-        view=view,
-        subscriptions=subscriptions,
-        delivery=delivery,
-        pushing=PushManager(
-            delivery, Connector(), spawn=Tasks(print).start, now_ns=view.now_ns, rng=Random(1)
-        ),
-        groups=Groups({}, Unwritten(), engine, now_ns=view.now_ns),
-        disk=disk,
-        pulls=Pulls(delivery, disk, engine.mark),
-        acks=Acks(delivery, disk, engine.mark),
-        api=api,
-        redrives=Redrives(delivery, engine, disk, api, Tasks(print).start),
-        openapi=lambda: openapi_bytes("0.1.0"),
+    spawn = Tasks(print).start
+    push = PushManager(delivery, Connector(), spawn=spawn, now_ns=view.now_ns, rng=Random(1))
+    groups = Groups({}, Unwritten(), engine, now_ns=view.now_ns)
+    broker = LocalBroker(
+        engine, view, DeliveryComponents(delivery, groups, push, None), spawn=spawn
     )
+    broker.disk.attach(watcher)
+    broker.logged_subscriptions = subscriptions
+    return Context(broker=broker, connect=pytest.fail, openapi=lambda: openapi_bytes("0.1.0"))
 
 
 @pytest.fixture

@@ -20,8 +20,8 @@ def test_anomalies_of_forbidden_topics_are_omitted():
         Anomaly(resource="message_rate", topic=topic, at_ns=1, value=9, expected=1, deviation=8)
         for topic in ("", "orders", "secret")
     ]
-    context = SimpleNamespace(predictor=SimpleNamespace(anomalies=found))
-    body = anomalies(SimpleNamespace(context=context, principal=READER)).body
+    broker = SimpleNamespace(predictor=SimpleNamespace(anomalies=found))
+    body = anomalies(SimpleNamespace(broker=broker, principal=READER)).body
     assert [entry["name"] for entry in orjson.loads(body)["anomalies"]] == ["orders", ""]
 
 

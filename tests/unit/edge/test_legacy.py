@@ -10,11 +10,10 @@ import httpx
 import pytest
 
 from sprawl._native import SlotTable, slot_of
-from sprawl.broker.storage import tiers
-from sprawl.broker.subscriptions.legacy import Delivery
+from sprawl.broker.storage import maintenance
+from sprawl.broker.subscriptions.legacy import Delivery, log_delivery
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.app import build_app
-from sprawl.edge.legacy.subscriptions import log_delivery
 from sprawl.edge.request.call import Context
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
@@ -81,7 +80,8 @@ async def test_ready_is_503_unless_the_node_is_ready(
 
 async def test_node_with_a_leader_but_no_write_quorum_is_not_ready(context: Context) -> None:
     peers = SimpleNamespace(missing_quorum="node b cannot be reached")
-    transport = httpx.ASGITransport(build_app(replace(context, peers=peers)))
+    context.broker.peers = peers
+    transport = httpx.ASGITransport(build_app(context))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost:8080") as client:
         response = await client.get("/ready")
         assert (response.status_code, response.json()["code"]) == (503, "no_quorum")
@@ -351,7 +351,7 @@ def test_delivery_log_line_has_the_legacy_format(
     caplog: pytest.LogCaptureFixture, shows: bool, line: str
 ) -> None:
     with caplog.at_level(logging.INFO):
-        log_delivery(Delivery("s", "t", "x-0-1", "a\nb\x1b[31m", 9), shows)
+        log_delivery(Delivery("s", "t", "x-0-1", "a\nb\x1b[31m", 9), logs_payload=shows)
     assert caplog.messages == [line]
 
 
@@ -366,11 +366,12 @@ async def test_slow_compaction_continues_in_background_and_blocks_another(
 ) -> None:
     storage = Storage(tmp_path, 1)
     storage.open()
-    transport = httpx.ASGITransport(build_app(replace(context, tier=storage.tier)))
+    context.broker.tier = storage.tier
+    transport = httpx.ASGITransport(build_app(context))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
         async with storage.tier.maintenance.suspended():
             with monkeypatch.context() as patch:
-                patch.setattr(tiers, "COMPACT_WAIT_S", 0.01)
+                patch.setattr(maintenance, "COMPACT_WAIT_S", 0.01)
                 started = await client.post("/store/compact")
             rejected = await client.post("/store/compact")
         assert started.text == (

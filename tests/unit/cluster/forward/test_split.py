@@ -9,12 +9,9 @@ import pytest
 import websockets
 
 from sprawl._native import SlotTable, encode_batch, partition_of_key
-from sprawl.broker.messages.publish import Record
-from sprawl.broker.publish_remote import publish_remote
-from sprawl.edge.transport.loopback import NO_CLIENT, loopback_connector
 from sprawl.limits import SLOTS_COUNT
 from tests.models.ids import slot_of
-from tests.support.fakes.two_nodes import A, B, Pair, make_table, topic_of, until
+from tests.support.fakes.two_nodes import A, B, Pair, make_table, until
 
 PARTITIONS = 8
 TOPIC = "spread"
@@ -144,16 +141,3 @@ async def test_messages_for_a_lost_leader_have_an_unknown_outcome(pair: Pair) ->
     pair.link.down()
     results = (await publishing).json()["results"]
     assert [result.get("outcome") for result in results] == [None, "unknown", None, "unknown"]
-
-
-@pytest.mark.parametrize("topic", [TOPIC, topic_of(B)])
-async def test_internal_publishes_reach_remote_leaders(pair: Pair, topic: str) -> None:
-    connect = loopback_connector(pair.a.listener, A)
-    key = next(keys(B)).encode()
-    record = Record(topic, key, b"\xff", [(b"name", b"\xfe")], "text/plain", "letter")
-    for duplicate in (None, True):
-        batch = record.encode(pair.a.view.now_ns())
-        connection = connect(NO_CLIENT)
-        receipt = await publish_remote(pair.a.engine, connection, topic, batch, key, "letter")
-        assert receipt.get("duplicate") == duplicate
-    assert (pair.a.records(), pair.b.records()) == (0, 1)

@@ -1,52 +1,15 @@
 """Move messages between tiers and compact storage on request."""
 
-from typing import Final, Protocol
+from typing import Final
 
 from sprawl.broker.engine import Engine
+from sprawl.broker.tiers import Cloud, Disk
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
-from sprawl.log.backup.source import BackupSource
-from sprawl.log.stats import CloudStats, DiskStats
 
 TIERS: Final = ("memory", "disk", "cloud")
 _RECLAIM_WAIT_S: Final = 10
-
-
-class Disk(Protocol):
-    """The disk tier operations that the broker uses."""
-
-    @property
-    def backups(self) -> BackupSource:
-        """Return the service that backs up this log."""
-
-    def stats(self) -> DiskStats:
-        """Return the tier's current statistics without blocking."""
-
-    async def save_start_offsets(self) -> None:
-        """Persist the log start offsets that retention has raised."""
-
-    async def evict_memory(self) -> None:
-        """Evict from memory everything that is already on disk."""
-
-    async def compact(self, timeout_s: float) -> bool:
-        """Apply retention and reclaim space. Return False if still running after ``timeout_s``."""
-
-
-class Cloud(Protocol):
-    """The cloud tier operations that the broker uses."""
-
-    def stats(self) -> CloudStats:
-        """Return the tier's current statistics without blocking."""
-
-    async def check_store(self) -> str:
-        """Probe the object store. Return the failure reason, or an empty string if it works."""
-
-    async def fork(self) -> None:
-        """Start moving the cloud tier to a new bucket prefix after it was fenced from its own."""
-
-    async def flush_cluster(self) -> None:
-        """Schedule the upload of all current messages on every leader, regardless of their age."""
 
 
 async def move_topic(

@@ -1,0 +1,103 @@
+"""List consumer groups in name order. A page token is the last name, so it is valid on any node."""
+
+import asyncio
+from base64 import b64decode, urlsafe_b64encode
+from typing import Final
+
+from sprawl.broker.engine import Engine
+from sprawl.broker.groups.access import may_describe_group
+from sprawl.broker.groups.report import Bounds, GroupReport, fetch_bounds, report_group
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations.requests import Caller, GroupEntry, GroupList, ListGroups
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.pacing import paced
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.subscriptions.live import not_leader_error
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.errors import InvalidRequest
+from sprawl.security.principal import Principal
+
+
+class GroupListing:
+    """Lists the groups of this node or of the whole cluster."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        view: NodeView,
+        router: OperationRouter,
+        delivery: Subscriptions,
+        groups: Groups,
+        partitions: Partitions | None,
+    ) -> None:
+        self._engine: Final = engine
+        self._view: Final = view
+        self._router: Final = router
+        self._delivery: Final = delivery
+        self._groups: Final = groups
+        self._partitions: Final = partitions
+
+    async def cluster_page(
+        self, caller: Caller, prefix: str, page_token: str, limit: int
+    ) -> GroupList:
+        """Return the groups that the caller may see, merged from the pages of all coordinators."""
+        served = frozenset(self._delivery.table.slots)
+        pages = [await self._page(caller.principal, prefix, page_token, limit)]
+        slots = enumerate(self._view.cluster.slots())
+        by_leader = {slot.leader: number for number, slot in slots if number not in served}
+        requests = (ListGroups(slot, prefix, page_token, limit) for slot in by_leader.values())
+        pages += await asyncio.gather(*(self._router.run(one, caller) for one in requests))
+        # A group that is moving can be on two pages.
+        by_name = {group.name: group for page in pages for group in page.groups}
+        has_more = len(by_name) > limit or any(page.has_more for page in pages)
+        found = [by_name[name] for name in sorted(by_name)[:limit]]
+        return GroupList(found, has_more, self._view.node_id)
+
+    async def local_page(self, principal: Principal | None, request: ListGroups) -> GroupList:
+        """Return this node's groups. Raises Unavailable unless it serves the requested slot."""
+        if request.leader_of not in self._delivery.table.slots:
+            # A new leader has not loaded its groups yet, so its page would be incomplete.
+            raise not_leader_error()
+        return await self._page(principal, request.prefix, request.page_token, request.limit)
+
+    def entry(self, report: GroupReport, bounds: Bounds) -> GroupEntry:
+        """Summarize a group that this node coordinates."""
+        return GroupEntry(
+            report.name,
+            report.state,
+            self._view.node_id,
+            list(report.topics),
+            len(report.members),
+            report.lag(bounds),
+        )
+
+    async def _page(
+        self, principal: Principal | None, prefix: str, page_token: str, limit: int
+    ) -> GroupList:
+        groups, after = self._groups, _decode_token(page_token)
+        names = sorted(name for name in groups.names() if name > after and name.startswith(prefix))
+        reports: list[GroupReport] = []
+        async for name in paced(names):
+            if groups.exists(name) and may_describe_group(principal, groups, name):
+                reports.append(report_group(groups, name))
+                if len(reports) > limit:
+                    break
+        bounds = await fetch_bounds(self._engine, self._partitions, reports[:limit])
+        found = [self.entry(report, bounds) async for report in paced(reports[:limit])]
+        return GroupList(found, len(reports) > limit, self._view.node_id)
+
+
+def next_page_token(page: GroupList) -> str | None:
+    """Return the token of the page that follows, or None after the last page."""
+    if not page.has_more:
+        return None
+    return urlsafe_b64encode(page.groups[-1].name.encode()).decode().rstrip("=")
+
+
+def _decode_token(token: str) -> str:
+    try:
+        return b64decode(token + "=" * (-len(token) % 4), b"-_", validate=True).decode()
+    except ValueError as error:
+        detail = "invalid page_token; use next_page_token from the previous page"
+        raise InvalidRequest(detail, code="invalid_parameter") from error

@@ -1,0 +1,224 @@
+"""The services of this node that every client protocol shares, and their background tasks."""
+
+import asyncio
+import uuid
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, Protocol
+
+from sprawl.broker.dead_letters.redrive_manager import Redrives
+from sprawl.broker.dead_letters.writer import DeadLetterWriter
+from sprawl.broker.disk_waits import DiskCallbacks, DiskWaits
+from sprawl.broker.engine import Engine
+from sprawl.broker.explain.delivery import DeliveryExplainer
+from sprawl.broker.explain.message_state import inspect_message
+from sprawl.broker.groups.lag import GroupLag
+from sprawl.broker.groups.listing import GroupListing
+from sprawl.broker.messages.key_search import serve_search
+from sprawl.broker.messages.publish import publish_local
+from sprawl.broker.messages.read import read_local
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations import requests
+from sprawl.broker.operations.access import OperationAccess, TopicChange
+from sprawl.broker.operations.requests import AnyOperation, Caller, DeliveryStatus
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.peers import Peers, Upgrade
+from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.cursor_check import rewind_cursor
+from sprawl.broker.subscriptions.legacy import Delivery, LoggedSubscriptions, log_delivery
+from sprawl.broker.subscriptions.pull import Pulls
+from sprawl.broker.tiers import NO_TIERS, Tiers
+from sprawl.broker.topics.admin import TopicAdmin
+from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.push.endpoint import Spawn
+from sprawl.delivery.push.manager import PushManager
+from sprawl.delivery.rpc.messages import CursorEntry, Inspect, MessageState, RejectedLetter
+from sprawl.delivery.subscriptions.live import LiveSubscription, Watcher
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.predictor.predictor import Predictor
+from sprawl.security.authenticator import RuleAuthenticator
+
+
+class DeliveryComponents(Protocol):
+    """The parts of ``sprawl.delivery`` that ``sprawl.node`` has built."""
+
+    @property
+    def subscriptions(self) -> Subscriptions: ...
+    @property
+    def groups(self) -> Groups: ...
+    @property
+    def push(self) -> PushManager: ...
+    @property
+    def ownership(self) -> Upgrade | None: ...
+
+
+class Notifications(DiskCallbacks, Watcher, Protocol):
+    """The listener's notifications of commits, disk reads and new messages."""
+
+
+class LocalBroker:
+    """What the HTTP and Kafka handlers of one node work with. Disabled services are None.
+
+    Use ``operations`` for anything that another node may have to execute.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        view: NodeView,
+        delivery: DeliveryComponents,
+        *,
+        spawn: Spawn,
+        tiers: Tiers = NO_TIERS,
+        peers: Peers | None = None,
+        partitions: Partitions | None = None,
+        predictor: Predictor | None = None,
+        authenticator: RuleAuthenticator | None = None,
+    ) -> None:
+        self.engine: Final = engine
+        self.view: Final = view
+        self.delivery: Final = delivery.subscriptions
+        self.groups: Final = delivery.groups
+        self.push: Final = delivery.push
+        self.upgrade: Final = delivery.ownership
+        self.tier = tiers.disk
+        self.cloud: Final = tiers.cloud
+        self.peers = peers
+        self.partitions: Final = partitions
+        self.predictor: Final = predictor
+        self.authenticator: Final = authenticator
+        self.disk: Final = DiskWaits(tiers.find_key)
+        router = OperationRouter(engine, view, peers, self._execute, lambda: self.groups.in_slots)
+        self.operations: Final = router
+        self.topics: Final = TopicAdmin(
+            engine, view, router, self.wait_propagated, partitions, tiers.disk
+        )
+        self.pulls: Final = Pulls(self.delivery, self.disk, engine.mark)
+        self.acks: Final = Acks(self.delivery, self.disk, engine.mark)
+        self.redrives: Final = Redrives(self.delivery, engine, self.disk, router, spawn)
+        self.group_lag: Final = GroupLag(engine, self.groups, partitions)
+        self.group_listing: Final = GroupListing(
+            engine, view, router, self.delivery, self.groups, partitions
+        )
+        self.logged_subscriptions = LoggedSubscriptions(
+            engine, now_ns=view.now_ns, new_id=lambda: str(uuid.uuid4()), on_delivery=self._log
+        )
+        self._dead_letters: Final = DeadLetterWriter(engine, self.disk, router, view.now_ns)
+        self._access: Final = OperationAccess(
+            view.node_id, requires_credential=authenticator is not None
+        )
+        self._spawn: Final = spawn
+        self._tasks: list[asyncio.Task[None]] = []
+        if partitions is not None:
+            partitions.search_local = partial(serve_search, engine, self.disk)
+
+    def start(self, notifications: Notifications) -> None:
+        """Start delivering, and run the background tasks."""
+        self.logged_subscriptions.attach(notifications)
+        self.disk.attach(notifications)
+        self.delivery.table.attach(notifications)
+        self.delivery.edge = self
+        self.push.start()
+        self.redrives.start()
+        self._tasks = [
+            self._spawn("broker.group-lag", self.group_lag.run()),
+            self._spawn("broker.dead-letters", self._dead_letters.run(self.delivery)),
+        ]
+
+    def drain(self) -> None:
+        """Stop leasing messages and running redrives, as the first step of a shutdown."""
+        self.delivery.table.drain()
+        self.redrives.stop()
+
+    async def wait_drained(self) -> None:
+        """Wait until the push deliveries in progress have ended and their acks are durable."""
+        await self.push.drain()
+        await self.disk.synced(self.engine.mark(), is_patient=True)
+
+    def stop(self) -> None:
+        """Cancel the background tasks and save the open leases."""
+        for task in self._tasks:
+            task.cancel()
+        self.delivery.writer.save_leases(tuple(self.delivery.table.loaded))
+
+    async def settled(self) -> None:
+        """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""
+        await self.disk.synced(self.engine.mark())
+
+    async def wait_propagated(self) -> None:
+        """Wait until a metadata change is durable and has reached the other nodes."""
+        await self.settled()
+        if self.peers is not None:
+            await self.peers.propagate_metadata()
+
+    async def explain_delivery(self, subscription: str, message_id: str) -> DeliveryStatus:
+        """Explain a message of a subscription that this node owns. Raises NotFound or Unavailable."""
+        self.view.cluster.require_upgraded("explain")
+        live = self.delivery.table.get(subscription)
+        explainer = DeliveryExplainer(
+            live, self.engine, self.disk, self.operations, self.redrives, self.partitions
+        )
+        return await explainer.explain(message_id)
+
+    # Requests from the owner of a subscription that has a shard here
+
+    async def flush_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
+        """Publish the subscription's pending dead letters on this node to its dead-letter topic.
+
+        Returns the rejected ones. Raises Unavailable or Timeout.
+        """
+        count_max = live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
+        return await self._dead_letters.store_pending(live, count_max)
+
+    async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
+        """Return the delivery state of a message in a local partition. Raises Unavailable."""
+        return await inspect_message(self.engine, self.disk, live, request)
+
+    async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
+        """Return the diverged entries of local partitions, rewound. Raises Unavailable."""
+        return await rewind_cursor(self.engine, self.disk, entries, self.view.now_ns())
+
+    # Operations whose slot this node leads
+
+    async def _execute(self, operation: AnyOperation, caller: Caller | None) -> object:
+        self._access.authorize(operation, caller)
+        result: object = None
+        match operation:
+            case requests.DescribeTopic(topic):
+                result = describe_topic(find_topic(self.engine, topic), self.view.cluster)
+            case requests.ListTopics(page_token):
+                result = list_topics(self.engine, page_token)
+            case requests.PublishRecord():
+                await publish_local(self.engine, self.disk, operation, self.view.now_ns())
+            case requests.ReadPartition():
+                result = await read_local(self.engine, self.disk, operation, self.view.now_ns)
+            case requests.ExplainDelivery(subscription, message_id):
+                self.delivery.check_here(subscription)
+                result = await self.explain_delivery(subscription, message_id)
+            case requests.ListGroups():
+                principal = None if caller is None else caller.principal
+                result = await self.group_listing.local_page(principal, operation)
+            case _:
+                with self._access.audited(operation, caller) as record_success:
+                    result, status = await self._change_topic(operation)
+                    record_success(status)
+        return result
+
+    async def _change_topic(self, change: TopicChange) -> tuple[object, int]:
+        """Apply a change. Return its result, and the status for its audit record."""
+        match change:
+            case requests.PutTopic(name, config, mode):
+                topic, is_created = await self.topics.put(name, config, mode)
+                return describe_topic(topic, self.view.cluster), 201 if is_created else 200
+            case requests.DeleteTopic(name, topic_id):
+                return await self.topics.delete(name, topic_id), 204
+            case requests.PurgeTopic(name, topic_id, below):
+                return None, 200 if await self.topics.purge(name, below, topic_id) else 202
+
+    def _log(self, delivery: Delivery) -> None:
+        # The subscription may have moved to another node and been deleted there.
+        if delivery.subscription_id in self.delivery:
+            log_delivery(delivery, logs_payload=self.view.log_payloads)

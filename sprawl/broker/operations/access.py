@@ -1,0 +1,120 @@
+"""Authorize and audit operations on the node that executes them.
+
+The rules and the records are those of the equivalent HTTP routes, so that an administrator sees the
+same audit log whichever protocol a client uses.
+"""
+
+import itertools
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Final, NamedTuple
+
+from sprawl.broker.operations.requests import (
+    AnyOperation,
+    Caller,
+    DeleteTopic,
+    DescribeTopic,
+    ListGroups,
+    PurgeTopic,
+    PutTopic,
+)
+from sprawl.errors import NotAllowed
+from sprawl.security import audit, rights
+
+TopicChange = PutTopic | DeleteTopic | PurgeTopic
+
+
+class _Route(NamedTuple):
+    """How an operation appears in the audit log."""
+
+    action: str
+    method: str
+    path: str
+
+
+class OperationAccess:
+    """Checks callers' rights and writes the audit records of one node."""
+
+    def __init__(self, node_id: str, *, requires_credential: bool) -> None:
+        self._node_id: Final = node_id
+        self._requires_credential: Final = requires_credential
+        self._request_numbers: Final = itertools.count(1)
+
+    def authorize(self, operation: AnyOperation, caller: Caller | None) -> None:
+        """Raise and audit NotAllowed unless the caller may run the operation. The node always may."""
+        if caller is None:
+            return
+        try:
+            self._check(operation, caller)
+        except NotAllowed as error:
+            route = _route_of(operation)
+            audit.record_denial(
+                user=None if caller.principal is None else caller.principal.name,
+                address=caller.address,
+                method=route.method,
+                path=route.path,
+                status=error.status,
+                reason=error.detail,
+            )
+            raise
+
+    @contextmanager
+    def audited(
+        self, change: TopicChange, caller: Caller | None
+    ) -> Iterator[Callable[[int], None]]:
+        """Record the failure of a change, and yield a function that records a success status."""
+        record = partial(self._record, change, caller)
+        with audit.recording_failures(record):
+            yield lambda status: record("ok", status=status)
+
+    def _check(self, operation: AnyOperation, caller: Caller) -> None:
+        principal = caller.principal
+        if principal is None:
+            # The client's node has authentication off, which this node may not have.
+            if self._requires_credential:
+                raise NotAllowed("the leader requires a credential", code="unauthenticated")
+            if isinstance(operation, DeleteTopic | PurgeTopic):
+                rights.require_local_host(caller.address)
+        elif isinstance(operation, DescribeTopic):
+            if not rights.may_describe(principal, operation.topic):
+                raise rights.forbidden(principal, f"describe {operation.topic[:256]!r}")
+        elif not principal.admin and not isinstance(operation, ListGroups):
+            raise rights.forbidden(principal, "use this route without the admin right")
+
+    def _record(
+        self, change: TopicChange, caller: Caller | None, outcome: str, **result: object
+    ) -> None:
+        if caller is None:
+            caller = Caller(rights.NODE if self._requires_credential else None, "")
+        route = _route_of(change)
+        user = None if caller.principal is None else caller.principal.name
+        request_id = f"{self._node_id[:8]}-op{next(self._request_numbers)}"
+        fields = audit.request_fields(user, caller.address, route.method, route.path)
+        fields |= result | {"node": self._node_id, "request_id": request_id}
+        body: dict[str, object] = {}
+        if isinstance(change, PutTopic):
+            body = change.config
+            if change.mode != "any":
+                fields["query.mode"] = change.mode
+        elif isinstance(change, PurgeTopic):
+            body = {"topic_id": change.topic_id, "below": change.below}
+        if outcome != "failed":
+            fields.update(audit.body_fields(body))
+        audit.record(route.action, outcome, fields)
+
+
+def _route_of(operation: AnyOperation) -> _Route:
+    match operation:
+        case PutTopic(topic):
+            return _Route("put_topic", "PUT", f"/v1/topics/{topic}")
+        case DeleteTopic(topic):
+            return _Route("delete_topic", "DELETE", f"/v1/topics/{topic}")
+        case PurgeTopic(topic):
+            return _Route("purge_topic", "POST", f"/v1/topics/{topic}:purge")
+        case DescribeTopic(topic):
+            return _Route("get_topic", "GET", f"/v1/topics/{topic}")
+        case ListGroups():
+            return _Route("list_groups", "GET", "/v1/consumer-groups")
+        case _:
+            return _Route("", type(operation).__name__, "-")

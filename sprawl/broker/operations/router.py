@@ -1,0 +1,178 @@
+"""Execute an operation locally or send it to its slot's leader, and retry while leaders change."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import msgspec
+
+from sprawl.broker.engine import Engine
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations.requests import (
+    AnyOperation,
+    Caller,
+    Operation,
+    Result,
+    slot_of_operation,
+)
+from sprawl.broker.peers import Peers
+from sprawl.clock import SECOND_NS
+from sprawl.errors import (
+    Closed,
+    ConnectionFailed,
+    InternalError,
+    InvalidRequest,
+    SprawlError,
+    Timeout,
+    Unavailable,
+)
+from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_SLACK_S, LEADER_WAIT_NS, PUBLISH_TIMEOUT_S
+from sprawl.model import COORDINATOR_SLOT, short_id
+
+if TYPE_CHECKING:
+    from sprawl.cluster.operation_rpc import OperationRpc
+
+Execute = Callable[[AnyOperation, Caller | None], Awaitable[object]]
+"""Runs an operation for a client or, with None, for the node itself."""
+
+_RETRY_INTERVAL_S: Final = 0.05
+_WRITE_TIMEOUT_S: Final = PUBLISH_TIMEOUT_S + FORWARD_SLACK_S
+# A read may need the cloud tier.
+_READ_TIMEOUT_S: Final = 30 + FORWARD_SLACK_S
+_PAIR: Final = 2
+
+
+class _Request(msgspec.Struct, array_like=True):
+    operation: AnyOperation
+    caller: Caller | None
+    hops: int
+
+
+_decoder: Final = msgspec.msgpack.Decoder(_Request)
+
+
+class OperationRouter:
+    """Routes operations by the same rules as the native edge routes HTTP requests.
+
+    ``execute`` runs one on this node. ``is_delivery_sharded()`` is False while the coordinator may
+    still serve all subscriptions and groups.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        view: NodeView,
+        peers: Peers | None,
+        execute: Execute,
+        is_delivery_sharded: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._engine: Final = engine
+        self._view: Final = view
+        self._peers: Final = peers
+        self._execute: Final = execute
+        self._is_delivery_sharded: Final = is_delivery_sharded
+        self.rpc: OperationRpc | None = None
+        """The links to peers, or None until this node has a cluster."""
+        self.upgrade_fallback: Execute | None = None
+        """Replaces the RPC while a member runs a release that does not have it."""
+
+    async def run(self, operation: Operation[Result], caller: Caller | None = None) -> Result:
+        """Run an operation with the rights of ``caller``, or with all rights, and return its result.
+
+        Raises the operation's error, Unavailable if the slot has no leader for a second, or Timeout
+        (``leader_lost``) if the outcome of a write is unknown.
+        """
+        request = _Request(cast("AnyOperation", operation), caller, hops=0)
+        deadline_s = time.monotonic() + LEADER_WAIT_NS / SECOND_NS
+        while True:
+            try:
+                return cast("Result", await self._route(request))
+            except Unavailable as error:
+                if error.code != "no_leader" or time.monotonic() >= deadline_s:
+                    raise
+            await asyncio.sleep(_RETRY_INTERVAL_S)
+
+    async def serve(self, body: bytes) -> bytes:
+        """Handle a peer's encoded request. Only the node at which it originated retries it."""
+        try:
+            request = _decoder.decode(body)
+        except msgspec.MsgspecError as error:
+            raise InvalidRequest(f"invalid operation request: {error}") from error
+        return msgspec.msgpack.encode(await self._route(request))
+
+    async def _route(self, request: _Request) -> object:
+        operation, cluster = request.operation, self._view.cluster
+        slot = slot_of_operation(operation, self._engine)
+        if operation.is_delivery and not self._is_delivery_sharded():
+            slot = COORDINATOR_SLOT
+        if self._may_execute(operation, slot):
+            return await self._execute(operation, request.caller)
+        if cluster.is_upgrading and self.upgrade_fallback is not None:
+            return await self.upgrade_fallback(operation, request.caller)
+        node_id = self._next_hop(slot, request.hops)
+        if node_id is None or request.hops >= FORWARD_HOPS_MAX:
+            self._require_quorum()
+            raise _no_leader(f"slot {slot} has no reachable leader at the moment")
+        return await self._forward(node_id, request)
+
+    def _may_execute(self, operation: Operation[Any], slot: int) -> bool:
+        """Return True if this node serves the slot. Raises Unavailable if it may have been replaced."""
+        is_leader = self._engine.leads_all or slot in self._engine.led_slots()
+        if self._peers is None or self._peers.missing_quorum is None:
+            return is_leader
+        cluster = self._view.cluster
+        # Neither of two voters can replace the other, and both have every committed write.
+        if not operation.is_write and sum(one.is_voter for one in cluster.members) <= _PAIR:
+            is_replica = self._view.node_id in cluster.slots([slot])[0].replicas
+            return is_leader or (is_replica and self._next_hop(slot, hops=1) is None)
+        if is_leader:
+            self._require_quorum()
+        return False
+
+    def _require_quorum(self) -> None:
+        if self._peers is not None and (reason := self._peers.missing_quorum) is not None:
+            raise Unavailable(reason, code="no_quorum", retry_after_s=1)
+
+    def _next_hop(self, slot: int, hops: int) -> str | None:
+        """Return the slot's leader if there is a link to it, else another replica as a relay.
+
+        A relay is used only on the first hop, so that survivors of a failure do not form a loop.
+        """
+        if self.rpc is None:
+            return None
+        (placement,) = self._view.cluster.slots([slot])
+        candidates = [placement.leader, *(placement.replicas if hops == 0 else ())]
+        return next((one for one in candidates if one and self.rpc.is_linked(one)), None)
+
+    async def _forward(self, node_id: str, request: _Request) -> object:
+        assert self.rpc is not None
+        operation = request.operation
+        body = msgspec.msgpack.encode(_Request(operation, request.caller, request.hops + 1))
+        timeout_s = _WRITE_TIMEOUT_S if operation.is_write else _READ_TIMEOUT_S
+        try:
+            pending = self.rpc.call(node_id, body, timeout_s)
+        except (ConnectionFailed, Unavailable) as error:
+            raise _no_leader(_describe_failure(node_id, error)) from error
+        try:
+            return msgspec.msgpack.decode(await pending, type=operation.result_type())
+        except (Closed, ConnectionFailed, Timeout) as error:
+            if error.status:
+                # The leader reported this error; the link did not fail.
+                raise
+            if not operation.is_write:
+                raise _no_leader(_describe_failure(node_id, error)) from error
+            detail = f"{_describe_failure(node_id, error)}; the outcome is unknown"
+            raise Timeout(detail, code="leader_lost") from error
+        except msgspec.MsgspecError as error:
+            detail = f"invalid operation result from node {short_id(node_id)}: {error}"
+            raise InternalError(detail) from error
+
+
+def _describe_failure(node_id: str, error: SprawlError) -> str:
+    return f"the request to node {short_id(node_id)} failed: {error.detail}"
+
+
+def _no_leader(detail: str) -> Unavailable:
+    """Return the error for an operation that has had no effect and may be routed again."""
+    return Unavailable(detail, code="no_leader", retry_after_s=1)

@@ -1,0 +1,200 @@
+"""Change a topic on the leader of its first partition, and wait until the change is in effect.
+
+Every change is durable, and has reached the other nodes, when its method returns.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from sprawl.broker.engine import Engine, TopicInfo
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations.requests import PutMode, PutTopic
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.tiers import Disk
+from sprawl.broker.topics.config import (
+    check_remote_ttls,
+    put_topic,
+    requests_compaction,
+    settings_needing_upgrade,
+)
+from sprawl.broker.topics.lookup import find_topic
+from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.topics.stats import leader_offsets
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.delivery.state.redrive_topics import reject_redrive_topic
+from sprawl.errors import (
+    Conflict,
+    InvalidRequest,
+    NotFound,
+    PreconditionFailed,
+    SprawlError,
+    Unavailable,
+)
+from sprawl.limits import PUBLISH_TIMEOUT_S
+
+_REMOVAL_WAIT_S: Final = 10
+_REMOVAL_POLL_S: Final = 0.1
+_METADATA_POLL_S: Final = 0.01
+
+
+class TopicAdmin:
+    """Creates, updates, deletes, undeletes and purges topics.
+
+    ``wait_propagated()`` returns once the changes so far are durable and known to the other nodes.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        view: NodeView,
+        router: OperationRouter,
+        wait_propagated: Callable[[], Awaitable[None]],
+        partitions: Partitions | None,
+        disk: Disk | None,
+    ) -> None:
+        self._engine: Final = engine
+        self._view: Final = view
+        self._router: Final = router
+        self._wait_propagated: Final = wait_propagated
+        self._partitions: Final = partitions
+        self._disk: Final = disk
+
+    async def put(
+        self, name: str, config: Mapping[str, object], mode: PutMode
+    ) -> tuple[TopicInfo, bool]:
+        """Create or update a topic. Return it, and whether it was created.
+
+        Raises like ``put_topic``, and NotFound or PreconditionFailed if ``mode`` does not apply.
+        """
+        for setting in settings_needing_upgrade(config):
+            self._view.cluster.require_upgraded(f"the topic setting {setting}")
+        if requests_compaction(config) and mode != "create":
+            await check_remote_ttls(self._engine, self._partitions, name)
+        if mode == "update":
+            find_topic(self._engine, name)
+        elif mode == "create" and self._engine.topic_get(name) is not None:
+            raise PreconditionFailed(f"topic {name!r} already exists")
+        is_created = put_topic(self._engine, name, config) == "created"
+        topic = find_topic(self._engine, name)
+        await self._wait_propagated()
+        if not is_created and self._disk is not None:
+            # After a crash, the new settings may not remove what the old ones did.
+            await self._disk.save_start_offsets()
+        return topic, is_created
+
+    async def delete(self, name: str, topic_id: str | None = None) -> str:
+        """Delete a topic and return its id. It keeps its messages until the grace period ends.
+
+        Raises NotFound if it does not exist or, given ``topic_id``, has another id. Raises
+        InvalidRequest if it is private.
+        """
+        reject_redrive_topic(check_topic_name(name))
+        current_id = find_topic(self._engine, name)["topic_id"]
+        if topic_id not in (None, current_id):
+            raise NotFound(_other_id(name, topic_id), code="topic_not_found")
+        if not self._engine.topic_delete(name, self._view.now_ns()):
+            raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
+        await self._wait_propagated()
+        return current_id
+
+    async def undelete(self, name: str, topic_id: str | None, *, rename: bool) -> TopicInfo:
+        """Restore the topic ``topic_id``, or the last one deleted under ``name``, and return it.
+
+        Raises NotFound after the grace period, and Conflict if the name is in use and ``rename`` is
+        off.
+        """
+        restored = self._engine.topic_undelete(check_topic_name(name), topic_id, rename=rename)
+        topic = find_topic(self._engine, restored)
+        await self._wait_propagated()
+        return topic
+
+    async def purge(self, name: str, below: Sequence[int] | None, topic_id: str | None) -> bool:
+        """Purge each partition up to its offset in ``below``, or to its end.
+
+        Returns False if the partition leaders are still applying the purge. Raises Conflict if the
+        topic's id is not ``topic_id``, and InvalidRequest for an unknown offset or partition.
+        """
+        self._view.cluster.require_upgraded("a purge")
+        known_id = find_topic(self._engine, name)["topic_id"]
+        reject_redrive_topic(name)
+        topic_id = topic_id or known_id
+        current = await leader_offsets(self._router, name)
+        if {current.topic_id, find_topic(self._engine, name)["topic_id"]} != {topic_id}:
+            raise Conflict(_other_id(name, topic_id))
+        ends = [one.end_offset for one in current.partitions]
+        offsets = ends if below is None else below
+        _check_purge_offsets(name, offsets, ends)
+        self._engine.topic_purge(name, offsets)
+        await self._wait_propagated()
+        with suppress(TimeoutError, SprawlError):
+            async with asyncio.timeout(_REMOVAL_WAIT_S):
+                while not await self._is_purged(name, offsets):  # noqa: ASYNC110 # polls peers
+                    await asyncio.sleep(_REMOVAL_POLL_S)
+                return True
+        return False
+
+    async def purge_deleted(self, name: str, topic_id: str | None) -> TopicInfo:
+        """Purge the deleted topics called ``name``, or only ``topic_id``, and return the newest.
+
+        They can no longer be undeleted. Raises NotFound if there is none.
+        """
+        self._view.cluster.require_upgraded("a purge")
+        topic = self._engine.topic_purge_deleted(check_topic_name(name), topic_id)
+        await self._wait_propagated()
+        return topic
+
+    async def _is_purged(self, name: str, below: Sequence[int]) -> bool:
+        """Return True if this node and the partition leaders have applied a purge."""
+        leaders = (await leader_offsets(self._router, name)).partitions
+        local = find_topic(self._engine, name)["partitions"]
+        # An empty partition's start offset can stay below offsets that expired or were skipped.
+        return all(
+            (leader.start_offset >= offset or leader.is_empty)
+            and (
+                self._view.node_id not in leader.replicas
+                or own["low_offset"] >= offset
+                or (own["high_offset"] >= offset and not own["records"])
+            )
+            for offset, leader, own in zip(below, leaders, local, strict=False)
+        )
+
+
+async def ensure_topic(engine: Engine, router: OperationRouter, name: str) -> None:
+    """Create a missing topic with default settings on any leader, and wait until it is known here.
+
+    Raises Unavailable on failure or timeout.
+    """
+    try:
+        await router.run(PutTopic(name, {}))
+    except SprawlError as error:
+        raise Unavailable(f"cannot create topic {name}: {error.detail}", retry_after_s=1) from error
+    if not await await_metadata(engine, name, lambda topic: topic is not None, PUBLISH_TIMEOUT_S):
+        raise Unavailable(f"topic {name} has not been replicated to this node yet", retry_after_s=1)
+
+
+async def await_metadata(
+    engine: Engine, name: str, is_current: Callable[[TopicInfo | None], bool], timeout_s: float
+) -> bool:
+    """Wait until this node's copy of a topic satisfies ``is_current``. Return False on timeout."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while not is_current(engine.topic_get(name)):  # noqa: ASYNC110 # the engine has no event
+                await asyncio.sleep(_METADATA_POLL_S)
+            return True
+    return False
+
+
+def _check_purge_offsets(name: str, offsets: Sequence[int], ends: Sequence[int]) -> None:
+    if len(offsets) > len(ends):
+        detail = f"below has {len(offsets)} offsets, but topic {name} has {len(ends)} partitions"
+        raise InvalidRequest(detail, code="invalid_member", location="/below")
+    for partition, (offset, end) in enumerate(zip(offsets, ends, strict=False)):
+        if offset > end:
+            detail = f"offset {offset} of partition {partition} is above its end {end}"
+            raise InvalidRequest(detail, code="offset_out_of_range", location=f"/below/{partition}")
+
+
+def _other_id(name: str, topic_id: str | None) -> str:
+    return f"the id of topic {name} is not {topic_id!r}; it may have been recreated"

@@ -1,0 +1,252 @@
+"""Operations run on the leader of their slot, whether that is this node or its peer."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable
+from types import SimpleNamespace
+
+import pytest
+
+from sprawl._native import SlotTable
+from sprawl.broker.messages.publish import Record, publish
+from sprawl.broker.messages.read import read_partition
+from sprawl.broker.operations.requests import (
+    Caller,
+    DeleteTopic,
+    DescribeTopic,
+    ListGroups,
+    ListTopics,
+    PurgeTopic,
+    PutTopic,
+)
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.errors import (
+    ConnectionFailed,
+    InvalidRequest,
+    NotAllowed,
+    NotFound,
+    PreconditionFailed,
+    Timeout,
+    Unavailable,
+)
+from sprawl.limits import SLOTS_COUNT
+from sprawl.security.principal import Principal
+from sprawl.upgrade.http_operations import HttpOperations
+from tests.support.fakes.two_nodes import A, B, Node, Pair, joined, make_table, topic_of
+
+REMOTE = topic_of(B)
+ADMIN = Caller(Principal("root", admin=True), "192.0.2.7")
+READER = Caller(Principal("app", read=("other",)), "192.0.2.7")
+
+
+class DirectRpc:
+    """Passes requests to the peer's router. ``failures`` replace its next responses."""
+
+    def __init__(self, peer: Node) -> None:
+        self.peer = peer
+        self.calls = 0
+        self.failures: list[Exception] = []
+
+    def is_linked(self, node_id: str) -> bool:
+        return node_id == self.peer.node_id
+
+    def call(self, node_id: str, body: bytes, timeout_s: float) -> Awaitable[bytes]:
+        self.calls += 1
+        return self._respond(body)
+
+    async def _respond(self, body: bytes) -> bytes:
+        response = await self.peer.broker.operations.serve(body)
+        if self.failures:
+            raise self.failures.pop()
+        return response
+
+
+def use_table(node: Node, table: SlotTable, *, is_upgrading: bool = False) -> None:
+    members = tuple(
+        MemberView(node_id=name, host="", port=1, http_port=2, is_older_release=is_upgrading)
+        for name in table.members
+    )
+    node.engine.set_slots(table)
+    node.view.sight = ClusterView(members=members, leader_id=A, table=table)
+
+
+def table_led_by(leader: int | None, epoch: int) -> SlotTable:
+    return SlotTable([A, B], [(leader, epoch, [0, 1], 3)] * SLOTS_COUNT, epoch)
+
+
+@pytest.fixture
+async def pair() -> AsyncIterator[Pair]:
+    async with joined() as nodes:
+        for node, peer in ((nodes.a, nodes.b), (nodes.b, nodes.a)):
+            use_table(node, make_table())
+            router = node.broker.operations
+            router.rpc = DirectRpc(peer)
+            fallback = HttpOperations(node.engine, node.edge.connect, is_authentication_on=False)
+            router.upgrade_fallback = fallback.run
+        yield nodes
+
+
+@pytest.fixture(params=["local", "rpc", "upgrading"])
+def router(request: pytest.FixtureRequest, pair: Pair) -> OperationRouter:
+    """A router that reaches node B in one of the three ways."""
+    if request.param == "upgrading":
+        use_table(pair.a, make_table(), is_upgrading=True)
+        pair.a.broker.operations.rpc = None
+    return (pair.b if request.param == "local" else pair.a).broker.operations
+
+
+async def test_a_topic_is_created_described_and_deleted(pair: Pair, router: OperationRouter):
+    created = await router.run(PutTopic(REMOTE, {"ttl_s": 60}, "create"))
+    assert created.topic_id == pair.b.engine.topic_get(REMOTE)["topic_id"]
+    with pytest.raises(PreconditionFailed):
+        await router.run(PutTopic(REMOTE, {}, "create"))
+    described = await router.run(DescribeTopic(REMOTE))
+    assert (described.config["ttl_s"], described.config["replicas"]) == (60, 2)
+    assert [(one.leader, one.is_empty) for one in described.partitions] == [(B, True)]
+    assert await router.run(DeleteTopic(REMOTE)) == created.topic_id
+    with pytest.raises(NotFound):
+        await router.run(DescribeTopic(REMOTE))
+
+
+async def test_a_delete_by_id_spares_a_recreated_topic(pair: Pair, router: OperationRouter):
+    old = await router.run(PutTopic(REMOTE, {}))
+    await router.run(DeleteTopic(REMOTE))
+    new = await router.run(PutTopic(REMOTE, {}))
+    with pytest.raises(NotFound, match=old.topic_id):
+        await router.run(DeleteTopic(REMOTE, old.topic_id))
+    assert pair.b.engine.topic_get(REMOTE)["topic_id"] == new.topic_id
+    assert await router.run(DeleteTopic(REMOTE, new.topic_id)) == new.topic_id
+
+
+async def test_records_are_published_once_read_and_purged(pair: Pair, router: OperationRouter):
+    now_ns = pair.a.view.now_ns()
+    for name in ("first", "second", "second", "third"):
+        headers = [(b"name", name.encode()), (b"null", None)]
+        await publish(router, Record(REMOTE, None, b"\xff", headers, "text/plain", name), now_ns)
+    page = await read_partition(router, REMOTE, 0, 1)
+    assert [one.header_list for one in page.messages] == [
+        [(b"name", name), (b"null", None)] for name in (b"second", b"third")
+    ]
+    found = await read_partition(router, REMOTE, 0, "2000-01-01T00:00:00Z", {"name": "second"})
+    assert [(one.offset, one.data) for one in found.messages] == [(1, b"\xff")]
+    await router.run(PurgeTopic(REMOTE, page.topic_id, [2]))
+    assert await read_partition(router, REMOTE, 0, 0) == (page.topic_id, [], 2)
+
+
+@pytest.mark.parametrize("is_keyed", [True, False])
+async def test_a_record_goes_to_the_leader_of_its_partition(pair: Pair, is_keyed: bool):
+    for node in (pair.a, pair.b):
+        node.engine.set_slots(SlotTable([node.node_id], [(0, 1, [0], 1)] * SLOTS_COUNT, 1))
+        node.engine.topic_put("spread", {"partitions": 8, "partitioner": "murmur2"})
+        node.engine.set_slots(make_table())
+    for number in range(16):
+        record = Record("spread", b"%d" % number if is_keyed else None, b"", [], None, f"k{number}")
+        await publish(pair.a.broker.operations, record, pair.a.view.now_ns())
+    assert 0 < pair.b.records() == 16 - pair.a.records() < 16
+    assert pair.a.broker.operations.rpc.calls == pair.b.records()
+
+
+@pytest.mark.parametrize("is_upgrading", [False, True])
+async def test_lists_come_from_the_coordinator(pair: Pair, is_upgrading: bool):
+    created = await pair.a.broker.operations.run(PutTopic(topic_of(A), {}))
+    use_table(pair.b, make_table(), is_upgrading=is_upgrading)
+    topics = await pair.b.broker.operations.run(ListTopics(""))
+    assert [(one.topic_id, one.partitions_count) for one in topics.topics] == [
+        (created.topic_id, 1)
+    ]
+    groups = await pair.b.broker.operations.run(ListGroups(0, "", "", 10), READER)
+    assert (groups.groups, groups.has_more, groups.node_id) == ([], False, A)
+    assert pair.b.broker.operations.rpc.calls == (0 if is_upgrading else 2)
+
+
+@pytest.mark.parametrize(
+    ("operation", "caller"),
+    [
+        (DescribeTopic(REMOTE), READER),
+        (PutTopic(REMOTE, {"ttl_s": 1}), READER),
+        (DeleteTopic(REMOTE), READER),
+        # With authentication off, only a client on the node's host may destroy data.
+        (DeleteTopic(REMOTE), Caller(None, "192.0.2.7")),
+        (PurgeTopic(REMOTE, "any", [0]), Caller(None, "192.0.2.7")),
+    ],
+)
+async def test_the_leader_applies_the_callers_rights(pair: Pair, router, operation, caller):
+    await router.run(PutTopic(REMOTE, {}), ADMIN)
+    before = pair.b.engine.topic_get(REMOTE)
+    with pytest.raises(NotAllowed):
+        await router.run(operation, caller)
+    assert pair.b.engine.topic_get(REMOTE) == before
+
+
+async def test_a_change_is_audited_once_by_the_leader(router, caplog):
+    with caplog.at_level(logging.INFO, "sprawl.audit"):
+        await router.run(PutTopic(REMOTE, {"retention": {"count": 5}}, "create"), ADMIN)
+        with pytest.raises(PreconditionFailed):
+            await router.run(PutTopic(REMOTE, {}, "create"), ADMIN)
+    created, failed = (vars(one) for one in caplog.records if one.name == "sprawl.audit")
+    expected = {
+        "action": "put_topic",
+        "outcome": "ok",
+        "status": 201,
+        "node": B,
+        "user": "root",
+        "address": "192.0.2.7",
+        "method": "PUT",
+        "path": f"/v1/topics/{REMOTE}",
+        "query.mode": "create",
+        "body.retention.count": 5,
+    }
+    assert {name: created[name] for name in expected} == expected
+    assert (failed["outcome"], failed["reason"]) == ("failed", "expectation_failed")
+
+
+async def test_an_operation_waits_for_an_election(pair: Pair):
+    for node in (pair.a, pair.b):
+        use_table(node, table_led_by(None, 3))
+    creating = asyncio.create_task(pair.a.broker.operations.run(PutTopic("late", {})))
+    await asyncio.sleep(0)
+    assert not creating.done()
+    for node in (pair.a, pair.b):
+        use_table(node, table_led_by(1, 4))
+    assert (await creating).topic_id == pair.b.engine.topic_get("late")["topic_id"]
+
+
+async def test_nodes_that_name_each_other_as_leader_give_up(pair: Pair, monkeypatch):
+    monkeypatch.setattr("sprawl.broker.operations.router.LEADER_WAIT_NS", 0)
+    use_table(pair.a, table_led_by(1, 3))
+    use_table(pair.b, table_led_by(0, 3))
+    with pytest.raises(Unavailable) as raised:
+        await pair.a.broker.operations.run(DescribeTopic("any"))
+    assert raised.value.code == "no_leader"
+    assert (pair.a.broker.operations.rpc.calls, pair.b.broker.operations.rpc.calls) == (2, 1)
+
+
+async def test_a_lost_response_retries_a_read_but_not_a_write(pair: Pair):
+    router, lost = pair.a.broker.operations, ConnectionFailed("closed", code="connection_lost")
+    router.rpc.failures = [lost, lost]
+    with pytest.raises(Timeout) as raised:
+        await router.run(PutTopic(REMOTE, {}, "create"))
+    assert (raised.value.code, router.rpc.calls) == ("leader_lost", 1)
+    assert len((await router.run(DescribeTopic(REMOTE))).partitions) == 1
+    assert router.rpc.calls == 3
+
+
+@pytest.mark.parametrize(("voters", "may_read"), [([A, B], True), ([A, B, "node-c"], False)])
+async def test_a_leader_without_a_quorum_reads_only_if_it_cannot_be_replaced(
+    pair, voters, may_read
+):
+    async def execute(operation, caller):
+        return "executed"
+
+    use_table(pair.a, SlotTable(voters, [(0, 3, [0, 1], 3)] * SLOTS_COUNT, 3))
+    peers = SimpleNamespace(missing_quorum="the other voters are down")
+    router = OperationRouter(pair.a.engine, pair.a.view, peers, execute)
+    for operation, is_allowed in ((DescribeTopic("any"), may_read), (DeleteTopic("any"), False)):
+        (result,) = await asyncio.gather(router.run(operation), return_exceptions=True)
+        assert getattr(result, "code", result) == ("executed" if is_allowed else "no_quorum")
+
+
+async def test_an_unknown_operation_is_rejected(pair: Pair):
+    with pytest.raises(InvalidRequest, match="invalid operation request"):
+        await pair.b.broker.operations.serve(b"\x93\x91\x7f\xc0\x01")
