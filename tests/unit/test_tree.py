@@ -25,6 +25,10 @@ WORKER_ONLY = {
     ),
 }
 HEAVY = {"numpy", "onnx", "onnxruntime", "pyarrow", "minio", "pandas", "scipy"}
+# These plant a bug, run another module's test and expect it to fail.
+PLANTED_BUG_TESTS = {"tests/faults/test_planted.py", "tests/unit/log/test_planted_bugs.py"}
+
+Trees = dict[Path, ast.Module]
 
 
 def _toml(path: str) -> dict[str, dict[str, object]]:
@@ -41,6 +45,29 @@ def _called(node: ast.Call) -> str:
         return ast.unparse(node.func)
     except ValueError:
         return ""
+
+
+def _imported(node: ast.AST) -> list[str]:
+    """Return the dotted names that a statement imports. A relative name starts with a dot."""
+    if isinstance(node, ast.Import):
+        return [alias.name for alias in node.names]
+    if isinstance(node, ast.ImportFrom):
+        return [f"{'.' * node.level}{node.module or ''}.{alias.name}" for alias in node.names]
+    return []
+
+
+def _imports_a_test_module(source: str) -> bool:
+    # Parsing every file takes seconds, and this pattern rules out most of them.
+    if not re.search(r"\b(?:from|import)\s(?:.*|.*\([^)]*)\btest_", source):
+        return False
+    names = (name for node in ast.walk(ast.parse(source)) for name in _imported(node))
+    return any(name.startswith(("tests.", ".")) and ".test_" in name for name in names)
+
+
+@pytest.fixture(scope="module")
+def trees() -> Trees:
+    assert MODULES
+    return {path: ast.parse(path.read_text()) for path in MODULES}
 
 
 def test_version_is_the_same_everywhere() -> None:
@@ -69,43 +96,74 @@ def test_minimum_toolchain_versions_are_consistent() -> None:
     assert f"PYTHON_FLOOR={python} " in (ROOT / "scripts/lib.sh").read_text()
 
 
-@pytest.mark.parametrize("path", MODULES, ids=_name)
-def test_no_module_uses_unsafe_deserialization(path: Path) -> None:
-    for node in ast.walk(ast.parse(path.read_text())):
-        if isinstance(node, ast.Import | ast.ImportFrom):
-            names = (
-                [a.name for a in node.names]
-                if isinstance(node, ast.Import)
-                else [node.module or ""]
-            )
-            assert not EVALUABLE & {name.partition(".")[0] for name in names}, f"line {node.lineno}"
-        elif isinstance(node, ast.Call):
-            assert _called(node) not in {"eval", "exec", "yaml.load"}, f"line {node.lineno}"
+def test_no_module_uses_unsafe_deserialization(trees: Trees) -> None:
+    offenders = [
+        f"{_name(path)}:{node.lineno}"
+        for path, tree in trees.items()
+        for node in ast.walk(tree)
+        if EVALUABLE & {name.partition(".")[0] for name in _imported(node)}
+        or (isinstance(node, ast.Call) and _called(node) in {"eval", "exec", "yaml.load"})
+    ]
+    assert offenders == []
 
 
-@pytest.mark.parametrize("path", CYTHON, ids=_name)
-def test_no_cython_module_uses_unsafe_deserialization(path: Path) -> None:
+def test_no_cython_module_uses_unsafe_deserialization() -> None:
     words = "|".join(sorted(EVALUABLE))
     pattern = rf"^\s*(?:c?import|from)\s+(?:{words})\b|\b(?:eval|exec)\s*\(|\byaml\.load\s*\("
-    assert not re.findall(pattern, path.read_text(), re.MULTILINE)
+    assert CYTHON
+    assert [
+        _name(path) for path in CYTHON if re.search(pattern, path.read_text(), re.MULTILINE)
+    ] == []
 
 
-@pytest.mark.parametrize("path", MODULES, ids=_name)
-def test_every_module_has_a_docstring(path: Path) -> None:
-    assert ast.get_docstring(ast.parse(path.read_text()))
+def test_every_module_has_a_docstring(trees: Trees) -> None:
+    assert [_name(path) for path, tree in trees.items() if not ast.get_docstring(tree)] == []
 
 
-@pytest.mark.parametrize("path", [p for p in MODULES if p.name == "__init__.py"], ids=_name)
-def test_package_exports_at_most_ten_names(path: Path) -> None:
-    for node in ast.parse(path.read_text()).body:
-        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__":
-            assert len(ast.literal_eval(node.value)) <= 10
+def test_packages_export_at_most_ten_names(trees: Trees) -> None:
+    offenders = [
+        _name(path)
+        for path, tree in trees.items()
+        if path.name == "__init__.py"
+        for node in tree.body
+        if isinstance(node, ast.Assign)
+        and ast.unparse(node.targets[0]) == "__all__"
+        and len(ast.literal_eval(node.value)) > 10
+    ]
+    assert offenders == []
 
 
-@pytest.mark.parametrize("path", sorted((ROOT / "sprawl").rglob("*.so")), ids=_name)
-def test_every_compiled_module_has_a_stub(path: Path) -> None:
-    stub = path.with_name(path.name.partition(".")[0] + ".pyi")
-    assert stub.exists()
+def test_every_compiled_module_has_a_stub() -> None:
+    compiled = (ROOT / "sprawl").rglob("*.so")
+    stubs = [path.with_name(path.name.partition(".")[0] + ".pyi") for path in compiled]
+    assert [_name(stub) for stub in stubs if not stub.exists()] == []
+
+
+def test_only_planted_bug_tests_import_test_modules() -> None:
+    """Shared helpers belong in ``tests/support``, or in a helper module beside their users."""
+    offenders = {
+        _name(path)
+        for folder in ("bench", "scripts", "tests")
+        for path in (ROOT / folder).rglob("*.py")
+        if _imports_a_test_module(path.read_text())
+    }
+    assert sorted(offenders - PLANTED_BUG_TESTS) == []
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("from tests.unit.test_tree import ROOT", True),
+        ("from tests.unit import test_clock as clock", True),
+        ("from tests.unit import (\n    helpers,\n    test_clock,\n)", True),
+        ("def f():\n    import tests.unit.test_clock", True),
+        ("from .test_clock import helper", True),
+        ("from tests.support.polling import until", False),
+        ("from library import test_command", False),
+    ],
+)
+def test_imports_of_test_modules_are_recognized(source: str, expected: bool) -> None:
+    assert _imports_a_test_module(source) is expected
 
 
 def test_starting_a_command_imports_nothing_heavy() -> None:
