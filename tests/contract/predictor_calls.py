@@ -16,11 +16,11 @@ def await_predictor(ask: Callable[[], httpx.Response]) -> Any:
         try:
             response = ask()
         except httpx.ReadTimeout as error:
-            shown = str(error)
+            reported = str(error)
         else:
             if response.status_code == 200:
                 return response.json()
-            shown = response.text
-            assert response.status_code in (409, 503), shown
-        assert time.monotonic() < deadline, shown
+            reported = response.text
+            assert response.status_code in (409, 503), reported
+        assert time.monotonic() < deadline, reported
         time.sleep(0.1)

@@ -63,8 +63,8 @@ def test_fast_and_slow_path_responses_keep_order_on_one_connection(node: NodePro
         publish = b"POST /publish HTTP/1.1\r\nHost: localhost\r\nContent-Length: 29\r\n\r\n"
         client.sendall(sent + publish + b'{"topic":"p","payload":"one"}' + last)
         received = b""
-        while piece := client.recv(65_536):
-            received += piece
+        while chunk := client.recv(65_536):
+            received += chunk
     heads = [part[:12] for part in received.split(b"HTTP/1.1 ")[1:]]
     assert [head[:3] for head in heads] == [b"200", b"404", b"200", b"200", b"200"]
     wanted = [b'"uptime_s"', b'"not_found"', b'"is_leader"', b'"published"', b'"uptime"']

@@ -122,8 +122,8 @@ def test_the_content_type_of_a_raw_publish_is_kept(
 def test_arbitrary_bytes_round_trip(http: httpx.Client, topic: str, body: bytes) -> None:
     assert publish(http, topic, body).status_code == 201
     (message,) = read(http, topic)
-    shown = message["payload"].encode() if "payload" in message else b64decode(message["base64"])
-    assert shown == body
+    payload = message["payload"].encode() if "payload" in message else b64decode(message["base64"])
+    assert payload == body
 
 
 def test_every_header_of_a_record_is_kept(http: httpx.Client, topic: str) -> None:
@@ -813,8 +813,8 @@ def test_pattern_reads_all_matching_topics(http: httpx.Client, topic: str) -> No
         publish(http, f"{topic}.{name}", name.encode())
     assert sorted(payloads(http, f"{topic}.*")) == ["a", "b"]
     assert sorted(payloads(http, f"{topic}.>")) == ["a", "a.c", "b"]
-    shown = read(http, f"{topic}.*")
-    assert {message["topic"] for message in shown} == {f"{topic}.a", f"{topic}.b"}
+    messages = read(http, f"{topic}.*")
+    assert {message["topic"] for message in messages} == {f"{topic}.a", f"{topic}.b"}
     cursor = http.get(stream_of(f"{topic}.*")).json()["cursor"]
     publish(http, f"{topic}.b", b"later")
     assert payloads(http, f"{topic}.*", f"?from=cursor:{cursor}") == ["later"]
@@ -973,19 +973,19 @@ def test_every_topic_config_field_is_stored_and_applied(http: httpx.Client, topi
     assert_problem(publish(http, topic, b"x" * 11), 413, "too_large")
     for _ in range(5):
         publish(http, topic, b"x" * 10, Sprawl_Partition="1")
-    shown = http.get(f"/v1/topics/{topic}").json()
-    first, second = shown["partitions"]
+    reported = http.get(f"/v1/topics/{topic}").json()
+    first, second = reported["partitions"]
     assert (first["high_offset"], second["low_offset"], second["high_offset"]) == (0, 2, 5)
     assert second["leader"] == second["replicas"][0] == second["isr"][0]
-    assert shown["messages"] == second["tiers"]["memory"]["messages"] == 3
+    assert reported["messages"] == second["tiers"]["memory"]["messages"] == 3
 
 
 def test_topic_reports_replica_count(http: httpx.Client, topic: str) -> None:
     for asked, status in ((3, 201), (1, 200), (2, 200)):
         made = http.put(f"/v1/topics/{topic}", json={"replicas": asked})
         assert (made.status_code, made.json()["config"]["replicas"]) == (status, 1)
-    shown = http.get(f"/v1/topics/{topic}").json()
-    assert shown["config"]["replicas"] == len(shown["partitions"][0]["replicas"])
+    reported = http.get(f"/v1/topics/{topic}").json()
+    assert reported["config"]["replicas"] == len(reported["partitions"][0]["replicas"])
 
 
 def test_topics_are_listed_in_stable_pages(http: httpx.Client, topic: str) -> None:
@@ -995,7 +995,7 @@ def test_topics_are_listed_in_stable_pages(http: httpx.Client, topic: str) -> No
     query = {"prefix": f"{topic}.", "limit": "2"}
     while True:
         page = http.get("/v1/topics", params=query).json()
-        names += [shown["name"] for shown in page["topics"]]
+        names += [reported["name"] for reported in page["topics"]]
         if page["next_page_token"] is None:
             break
         query["page_token"] = page["next_page_token"]

@@ -22,9 +22,9 @@ WAIT_S = 60
 
 
 def test_overview_lists_endpoints_and_current_load(http: httpx.Client) -> None:
-    shown = http.get("/ai").json()
-    assert list(shown)[:3] == ["endpoints", "status", "current_metrics"]
-    assert shown["endpoints"] == [
+    reported = http.get("/ai").json()
+    assert list(reported)[:3] == ["endpoints", "status", "current_metrics"]
+    assert reported["endpoints"] == [
         "/ai/status",
         "/ai/predictions",
         "/ai/anomalies",
@@ -32,11 +32,11 @@ def test_overview_lists_endpoints_and_current_load(http: httpx.Client) -> None:
         "/ai/train",
         "/ai/thresholds",
     ]
-    assert list(shown["status"]) == ["enabled", "models", "sample_rate"]
-    assert list(shown["status"]["models"]) == RESOURCES
-    assert (shown["status"]["enabled"], shown["status"]["sample_rate"]) == (True, "1s")
-    assert list(shown["current_metrics"]) == [*RESOURCES, "timestamp"]
-    assert 0 < shown["current_metrics"]["memory"] < 100
+    assert list(reported["status"]) == ["enabled", "models", "sample_rate"]
+    assert list(reported["status"]["models"]) == RESOURCES
+    assert (reported["status"]["enabled"], reported["status"]["sample_rate"]) == (True, "1s")
+    assert list(reported["current_metrics"]) == [*RESOURCES, "timestamp"]
+    assert 0 < reported["current_metrics"]["memory"] < 100
 
 
 @pytest.mark.parametrize("resource", RESOURCES)
@@ -49,8 +49,8 @@ def test_every_resource_is_forecast_for_an_hour(
             return http.get("/ai/predictions", params={"resource": resource})
         return http.post("/ai/predictions", content=json.dumps({"resource": resource}))
 
-    shown = await_predictor(ask)
-    assert list(shown)[:9] == [
+    reported = await_predictor(ask)
+    assert list(reported)[:9] == [
         "confidence",
         "prediction",
         "resource",
@@ -61,24 +61,32 @@ def test_every_resource_is_forecast_for_an_hour(
         "unit",
         "timestamp",
     ]
-    assert (shown["resource"], shown["success"], shown["horizon_seconds"]) == (resource, True, 3600)
-    assert 0 <= shown["lower"] <= shown["prediction"] <= shown["upper"]
-    assert 0 < shown["confidence"] < 0.5
+    assert (reported["resource"], reported["success"], reported["horizon_seconds"]) == (
+        resource,
+        True,
+        3600,
+    )
+    assert 0 <= reported["lower"] <= reported["prediction"] <= reported["upper"]
+    assert 0 < reported["confidence"] < 0.5
     # The selected model depends on the node's uptime.
-    assert shown["model"]
-    assert len(shown["steps"]) == 60
-    assert shown["points"] >= 3
-    if shown["unit"] == "percent":
-        assert shown["upper"] <= 100
+    assert reported["model"]
+    assert len(reported["steps"]) == 60
+    assert reported["points"] >= 3
+    if reported["unit"] == "percent":
+        assert reported["upper"] <= 100
     assert http.get("/ai/status").json()["models"][resource] is True
 
 
 def test_training_reports_its_input(http: httpx.Client) -> None:
-    shown = await_predictor(lambda: http.post("/ai/train?resource=cpu,memory,message_rate"))
-    assert list(shown) == ["success", "message", "results"]
-    assert shown["message"] == "Training completed for cpu,memory,message_rate"
-    assert [result["resource"] for result in shown["results"]] == ["cpu", "memory", "message_rate"]
-    assert all(result["success"] and result["points"] >= 3 for result in shown["results"])
+    reported = await_predictor(lambda: http.post("/ai/train?resource=cpu,memory,message_rate"))
+    assert list(reported) == ["success", "message", "results"]
+    assert reported["message"] == "Training completed for cpu,memory,message_rate"
+    assert [result["resource"] for result in reported["results"]] == [
+        "cpu",
+        "memory",
+        "message_rate",
+    ]
+    assert all(result["success"] and result["points"] >= 3 for result in reported["results"])
 
 
 @pytest.mark.parametrize(
@@ -93,8 +101,8 @@ def test_training_reports_its_input(http: httpx.Client) -> None:
 def test_training_accepts_resources_in_query_and_body(
     http: httpx.Client, path: str, body: str, names: list[str]
 ) -> None:
-    shown = await_predictor(lambda: http.post(path, content=body))
-    assert [result["resource"] for result in shown["results"]] == names
+    reported = await_predictor(lambda: http.post(path, content=body))
+    assert [result["resource"] for result in reported["results"]] == names
 
 
 @pytest.mark.parametrize(
@@ -113,27 +121,27 @@ def test_errors_use_legacy_format(
     http: httpx.Client, method: str, path: str, body: str, expected: tuple[int, str]
 ) -> None:
     response = http.request(method, path, content=body)
-    shown = response.json()
-    assert list(shown)[: len(SUCCESS)] == SUCCESS
-    assert (response.status_code, shown["success"], shown["outcome"]) == (
+    reported = response.json()
+    assert list(reported)[: len(SUCCESS)] == SUCCESS
+    assert (response.status_code, reported["success"], reported["outcome"]) == (
         expected[0],
         False,
         "none",
     )
-    assert shown["error"].startswith(expected[1])
+    assert reported["error"].startswith(expected[1])
 
 
 def test_recommendations_include_reason(http: httpx.Client) -> None:
     await_predictor(lambda: http.get("/ai/predictions?resource=cpu"))
-    shown = await_predictor(lambda: http.get("/ai/recommendations"))
-    assert list(shown)[:3] == ["node_id", "recommendations", "timestamp"]
-    assert [row["resource"] for row in shown["recommendations"]] == [
+    reported = await_predictor(lambda: http.get("/ai/recommendations"))
+    assert list(reported)[:3] == ["node_id", "recommendations", "timestamp"]
+    assert [row["resource"] for row in reported["recommendations"]] == [
         "cpu",
         "memory",
         "message_rate",
         "network",
     ]
-    for row in shown["recommendations"]:
+    for row in reported["recommendations"]:
         assert list(row) == [
             "resource",
             "current_value",
@@ -172,15 +180,15 @@ def test_cli_plots_next_hour(http: httpx.Client, node: NodeProcess) -> None:
     assert head.split()[:4] == ["RESOURCE", "NOW", "NEXT_HOUR", "IN_AN_HOUR"]
     assert [row.split()[0] for row in rows if row] == RESOURCES
     assert all(len(row.split()[2]) == 20 for row in rows if row)
-    shown = json.loads(ctl("-o", "json")[0])
-    assert [row["resource"] for row in shown] == RESOURCES
+    reported = json.loads(ctl("-o", "json")[0])
+    assert [row["resource"] for row in reported] == RESOURCES
     assert ctl("train", "cpu")[1].startswith("cpu ")
     assert len(ctl("advice")) == 6
 
 
 def test_thresholds_allow_partial_update_and_use_both_casings(own_http: httpx.Client) -> None:
-    shown = own_http.get("/ai/thresholds")
-    assert shown.text.startswith('{"CPUScaleUpThreshold":80.0,"cpu_scale_up_threshold":80.0,')
+    reply = own_http.get("/ai/thresholds")
+    assert reply.text.startswith('{"CPUScaleUpThreshold":80.0,"cpu_scale_up_threshold":80.0,')
     for path, method, body in (
         ("/ai/thresholds", "PUT", '{"CPUScaleUpThreshold":85}'),
         ("/api/v1/ai/thresholds", "POST", '{"mem_scale_up_threshold":88}'),
@@ -213,9 +221,9 @@ def test_thresholds_file_overrides_environment(start: Start, tmp_path: Path) -> 
             assert response.text == (
                 '{"message":"Threshold configuration reload triggered","status":"success"}\n'
             )
-        shown = http.get("/api/v1/ai/thresholds").json()
-        assert (shown["cpu_scale_up_threshold"], shown["mem_scale_up_threshold"]) == (77, 91)
-        assert shown["last_config_source"] == "file"
+        reported = http.get("/api/v1/ai/thresholds").json()
+        assert (reported["cpu_scale_up_threshold"], reported["mem_scale_up_threshold"]) == (77, 91)
+        assert reported["last_config_source"] == "file"
         file.write_text('{"CPUScaleUpThreshold":10}')
         rejected = http.post("/ai/thresholds/reload")
         assert (rejected.status_code, rejected.json()["code"]) == (400, "invalid_member")
@@ -240,8 +248,8 @@ def test_disabled_predictor_is_reported_without_fake_values(off: NodeProcess) ->
             '"message_rate":false},"sample_rate":"1s"}\n'
         )
         assert http.get("/ai/anomalies").text == '{"anomalies":[],"enabled":false}\n'
-        shown = http.get("/ai/recommendations").json()
-        assert (shown["recommendations"], shown["enabled"]) == ([], False)
+        reported = http.get("/ai/recommendations").json()
+        assert (reported["recommendations"], reported["enabled"]) == ([], False)
         for method, path in (
             ("GET", "/ai/predictions?resource=cpu"),
             ("POST", "/ai/train"),

@@ -135,10 +135,10 @@ def test_raft_is_not_on_the_http_port(http: httpx.Client, method: str, path: str
 
 def test_the_memory_tier_is_bounded_and_keeps_the_newest(start: StartNode) -> None:
     node = start(f"-memoryMaxSize={MEMORY_BYTES_MIN}", "-storageType=memory")
-    piece = b"x" * 1024 * 1024
-    count = 3 * MEMORY_BYTES_MIN // len(piece)
+    chunk = b"x" * 1024 * 1024
+    count = 3 * MEMORY_BYTES_MIN // len(chunk)
     for number in range(count):
-        node.post("/v1/topics/t/messages", b"%d " % number + piece)
+        node.post("/v1/topics/t/messages", b"%d " % number + chunk)
     memory = node.get("/store")["memory"]
     assert memory["capacity_bytes"] == MEMORY_BYTES_MIN
     assert 0 < memory["bytes_used"] <= MEMORY_BYTES_MIN
@@ -149,8 +149,8 @@ def test_the_memory_tier_is_bounded_and_keeps_the_newest(start: StartNode) -> No
 
 def test_reported_disk_storage_is_used(start: StartNode) -> None:
     node = start()
-    shown = node.get("/store")
-    assert (shown["storage_type"], shown["storage_type_effective"]) == ("memory", "disk")
+    reported = node.get("/store")
+    assert (reported["storage_type"], reported["storage_type_effective"]) == ("memory", "disk")
     assert "and disk: messages are acknowledged once they are on disk" in node.log
     receipt = node.post("/publish", b'{"topic":"t","payload":"x"}')
     assert receipt["durability"] == {
@@ -202,9 +202,9 @@ def keep(node: RunningNode, body: bytes) -> str:
 
 def test_evicted_message_is_read_from_disk(start: StartNode) -> None:
     node = start(f"-memoryMaxSize={MEMORY_BYTES_MIN}")
-    piece = b"x" * 1024 * 1024
-    count = 3 * MEMORY_BYTES_MIN // len(piece)
-    sent = [keep(node, b"%d " % n + piece) for n in range(count)]
+    chunk = b"x" * 1024 * 1024
+    count = 3 * MEMORY_BYTES_MIN // len(chunk)
+    sent = [keep(node, b"%d " % n + chunk) for n in range(count)]
     found = node.get(f"/messages/{sent[0]}")
     assert (found["storage_tier"], found["payload"][:2]) == ("disk", "0 ")
     assert node.get(f"/v1/messages/{sent[1]}")["payload"][:2] == "1 "
@@ -252,8 +252,8 @@ def test_a_message_is_counted_once(own_http: httpx.Client, topic: str) -> None:
 
 
 def test_predictor_reports_actual_load(http: httpx.Client) -> None:
-    shown = http.get("/ai").json()
-    metrics = shown["current_metrics"]
+    reported = http.get("/ai").json()
+    metrics = reported["current_metrics"]
     load = http.get("/health?detailed=true").json()["system_health"]
     # One route reports a percentage, the other a ratio.
     assert metrics["memory"] == pytest.approx(load["memory_usage"] * 100, abs=10)
@@ -266,11 +266,11 @@ def test_unavailable_prediction_does_not_return_200(own_http: httpx.Client) -> N
     # One sample is too few for a forecast. Training needs three.
     early = own_http.get("/ai/predictions?resource=cpu", timeout=200)
     if early.status_code != 200:
-        shown = early.json()
+        reported = early.json()
         assert early.status_code == 503
         # Otherwise there are enough samples, but no CPU time was available.
-        if "no answer" not in shown["error"]:
-            assert (shown["points"] < 3, shown["needed"]) == (True, 3)
+        if "no answer" not in reported["error"]:
+            assert (reported["points"] < 3, reported["needed"]) == (True, 3)
     await_predictor(lambda: own_http.post("/ai/train?resource=cpu,memory,message_rate"))
     models = own_http.get("/ai/status").json()["models"]
     assert [name for name, is_trained in models.items() if is_trained] == [

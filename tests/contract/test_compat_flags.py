@@ -43,8 +43,8 @@ def sprawl(
         for name, value in environment.items():
             monkeypatch.setenv(name, value)
         status = main(argv)
-        shown = capsys.readouterr()
-        return status, shown.out, shown.err
+        output = capsys.readouterr()
+        return status, output.out, output.err
 
     yield run
     for number, handler in held.items():
@@ -121,8 +121,8 @@ def test_every_flag_spelling_is_accepted(sprawl: Run, flag: str, value: str, lin
     for argv in spellings:
         status, out, err = sprawl("-printConfig", *argv)
         assert (status, err) == (0, ""), argv
-        shown = [row for row in out.splitlines() if row.startswith(f"{line}  # flag -")]
-        assert len(shown) == 1, argv
+        output = [row for row in out.splitlines() if row.startswith(f"{line}  # flag -")]
+        assert len(output) == 1, argv
 
 
 @pytest.mark.parametrize(

@@ -18,11 +18,11 @@ def test_put_returns_its_own_result_under_concurrent_updates(start: Start) -> No
     node = start()
     with httpx.Client(base_url=node.url, timeout=WAIT_S) as http, ThreadPoolExecutor(8) as threads:
 
-        def shown(number: int) -> object:
+        def read_back(number: int) -> object:
             body = {"topic": "jobs", "metadata": number}
             return http.put("/consumer-groups/g", json=body).json()["metadata"]
 
-        assert list(threads.map(shown, range(100))) == list(range(100))
+        assert list(threads.map(read_back, range(100))) == list(range(100))
 
 
 def test_members_of_a_group_divide_the_partitions(start: Start) -> None:

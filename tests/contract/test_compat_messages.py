@@ -30,9 +30,9 @@ def topic() -> str:
     return f"m-{uuid.uuid4().hex}"
 
 
-def receipt_pattern(topic: str, shown_id: str = ID, status: str = "published") -> str:
+def receipt_pattern(topic: str, id_pattern: str = ID, status: str = "published") -> str:
     return (
-        rf'\{{"id":"{shown_id}","status":"{status}","topic":"{topic}","partition":0,"offset":0,'
+        rf'\{{"id":"{id_pattern}","status":"{status}","topic":"{topic}","partition":0,"offset":0,'
         rf'"timestamp":"{TIME}","durability":{DURABILITY},"message_id":"{ID}"\}}\n'
     )
 
@@ -246,8 +246,8 @@ def test_ttl_defaults_to_topic_setting(
     http: httpx.Client, topic: str, members: dict[str, Any]
 ) -> None:
     published = http.post("/publish", json={"topic": topic, "payload": "x"} | members).json()
-    shown = http.get(f"/messages/{published['id']}").json()["ttl"]
-    assert shown == (members.get("ttl") or 0)
+    reported = http.get(f"/messages/{published['id']}").json()["ttl"]
+    assert reported == (members.get("ttl") or 0)
 
 
 def assert_rejected_as(response: httpx.Response, status: int, code: str) -> None:
@@ -358,8 +358,8 @@ def test_subscribe_with_same_id_is_idempotent(http: httpx.Client, topic: str) ->
     body = {"topic": topic, "id": topic}
     first = http.post("/subscribe/", json=body)
     assert http.post("/subscribe", json=body).text == first.text
-    shown = http.get(f"/topics/{topic}").json()
-    assert (shown["subscriber_count"], shown["subscribers"], shown["has_subscribers"]) == (
+    reported = http.get(f"/topics/{topic}").json()
+    assert (reported["subscriber_count"], reported["subscribers"], reported["has_subscribers"]) == (
         1,
         1,
         True,
@@ -449,9 +449,9 @@ def test_message_response_format_by_either_id(http: httpx.Client, topic: str) ->
 
 def test_binary_payload_is_returned_as_base64(http: httpx.Client, topic: str) -> None:
     ours = http.post(f"/v1/topics/{topic}/messages", content=b"\xff\x00").json()["id"]
-    shown = http.get(f"/messages/{ours}").json()
-    assert list(shown)[:3] == ["id", "topic", "base64"]
-    assert shown["base64"] == "/wA="
+    reported = http.get(f"/messages/{ours}").json()
+    assert list(reported)[:3] == ["id", "topic", "base64"]
+    assert reported["base64"] == "/wA="
 
 
 @pytest.mark.parametrize("unknown", [UNKNOWN_ID, "nobody", "a%20b", "%FF", "x" * 300])
@@ -496,10 +496,10 @@ def test_all_topics_are_listed_and_paged(http: httpx.Client, topic: str) -> None
         http.put(f"/v1/topics/{topic}.{number}", json={})
     whole = http.get("/topics").json()
     assert list(whole) == ["count", "topics"]
-    names = [shown["name"] for shown in whole["topics"]]
+    names = [reported["name"] for reported in whole["topics"]]
     assert whole["count"] == len(names) == len(set(names))
     assert {f"{topic}.{number}" for number in range(3)} <= set(names)
-    empty = next(shown for shown in whole["topics"] if shown["name"] == f"{topic}.0")
+    empty = next(reported for reported in whole["topics"] if reported["name"] == f"{topic}.0")
     assert (empty["message_count"], empty["oldest_message"], empty["newest_message"]) == (
         0,
         None,
@@ -511,7 +511,7 @@ def test_all_topics_are_listed_and_paged(http: httpx.Client, topic: str) -> None
     while True:
         page = http.get("/topics", params=query).json()
         assert page["count"] == len(page["topics"]) <= 2
-        paged += [shown["name"] for shown in page["topics"]]
+        paged += [reported["name"] for reported in page["topics"]]
         if "next_page_token" not in page:
             break
         query["page_token"] = page["next_page_token"]

@@ -46,12 +46,12 @@ def test_get_routes_accept_head_and_trailing_slash(node: NodeProcess, path: str)
     # Recommendations need a forecast, which a busy machine may delay. It is cached for a minute.
     await_predictor(lambda: httpx.get(f"{node.url}{path}", timeout=60))
     with Wire(node.port) as wire:
-        shown = exchange(wire, request("GET", path))
-        assert (shown.status, shown.headers["content-type"]) == (200, "application/json")
-        assert shown.body.endswith(b"}\n")
-        assert shown.body.count(b"\n") == 1
-        assert b'": ' not in shown.body
-        assert b', "' not in shown.body
+        response = exchange(wire, request("GET", path))
+        assert (response.status, response.headers["content-type"]) == (200, "application/json")
+        assert response.body.endswith(b"}\n")
+        assert response.body.count(b"\n") == 1
+        assert b'": ' not in response.body
+        assert b', "' not in response.body
         assert exchange(wire, request("GET", f"{path}/")).status == 200
         head = exchange(wire, request("HEAD", path))
         assert (head.status, head.headers["content-type"]) == (200, "application/json")
@@ -189,10 +189,10 @@ PROMISED = (
 
 def test_metrics_fields_and_order(http: httpx.Client, topic: str) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
-    shown = http.get("/metrics").json()
-    assert list(shown) == ["cluster", "node_id", *METRICS]
+    reported = http.get("/metrics").json()
+    assert list(reported) == ["cluster", "node_id", *METRICS]
     for part, names in METRICS.items():
-        members = [name for name in shown[part] if name != "topics_truncated"]
+        members = [name for name in reported[part] if name != "topics_truncated"]
         assert members == names.split()
 
 
@@ -261,8 +261,8 @@ def test_accept_selects_metrics_format_on_both_ports(
     assert all(family.name.startswith("sprawl_") for family in families)
     for name in PROMISED:
         # Without a predictor the metric is declared but has no samples.
-        shown = name if wanted == TEXT else name.removesuffix("_total")
-        assert f"# TYPE {shown} " in response.text
+        expected = name if wanted == TEXT else name.removesuffix("_total")
+        assert f"# TYPE {expected} " in response.text
 
 
 # GET /store, GET /store/tiers
@@ -272,15 +272,15 @@ HELD = "messages message_count bytes_used used_bytes capacity_bytes topics oldes
 
 def test_store_fields_and_order(http: httpx.Client, topic: str) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
-    shown = http.get("/store").json()
-    assert list(shown)[:4] == ["storage_type", "memory", "disk", "cloud"]
-    assert (shown["storage_type"], shown["storage_type_effective"]) == ("memory", "disk")
+    reported = http.get("/store").json()
+    assert list(reported)[:4] == ["storage_type", "memory", "disk", "cloud"]
+    assert (reported["storage_type"], reported["storage_type_effective"]) == ("memory", "disk")
     stored = ["stored_messages", "stored_bytes"]
     held = HELD.split()
-    memory = [name for name in shown["memory"] if name != "topics_truncated"]
+    memory = [name for name in reported["memory"] if name != "topics_truncated"]
     assert memory == ["enabled", *held, *stored]
-    assert list(shown["disk"]) == ["enabled", "path", *held, *stored]
-    cloud = [name for name in shown["cloud"] if name != "capacity_bytes"]
+    assert list(reported["disk"]) == ["enabled", "path", *held, *stored]
+    cloud = [name for name in reported["cloud"] if name != "capacity_bytes"]
     without_bound = [name for name in held if name != "capacity_bytes"]
     assert cloud == ["enabled", "endpoint", "bucket", "degraded", *without_bound, *stored]
 
@@ -289,8 +289,8 @@ def test_store_counts_messages_and_lists_disabled_tiers(own_http: httpx.Client, 
     before = own_http.get("/store").json()["memory"]
     for number in range(3):
         own_http.post("/publish", json={"topic": topic, "payload": f"payload {number}"})
-    shown = own_http.get("/store").json()
-    memory = shown["memory"]
+    reported = own_http.get("/store").json()
+    memory = reported["memory"]
     assert memory["messages"] - before["messages"] == 3
     assert memory["messages"] == memory["message_count"] == memory["stored_messages"]
     assert memory["bytes_used"] == memory["used_bytes"] == memory["stored_bytes"]
@@ -299,14 +299,14 @@ def test_store_counts_messages_and_lists_disabled_tiers(own_http: httpx.Client, 
     assert memory["capacity_bytes"] == 104857600
     assert topic in memory["topics"] or memory["topics_truncated"]
     assert memory["oldest_message"] <= memory["newest_message"]
-    disk, cloud = shown["disk"], shown["cloud"]
+    disk, cloud = reported["disk"], reported["cloud"]
     # A message with disk durability is written at once but counts as in memory until evicted.
     assert disk["enabled"] is True and topic not in disk["topics"]
     assert disk["stored_messages"] == memory["messages"] + disk["messages"]
     assert disk["capacity_bytes"] == 1073741824
     assert (cloud["enabled"], cloud["topics"], cloud["oldest_message"]) == (False, [], None)
     assert {cloud[name] for name in HELD.split()[:4]} == {0}
-    assert Path(shown["disk"]["path"], "node.json").is_file()
+    assert Path(reported["disk"]["path"], "node.json").is_file()
 
 
 def test_text_search_for_enabled_tier_has_no_false_match(http: httpx.Client) -> None:
@@ -392,16 +392,18 @@ def test_slow_path_accepts_chunked_body(node: NodeProcess, topic: str) -> None:
 def test_dht_shows_single_node_cluster(http: httpx.Client, node: NodeProcess, node_id: str) -> None:
     topic = f"a-{uuid.uuid4().hex}"
     http.post("/publish", json={"topic": topic, "payload": "x"})
-    shown = http.get("/dht").json()
+    reported = http.get("/dht").json()
     members = ["node_id", "node_count", "topic_count", "topics", "topic_map", "finger_table"]
     members += ["slots", "epoch"]
-    assert [name for name in shown if name != "topics_truncated"] == members
-    assert (shown["node_id"], shown["node_count"], shown["slots"]) == (node_id, 1, 4096)
-    assert shown["topic_count"] == http.get("/topics").json()["count"]
-    assert shown["finger_table"] == {"0": [node_id]}
-    assert set(shown["topic_map"]) == {sha256(n.encode()).hexdigest() for n in shown["topics"]}
-    assert {tuple(nodes) for nodes in shown["topics"].values()} == {(node_id,)}
-    assert topic in shown["topics"] or shown["topics_truncated"]
+    assert [name for name in reported if name != "topics_truncated"] == members
+    assert (reported["node_id"], reported["node_count"], reported["slots"]) == (node_id, 1, 4096)
+    assert reported["topic_count"] == http.get("/topics").json()["count"]
+    assert reported["finger_table"] == {"0": [node_id]}
+    assert set(reported["topic_map"]) == {
+        sha256(n.encode()).hexdigest() for n in reported["topics"]
+    }
+    assert {tuple(nodes) for nodes in reported["topics"].values()} == {(node_id,)}
+    assert topic in reported["topics"] or reported["topics_truncated"]
 
     detailed = http.get("/dht?detailed=true").json()
     (self,) = detailed["nodes"]

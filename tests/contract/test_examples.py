@@ -42,7 +42,7 @@ def test_every_python_block_of_the_client_manual_is_run():
 def test_manual_program_prints_the_documented_output(shell, url, program):
     (shell.directory / "program.py").write_text(program.replace("http://localhost:8080", url))
     process = shell.start(f"{PYTHON} program.py")
-    process.until_shown(PROGRAMS[program])
+    process.until_output(PROGRAMS[program])
     result = process.interrupted() if "Ctrl-C" in program else process.ended()
     assert (result.status, result.stdout, result.stderr) == (0, PROGRAMS[program], "")
 
@@ -64,7 +64,7 @@ def test_job_queue(shell, url):
         "resized flaky.jpg on attempt 2",
         "rejected notes",
     ):
-        worker.until_shown(text)
+        worker.until_output(text)
     assert worker.interrupted().status == 0
     with Client(url) as client:
         assert client.subscriptions().get("thumbnails").backlog == 0
@@ -85,7 +85,7 @@ def test_live_page_publishes_and_resumes_after_a_restart(shell, tmp_path):
     port = free_port()
     origin = f"http://127.0.0.1:{port}"
     server = shell.start(f"{PYTHON} -m http.server --bind 127.0.0.1 --directory examples {port}")
-    server.until_shown("Serving HTTP")
+    server.until_output("Serving HTTP")
     with (
         Node(tmp_path / "node", corsOrigins=origin) as node,
         open_browser(tmp_path / "profile") as browser,

@@ -36,9 +36,9 @@ def starts(http: int, health: int) -> Check:
             "ok",
             "warning",
         }
-        shown = httpx.get(f"{workspace.url(health)}/metrics", timeout=60)
-        assert shown.headers["content-type"].startswith("text/plain")
-        assert "\nsprawl_" in shown.text
+        response = httpx.get(f"{workspace.url(health)}/metrics", timeout=60)
+        assert response.headers["content-type"].startswith("text/plain")
+        assert "\nsprawl_" in response.text
         assert "router" in httpx.get(f"{workspace.url(http)}/metrics", timeout=60).json()
         receipt = httpx.post(
             f"{workspace.url(http)}/publish", json={"topic": "t", "payload": "x"}, timeout=60
@@ -194,8 +194,8 @@ def is_listed(line: str) -> Check:
         for value in values.split("|"):
             ended = workspace.run(f"{name}={value} sprawl -printConfig")
             assert ended.status == 0, ended.stderr
-            shown = f"{line.format(value)}  # environment {name}"
-            assert shown in ended.stdout.splitlines(), ended.stdout
+            expected = f"{line.format(value)}  # environment {name}"
+            assert expected in ended.stdout.splitlines(), ended.stdout
 
     return check
 
@@ -319,7 +319,7 @@ def test_subscriber_on_a_terminal_prints_what_the_publisher_sends(
     subscribe = spelled("./sprawlctl -n http://localhost:8080 subscribe -t two-terminals", spelling)
     publish = spelled("./sprawlctl -n http://localhost:8080 publish -t two-terminals", spelling)
     terminal = served.start_on_terminal(subscribe)
-    terminal.until_shown("Subscribed to two-terminals on ")
+    terminal.until_output("Subscribed to two-terminals on ")
     assert served.run(f'{publish} -m "Hello, World!"').status == 0
-    terminal.until_shown("Hello, World!")
+    terminal.until_output("Hello, World!")
     assert terminal.interrupted().status == 130

@@ -72,9 +72,9 @@ def test_push_preserves_message_and_identifies_source(start: Start, tmp_path: Pa
         assert (headers["ce-type"], headers["content-type"]) == ("order.created", "image/x")
         assert headers["sprawl-header-a"] == "b"
         assert headers["authorization"] == "Bearer of the endpoint"
-        shown = _details(node)
-        assert shown["endpoint"]["circuit"] == "closed"
-        assert shown["config"]["push"] == {"url": receiver.url("localhost"), **push}
+        reported = _details(node)
+        assert reported["endpoint"]["circuit"] == "closed"
+        assert reported["config"]["push"] == {"url": receiver.url("localhost"), **push}
         assert metric(node, "sprawl_push_delivered_total") == 1
         for method, accept in (("POST", "application/json"), ("GET", "text/event-stream")):
             pulled = httpx.request(

@@ -265,9 +265,9 @@ def test_client_snippet_prints_the_id_of_its_message(served: Workspace) -> None:
     assert message["payload"] == "Hello, World!"
 
 
-def _joins(workspace: Workspace, shown: str) -> Running:
+def _joins(workspace: Workspace, output: str) -> Running:
     """Start a second node on free ports with the command that the first one prints."""
-    (command,) = re.findall(r"a second node: (.*)", shown)
+    (command,) = re.findall(r"a second node: (.*)", output)
     http, bind = workspace.ports[8080] + 2, workspace.ports[7946] + 1
     assert command.endswith(f" -bindPort={bind} -httpPort={http} -seeds=127.0.0.1:{bind - 1}")
     command = command.replace(f"={bind} ", f"={workspace.ports[7947]} ")
@@ -282,14 +282,14 @@ def _joins(workspace: Workspace, shown: str) -> Running:
 def test_make_run_starts_node_and_suggests_working_commands(workspace: Workspace) -> None:
     """Run make on a terminal and the suggested commands from another directory."""
     terminal = workspace.start_on_terminal(f"cd {ROOT} && make run", **_defaults(workspace))
-    shown = terminal.until_shown("/v1/topics/my-topic/messages\n")
-    subscribe, publish, read = shown.split("  try: ")[1].splitlines()
+    output = terminal.until_output("/v1/topics/my-topic/messages\n")
+    subscribe, publish, read = output.split("  try: ")[1].splitlines()
     subscribed = workspace.run(subscribe)
     assert subscribed.stdout.startswith("Subscribed to my-topic on "), subscribed.stderr
     assert workspace.run(publish).status == 0
     (message,) = json.loads(workspace.run(read).stdout)["messages"]
     assert message["payload"] == "Hello, World!"
-    joined = _joins(workspace, shown)
+    joined = _joins(workspace, output)
     assert (
         workspace.run(read.replace(str(workspace.ports[8080]), str(workspace.ports[8082]))).status
         == 0
@@ -297,6 +297,6 @@ def test_make_run_starts_node_and_suggests_working_commands(workspace: Workspace
     assert joined.interrupted().status == 0
     # The signal terminates make and the node drains. Neither prints an error.
     assert terminal.interrupted().status in {130, -2}
-    ended = terminal.shown()
+    ended = terminal.output()
     assert "node stopped" in ended
     assert "***" not in ended

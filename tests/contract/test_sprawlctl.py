@@ -93,8 +93,8 @@ def test_a_following_subscriber_prints_what_is_published(url: str) -> None:
 
 def test_topic_lifecycle(url: str) -> None:
     assert ctl_at(url, "topic", "create", "p3", "--partitions", "3").returncode == 0
-    shown = json.loads(ctl_at(url, "topic", "show", "p3", "-o", "json").stdout)
-    assert [partition["partition"] for partition in shown["partitions"]] == [0, 1, 2]
+    reported = json.loads(ctl_at(url, "topic", "show", "p3", "-o", "json").stdout)
+    assert [partition["partition"] for partition in reported["partitions"]] == [0, 1, 2]
     names = [
         json.loads(t)["name"] for t in ctl_at(url, "topic", "ls", "-o=ndjson").stdout.splitlines()
     ]
@@ -220,8 +220,8 @@ def test_dead_letters_are_shown_and_replayed_once(url: str) -> None:
         assert time.monotonic() < deadline_s
     (letter,) = listed
     assert (letter["cause"], letter["reason"]) == ("terminated", "no such order")
-    shown = _json(ctl_at(url, "dlq", "show", letter["id"], "-o", "json"))
-    assert (shown["topic"], shown["payload"]) == ("billing.dead", "poison")
+    reported = _json(ctl_at(url, "dlq", "show", letter["id"], "-o", "json"))
+    assert (reported["topic"], reported["payload"]) == ("billing.dead", "poison")
     assert ctl_at(url, "message", "get", letter["origin"], "-o", "raw").stdout == "poison\n"
     assert ctl_at(url, "message", "get", "aaaaaaaaaaaaa-0-0").returncode == 3
     replay = ("dlq", "replay", "billing", "-o", "json")
@@ -258,9 +258,9 @@ def test_tiers_are_shown_and_topics_moved(url: str) -> None:
     done = ctl_at(url, "tier", "move", "moved", "--to", "disk", "-o", "json")
     assert (done.returncode, done.stderr) == (0, "")
     assert json.loads(done.stdout) == {"status": "success", "tier": "disk", "topic": "moved"}
-    shown = json.loads(ctl_at(url, "tier", "status", "-o", "json").stdout)
-    assert [row["tier"] for row in shown] == ["memory", "disk"]
-    assert shown[1]["messages"] >= 3
+    reported = json.loads(ctl_at(url, "tier", "status", "-o", "json").stdout)
+    assert [row["tier"] for row in reported] == ["memory", "disk"]
+    assert reported[1]["messages"] >= 3
     head, *rows = ctl_at(url, "tier", "status").stdout.splitlines()
     assert head.split()[:3] == ["TIER", "STATE", "MESSAGES"]
     assert [row.split()[0] for row in rows] == ["memory", "disk"]

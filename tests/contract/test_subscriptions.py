@@ -883,13 +883,13 @@ def test_subscription_reports_stats(start: Start) -> None:
     (first, second, third) = _pull(node, "work")
     assert _settle(node, "ack", "work", [second]) == ["ok"]
     assert _settle(node, "nack", "work", [third], delay_s=60) == ["ok"]
-    shown = ask(node, "/v1/subscriptions/work")
-    sums = {name: shown[name] for name in ("backlog", "in_flight", "waiting", "held", "dead")}
+    reported = ask(node, "/v1/subscriptions/work")
+    sums = {name: reported[name] for name in ("backlog", "in_flight", "waiting", "held", "dead")}
     assert sums == {"backlog": 3, "in_flight": 1, "waiting": 1, "held": 1, "dead": 0}
-    assert (shown["partitions_count"], shown["estimated"]) == (1, ["backlog_bytes"])
-    assert shown["backlog_bytes"] > 0 and shown["time_to_loss_s"] is None
-    assert shown["oldest_unacked"] == first["timestamp"]
-    (partition,) = shown["partitions"]
+    assert (reported["partitions_count"], reported["estimated"]) == (1, ["backlog_bytes"])
+    assert reported["backlog_bytes"] > 0 and reported["time_to_loss_s"] is None
+    assert reported["oldest_unacked"] == first["timestamp"]
+    (partition,) = reported["partitions"]
     assert (partition["topic"], partition["cursor"], partition["end"]) == ("jobs", 0, 4)
     put(node, "jobs", retention={"age_s": 3_600})
     assert 0 < ask(node, "/v1/subscriptions/work")["time_to_loss_s"] <= 3_600
@@ -901,11 +901,11 @@ def test_subscription_reports_stats(start: Start) -> None:
     node.kill()
     node.start()
     # Messages blocked on a key are counted only after a pull has scanned them.
-    shown = ask(node, "/v1/subscriptions/work")
-    assert (shown["backlog"], shown["estimated"]) == (2, ["backlog", "backlog_bytes"])
+    reported = ask(node, "/v1/subscriptions/work")
+    assert (reported["backlog"], reported["estimated"]) == (2, ["backlog", "backlog_bytes"])
     assert _texts(_pull(node, "work")) == ["a1"]
-    shown = ask(node, "/v1/subscriptions/work")
-    assert (shown["backlog"], shown["estimated"]) == (3, ["backlog_bytes"])
+    reported = ask(node, "/v1/subscriptions/work")
+    assert (reported["backlog"], reported["estimated"]) == (3, ["backlog_bytes"])
 
 
 def test_subscriptions_are_listed_in_pages(start: Start) -> None:

@@ -63,10 +63,10 @@ def test_uploaded_messages_are_restored_and_rest_is_a_gap(
         new.start()
         assert messages(new, "a") == kept
         assert ask(new, "/v1/topics/a")["config"] == config
-        shown = ask(new, "/store")
-        assert (shown["memory"]["messages"], shown["disk"]["messages"]) == (0, 0)
-        assert shown["cloud"]["messages"] == 43
-        assert not shown["cloud"]["degraded"]
+        reported = ask(new, "/store")
+        assert (reported["memory"]["messages"], reported["disk"]["messages"]) == (0, 0)
+        assert reported["cloud"]["messages"] == 43
+        assert not reported["cloud"]["degraded"]
         one = ask(new, f"/v1/messages/{kept[0]['id']}")
         assert one["payload"] == kept[0]["payload"]
 

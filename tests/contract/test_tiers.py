@@ -49,13 +49,13 @@ def test_message_counts_in_one_tier_and_stats_survive_restart(start: Start) -> N
     to_disk(node, "a")
     publish(node, "a", 3)
     publish(node, "b", 2)
-    shown = ask(node, "/store")
-    assert (shown["memory"]["messages"], shown["disk"]["messages"]) == (5, 5)
-    assert (shown["memory"]["stored_messages"], shown["disk"]["stored_messages"]) == (5, 10)
-    assert (shown["memory"]["topics"], shown["disk"]["topics"]) == (["a", "b"], ["a"])
-    assert shown["disk"]["oldest_message"] == before["memory"]["oldest_message"]
-    assert shown["disk"]["newest_message"] <= shown["memory"]["oldest_message"]
-    assert shown["disk"]["used_bytes"] == before["memory"]["used_bytes"]
+    reported = ask(node, "/store")
+    assert (reported["memory"]["messages"], reported["disk"]["messages"]) == (5, 5)
+    assert (reported["memory"]["stored_messages"], reported["disk"]["stored_messages"]) == (5, 10)
+    assert (reported["memory"]["topics"], reported["disk"]["topics"]) == (["a", "b"], ["a"])
+    assert reported["disk"]["oldest_message"] == before["memory"]["oldest_message"]
+    assert reported["disk"]["newest_message"] <= reported["memory"]["oldest_message"]
+    assert reported["disk"]["used_bytes"] == before["memory"]["used_bytes"]
     held = partition(node, "a")["tiers"]
     assert (held["memory"]["messages"], held["disk"]["messages"]) == (3, 5)
     assert node.stop() == 0
@@ -64,7 +64,7 @@ def test_message_counts_in_one_tier_and_stats_survive_restart(start: Start) -> N
         again = ask(node, "/store")
         assert (again["memory"]["messages"], again["disk"]["messages"]) == (0, 10)
         assert again["disk"]["oldest_message"] == before["memory"]["oldest_message"]
-        assert again["disk"]["newest_message"] == shown["memory"]["newest_message"]
+        assert again["disk"]["newest_message"] == reported["memory"]["newest_message"]
         assert again["disk"]["stored_bytes"] > 0 and again["disk"]["topics"] == ["a", "b"]
         topic = ask(node, "/topics/a")
         assert (topic["message_count"], topic["storage_tier"]) == (8, "disk")
@@ -132,10 +132,10 @@ def test_moves_to_disabled_tiers_are_rejected(start: Start) -> None:
 def test_disabled_disk_tier_is_reported_and_rejects_dependent_requests(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_ENABLED="false")
     publish(node, "a", 2)
-    shown = ask(node, "/store")
-    off = {name: value for name, value in shown["disk"].items() if name != "path"}
+    reported = ask(node, "/store")
+    off = {name: value for name, value in reported["disk"].items() if name != "path"}
     assert set(map(str, off.values())) == {"False", "0", "[]", "None"}
-    assert shown["memory"]["messages"] == 2 == ask(node, "/topics/a")["message_count"]
+    assert reported["memory"]["messages"] == 2 == ask(node, "/topics/a")["message_count"]
     text = httpx.get(f"{node.url}/store", timeout=60).text
     assert '"enabled":true' not in text[text.index('"disk"') :]
     assert list(tiers(node)) == ["memory"] == ask(node, "/store/tiers")["tiers"]
@@ -285,8 +285,8 @@ def test_idle_topic_does_not_pin_expired_data(start: Start) -> None:
     to_disk(node, "busy")
 
     def is_clean() -> bool:
-        shown = ask(node, "/store")["disk"]
-        return shown["messages"] == 1 and shown["used_bytes"] < 100_000
+        reported = ask(node, "/store")["disk"]
+        return reported["messages"] == 1 and reported["used_bytes"] < 100_000
 
     for _ in range(2):
         until(is_clean, "the space of expired messages is reclaimed")
@@ -306,11 +306,11 @@ def publish_with_ttls(*ttls: int) -> list[dict[str, object]]:
 def counts(node: NodeProcess, topic: str) -> set[int]:
     """Return the message count from every route that reports it, for a node with one topic."""
     (listed,) = ask(node, "/topics")["topics"]
-    shown = ask(node, "/store")
+    reported = ask(node, "/store")
     return {
         listed["message_count"],
         ask(node, f"/topics/{topic}")["message_count"],
-        shown["memory"]["messages"] + shown["disk"]["messages"],
+        reported["memory"]["messages"] + reported["disk"]["messages"],
         ask(node, f"/v1/topics/{topic}")["messages"],
     }
 
@@ -423,9 +423,9 @@ def test_compaction_runs_pending_work_and_reports_it(start: Start) -> None:
     put(node, "a", retention={"count": 3})
     response = post(node, "/store/compact", {})
     assert response.status_code == 200
-    shown = response.json()
-    shown.pop("estimated_completion")
-    assert shown == {
+    reported = response.json()
+    reported.pop("estimated_completion")
+    assert reported == {
         "success": True,
         "message": "Storage compaction completed successfully",
         "status": "compaction_completed",
@@ -467,8 +467,8 @@ def test_fast_publisher_cannot_exceed_size_limit(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_MAX_SIZE=BOUND)
     states = []
     while fill(node, "a", 1) is None:
-        shown = tiers(node)["disk"]
-        states.append(shown["state"])
+        reported = tiers(node)["disk"]
+        states.append(reported["state"])
     assert list(dict.fromkeys(states)) == ["ok", "warning", "refusing"]
     assert states.count("refusing") == 1, "no batch may follow the one that reached 95%"
 
@@ -506,11 +506,11 @@ def test_topic_can_drop_oldest_at_size_limit(start: Start) -> None:
 
     until(dropped, "the oldest are dropped")
     assert metric(node, "sprawl_evicted_messages_total") > 0
-    low = partition(node, "a")["low_offset"]
-    assert low > 0 and read(node, "a", "offset:0").status_code == 410
-    assert offsets(node, "a")[0] == low
+    start_offset = partition(node, "a")["low_offset"]
+    assert start_offset > 0 and read(node, "a", "offset:0").status_code == 410
+    assert offsets(node, "a")[0] == start_offset
     held = partition(node, "a")
-    assert ask(node, "/topics/a")["message_count"] == held["high_offset"] - low
+    assert ask(node, "/topics/a")["message_count"] == held["high_offset"] - start_offset
 
 
 SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "verify-tiering.sh"
@@ -571,9 +571,9 @@ def test_corruption_found_by_read_is_listed_immediately_and_once(start: Start) -
     flip_in_log(node, b"message 3")
     for _ in range(2):
         assert [gap["reason"] for gap in read(node, "a").json()["gaps"]] == ["damaged"]
-        shown = tiers(node)["disk"]
-        assert [(d["partition"], d["from"], d["to"]) for d in shown["damaged"]] == [(0, 3, 4)]
-        assert (shown["damaged_count"], shown["state"]) == (1, "damaged")
+        reported = tiers(node)["disk"]
+        assert [(d["partition"], d["from"], d["to"]) for d in reported["damaged"]] == [(0, 3, 4)]
+        assert (reported["damaged_count"], reported["state"]) == (1, "damaged")
 
 
 @pytest.mark.parametrize("lost", [0, 2, 4])
@@ -585,18 +585,18 @@ def test_corruption_found_at_startup_is_listed_with_offsets(start: Start, lost: 
     assert node.stop() == 0
     flip_in_log(node, b"message %d" % lost)
     node.start()
-    shown = tiers(node)["disk"]
-    assert shown["damaged_count"] == 1
-    (found,) = shown["damaged"]
+    reported = tiers(node)["disk"]
+    assert reported["damaged_count"] == 1
+    (found,) = reported["damaged"]
     assert (found["topic_id"], found["from"], found["to"]) == (topic_id, lost, lost + 1)
 
 
 def test_tier_stats_agree_across_routes(start: Start) -> None:
     node = start()
     put(node, "a")
-    held, shown, of_node = ask(node, "/store"), tiers(node), ask(node, "/v1/node")["storage"]
+    held, reported, of_node = ask(node, "/store"), tiers(node), ask(node, "/v1/node")["storage"]
     for tier in ("memory", "disk"):
-        capacities = {each[tier]["capacity_bytes"] for each in (held, shown, of_node)}
+        capacities = {each[tier]["capacity_bytes"] for each in (held, reported, of_node)}
         assert len(capacities) == 1, tier
         assert (held[tier]["messages"], held[tier]["used_bytes"]) == (0, 0)
 

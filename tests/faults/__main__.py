@@ -22,7 +22,9 @@ def main() -> int:
     checking = commands.add_parser("check", help="check a history")
     checking.add_argument("file", type=Path)
     checking.add_argument(
-        "--allow-damage", action="store_true", help="allow losses that are reported as corruption"
+        "--allow-corruption",
+        action="store_true",
+        help="allow losses that are reported as corruption",
     )
     making = commands.add_parser("good", help="make a history that keeps every guarantee")
     making.add_argument("file", type=Path)
@@ -34,7 +36,7 @@ def main() -> int:
         return 0
     began = time.process_time()
     try:
-        report = check(read_records(given.file), allows_damage=given.allow_damage)
+        report = check(read_records(given.file), allows_corruption=given.allow_corruption)
     except (OSError, ValueError) as error:
         parser.exit(2, f"{error}\n")
     sys.stdout.write("\n".join(report.lines()))

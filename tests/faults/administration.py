@@ -38,7 +38,7 @@ def check_objects(
         if stuck := unexplained(changes + finals, None, _step):
             yield "not-linearizable", where, f"none of these can be next: {stuck}"
         for read in operations:
-            if read.verb == "get" and read.shown is not None and not _was_put(read, changes):
+            if read.verb == "get" and read.observed is not None and not _was_put(read, changes):
                 yield "phantom", where, f"read a value that was never written: {read}"
 
 
@@ -63,7 +63,7 @@ def _is_change(op: Administered) -> bool:
 def _step(state: Content | None, op: Administered) -> list[Content | None]:
     """Return the object's next state, or nothing if the response contradicts the model."""
     after = {"put": _put(state, op), "delete": None, "get": state}[op.verb]
-    is_so = (op.was_there, op.shown) == (state is not None, after)
+    is_so = (op.was_there, op.observed) == (state is not None, after)
     return [after] if is_so or not op.is_answered else []
 
 
@@ -77,7 +77,7 @@ def _put(state: Content | None, op: Administered) -> Content:
 
 def _was_put(read: Administered, changes: Iterable[Administered]) -> bool:
     put = {(op.member, op.value) for op in changes if op.verb == "put" and op.t_inv <= read.t_ret}
-    shown = list(enumerate(read.shown or ()))
+    observed = list(enumerate(read.observed or ()))
     if read.kind == "group":
-        return shown[0] in put
-    return put.union(enumerate(_DEFAULTS)).issuperset(shown)
+        return observed[0] in put
+    return put.union(enumerate(_DEFAULTS)).issuperset(observed)

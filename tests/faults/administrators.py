@@ -141,8 +141,8 @@ class Administrators:
         if not response.is_success:
             assert status in (503, 504), f"{event}: {response.text}"
             return event | {"outcome": outcome_of(status)}
-        shown = None if verb == "delete" else _content(target.kind, response.json())
-        return event | {"outcome": "ok", "was_there": status != 201, "shown": shown}
+        observed = None if verb == "delete" else _content(target.kind, response.json())
+        return event | {"outcome": "ok", "was_there": status != 201, "observed": observed}
 
     def _look_at_table(self, http: httpx.Client) -> None:
         try:

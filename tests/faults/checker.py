@@ -146,25 +146,25 @@ class _Input:
         )
 
 
-def check(records: Iterable[Record], *, allows_damage: bool = False) -> Report:
-    """Check a history. With ``allows_damage``, losses reported as corruption gaps are allowed."""
+def check(records: Iterable[Record], *, allows_corruption: bool = False) -> Report:
+    """Check a history. With ``allows_corruption``, losses reported as corruption gaps are allowed."""
     # The garbage collector would repeatedly scan millions of small objects that have no cycles.
     was_collecting = gc.isenabled()
     gc.disable()
     try:
-        return _check(records, allows_damage)
+        return _check(records, allows_corruption)
     finally:
         if was_collecting:
             gc.enable()
 
 
-def _check(records: Iterable[Record], allows_damage: bool) -> Report:
+def _check(records: Iterable[Record], allows_corruption: bool) -> Report:
     report = Report()
     history = _sort_out(records, report)
     # A process can still acknowledge between the start of a kill and its exit.
     crashes = [f.t for f in history.faults if f.fault in _CRASHES and f.phase == "done"]
     last_crash = max(crashes, default=-1)
-    reasons = _ALLOWED_GAPS | ({"damaged"} if allows_damage else set())
+    reasons = _ALLOWED_GAPS | ({"damaged"} if allows_corruption else set())
     for (topic, number), partition in history.partitions.items():
         one = _Check(f"{topic}/{number}", partition, history, report, last_crash, reasons)
         one.run((topic, number))

@@ -22,7 +22,7 @@ class Node:
         self._draw = harness.draw
         self._http = http
         self._node.start()
-        self.put("lifetime", {"ttl_s": HOUR_S})
+        self.put("ttl", {"ttl_s": HOUR_S})
         self.put("retention", {"retention": {"age_s": HOUR_S}})
 
     def put(self, topic: str, config: dict[str, Any]) -> None:

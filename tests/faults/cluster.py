@@ -341,14 +341,14 @@ class Cluster:
 
     def check_history(
         self,
-        damage: Callable[[], None] | None = None,
+        corrupt: Callable[[], None] | None = None,
         copies: int = 2,
         *,
         kills_leaders: bool = True,
     ) -> Report:
         """Stop the clients, restart the nodes, read everything and check the history.
 
-        ``damage`` modifies files while the nodes are down. Reported corruption gaps are then
+        ``corrupt`` modifies files while the nodes are down. Reported corruption gaps are then
         allowed. Every acknowledged message must be on at least ``copies`` disks. With
         ``kills_leaders``, everything is read again without each leader.
         """
@@ -356,8 +356,8 @@ class Cluster:
         for node in self.nodes:
             node.kill()
         self._audit(copies)
-        if damage is not None:
-            damage()
+        if corrupt is not None:
+            corrupt()
         self.start_all()
         acked = {
             (record.topic, record.partition, record.offset)
@@ -376,7 +376,7 @@ class Cluster:
                 self._final_read(node, acked)
         if self._administrators is not None:
             self._administrators.final_read(self.others(leader)[0].url, _PATIENCE_S)
-        report = check(read_records(self.history.path), allows_damage=damage is not None)
+        report = check(read_records(self.history.path), allows_corruption=corrupt is not None)
         assert self._administrators is None or report.figures[CHANGES], "nothing was changed"
         has_failed_over = len(self._led) > len({slot for slot, _ in self._led})
         if has_failed_over and report.figures[EPOCHS] < 2:

@@ -448,19 +448,19 @@ class DiskFull(Fault[Volume]):
     def take(self, count: int) -> None:
         """Allocate up to ``count`` more bytes, stopping when the filesystem is full."""
         assert self._filler is not None
-        piece = 1 << 20
+        chunk_bytes = 1 << 20
         handle = os.open(self._filler, os.O_WRONLY)
         try:
             end = os.fstat(handle).st_size + count
             while (size := os.fstat(handle).st_size) < end:
                 try:
-                    os.posix_fallocate(handle, size, min(piece, end - size))
+                    os.posix_fallocate(handle, size, min(chunk_bytes, end - size))
                 except OSError as error:
                     if error.errno != errno.ENOSPC:
                         raise
-                    if piece <= _PAGE_BYTES:
+                    if chunk_bytes <= _PAGE_BYTES:
                         return
-                    piece //= 2
+                    chunk_bytes //= 2
         finally:
             os.close(handle)
 
@@ -522,7 +522,7 @@ class StoreBroken(Fault[S3Proxy]):
             self._proxy = None
 
 
-class _Damage(Fault[Path]):
+class _Corruption(Fault[Path]):
     """Base class for corrupting one file. ``stop`` restores it."""
 
     def __init__(self, history: History) -> None:
@@ -579,7 +579,7 @@ class BitFlip(Fault[Path]):
         self._flip()
 
 
-class Truncate(_Damage):
+class Truncate(_Corruption):
     """Truncate a file to ``size`` bytes. A negative size counts from the end."""
 
     def __init__(self, history: History, size: int) -> None:
@@ -591,7 +591,7 @@ class Truncate(_Damage):
         os.truncate(file, size)
 
 
-class ZeroTail(_Damage):
+class ZeroTail(_Corruption):
     """Zeroes the last ``count`` bytes of a file's data."""
 
     def __init__(self, history: History, count: int = _PAGE_BYTES) -> None:
@@ -605,7 +605,7 @@ class ZeroTail(_Damage):
             stream.write(bytes(min(self._count, end)))
 
 
-class Swap(_Damage):
+class Swap(_Corruption):
     """Swap two files, or two pages of one file."""
 
     def __init__(self, history: History, other: Path | None = None) -> None:
@@ -641,7 +641,7 @@ class Swap(_Damage):
         super()._end()
 
 
-class OldCopy(_Damage):
+class OldCopy(_Corruption):
     """Replace a file with its earlier ``copy``."""
 
     def __init__(self, history: History, copy: Path) -> None:

@@ -91,12 +91,12 @@ class Harness:
         self._workloads.append(workload)
         return workload
 
-    def check_history(self, workload: Workload, *, allows_damage: bool = False) -> Report:
+    def check_history(self, workload: Workload, *, allows_corruption: bool = False) -> Report:
         """Stop the clients, restart the node, read everything and check the history."""
         workload.stop()
         self._restart(workload)
         workload.final_read()
-        report = check(read_records(self.history.path), allows_damage=allows_damage)
+        report = check(read_records(self.history.path), allows_corruption=allows_corruption)
         print("\n".join(report.lines()))  # noqa: T201
         return report
 

@@ -208,7 +208,7 @@ class Epochs(msgspec.Struct):
 
 
 class Administered(msgspec.Struct):
-    """A topic or group request. A put sets ``member`` to ``value``; ``shown`` is the response."""
+    """A topic or group request. A put sets ``member`` to ``value``; ``observed`` is the response."""
 
     t_inv: int
     t_ret: int
@@ -219,7 +219,7 @@ class Administered(msgspec.Struct):
     member: int = 0
     value: int = 0
     was_there: bool = False
-    shown: Content | None = None
+    observed: Content | None = None
     final: bool = False
     node: str = ""
 

@@ -194,7 +194,7 @@ class Node:
         for line in sound:
             self._take(line, is_corrupt=is_corrupt)
         for part in chain.from_iterable(self._topics.values()):
-            if is_corrupt and BUG != "damage-unnamed":
+            if is_corrupt and BUG != "corruption-unreported":
                 # The size of the lost tail is unknown, so skip far ahead.
                 part.gaps.append((part.end, part.end + _LOST_TAIL))
                 part.end += _LOST_TAIL
@@ -211,7 +211,7 @@ class Node:
         # A corrupt line may have been the one that created this topic.
         self._make(line["t"], line["p"] + 1)
         part = self._topics[line["t"]][line["p"]]
-        if line["o"] > part.end and is_corrupt and BUG != "damage-unnamed":
+        if line["o"] > part.end and is_corrupt and BUG != "corruption-unreported":
             part.gaps.append((part.end, line["o"]))
         part.records.append(line)
         part.end = line["o"] + 1
@@ -306,27 +306,29 @@ class Node:
             except TimeoutError:
                 break
         self._reads += 1
-        shown = [line for line in part.records[-(limit * 8) :] if first <= line["o"] < part.visible]
+        readable = [
+            line for line in part.records[-(limit * 8) :] if first <= line["o"] < part.visible
+        ]
         if (
             part.records
             and part.records[0]["o"]
             <= first
             < part.records[max(0, len(part.records) - limit * 8)]["o"]
         ):
-            shown = [line for line in part.records if first <= line["o"] < part.visible]
-        is_all = len(shown) <= limit
-        shown = shown[:limit]
-        if BUG == "read-skips" and self._reads % 10 == 0 and len(shown) > 2:
-            del shown[1]
+            readable = [line for line in part.records if first <= line["o"] < part.visible]
+        is_all = len(readable) <= limit
+        readable = readable[:limit]
+        if BUG == "read-skips" and self._reads % 10 == 0 and len(readable) > 2:
+            del readable[1]
         messages = [
             {"id": _message_id(name, number, line["o"]), "offset": line["o"], "attempt": 1}
             | {"headers": {"id": line["i"]}, "payload": line["b"]}
-            for line in shown
+            for line in readable
         ]
         gaps = [
-            {"partition": number, "from": low, "to": high, "reason": "damaged"}
-            for low, high in part.gaps
-            if low >= first
+            {"partition": number, "from": gap_start, "to": gap_end, "reason": "damaged"}
+            for gap_start, gap_end in part.gaps
+            if gap_start >= first
         ]
         return {"messages": messages, "gaps": gaps if is_all else [], "up_to_date": is_all}
 

@@ -29,7 +29,7 @@ MODEL_BUGS: Final[dict[str, tuple[str, str]]] = {
     "read-skips": ("kill", "skipped-poll|lost-middle"),
     "less-than-asked": ("kill", "overstated"),
     "checksum-unchecked": ("flips", "wrong-bytes"),
-    "damage-unnamed": ("flips", "lost-"),
+    "corruption-unreported": ("flips", "lost-"),
     "start-empty": ("harms", "lost-"),
     "full-acknowledged": ("full", "lost-|not in"),
     "stuck-after-full": ("full", "not in"),

@@ -85,7 +85,7 @@ class SavedDirectory:
         with History(self._read) as history:
             Workload(node.port, history, self.workload.plan).final_read()
         found = list(read_events(self._read))
-        report = check(chain(self.records, map(record_of, found)), allows_damage=True)
+        report = check(chain(self.records, map(record_of, found)), allows_corruption=True)
         if report.counts.keys() - WARNINGS:
             return "wrong", report
         is_named = any(gap[2] == "damaged" for e in found for gap in e["gaps"])

@@ -29,8 +29,8 @@ SEEDS = range(5)
 _ROOT = Path(__file__).resolve().parents[2]
 
 
-def check(events: list[Event], *, allows_damage: bool = False) -> Report:
-    return check_records(map(record_of, events), allows_damage=allows_damage)
+def check(events: list[Event], *, allows_corruption: bool = False) -> Report:
+    return check_records(map(record_of, events), allows_corruption=allows_corruption)
 
 
 def acked(events: list[Event]) -> list[Event]:
@@ -353,7 +353,7 @@ def test_a_gap_excuses_only_its_range_and_corruption_only_when_allowed() -> None
     final = final_of(events, lost)
     final["gaps"] = [[lost["offset"], lost["offset"] + 1, "damaged"]]
     assert not check(events).is_good
-    assert check(events, allows_damage=True).is_good
+    assert check(events, allows_corruption=True).is_good
     final["gaps"][0][2] = "retention"
     assert check(events).is_good
 

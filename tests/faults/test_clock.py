@@ -48,9 +48,9 @@ def test_a_clock_years_ahead_across_restarts_removes_nothing(
         for _ in range(per_form(1, 2, 10)):
             node.restart()
             node.wait(lambda: node.clock()["suspect"])
-            assert (node.held("lifetime"), node.held("retention")) == (COUNT, COUNT)
+            assert (node.held("ttl"), node.held("retention")) == (COUNT, COUNT)
     node.wait(lambda: not node.clock()["suspect"])
-    assert (node.held("lifetime"), node.held("retention")) == (COUNT, COUNT)
+    assert (node.held("ttl"), node.held("retention")) == (COUNT, COUNT)
     note_result("T2", "clock 5 years ahead over restarts", harness.seed, {"lost": 0})
 
 

@@ -76,8 +76,8 @@ def harm_files(kept: SavedDirectory) -> None:
             kept.end(fault)
     print("\n".join(f"{name}: {outcome}" for name, outcome in outcomes.items()))  # noqa: T201
     assert not wrong, wrong
-    assert "refused" in outcomes.values(), "no damage was noticed"
-    assert kept.outcome()[0] == "whole", "undamaged it must start"
+    assert "refused" in outcomes.values(), "no corruption was detected"
+    assert kept.outcome()[0] == "whole", "the intact copy must start"
 
 
 @pytest.mark.B1

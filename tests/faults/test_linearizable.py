@@ -66,32 +66,34 @@ def test_the_search_reports_the_blocking_operations() -> None:
 
 
 def put(
-    t_inv: int, t_ret: int, value: int, shown: Content | None = None, outcome: Outcome = "ok"
+    t_inv: int, t_ret: int, value: int, observed: Content | None = None, outcome: Outcome = "ok"
 ) -> Administered:
     """Build a group put. The first generation means that the put created the group."""
-    was_there = shown is not None and shown[1] > 1
-    return Administered(t_inv, t_ret, "group", "g", "put", outcome, 0, value, was_there, shown)
+    was_there = observed is not None and observed[1] > 1
+    return Administered(t_inv, t_ret, "group", "g", "put", outcome, 0, value, was_there, observed)
 
 
 def delete(t_inv: int, t_ret: int, *, was_there: bool = True) -> Administered:
     return Administered(t_inv, t_ret, "group", "g", "delete", "ok", was_there=was_there)
 
 
-def get(t: int, shown: Content | None, *, final: bool = False) -> Administered:
-    there = shown is not None
-    return Administered(t, t + 1, "group", "g", "get", "ok", 0, 0, there, shown, final)
+def get(t: int, observed: Content | None, *, final: bool = False) -> Administered:
+    there = observed is not None
+    return Administered(t, t + 1, "group", "g", "get", "ok", 0, 0, there, observed, final)
 
 
-def last(shown: Content | None) -> Administered:
-    return get(100, shown, final=True)
+def last(observed: Content | None) -> Administered:
+    return get(100, observed, final=True)
 
 
 def topic(first: int) -> list[Record]:
     """Create a topic with ``ttl_s`` 7, then set ``dedup_window_s`` 8 and see a TTL of ``first``."""
     return [
-        Administered(0, 1, "topic", "t", "put", "ok", 0, 7, shown=(7, 600)),
-        Administered(2, 3, "topic", "t", "put", "ok", 1, 8, was_there=True, shown=(first, 8)),
-        Administered(4, 5, "topic", "t", "get", "ok", was_there=True, shown=(first, 8), final=True),
+        Administered(0, 1, "topic", "t", "put", "ok", 0, 7, observed=(7, 600)),
+        Administered(2, 3, "topic", "t", "put", "ok", 1, 8, was_there=True, observed=(first, 8)),
+        Administered(
+            4, 5, "topic", "t", "get", "ok", was_there=True, observed=(first, 8), final=True
+        ),
     ]
 
 

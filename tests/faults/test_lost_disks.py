@@ -69,18 +69,18 @@ def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
     cluster.wait_until(lambda: all(tier(node, "memory")["messages"] == 0 for node in cluster.nodes))
     sent = [one for one in read_records(cluster.history.path) if isinstance(one, Publish)]
     acked = [publish for publish in sent if publish.outcome == "ok"]
-    damaged = cluster.draw.sample(acked, 2 * count)
+    corrupted = cluster.draw.sample(acked, 2 * count)
 
-    def damage() -> None:
+    def corrupt() -> None:
         for node in cluster.nodes:
-            flip(cluster, node, damaged[:count])
+            flip(cluster, node, corrupted[:count])
         for node in cluster.draw.sample(cluster.nodes, 2):
-            flip(cluster, node, damaged[count:])
+            flip(cluster, node, corrupted[count:])
 
     # While a replica is down, a corrupt message is unavailable instead of a gap.
-    report = cluster.check_history(damage, kills_leaders=False)
+    report = cluster.check_history(corrupt, kills_leaders=False)
     assert report.is_good, report.lines()
-    places = {(publish.topic, publish.partition, publish.offset) for publish in damaged[:count]}
+    places = {(publish.topic, publish.partition, publish.offset) for publish in corrupted[:count]}
     for gap in gaps_read(cluster):
         # A batch has the messages of a few clients.
         assert places.intersection(gap), f"{gap[0]} has an intact copy"
@@ -95,7 +95,7 @@ def test_corruption_on_all_replicas_is_reported_and_the_rest_is_served(
     }
     assert len(listed) >= count
     title = "the same bits flipped on three nodes, and others on two"
-    cluster.note("B3", title, report, damaged_on_three=count, damaged_on_two=count, named=named)
+    cluster.note("B3", title, report, corrupt_on_three=count, corrupt_on_two=count, named=named)
 
 
 def gaps_read(cluster: Cluster) -> Iterator[list[tuple[str, int, int]]]:

@@ -331,9 +331,9 @@ def test_a_bit_flip_in_an_object_never_returns_a_wrong_message(harness: CloudHar
         harness.move(workload)
     harness.move_all(workload)
     flipped = harness.flip()
-    report = harness.check_history(workload, allows_damage=True)
+    report = harness.check_history(workload, allows_corruption=True)
     assert report.is_good, report.lines()
-    damaged = harness.tier()["damaged_count"]
-    assert damaged, "corruption must be reported to readers and the operator"
-    figures = {"objects": flipped, "ranges_named": damaged, "wrong": 0}
+    corrupt_count = harness.tier()["damaged_count"]
+    assert corrupt_count, "corruption must be reported to readers and the operator"
+    figures = {"objects": flipped, "ranges_named": corrupt_count, "wrong": 0}
     note_result("M5", "a flipped bit in every object", harness.seed, figures)

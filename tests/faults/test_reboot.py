@@ -39,7 +39,7 @@ def test_a_monotonic_clock_reset_removes_nothing(harness: Harness) -> None:
                 fault = Reboot(harness.history, ahead_s)
                 with fault.active(harness.node):
                     harness.node.start()
-                assert (node.held("lifetime"), node.held("retention")) == (_COUNT, _COUNT)
+                assert (node.held("ttl"), node.held("retention")) == (_COUNT, _COUNT)
                 assert not node.clock()["suspect"], node.clock()
         workload.wait_for(200)
     report = harness.check_history(workload)

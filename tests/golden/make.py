@@ -141,8 +141,8 @@ def disk_document() -> dict[str, object]:
     run = log[left[0].lsn - first :][: sum(one.length for one in left)]
     thin = disk.thin(first, first + len(log), [(left[0].lsn, run)])
     state = disk.shed_state(first, [9, 4095], len(log) - len(run))
-    lifetimes = [(-(1 << 63), 0), (1_700_000_000_123_456_789, 60), (1_700_000_001_000_000_000, 9)]
-    topics = [bucket.topic_record("orders", 9, lifetimes=lifetimes).hex()]
+    ttl_history = [(-(1 << 63), 0), (1_700_000_000_123_456_789, 60), (1_700_000_001_000_000_000, 9)]
+    topics = [bucket.topic_record("orders", 9, ttl_history=ttl_history).hex()]
     return {
         "source": source,
         "log": values,

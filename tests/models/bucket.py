@@ -17,17 +17,17 @@ def topic_record(
     name: str,
     ttl_s: int = 0,
     deleted_ns: int = 0,
-    lifetimes: Sequence[tuple[int, int]] = (),
+    ttl_history: Sequence[tuple[int, int]] = (),
 ) -> bytes:
     """Encode a ``$sys.topics`` record, with defaults for the remaining settings.
 
-    ``lifetimes`` lists (first append time, TTL seconds).
+    ``ttl_history`` lists (first append time, TTL seconds).
     """
     return (
         struct.pack("<BBBBII", 2, 0, 0, 0, 1, 3)
         + struct.pack("<6Qqq", ttl_s, 0, 0, 0, 600, 1 << 20, 5, deleted_ns)
-        + struct.pack("<H", len(lifetimes))
-        + b"".join(struct.pack("<qQ", *lifetime) for lifetime in lifetimes)
+        + struct.pack("<H", len(ttl_history))
+        + b"".join(struct.pack("<qQ", *entry) for entry in ttl_history)
         + name.encode()
     )
 

@@ -23,7 +23,7 @@ NONE = 0xFFFFFF
 PARTITION = struct.Struct("<QQqIIIHH")
 SLOT = struct.Struct("<QIIHHI")
 HEADER = struct.Struct("<QQQQqqIIIIIIII")
-LIFETIME = struct.Struct("<QQqqIIHHI")
+TTL_RUN = struct.Struct("<QQqqIIHHI")
 KEY = struct.Struct("<16sQQqQHHI")
 PRODUCER = struct.Struct("<qQQqIiIhH")
 PRODUCER_BATCHES = 5
@@ -172,7 +172,7 @@ def numbered(log: list[Stored]) -> list[tuple[Stored, int, int, int]]:
     return sorted(kept, key=lambda one: one[0].lsn)
 
 
-def lifetimes(item: Stored) -> list[tuple[int, int, int]]:
+def ttl_runs(item: Stored) -> list[tuple[int, int, int]]:
     """Return runs of equal TTL as (first offset, count, record TTL or 0)."""
     out: list[tuple[int, int, int]] = []
     if item.envelope.kind not in STATES and item.envelope.expiry_ns:
@@ -270,10 +270,10 @@ def build(first: int, log: bytes) -> list[tuple[bytes, bytes]]:
         add(3, struct.pack(">H", number), _value(3, len(some), b"".join(some)))
     for number, value in enumerate(_snapshots(states(items))):
         add(4, struct.pack(">H", number), value)
-    runs = [(item.envelope, *run) for item in by_partition for run in lifetimes(item)]
-    for some in _split(runs, (VALUE_BYTES_MAX - HEAD) // LIFETIME.size):
+    runs = [(item.envelope, *run) for item in by_partition for run in ttl_runs(item)]
+    for some in _split(runs, (VALUE_BYTES_MAX - HEAD) // TTL_RUN.size):
         body = b"".join(
-            LIFETIME.pack(
+            TTL_RUN.pack(
                 e.topic_id, offset, e.append_ns, e.expiry_ns, count, ttl_s, e.partition, 0, 0
             )
             for e, offset, count, ttl_s in some

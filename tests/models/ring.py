@@ -35,7 +35,7 @@ class PlainRing:
         self.chunk_bytes = chunk_bytes
         self.chunks = [PlainChunk(chunk_bytes)]
         self.ends: dict[str, int] = {}
-        self.lows: dict[str, int] = {}
+        self.start_offsets: dict[str, int] = {}
 
     @property
     def allocated(self) -> int:
@@ -56,7 +56,7 @@ class PlainRing:
         self.chunks[-1].batches.append(PlainBatch(partition, base, count, size, append_ns))
         self.ends[partition] = base + count
         for batch in dropped:
-            self.lows[batch.partition] = batch.base + batch.count
+            self.start_offsets[batch.partition] = batch.base + batch.count
         return base, dropped
 
     def _let_go(self, size: int) -> list[PlainBatch]:
@@ -89,6 +89,6 @@ class PlainRing:
         since = (b.base for b in held if b.append_ns >= append_ns)
         return next(since, self.ends.get(partition, 0))
 
-    def low(self, partition: str) -> int:
+    def start_offset(self, partition: str) -> int:
         """First offset that may still be read."""
-        return self.lows.get(partition, 0)
+        return self.start_offsets.get(partition, 0)

@@ -226,10 +226,10 @@ def test_incomplete_bodies_share_one_budget(node: RunningNode, kind: str) -> Non
         wires = [stack.enter_context(Wire(node.port)) for _ in range(clients)]
         for wire in wires:
             wire.send(b"POST /v1/topics/bodies/messages HTTP/1.1\r\nHost: node\r\n" + fields)
-        piece = b"y" * MIB
+        chunk = b"y" * MIB
         for _ in range(body_bytes // MIB):
             for wire in wires:
-                wire.send(piece)
+                wire.send(chunk)
         settle(node)
         # A growing body may briefly need twice its size during reallocation.
         assert node.rss_bytes - before < (2 * 64 + 16) * MIB
@@ -246,8 +246,8 @@ def _was_rejected(wire: Wire) -> bool:
     wire.socket.settimeout(0.2)
     received = bytearray()
     try:
-        while piece := wire.socket.recv(65536):
-            received += piece
+        while chunk := wire.socket.recv(65536):
+            received += chunk
     except TimeoutError:
         return False
     except ConnectionResetError:

@@ -199,20 +199,20 @@ def grows_at_most(node: RunningNode, before: int, bytes_max: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("piece", "count"),
+    ("chunk", "count"),
     [
         pytest.param(b"X-%d: " + b"a" * 1000 + b"\r\n", 10 * 1024, id="10 MiB"),
         pytest.param(b"X-%d: a\r\n", 100_000, id="100,000"),
     ],
 )
 def test_header_flood_returns_431_with_bounded_memory(
-    node: RunningNode, piece: bytes, count: int
+    node: RunningNode, chunk: bytes, count: int
 ) -> None:
     before = node.rss_bytes
     with Wire(node.port) as wire:
         wire.send(b"GET /health HTTP/1.1\r\nHost: node\r\n")
         for first in range(0, count, 100):
-            if not wire.send(b"".join(piece % n for n in range(first, first + 100))):
+            if not wire.send(b"".join(chunk % n for n in range(first, first + 100))):
                 break
         response = wire.answer()
         assert response is None or response.status == 431
@@ -250,9 +250,9 @@ def test_ten_thousand_pipelined_responses_keep_order(node: RunningNode) -> None:
             if writable:
                 sent += wire.socket.send(data[sent : sent + 65536])
             if readable:
-                piece = wire.socket.recv(1 << 20)
-                assert piece, "the node closed a connection with valid requests"
-                received += piece
+                chunk = wire.socket.recv(1 << 20)
+                assert chunk, "the node closed a connection with valid requests"
+                received += chunk
     statuses = [int(s) for s in re.findall(rb"HTTP/1.1 (\d+) ", received)]
     assert statuses == [(201, 200, 404, 400)[n % 4] for n in range(count)]
     offsets = [
@@ -325,9 +325,9 @@ def test_request_timeout_returns_408_and_closes(node: RunningNode) -> None:
             healthy.append(time.monotonic() - before)
             readable, _, _ = select.select([*waiting], [], [], 0.5)
             for each in readable:
-                piece = each.recv(65536)
-                received[waiting[each]] += piece
-                if not piece:
+                chunk = each.recv(65536)
+                received[waiting[each]] += chunk
+                if not chunk:
                     del waiting[each]
         assert not waiting, f"still open after 60 s: {sorted(waiting.values())}"
         response = trickle.answer()

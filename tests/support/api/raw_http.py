@@ -17,9 +17,9 @@ def request(method: str, target: str, body: bytes = b"", **headers: str) -> byte
     return "\r\n".join([*lines, "", ""]).encode() + body
 
 
-def chunked(*pieces: bytes) -> bytes:
+def chunked(*chunks: bytes) -> bytes:
     """Encode a chunked body, including the terminating chunk."""
-    return b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in pieces) + b"0\r\n\r\n"
+    return b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in chunks) + b"0\r\n\r\n"
 
 
 def json_of(response: Answer) -> Any:

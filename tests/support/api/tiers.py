@@ -123,10 +123,10 @@ def flip_in_indexes(node: NodeProcess, section: int) -> None:
     with lmdb.open(path, max_dbs=3, map_size=64 << 30, create=False) as environment:
         index = environment.open_db(b"index", create=False)
         with environment.begin(write=True) as txn:
-            pieces = [(k, v) for k, v in txn.cursor(index) if k[8] == section]
-            for key, value in pieces:
+            fragments = [(k, v) for k, v in txn.cursor(index) if k[8] == section]
+            for key, value in fragments:
                 txn.put(key, value[:-1] + bytes([value[-1] ^ 1]), db=index)
-    assert pieces
+    assert fragments
 
 
 def flip_in_log(node: NodeProcess, text: bytes) -> None:

@@ -64,7 +64,7 @@ class FlakyServer:
         self.asked: list[Request] = []
         self.script: deque[Response | str | None] = deque()
         self.queue = FlakyQueue(TOPIC_ID_TEXT)
-        self.low = 0
+        self.start_offset = 0
         # Lost ranges as (partition, start offset, exclusive end offset, reason), reported by the
         # pages that cross them. Offsets must be even because each batch holds two records.
         self.gaps: list[tuple[int, int, int, str]] = []
@@ -233,8 +233,8 @@ class FlakyServer:
         numbers = range(self.partitions[topic]) if wanted is None else [int(wanted)]
         logs = {n: self.logs.setdefault((topic, n), []) for n in numbers}
         starts = self._starts(request.query["from"], logs)
-        if min(starts.values()) < self.low:
-            cursor = _cursor({n: max(start, self.low) for n, start in starts.items()})
+        if min(starts.values()) < self.start_offset:
+            cursor = _cursor({n: max(start, self.start_offset) for n, start in starts.items()})
             return problem(410, "offset_expired", cursor=cursor)
         deadline = float(request.query.get("wait", "0"))
         while deadline and all(starts[n] >= len(log) for n, log in logs.items()):
@@ -252,7 +252,7 @@ class FlakyServer:
             return dict.fromkeys(logs, int(from_[7:]))
         if from_ == "latest":
             return {n: len(log) for n, log in logs.items()}
-        return dict.fromkeys(logs, self.low)
+        return dict.fromkeys(logs, self.start_offset)
 
 
 def _json(value: object) -> bytes:

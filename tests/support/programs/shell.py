@@ -107,7 +107,7 @@ class Running:
     def stderr(self) -> str:
         return self._files[1].read_text()
 
-    def shown(self) -> str:
+    def output(self) -> str:
         """Return stdout and stderr so far."""
         return self.stdout + self.stderr
 
@@ -115,15 +115,15 @@ class Running:
     def has_ended(self) -> bool:
         return self._process.poll() is not None
 
-    def until_shown(self, text: str) -> str:
+    def until_output(self, text: str) -> str:
         """Wait for the text to appear and return the output so far."""
-        return self.until(lambda: self.shown() if text in self.shown() else None, repr(text))
+        return self.until(lambda: self.output() if text in self.output() else None, repr(text))
 
     def until(self, found: Callable[[], T | None], what: str) -> T:
         """Return the first truthy result of ``found``. Fail on process exit or timeout."""
 
         def describe() -> str:
-            return f"{self.command}: expected {what}, but the output was: {self.shown()}"
+            return f"{self.command}: expected {what}, but the output was: {self.output()}"
 
         def attempt() -> T | None:
             had_ended = self.has_ended
@@ -138,9 +138,9 @@ class Running:
         try:
             status = self._process.wait(seconds)
         except subprocess.TimeoutExpired:
-            shown = self.shown()
+            output = self.output()
             self.close()
-            pytest.fail(f"{self.command} is still running after {seconds} s: {shown}")
+            pytest.fail(f"{self.command} is still running after {seconds} s: {output}")
         return Result(status, self.stdout, self.stderr)
 
     def interrupted(self) -> Result:
@@ -167,7 +167,7 @@ class Terminal(Running):
         self._is_closed = False
         super().__init__(f"{command} >{os.ttyname(self._writer)} 2>&1", workspace, environment)
 
-    def shown(self) -> str:
+    def output(self) -> str:
         """Return the output so far with normalized line endings."""
         with contextlib.suppress(BlockingIOError):
             self._read += os.read(self._reader, 65_536)

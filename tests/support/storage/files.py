@@ -20,7 +20,7 @@ Ranges = list[tuple[int, int]]
 """Offsets ``[first, end)``, ascending."""
 
 _PAGE_BYTES: Final = 4_096
-_PIECE: Final = struct.Struct("<IIQ")
+_FRAGMENT: Final = struct.Struct("<IIQ")
 _RECORD: Final = struct.Struct("<QQQII")
 _LOG_BYTES: Final = 1
 _THIN: Final = 3
@@ -48,7 +48,7 @@ def held_offsets(log: Path) -> dict[tuple[int, int], Ranges]:
     """Return the offsets of complete entries by partition, except those of dropped slots."""
     held: dict[tuple[int, int], Ranges] = defaultdict(list)
     rest, end_lsn, floors = b"", -1, _floors(log)
-    for lsn, first, data in _pieces(log):
+    for lsn, first, data in _fragments(log):
         # After a gap, a fragment may start in the middle of an entry.
         entries = rest + data if lsn == end_lsn else data[first:]
         end_lsn = lsn + len(data)
@@ -90,7 +90,7 @@ def _take(
     return data[at:]
 
 
-def _pieces(log: Path) -> Iterator[tuple[int, int, bytes]]:
+def _fragments(log: Path) -> Iterator[tuple[int, int, bytes]]:
     """Yield (position, first entry offset, bytes) from the store and then the journal."""
     end_lsn = 0
     with (
@@ -98,11 +98,11 @@ def _pieces(log: Path) -> Iterator[tuple[int, int, bytes]]:
         store.begin(db=store.open_db(b"log", create=False)) as txn,
     ):
         for _, value in txn.cursor():
-            kind, length, lsn = _PIECE.unpack_from(value)
+            kind, length, lsn = _FRAGMENT.unpack_from(value)
             end_lsn = lsn + length
             if kind & 0xFF == _LOG_BYTES:
                 # Points past the end if no entry starts in this fragment.
-                yield lsn, kind >> 8, value[_PIECE.size : _PIECE.size + length]
+                yield lsn, kind >> 8, value[_FRAGMENT.size : _FRAGMENT.size + length]
             elif kind & 0xFF == _THIN:
                 yield from ((begin, 0, run) for begin, run in disk.thin_runs(value))
     for lsn, data in _journal((log / "journal").read_bytes()):

@@ -73,7 +73,7 @@ async def test_a_following_read_reconnects_and_misses_nothing(
 async def test_a_gap_is_an_error_and_never_a_silent_skip(node: FlakyServer, client: Client) -> None:
     node.partitions["t"] = 1
     node.append("t", *VALUES)
-    node.low = 10
+    node.start_offset = 10
     with pytest.raises(errors.Expired):
         await anext(client.read("t", from_="offset:0"))
     reader = client.read("t", from_="offset:0", on_gap="skip", follow=False)

@@ -33,10 +33,10 @@ def test_the_snapshot_overrides_only_the_uploads_it_covers(tmp_path, has_later_u
 
 
 def test_the_newest_topic_keeps_a_reused_name():
-    old, new = topic_record("a", lifetimes=[(1, 60)]), topic_record("a")
+    old, new = topic_record("a", ttl_history=[(1, 60)]), topic_record("a")
     topics = merge_topics([{key(9): old}, {key(8): new}], now_ns=77)
     assert topics[key(8)].record == new
-    assert topics[key(9)].record == topic_record("a", deleted_ns=77, lifetimes=[(1, 60)])
+    assert topics[key(9)].record == topic_record("a", deleted_ns=77, ttl_history=[(1, 60)])
 
 
 @pytest.mark.parametrize("version", [1, 3])

@@ -186,7 +186,7 @@ def test_memory_tier_matches_ring_model(
             info = native.topic_get(name)
             assert info is not None
             part = info["partitions"][0]
-            assert (part["low_offset"], part["high_offset"]) == (ring.low(name), end)
+            assert (part["low_offset"], part["high_offset"]) == (ring.start_offset(name), end)
             assert part["bytes"] == sum(held.size for held in ring.batches(name))
     for name, end in ring.ends.items():
         for back_s in (0, 3, 50):
@@ -197,13 +197,13 @@ def test_memory_tier_matches_ring_model(
             offsets = [message["offset"] for message in body["messages"]]
             first = ring.first_since(name, since)
             assert (status, offsets) == (200, [first] if first < end else [])
-        for offset in (ring.low(name) - 1, ring.low(name), end - 1):
+        for offset in (ring.start_offset(name) - 1, ring.start_offset(name), end - 1):
             held = ring.find(name, offset)
             reply = connection.receive(get(name, f"from=offset:{max(offset, 0)}"), now_ns)
             assert isinstance(reply, bytes)
             ((status, _),) = parse_responses(reply)
             if offset >= 0:
-                expired = held is None and offset < ring.low(name)
+                expired = held is None and offset < ring.start_offset(name)
                 assert status == (410 if expired else 200)
 
 
