@@ -52,7 +52,7 @@ def _grow(case, nodes, folder, release, count):
     for number in range(len(nodes.all), count):
         node = make_node(nodes, f"n{number}", *nodes.all[:1], **case.settings(folder))
         # The release's own test program compacts recent messages, and can crash while it does.
-        node.root, node.program = release, "compacting"
+        node.root, node.program = release, "release-compacting"
         node.spawn()
     if count > 1:
         until_settled(nodes.all)

@@ -2,7 +2,7 @@
 
 ``start`` waits for readiness or raises with the node's output. ``close`` leaves no process behind,
 and only the process started here is ever signalled. ``program`` selects the product or a test
-variant, and ``planted`` injects a bug from ``planted.py``.
+variant, and ``planted`` injects a bug from ``tests/faults/planted.py``.
 """
 
 import os
@@ -182,6 +182,8 @@ _PROGRAMS: Final = {
     "half-recorded": ["-m", "tests.support.nodes.variants.half_recorded"],
     # Write and open the frozen data in tests/compat.
     "release": [str(_ROOT / "tests/compat/release_node.py")],
+    # The "compacting" variant under the name that it has in the source tree of 0.2.0.
+    "release-compacting": ["-m", "tests.cluster.compacting_node"],
     "isolated": ["-m", "tests.compat.isolated_node"],
     "planted": ["-m", "tests.faults.planted_node"],
     "model": ["-m", "tests.faults.model_node"],
