@@ -1,1 +1,9 @@
-"""Create, verify and restore backups. This code runs in ``sprawlctl``; see docs/backup.md."""
+"""Create, verify and restore backups. ``protocol`` lists the steps; start there.
+
+In the node: ``server`` handles the endpoint, ``leader`` runs a slot leader's session, and
+``slot_export`` reads its slots.
+
+In ``sprawlctl``: ``create`` runs a backup. It uses ``client`` to call the node, ``download`` to
+collect the slots, and ``merged_log`` to store them. ``archive`` defines the files of a backup, and
+``restore`` turns them into a node's log.
+"""

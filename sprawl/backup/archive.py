@@ -16,10 +16,10 @@ import msgspec
 from msgspec import Struct, structs
 
 from sprawl.backup.progress import Progress
+from sprawl.backup.protocol import Origin
 from sprawl.cloud.store.layout import object_name
 from sprawl.errors import InvalidRequest, ObjectDamaged
 from sprawl.limits import MIB
-from sprawl.log.backup.protocol import Origin
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.log_store import DATA_NAME, FOLDER_NAME
 from sprawl.portable import fsync

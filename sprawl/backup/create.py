@@ -1,49 +1,58 @@
 """Create a self-contained backup from a running node.
 
-A single node's log is copied, and a cluster's is assembled from its slot leaders. The cloud objects
-that the result refers to are then downloaded.
+Its log is assembled from the slot leaders. The cloud objects that the log refers to are then
+downloaded.
 """
 
 import time
-from collections.abc import Iterator
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
 from sprawl.backup import archive
 from sprawl.backup.archive import LOG_FILE, OBJECTS_PREFIX, Manifest
-from sprawl.backup.cluster import ClusterCopy
+from sprawl.backup.client import BackupClient
+from sprawl.backup.download import SlotDownload
 from sprawl.backup.progress import Progress
-from sprawl.backup.session import BackupSession
+from sprawl.backup.protocol import Started
 from sprawl.clock import Clock, rfc3339
 from sprawl.cloud.store.layout import build_name, locate_objects, object_name, segment_name
-from sprawl.errors import LogDamaged, NotFound, SprawlError, Unavailable
-from sprawl.log.backup.protocol import Started
+from sprawl.errors import LogDamaged, NotFound, Unavailable
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.recovery.scan import corrupt_bytes, find_log, unapplied_manifest_states
-from sprawl.log.recovery.staged_log import LogCopy, install_copy
 from sprawl.log.store.boot_records import Starts, start_state
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
-from sprawl.log.store.log_store import Database, LogStore
+from sprawl.log.store.log_store import LogStore
 
 _ATTEMPTS: Final = 5
 _RETRY_DELAY_S: Final = 2
 # The start number recorded in the copy. A restore replaces it.
 _START: Final = 1
 
+CopyRawLog = Callable[[BackupClient, Started, LogStore, Progress], int]
+"""Fills an empty store from a node that names no leaders, and returns the end of its log."""
+
 
 def create_backup(
-    url: str, path: Path, progress: Progress, clock: Clock, *, skip_damaged: bool
+    url: str,
+    path: Path,
+    progress: Progress,
+    clock: Clock,
+    *,
+    skip_damaged: bool,
+    copy_raw_log: CopyRawLog,
 ) -> Manifest:
     """Back up the node at ``url`` into the empty or absent directory ``path``.
 
-    Start over if the node is unavailable or cannot keep the snapshot. Raise LogDamaged for corrupt
+    Start over if the node is unavailable or its log changes too much. Raise LogDamaged for corrupt
     source data unless ``skip_damaged`` is set. A failed backup leaves no files.
     """
 
     def attempt() -> Manifest:
         with archive.staging_directory(path) as staging:
-            manifest = _Backup(url, staging, progress, clock, skip_damaged=skip_damaged).run()
+            manifest = _Backup(url, staging, progress, clock, skip_damaged=skip_damaged).run(
+                copy_raw_log
+            )
             archive.commit(staging, manifest)
             return manifest
 
@@ -62,7 +71,7 @@ class _Backup:
     def __init__(
         self, url: str, folder: Path, progress: Progress, clock: Clock, *, skip_damaged: bool
     ) -> None:
-        self._session = BackupSession(url)
+        self._client = BackupClient(url)
         self._folder = folder
         self._progress = progress
         self._clock = clock
@@ -70,18 +79,19 @@ class _Backup:
         self._skipped: list[str] = []
         self._url = url
 
-    def run(self) -> Manifest:
-        try:
-            started = self._session.begin()
-            self._progress.start("Copying the log", started.estimated_bytes)
+    def run(self, copy_raw_log: CopyRawLog) -> Manifest:
+        started = self._client.begin()
+        self._progress.start("Copying the log", started.estimated_bytes)
+        with LogStore(self._folder, disk_bytes_max=0, is_new=True, clock=self._clock) as store:
             if started.leaders:
-                self._copy_cluster(started.leaders)
+                leaders = [BackupClient(self._url, node_id) for node_id in started.leaders]
+                download = SlotDownload(leaders, store, self._progress, self._report_corruption)
+                end_lsn = download.run(started.estimated_bytes)
             else:
-                self._copy_log(started)
-        except BaseException:
-            with suppress(SprawlError):
-                self._session.abort()
-            raise
+                end_lsn = copy_raw_log(self._client, started, store, self._progress)
+            make_journal(store.path / JOURNAL_NAME, _START)
+            store.state_put(start_state(_START, end_lsn))
+        self._progress.start("Checking the log")
         with LogStore(self._folder, disk_bytes_max=0, is_new=False, clock=self._clock) as store:
             log = find_log(store, Starts(_START + 1, _START, was_clean=True))
             catalogue = Catalogue(store)
@@ -111,30 +121,6 @@ class _Backup:
             skipped=self._skipped,
         )
 
-    def _copy_cluster(self, leaders: list[str]) -> None:
-        sessions = [BackupSession(self._url, node_id) for node_id in leaders]
-        with LogStore(self._folder, disk_bytes_max=0, is_new=True, clock=self._clock) as store:
-            end_lsn = ClusterCopy(sessions, store, self._progress, self._report_corruption).run()
-            make_journal(store.path / JOURNAL_NAME, _START)
-            store.state_put(start_state(_START, end_lsn))
-
-    def _copy_log(self, started: Started) -> None:
-        with closing(LogCopy(self._folder, _START, self._clock)) as copy:
-            self._copy_database(copy, "state")
-            end_lsn = self._session.seal()
-            self._copy_database(copy, "index")
-            self._copy_database(copy, "log")
-            self._copy_database(copy, "state")
-            clock_state = self._session.end()
-            self._progress.start("Checking the log")
-            copy.finish(started.subscriptions_lsn, end_lsn, clock_state)
-        install_copy(self._folder)
-
-    def _copy_database(self, copy: LogCopy, database: Database) -> None:
-        for page in self._session.entries(database):
-            copy.put(database, page)
-            self._progress.advance(sum(len(value) for _, value in page))
-
     def _copy_objects(self, segments: dict[str, archive.Digest], open_build: str) -> list[str]:
         """Download cloud segments and their metadata, and return their paths within the backup.
 
@@ -147,7 +133,7 @@ class _Backup:
         wanted = {*map(segment_name, segments), *map(build_name, segments)}
         files = []
         # Compaction may have moved segments to the trash since the log was copied.
-        for key, source in locate_objects(self._session.object_keys()).items():
+        for key, source in locate_objects(self._client.object_keys()).items():
             name = object_name(key)
             if name in wanted or (key == source and name.startswith(tuple(open_build.split()))):
                 files.append(OBJECTS_PREFIX + key)
@@ -155,7 +141,7 @@ class _Backup:
         return files
 
     def _download(self, key: str) -> Iterator[bytes]:
-        for chunk in self._session.read_object(key):
+        for chunk in self._client.read_object(key):
             self._progress.advance(len(chunk))
             yield chunk
 

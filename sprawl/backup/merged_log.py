@@ -8,13 +8,15 @@ import xxhash
 
 from sprawl._native import build_window, cut_log
 from sprawl.errors import LogDamaged
-from sprawl.limits import SLOTS_COUNT, WINDOW_BYTES
+from sprawl.limits import MIB, SLOTS_COUNT, WINDOW_BYTES
 from sprawl.log.index.checkpoint import DEDUP_STATE, sequence_states, subscriptions_state
 from sprawl.log.index.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
 from sprawl.log.store.log_store import CUT_STATE, FORMAT, LogStore, counter
 
 # The positions below this one number the key indexes of the leaders' windows.
 _FIRST_LSN: Final = 1 << 32
+# Retention deletes whole windows, so even a small log needs several.
+_WINDOWS_COUNT_MIN: Final = 16
 _WINDOW: Final = struct.Struct(">Qq")
 _U64: Final = struct.Struct("<Q")
 # An envelope's slot, sequence and append time (docs/design/formats.md).
@@ -28,16 +30,21 @@ def append_time(entry: bytes) -> int:
 
 
 class MergedLog:
-    """Fills an empty store. ``covers`` has the upload watermarks; older entries are skipped.
+    """Fills an empty store. Entries up to their slot's upload watermark are skipped.
 
     Entries are renumbered, because those of internal topics are replaced by state records. No slot
     starts at sequence 0, so a new replica gets a snapshot, which includes those records.
     """
 
-    def __init__(self, store: LogStore, covers: Mapping[int, int]) -> None:
+    def __init__(
+        self, store: LogStore, watermarks: Mapping[int, int], estimated_bytes: int
+    ) -> None:
+        self._window_bytes: Final = min(
+            WINDOW_BYTES, max(MIB, estimated_bytes // _WINDOWS_COUNT_MIN)
+        )
         self._store: Final = store
-        self._covers: Final = covers
-        self._lasts: Final = [covers.get(slot, 0) for slot in range(SLOTS_COUNT)]
+        self._watermarks: Final = watermarks
+        self._lasts: Final = [watermarks.get(slot, 0) for slot in range(SLOTS_COUNT)]
         self._windows: Final[dict[tuple[str, bytes, int], int]] = {}
         self._pending = bytearray()
         self._end_lsn = _FIRST_LSN
@@ -65,14 +72,14 @@ class MergedLog:
         slot, sequence, _ = _ENVELOPE.unpack_from(entry)
         if _checksum(entry) != _U64.unpack_from(entry, _CHECKSUM_AT)[0]:
             raise LogDamaged(f"entry {sequence} of slot {slot} was corrupted in transit")
-        if sequence <= self._covers.get(slot, -1):
+        if sequence <= self._watermarks.get(slot, -1):
             return
         self._lasts[slot] += 1
         renumbered = bytearray(entry)
         _U64.pack_into(renumbered, _SEQUENCE_AT, self._lasts[slot])
         _U64.pack_into(renumbered, _CHECKSUM_AT, _checksum(renumbered))
         self._pending += renumbered
-        if len(self._pending) >= WINDOW_BYTES:
+        if len(self._pending) >= self._window_bytes:
             self._seal()
 
     def finish(self) -> int:

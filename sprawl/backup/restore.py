@@ -1,20 +1,15 @@
-"""Turn a backup into the data directory of a new cluster's first node.
+"""Turn a backup into the log and the cloud objects of a new cluster's first node.
 
 The new cluster gets its own id and therefore its own prefix in the bucket. It shares no files or
-objects with the source cluster, which may still be running. A node refuses to start from a restore
-that was killed, because ``node.json`` is written first and the log is moved into place last.
+objects with the source cluster, which may still be running.
 """
 
-import os
-import secrets
-import shutil
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from sprawl._native import __version__
 from sprawl.backup import archive
 from sprawl.backup.archive import LOG_FILE, OBJECTS_PREFIX, Manifest
 from sprawl.backup.progress import Progress
@@ -24,7 +19,6 @@ from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
-from sprawl.cluster.first_epoch import write_first_epoch
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S
 from sprawl.log.catalogue.segments import (
@@ -38,9 +32,6 @@ from sprawl.log.store.boot_records import start_state
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import FOLDER_NAME, REPLICA_STATE, LogStore
-from sprawl.model import node_id_of
-from sprawl.node.directory import Identity, new_directory
-from sprawl.node.restore import STAGING_NAME, remove_partial_restore
 
 _UPLOAD_TIMEOUT_S: Final = 600
 # States that tie a log to the cluster and the bucket prefix it was copied from.
@@ -49,71 +40,48 @@ _SOURCE_STATES: Final = frozenset(
 )
 
 
-def restore_backup(
+def restore_log(
     backup: Path,
     manifest: Manifest,
-    path: Path,
+    folder: Path,
     *,
-    bind_port: int,
-    node_id: str,
+    cluster_id: str,
+    boot_number: int,
     bucket: StoreLocation | None,
     progress: Progress,
     clock: Clock,
-) -> Identity:
-    """Verify a backup and restore it into the empty or absent directory ``path``.
+) -> None:
+    """Verify a backup, and write its log below ``folder`` and its cloud objects to ``bucket``.
 
-    Return the new node's identity. ``bucket`` receives the backup's cloud objects, and is None only
-    if there are none. Raise StartError if ``path`` is not empty and ObjectDamaged if the backup is
-    corrupt.
+    ``bucket`` is None only if there are no objects. Raises ObjectDamaged if the backup is corrupt.
     """
-    is_new = not path.exists()
-    with new_directory(
-        str(path),
-        bind_port,
-        node_id,
-        __version__,
-        lambda: node_id_of(os.urandom(16)),
-        cluster_id=secrets.token_hex(16),
-    ) as directory:
-        identity, staging, history = directory.identity, path / STAGING_NAME, new_history()
-        try:
-            directory.record_start(with_log=True)
-            if fault := next(archive.find_faults(backup, manifest, progress), None):
-                raise ObjectDamaged(f"backup {backup} is corrupt: {fault}")
-            progress.start("Restoring the log", manifest.files[LOG_FILE].size_bytes)
-            archive.write_file(staging / LOG_FILE, archive.read_file(backup / LOG_FILE, progress))
-            _assign_identity(staging, manifest, identity, history, clock)
-            if bucket is not None:
-                owner = History(1, identity.cluster_id, history.hex())
-                _upload_objects(backup, manifest, bucket, owner, progress=progress, clock=clock)
-            write_first_epoch(path, clock.now_ns())
-        except BaseException:
-            remove_partial_restore(path, is_made=is_new)
-            raise
-        sync_folder(staging / FOLDER_NAME)
-        (staging / FOLDER_NAME).rename(path / FOLDER_NAME)
-        shutil.rmtree(staging)
-        sync_folder(path)
-        directory.record_clean_stop()
-    return identity
+    if fault := next(archive.find_faults(backup, manifest, progress), None):
+        raise ObjectDamaged(f"backup {backup} is corrupt: {fault}")
+    progress.start("Restoring the log", manifest.files[LOG_FILE].size_bytes)
+    archive.write_file(folder / LOG_FILE, archive.read_file(backup / LOG_FILE, progress))
+    owner = History(1, cluster_id, new_history().hex())
+    _assign_identity(folder, manifest, owner, boot_number, clock)
+    if bucket is not None:
+        _upload_objects(backup, manifest, bucket, owner, progress=progress, clock=clock)
+    sync_folder(folder / FOLDER_NAME)
 
 
 def _assign_identity(
-    folder: Path, manifest: Manifest, identity: Identity, history: bytes, clock: Clock
+    folder: Path, manifest: Manifest, owner: History, boot_number: int, clock: Clock
 ) -> None:
     """Make the log look as if the new node had written it and shut down cleanly.
 
-    ``history`` is the new id that ties the log to its cloud objects, if it has any.
+    ``owner`` has the new ids that tie the log to its cloud objects, if it has any.
     """
-    states = start_state(identity.boot_counter, manifest.end_lsn)
+    states = start_state(boot_number, manifest.end_lsn)
     if manifest.object_keys:
-        states[HISTORY_STATE] = history
-        states[CLUSTER_STATE] = bytes.fromhex(identity.cluster_id)
+        states[HISTORY_STATE] = bytes.fromhex(owner.history)
+        states[CLUSTER_STATE] = bytes.fromhex(owner.cluster_id)
     if manifest.is_replica:
         # A replica bootstraps its cluster with leader epochs above those in its log.
         states[REPLICA_STATE] = b"1"
     with LogStore(folder, disk_bytes_max=0, is_new=False, clock=clock) as store:
-        make_journal(store.path / JOURNAL_NAME, identity.boot_counter)
+        make_journal(store.path / JOURNAL_NAME, boot_number)
         store.put_commit((), state=states, state_deletes=_SOURCE_STATES - states.keys())
 
 

@@ -86,6 +86,7 @@ class LocalBroker:
         self.upgrade: Final = delivery.ownership
         self.tier = tiers.disk
         self.cloud: Final = tiers.cloud
+        self.backups: Final = tiers.backups
         self.peers = peers
         self.partitions: Final = partitions
         self.predictor: Final = predictor

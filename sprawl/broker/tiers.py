@@ -2,17 +2,13 @@
 
 from typing import Final, NamedTuple, Protocol
 
+from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindKey
-from sprawl.log.backup.source import BackupSource
 from sprawl.log.stats import CloudStats, DiskStats
 
 
 class Disk(Protocol):
     """The disk tier operations that the broker uses."""
-
-    @property
-    def backups(self) -> BackupSource:
-        """Return the service that backs up this log."""
 
     def stats(self) -> DiskStats:
         """Return the tier's current statistics without blocking."""
@@ -49,6 +45,7 @@ class Tiers(NamedTuple):
     disk: Disk | None = None
     cloud: Cloud | None = None
     find_key: FindKey | None = None
+    backups: BackupServer | None = None
 
 
 NO_TIERS: Final = Tiers()

@@ -20,8 +20,6 @@ from sprawl.limits import (
     TIME_NOTE_S,
     WINDOW_BYTES,
 )
-from sprawl.log.backup.log_copy import SnapshotSender
-from sprawl.log.backup.source import BackupSource
 from sprawl.log.catalogue.locator import Engine as LocatorEngine
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.catalogue.segments import (
@@ -215,6 +213,8 @@ class DiskTier:
         self._is_saving_time = False
         # The end of each snapshot receiver's hold on the windows.
         self._pins_ns: dict[str, int] = {}
+        self.is_backup_running: Callable[[], bool] = lambda: False
+        """Set by the backup server. Windows must not change while it returns True."""
         self.copied_downtime_end_ns = 0
         """The end of the latest downtime interval that came with a snapshot."""
         self._listener: Listener | None = None
@@ -287,7 +287,6 @@ class DiskTier:
             on_sealed=self._on_sealed,
             on_failed=failed,
         )
-        seal = self.sealer.seal_until_now
 
         self.floors: Final = SlotFloors(self, engine, failed)
         self.reclaimer: Final = SpaceReclaimer(self)
@@ -333,21 +332,6 @@ class DiskTier:
             read=self.reader.page,
             run=run,
             put_states=self.maintenance.put_states,
-            now_ns=now_ns,
-        )
-
-        sender = SnapshotSender(
-            store,
-            windows,
-            run=run,
-            seal=seal,
-            time_state=self._time_state,
-            clock=clock,
-        )
-        self.backups: Final[BackupSource] = BackupSource(
-            store,
-            snapshots=sender,
-            run=run,
             now_ns=now_ns,
         )
 
@@ -621,7 +605,7 @@ class DiskTier:
 
     def _is_being_copied(self) -> bool:
         is_pinned = self.clock.monotonic_ns() < max(self._pins_ns.values(), default=0)
-        return is_pinned or self.backups.is_active
+        return is_pinned or self.is_backup_running()
 
     def _time_state(self) -> dict[bytes, bytes]:
         return time_state(self.now_ns(), self._engine.downtime())

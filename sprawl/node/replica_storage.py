@@ -6,17 +6,16 @@ docs/design/replication.md.
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine, Replicas
+from sprawl.backup.server import BackupServer
 from sprawl.delivery.ownership import Ownership
 from sprawl.edge.transport.interfaces import Listener
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
-from sprawl.log.backup.leader import LeaderBackup
-from sprawl.log.backup.source import Relay
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.snapshot.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
@@ -71,6 +70,7 @@ class ReplicaStorage:
         self.snapshots: Final = DiskSnapshots(
             engine, disk, lambda: self.on_replicated([]), snapshot_bytes_per_second
         )
+        self.backups: Final = BackupServer(engine, disk, cloud)
         self.read_stream: Final = disk.lookups.read_stream
         assert isinstance(disk.pruning, PrunedLog)
         self._pruned: Final = disk.pruning
@@ -86,18 +86,6 @@ class ReplicaStorage:
         self._listener = listener
         self._disk.floors.use(self.replicas, lambda: listener.on_replicated([]))
         self.ownership.attach(listener, lambda: listener.on_replicated([]))
-
-    def serve_backups(
-        self,
-        connect: Callable[[Callable[[bytes], Awaitable[bytes]]], Relay],
-        now_ns: Callable[[], int],
-    ) -> None:
-        """Export the led slots to cluster backups. ``connect`` registers the request handler."""
-        leader = LeaderBackup(self._disk, self._engine, now_ns)
-        if self._cloud is not None:
-            leader.pause_commits = self._cloud.pause_commits
-        self._disk.backups.relay = connect(leader.handle)
-        self._disk.backups.is_exporting = lambda: leader.is_active
 
     @property
     def is_replica(self) -> bool:
@@ -146,7 +134,7 @@ class ReplicaStorage:
     async def drop_surplus(self, slots: Collection[int], is_allowed: Callable[[], bool]) -> None:
         """Drop slots that have moved away, unless a backup is running. Raises Unavailable."""
         await self.drop_slots(
-            slots, is_allowed=lambda: not self._disk.backups.is_active and is_allowed()
+            slots, is_allowed=lambda: not self._disk.is_backup_running() and is_allowed()
         )
 
     async def rewrite_windows(self, copies: "SlotCopies") -> None:

@@ -1,4 +1,4 @@
-"""Create a data directory from a bucket, without a running node.
+"""Create a data directory from a bucket or a backup, without a running node.
 
 A non-empty target is rejected, and a failed restore is cleaned up. ``node.json`` requires the log
 before the complete log is renamed into place, so a node will not start from a killed restore.
@@ -6,6 +6,8 @@ before the complete log is renamed into place, so a node will not start from a k
 
 import os
 import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -16,9 +18,9 @@ from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.log_store import FOLDER_NAME, LogStore
 from sprawl.model import node_id_of
-from sprawl.node.directory import LOCK_NAME, NODE_NAME, Directory, new_directory
+from sprawl.node.directory import LOCK_NAME, NODE_NAME, Identity, new_directory
 
-STAGING_NAME: Final = "restoring"
+_STAGING_NAME: Final = "restoring"
 
 
 def restore_directory(
@@ -37,42 +39,48 @@ def restore_directory(
     object and may raise to abort. Raises StartError if the path is unusable; errors from reading
     the bucket propagate.
     """
+    with (
+        restoring(path, bind_port, node_id, bucket.cluster_id, version, clock) as (
+            staging,
+            identity,
+        ),
+        LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock) as store,
+    ):
+        return restore_states(bucket, store, identity.boot_counter, fault)
+
+
+@contextmanager
+def restoring(
+    path: str, bind_port: int, node_id: str, cluster_id: str, version: str, clock: Clock
+) -> Iterator[tuple[Path, Identity]]:
+    """Create a data directory, and yield a folder in which to write its log, and its identity.
+
+    An empty ``node_id`` generates a new id. Raises StartError if ``path`` is not empty.
+    """
     is_made = not Path(path).exists()
     directory = new_directory(
-        path,
-        bind_port,
-        node_id,
-        version,
-        lambda: node_id_of(os.urandom(16)),
-        cluster_id=bucket.cluster_id,
+        path, bind_port, node_id, version, lambda: node_id_of(os.urandom(16)), cluster_id=cluster_id
     )
     with directory:
+        staging = directory.path / _STAGING_NAME
         try:
             # From here on, startup fails until the complete log is in place.
             directory.record_start(with_log=True)
-            found = _restore_log(bucket, directory, clock, fault)
+            staging.mkdir()
+            yield staging, directory.identity
+            write_first_epoch(directory.path, clock.now_ns())
         except BaseException:
-            remove_partial_restore(directory.path, is_made=is_made)
+            _remove_partial_restore(directory.path, is_made=is_made)
             raise
+        (staging / FOLDER_NAME).rename(directory.path / FOLDER_NAME)
+        staging.rmdir()
+        sync_folder(directory.path)
         directory.record_clean_stop()
-    return found
 
 
-def _restore_log(bucket: Bucket, directory: Directory, clock: Clock, fault: Fault) -> Restored:
-    staging = directory.path / STAGING_NAME
-    staging.mkdir()
-    with LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock) as store:
-        found = restore_states(bucket, store, directory.identity.boot_counter, fault)
-    write_first_epoch(directory.path, clock.now_ns())
-    (staging / FOLDER_NAME).rename(directory.path / FOLDER_NAME)
-    staging.rmdir()
-    sync_folder(directory.path)
-    return found
-
-
-def remove_partial_restore(path: Path, *, is_made: bool) -> None:
+def _remove_partial_restore(path: Path, *, is_made: bool) -> None:
     """Remove the files of a failed restore, and the directory if the restore created it."""
-    shutil.rmtree(path / STAGING_NAME, ignore_errors=True)
+    shutil.rmtree(path / _STAGING_NAME, ignore_errors=True)
     for name in (FIRST_EPOCH_NAME, NODE_NAME, LOCK_NAME):
         (path / name).unlink(missing_ok=True)
     if is_made:

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 import httpx
 import pytest
+from msgspec import msgpack
 
 from tests.cluster.backup_workload import assert_filled, bucket_options, fill
 from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
@@ -87,14 +88,16 @@ def test_a_corrupt_backup_is_reported_and_not_restored(backup, tmp_path, name, c
 
 
 def test_one_backup_runs_at_a_time(source, tmp_path):
-    assert step(source, {"step": "begin", "session": "first"}).status_code == 200
+    (leader,) = msgpack.decode(step(source, {"step": "begin", "session": "x"}).content)["leaders"]
+    first = {"session": "first", "node": leader}
+    assert step(source, first | {"step": "begin"}).status_code == 200
     try:
         second = sprawlctl("backup", "create", tmp_path / "second", "-n", source.url, status=1)
     finally:
-        assert step(source, {"step": "abort", "session": "first"}).status_code == 200
+        assert step(source, first | {"step": "abort"}).status_code == 200
     assert "another backup" in second.stderr
     assert not (tmp_path / "second").exists()
-    assert step(source, {"step": "entries", "session": "first"}).status_code == 404
+    assert step(source, first | {"step": "entries"}).status_code == 404
 
 
 def test_the_endpoint_rejects_proxied_and_malformed_requests(source):
@@ -115,6 +118,34 @@ def test_an_empty_node_can_be_backed_up(nodes, tmp_path):
     restored = restore_and_start(nodes.make("restored"), tmp_path / "backup")
     store(restored, "t", "first")
     assert payloads(restored, "t") == ["first"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_corrupt_last_message_fails_the_backup_unless_skipped(nodes, tmp_path, is_killed):
+    """After a kill, recovery finds the corruption and leaves the message out of the index."""
+    node = nodes.start("original")
+    store(node, "t", "intact")
+    store(node, "t", "corrupted" * 20_000)
+    store(node, "other", "x" * 200_000)
+    if is_killed:
+        node.kill()
+    else:
+        move_to("disk", node, "t")
+        node.stop()
+    log = node.directory / "log/data.mdb"
+    log.write_bytes(log.read_bytes().replace(b"corruptedcorrupted", b"corruptedCORRUPTED"))
+    node.start()
+    words = ("backup", "create", tmp_path / "backup", "-n", node.url)
+    assert "offset 1 of topic" in sprawlctl(*words, status=1).stderr
+    assert sprawlctl(*words, "--skip-damaged").stderr.count("not in this backup") == 1
+
+    restored = restore_and_start(nodes.make("restored"), tmp_path / "backup")
+    store(restored, "t", "new")
+    page = ask(restored, "/v1/topics/t/messages?from=earliest")
+    assert [message["payload"] for message in page["messages"]] == ["intact", "new"]
+    assert page["messages"][1]["offset"] > 1
+    assert [(gap["from"], gap["reason"]) for gap in page["gaps"]] == [(1, "damaged")]
 
 
 def server_log(count):

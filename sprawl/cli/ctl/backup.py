@@ -4,6 +4,7 @@ Progress goes to stderr and the result to stdout. The storage modules are import
 commands so that other commands start quickly.
 """
 
+import secrets
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -51,10 +52,16 @@ def create(
     and subscriptions, including messages in the cloud tier. Of several --nodes, the first is used.
     """
     from sprawl.backup.create import create_backup
+    from sprawl.upgrade.raw_backup import copy_raw_log
 
     with _operation(quiet=quiet) as progress:
         manifest = create_backup(
-            nodes[0], directory, progress, SystemClock(), skip_damaged=skip_damaged
+            nodes[0],
+            directory,
+            progress,
+            SystemClock(),
+            skip_damaged=skip_damaged,
+            copy_raw_log=copy_raw_log,
         )
     _show({"backup": str(directory)}, manifest, output)
 
@@ -91,9 +98,11 @@ def restore(
     Existing data is never overwritten. Cloud objects are uploaded below a new prefix in the bucket.
     Start the node without seeds, then let other nodes join it with empty data directories.
     """
+    from sprawl._native import __version__
     from sprawl.backup.archive import read_manifest
-    from sprawl.backup.restore import restore_backup
+    from sprawl.backup.restore import restore_log
     from sprawl.cli.ctl.offline import Source
+    from sprawl.node.restore import restoring
 
     target = Path(path or f"./data/{bind_port}")
     with _operation(quiet=quiet) as progress:
@@ -105,16 +114,19 @@ def restore(
                     "them to with --s3-endpoint or MINIO_ENDPOINT"
                 )
             bucket, _ = Source(from_=None, cluster_id="", **store).place()
-        identity = restore_backup(
-            directory,
-            manifest,
-            target,
-            bind_port=bind_port,
-            node_id=node_id,
-            bucket=bucket,
-            progress=progress,
-            clock=SystemClock(),
-        )
+        cluster_id, clock = secrets.token_hex(16), SystemClock()
+        with restoring(str(target), bind_port, node_id, cluster_id, __version__, clock) as restored:
+            staging, identity = restored
+            restore_log(
+                directory,
+                manifest,
+                staging,
+                cluster_id=cluster_id,
+                boot_number=identity.boot_counter,
+                bucket=bucket,
+                progress=progress,
+                clock=clock,
+            )
     row = {"directory": str(target), "bind_port": bind_port, "cluster_id": identity.cluster_id}
     _show(row, manifest, output)
 

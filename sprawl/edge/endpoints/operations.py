@@ -5,6 +5,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from sprawl.backup.protocol import BackupRequest
 from sprawl.edge.endpoints import openapi
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
 from sprawl.edge.endpoints.shared import integer
@@ -15,7 +16,6 @@ from sprawl.edge.schemas.whoami import Caller
 from sprawl.edge.v1 import backup, cluster, history, tickets, whoami
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
-from sprawl.log.backup.protocol import BackupRequest
 from sprawl.predictor.resources import RESOURCES
 
 

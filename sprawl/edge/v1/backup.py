@@ -3,10 +3,9 @@
 import msgspec
 from starlette.responses import Response
 
-from sprawl.cloud.store.layout import object_name
+from sprawl.backup.protocol import MEDIA_TYPE, BackupRequest, Origin
 from sprawl.edge.request.call import Call
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
-from sprawl.log.backup.protocol import MEDIA_TYPE, BackupRequest, Origin
 
 
 async def run_step(call: Call) -> Response:
@@ -20,16 +19,12 @@ async def run_step(call: Call) -> Response:
 
 
 async def _result(call: Call, request: BackupRequest) -> object:
-    tier, cloud, view = call.broker.tier, call.broker.cloud, call.view
-    if tier is None:
+    backups, view = call.broker.backups, call.view
+    if backups is None:
         raise NotAvailable("a backup needs the disk tier, which is off on this node")
     if request.step == "begin" and not request.node:
         if view.state != "ready":
             raise Unavailable(f"cannot back up a node that is {view.state}", retry_after_s=1)
         origin = Origin(view.cluster.cluster_id, view.node_id, view.version)
-        return await tier.backups.begin(request.session, origin)
-    if request.step == "read_object" and not object_name(request.key):
-        raise InvalidRequest(f"{request.key!r} is not a segment object", code="invalid_member")
-    if request.step in ("list_objects", "read_object"):
-        return await tier.backups.read_bucket(request, cloud.stats().prefix if cloud else "")
-    return await tier.backups.advance(request)
+        return await backups.begin(request.session, origin)
+    return await backups.advance(request)

@@ -1,8 +1,8 @@
 """The parts of the disk tier that drops and space reclamation use."""
 
+from collections.abc import Callable
 from typing import Protocol
 
-from sprawl.log.backup.source import BackupSource
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.compaction.compactor import Compactor
@@ -64,5 +64,5 @@ class Disk(Protocol):
         """The known corrupt ranges."""
 
     @property
-    def backups(self) -> BackupSource:
-        """The running backup, during which windows must not change."""
+    def is_backup_running(self) -> Callable[[], bool]:
+        """Returns True during a backup, when windows must not change."""

@@ -92,7 +92,7 @@ class SpaceReclaimer:
         disk, clock = self._disk, asyncio.get_running_loop().time
         started_s = clock()
         async with disk.windows.rewriting:
-            if window not in disk.windows.all or disk.backups.is_active:
+            if window not in disk.windows.all or disk.is_backup_running():
                 raise Unavailable("the window has changed or is being backed up", retry_after_s=1)
             if planned := await disk.pool.run(partial(plan_step, disk.store, step, dead, ())):
                 await write_step(disk.committer, disk.windows, planned[0], {})

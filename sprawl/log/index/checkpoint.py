@@ -106,11 +106,6 @@ def subscriptions_state(end_lsn: int) -> dict[bytes, bytes]:
     return {_SUBSCRIPTIONS_END: counter(end_lsn)}
 
 
-def is_subscription_state(name: bytes) -> bool:
-    """Return True if a state key belongs to the subscription checkpoint."""
-    return name.startswith((_SUBSCRIPTION, _SUBSCRIPTIONS_END))
-
-
 def load_subscriptions(store: LogStore, prefixes: Iterable[bytes] = (b"",)) -> dict[bytes, bytes]:
     """Return the checkpointed ``$sys.subscriptions`` records whose keys have one of ``prefixes``."""
     return {

@@ -8,6 +8,7 @@ harmless: the receiver replays the log from the end of the pass before it can le
 from bisect import bisect_left
 from enum import IntEnum
 from functools import partial
+from typing import Final
 
 from msgspec import Struct, msgpack
 
@@ -15,16 +16,18 @@ from sprawl._native import Engine, Replicas
 from sprawl.errors import Unavailable
 from sprawl.limits import SNAPSHOT_FINAL_HOLD_S, SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.catalogue.locator import PartitionLocator
+from sprawl.log.export import states
+from sprawl.log.export.batches import BatchReader
 from sprawl.log.index.checkpoint import INTERNAL_ID_MAX
 from sprawl.log.index.floors import load_floors
 from sprawl.log.index.publisher_ids import saved_publisher_ids
 from sprawl.log.index.windows import IndexCorrupted
-from sprawl.log.snapshot import states
-from sprawl.log.snapshot.batches import BatchReader
 from sprawl.log.snapshot.messages import Content, Number, Page, Request, decode
 from sprawl.log.stats import CorruptRange
 from sprawl.log.tier import DiskTier
 from sprawl.model import ALL_SLOTS, Slots, slot_bits, slots_of
+
+_MANIFESTS_ID: Final = 2
 
 
 class _Phase(IntEnum):
@@ -67,7 +70,11 @@ class SnapshotExporter:
         self._disk = disk
         self._replicas = Replicas(engine)
         self._log = self._replicas.snapshots
-        self._batches = BatchReader(disk.store, disk.windows, engine.is_needed)
+        self._batches = BatchReader(disk.store, disk.windows, self._is_sent_as_entry)
+
+    def _is_sent_as_entry(self, topic_id: int, partition: int, end: int) -> bool:
+        """Select retained batches and manifest records. Other records are sent from checkpoints."""
+        return topic_id == _MANIFESTS_ID or self._engine.is_needed(topic_id, partition, end)
 
     def corrupt_slots(self) -> Slots:
         """Return the slots with known corruption, or all slots if it cannot be attributed."""
@@ -206,13 +213,24 @@ class SnapshotExporter:
         if windows := [one for one in disk.windows.all if one.end_lsn > cursor.lsn]:
             bits = slot_bits(slots_of(request.slots))
             found = await disk.pool.run(partial(self._batches.read, windows, bits, cursor.lsn))
+            pruned = {one.batch.slot for one in found.unreadable if one.is_pruned}
+            corrupt = {
+                (
+                    batch.topic_id,
+                    batch.partition,
+                    batch.base,
+                    batch.base + batch.records,
+                ): batch.slot
+                for batch, _, is_pruned in found.unreadable
+                if not is_pruned
+            }
             # The batches that no node has are omitted.
-            unrepaired = found.corrupt.keys() - disk.corruption.unrecoverable_ranges()
+            unrepaired = corrupt.keys() - disk.corruption.unrecoverable_ranges()
             for offsets in unrepaired:
                 disk.corruption.note(CorruptRange(*offsets, "the entry fails its checksum"))
-            if found.pruned or (unrepaired and request.mode != "salvage"):
-                corrupt = {found.corrupt[offsets] for offsets in unrepaired}
-                return Page(unavailable=sorted(found.pruned), corrupt=sorted(corrupt))
+            if pruned or (unrepaired and request.mode != "salvage"):
+                slots = {corrupt[offsets] for offsets in unrepaired}
+                return Page(unavailable=sorted(pruned), corrupt=sorted(slots))
             content.entries, cursor.lsn = b"".join(found.entries), found.next_lsn
             self._describe(sorted(found.partitions), content)
         if not windows or cursor.lsn == disk.sealer.sealed_lsn:

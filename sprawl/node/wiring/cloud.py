@@ -35,7 +35,7 @@ def build_cloud_tier(
     settings, view, directory = context.settings, context.view, context.directory
     may_join = bool(context.seeds) or has_joined(directory.path)
     assert disk.catalogue is not None, "the disk tier must have a cloud catalogue"
-    remote = disk.backups.bucket = RemoteStore(
+    remote = RemoteStore(
         worker,
         object_store(settings),
         timeout_s=limits.COLD_TIMEOUT_S,

@@ -160,7 +160,8 @@ class LazyCluster:
                 self._partitions, self._cluster.links, self._listener, view.now_ns()
             )
             self._tasks.start("cluster.reads", reads.run(lambda: self._engine.slots_changes))
-            self._storage.serve_backups(self._cluster.backup_rpc, view.now_ns)
+            backups = self._storage.backups
+            backups.relay = self._cluster.backup_rpc(backups.leader.handle)
         return self._cluster
 
     def _report(self, rates: Rates) -> None:

@@ -47,7 +47,7 @@ class Refiller:
         self._committer = disk.committer
         self._maintenance = disk.maintenance
         self._lookup = disk.index_repair.run
-        self._is_pinned: Callable[[], bool] = lambda: disk.backups.is_active
+        self._disk = disk
         self._now_ns = disk.now_ns
         self._pruned = pruned
         self._fetcher = fetcher
@@ -60,7 +60,7 @@ class Refiller:
         """Refill each window once. A later round retries failures."""
         await self._forget_gone()
         for window in self._windows.all if self._pruned.slots & stored_slots() else ():
-            if self._is_pinned() or self._maintenance.state == "refusing":
+            if self._disk.is_backup_running() or self._maintenance.state == "refusing":
                 return
             if self._now_ns() < self._retry_at_ns.get(window.first_lsn, 0):
                 continue
@@ -76,7 +76,9 @@ class Refiller:
         windows = self._windows.all
         first_lsn = windows[0].first_lsn if windows else self._tail_lsn()
         # A backup in progress may still include the window.
-        if not self._is_pinned() and (names := self._pruned.forget(lambda lsn: lsn < first_lsn)):
+        if not self._disk.is_backup_running() and (
+            names := self._pruned.forget(lambda lsn: lsn < first_lsn)
+        ):
             await self._maintenance.put_states({}, names)
 
     async def refill(self, window: Window, slots: Slots) -> None:
@@ -153,7 +155,7 @@ class Refiller:
         async with self._windows.rewriting:
             if window not in self._windows.all:
                 raise _Transient("it was dropped or cleaned meanwhile", retry_after_s=1)
-            if self._is_pinned():
+            if self._disk.is_backup_running():
                 raise _Transient("a backup is in progress", retry_after_s=1)
             yield
 

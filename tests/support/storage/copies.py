@@ -1,11 +1,23 @@
 """Copy and replicate the log of one ``Storage`` to another."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+import asyncio
+import shutil
+from collections.abc import AsyncIterator
 from pathlib import Path
 from random import Random
 
 from sprawl._native import Replicas
-from sprawl.log.recovery.staged_log import LogCopy
+from sprawl.log.index.node_time import time_state
+from sprawl.log.recovery.scan import (
+    FORGOTTEN_STATE,
+    INSTALL_STATE,
+    LOG_ID_STATE,
+    SHARED_REPLICA,
+    UNVERIFIED_STATE,
+)
+from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.journal import JOURNAL_NAME, make_journal
+from sprawl.log.store.log_store import FOLDER_NAME, REPLICA_STATE, LogStore
 from tests.support.storage.local import SECOND, Storage
 
 TOPICS = ("busy", "quiet", "gone", "short", "shown")
@@ -42,35 +54,22 @@ async def lived(directory: Path, rng: Random) -> Storage:
     return storage
 
 
-async def copied(
-    storage: Storage,
-    directory: Path,
-    between: Callable[[], Awaitable[None]],
-    start: int = 1,
-) -> None:
-    """Copy a log, calling ``between`` before each response."""
-    copy, sender = LogCopy(directory, start, storage.tier.clock), storage.tier.backups._snapshots
-
-    async def ask(step, *arguments):
-        await between()
-        return await step(*arguments)
-
-    async def download(database):
-        after = b""
-        while page := await ask(sender.entries, database, after):
-            copy.put(database, page)
-            after = page[-1][0]
-
-    try:
-        storage.tier.backups._session = "b"
-        settled_lsn = await ask(sender.begin)
-        await download("state")
-        end_lsn = await ask(sender.seal)
-        for database in ("index", "log", "state"):
-            await download(database)
-        copy.finish(settled_lsn, end_lsn, await ask(sender.end))
-    finally:
-        copy.close()
+async def copy_log(storage: Storage, directory: Path, start: int = 1) -> None:
+    """Seal a running log, and copy it to ``directory`` as that of a cleanly stopped replica."""
+    tier, done = storage.tier, asyncio.Event()
+    end_lsn = await tier.sealer.seal_until_now()
+    # Nothing is written while the committer's thread is copying.
+    tier.committer.do(lambda: shutil.copytree(tier.store.path, directory / FOLDER_NAME), done.set)
+    await done.wait()
+    with LogStore(directory, disk_bytes_max=0, is_new=False, clock=tier.clock) as store:
+        (store.path / JOURNAL_NAME).unlink()
+        make_journal(store.path / JOURNAL_NAME, start)
+        states = start_state(start, max(end_lsn, store.ends()[1])) | {REPLICA_STATE: SHARED_REPLICA}
+        store.put_commit(
+            (),
+            state=states | time_state(storage.now_ns, storage.engine.downtime()),
+            state_deletes=[FORGOTTEN_STATE, UNVERIFIED_STATE, INSTALL_STATE, LOG_ID_STATE],
+        )
 
 
 async def feed(storage: Storage, twin: Storage) -> None:
@@ -101,7 +100,3 @@ async def said(storage: Storage) -> AsyncIterator[bytes]:
         assert found is not None, f"{want} has gone"
         if (stored := leader.feed_stored(0, want, *found)) is not None:
             yield stored
-
-
-async def nothing() -> None:
-    """Do nothing."""

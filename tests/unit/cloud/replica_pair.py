@@ -14,10 +14,9 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.recovery.staged_log import install_copy
 from sprawl.worker.host import Worker
 from tests.support.fakes.linked_nodes import Node
-from tests.support.storage.copies import copied, nothing
+from tests.support.storage.copies import copy_log
 from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import (
     EACH,
@@ -87,9 +86,8 @@ async def two(
             await first.cloud.open()
             writing = asyncio.ensure_future(write(first.storage))
             assert await first.cloud.admission.prepare_source() == ""
-            await copied(first.storage, directory, nothing)
+            await copy_log(first.storage, directory)
             await cancel_tasks(writing)
-            install_copy(directory)
             storage = Storage(directory, 2, first.storage.now_ns, cloud_age_s=3_600, node_id=name)
             storage.open()
             await first.storage.tier.replica.become_replica()

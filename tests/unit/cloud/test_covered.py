@@ -14,16 +14,12 @@ from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import local_window
-from sprawl.log.backup import log_copy as lending_module
-from sprawl.log.backup.log_copy import Entry, SnapshotSender
 from sprawl.log.catalogue.segments import CLUSTER_STATE, COLD_STATE, COVER_STATE
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import ColdWant
 from sprawl.log.recovery.scan import corruption_state
-from sprawl.log.recovery.staged_log import install_copy
-from sprawl.log.store.log_store import Cleaned, Corruption, Database, counter
+from sprawl.log.store.log_store import Cleaned, Corruption, counter
 from sprawl.worker.host import Worker
-from tests.support.storage.copies import copied, nothing
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.tiering import (
     EACH,
@@ -69,45 +65,6 @@ def storage(tmp_path: Path) -> Storage:
     directory = tmp_path / "data"
     directory.mkdir()
     return Storage(directory, 1, cloud_age_s=3_600)
-
-
-@on_a_folder
-async def test_snapshot_includes_manifests_committed_during_the_transfer(
-    worker: Worker,
-    place: StoreLocation,
-    tmp_path: Path,
-    storage: Storage,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    directory = tmp_path / "copy"
-    directory.mkdir()
-    storage.open()
-    # When the transfer reaches this slot's manifests, it has passed all other slots.
-    *others, last = sorted(TOPICS, key=lambda topic: slot_of(topic, 0))
-    monkeypatch.setattr(lending_module, "SNAPSHOT_PAGE_BYTES", 1)
-    entries = SnapshotSender.entries
-    async with running(storage, worker, place) as cloud:
-        assert await cloud.admission.prepare_source() == ""
-        await storage.publish(last, EACH)
-        await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
-        for topic in others:
-            await storage.publish(topic, EACH)
-
-        async def watched(lending: SnapshotSender, database: Database, after: bytes) -> list[Entry]:
-            if after.startswith(b"cold:"):
-                await upload_until(
-                    storage, cloud, lambda: all(is_uploaded(storage, topic) for topic in others)
-                )
-            return list(await entries(lending, database, after))
-
-        monkeypatch.setattr(SnapshotSender, "entries", watched)
-        await copied(storage, directory, nothing)
-    await storage.tier.stop()
-    install_copy(directory)
-    twin = Storage(directory, 2, storage.now_ns, cloud_age_s=3_600)
-    twin.open()
-    assert [topic for topic in TOPICS if not is_uploaded(twin, topic)] == []
-    await twin.tier.stop()
 
 
 @on_a_folder

@@ -14,9 +14,8 @@ from sprawl.cloud.upload.uploader import Uploader
 from sprawl.errors import InvalidRequest, StartError
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.catalogue.segments import BINDING_STATE, CLUSTER_STATE
-from sprawl.log.recovery.staged_log import install_copy
 from sprawl.worker.host import Worker
-from tests.support.storage.copies import copied, nothing
+from tests.support.storage.copies import copy_log
 from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import (
     EACH,
@@ -216,9 +215,8 @@ async def test_next_leader_finishes_an_interrupted_upload(
     cloud = new_cloud_tier(first, worker, place)
     await cloud.open()
     assert await cloud.admission.prepare_source() == ""
-    await copied(first, directories[1], nothing)
+    await copy_log(first, directories[1])
     await cancel_tasks(writing)
-    install_copy(directories[1])
     second = Storage(directories[1], 2, first.now_ns, cloud_age_s=3_600)
     second.open()
     assert second.tier.replica.is_replica

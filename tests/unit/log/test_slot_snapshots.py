@@ -42,8 +42,8 @@ class Node(Replica):
 
 @pytest.fixture
 async def nodes(tmp_path, monkeypatch):
-    monkeypatch.setattr("sprawl.log.snapshot.batches.SNAPSHOT_PAGE_BYTES", 40_000)
-    monkeypatch.setattr("sprawl.log.snapshot.states.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    monkeypatch.setattr("sprawl.log.export.batches.SNAPSHOT_PAGE_BYTES", 40_000)
+    monkeypatch.setattr("sprawl.log.export.states.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
     monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
     monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_HOLD_S", 0)
     source, receiver = made = Node(tmp_path / "source", 1), Node(tmp_path / "receiver", 1)
@@ -59,7 +59,7 @@ async def nodes(tmp_path, monkeypatch):
 
 @pytest.fixture
 def one_window_per_page(monkeypatch):
-    monkeypatch.setattr("sprawl.log.snapshot.batches._PAGE_WINDOWS_MAX", 1)
+    monkeypatch.setattr("sprawl.log.export.batches._PAGE_WINDOWS_MAX", 1)
 
 
 async def copy(source, receiver, between=None, mode="copy"):
@@ -171,7 +171,7 @@ async def test_transfer_overtakes_a_source_that_keeps_sealing(nodes):
 
 
 async def test_snapshot_larger_than_memory(nodes, monkeypatch):
-    monkeypatch.setattr("sprawl.log.snapshot.batches.SNAPSHOT_PAGE_BYTES", 2 << 20)
+    monkeypatch.setattr("sprawl.log.export.batches.SNAPSHOT_PAGE_BYTES", 2 << 20)
     source, receiver = nodes
     for _ in range(24):
         await source.publish("t", 4, 100_000)

@@ -6,9 +6,8 @@ import pytest
 
 from sprawl._native import Replicas
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.recovery.staged_log import install_copy
 from sprawl.predictor.growth import Growth, appended_bytes
-from tests.support.storage.copies import copied, feed, nothing
+from tests.support.storage.copies import copy_log, feed
 from tests.support.storage.local import Storage
 
 
@@ -51,8 +50,7 @@ async def test_message_size_counts_only_on_the_leader(
     second.mkdir()
     storage = Storage(first, 1)
     storage.open()
-    await copied(storage, second, nothing)
-    install_copy(second)
+    await copy_log(storage, second)
     twin = Storage(second, 2, storage.now_ns)
     twin.open()
 

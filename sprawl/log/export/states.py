@@ -1,4 +1,4 @@
-"""List the checkpointed state of a set of slots in pages, for a snapshot. Runs on pool threads."""
+"""List the checkpointed state of a set of slots in pages. Runs on pool threads."""
 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
@@ -55,15 +55,15 @@ def cloud_items(
     """List the manifest records of the uploads that have left the local disk."""
     for slot in slots:
         for key, value in export_cloud_index(store, catalogue, slot):
-            # A stored upload watermark implies its pieces, so it goes last.
+            # A stored upload watermark implies its manifest parts, so it goes last.
             position = slot, bytes([len(key) != MANIFEST_PART_KEY.size]) + key
             yield position, len(value), (slot, (key, value))
 
 
 def cloud_partitions(records: Iterable[tuple[int, Record]]) -> set[tuple[int, int]]:
     """Return the (topic id, partition) pairs that manifest records mention."""
-    pieces = (piece for _, (key, piece) in records if len(key) == MANIFEST_PART_KEY.size)
-    return {found[:2] for piece in pieces for found in SegmentManifest(piece).partitions}
+    parts = (part for _, (key, part) in records if len(key) == MANIFEST_PART_KEY.size)
+    return {found[:2] for part in parts for found in SegmentManifest(part).partitions}
 
 
 def dedup_items(

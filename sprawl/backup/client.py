@@ -8,20 +8,20 @@ from typing import Any, Final
 
 import msgspec
 
+from sprawl.backup.protocol import (
+    BACKUP_PATH,
+    BackupRequest,
+    BatchPage,
+    Database,
+    LedSlots,
+    Started,
+    Step,
+)
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request
 from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer
 from sprawl.limits import SNAPSHOT_HOLD_S
-from sprawl.log.backup.protocol import (
-    BACKUP_PATH,
-    BackupRequest,
-    BatchPage,
-    LedSlots,
-    Started,
-    Step,
-)
-from sprawl.log.store.log_store import Database
 
 _NO_RETRY: Final = Retry(tries_max=1, timeout_s=SNAPSHOT_HOLD_S)
 _RETRIES: Final[dict[Step, Retry]] = {
@@ -31,8 +31,8 @@ _RETRIES: Final[dict[Step, Retry]] = {
 }
 
 
-class BackupSession:
-    """One attempt to back up a node. All methods block, and raise SprawlError on failure."""
+class BackupClient:
+    """One session with a node or a slot leader. All methods block, and raise SprawlError on failure."""
 
     def __init__(self, url: str, node_id: str = "") -> None:
         self.node_id: Final = node_id
@@ -41,69 +41,60 @@ class BackupSession:
         self._id = secrets.token_hex(16)
 
     def begin(self) -> Started:
-        """Start the session."""
-        started: Started = self._call(Started, "begin")
+        """Ask the node for the slot leaders."""
+        started: Started = self.call(Started, "begin")
         return started
 
-    def seal(self) -> int:
-        """Fix the end of the snapshot and return its log position."""
-        end_lsn: int = self._call(int, "seal")
-        return end_lsn
-
-    def end(self) -> dict[bytes, bytes]:
-        """Confirm that the snapshot is consistent and return the node's clock state."""
-        time: dict[bytes, bytes] = self._call(dict[bytes, bytes], "end")
-        return time
-
     def abort(self) -> None:
-        """Release the snapshot."""
-        self._call(None, "abort")
+        """End the session early."""
+        self.call(None, "abort")
 
     def entries(self, database: Database) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield the keys and values of one of the log's LMDB databases, page by page."""
+        """Yield the keys and values of ``database``, page by page."""
         after, page_type = b"", list[tuple[bytes, bytes]]
-        while page := self._call(page_type, "entries", database=database, after=after):
+        while page := self.call(page_type, "entries", database=database, after=after):
             yield page
             after = page[-1][0]
 
     def begin_export(self) -> LedSlots:
         """Start a leader's session, which captures its consumer progress."""
-        led: LedSlots = self._call(LedSlots, "begin")
+        led: LedSlots = self.call(LedSlots, "begin")
         return led
 
     def seal_export(self) -> dict[int, int]:
         """Fix the end of a leader's slots and return their upload watermarks."""
-        covers: dict[int, int] = self._call(dict[int, int], "seal")
-        return covers
+        watermarks: dict[int, int] = self.call(dict[int, int], "seal")
+        return watermarks
 
     def keep_alive(self) -> None:
         """Extend a leader's session."""
-        self._call(None, "keep_alive")
+        self.call(None, "keep_alive")
 
     def batches(self) -> Iterator[BatchPage]:
         """Yield the client batches of a leader's slots, page by page."""
-        while (page := self._call(BatchPage, "entries", database="log")).entries or page.missing:
+        while (page := self.call(BatchPage, "entries", database="log")).entries or page.missing:
             yield page
 
     def end_export(self) -> None:
         """Confirm that a leader still stores its slots, and end its session."""
-        self._call(None, "end")
+        self.call(None, "end")
 
     def object_keys(self) -> Iterator[str]:
         """Yield the keys of the cluster's cloud objects."""
         after = ""
-        while page := self._call(list[str], "list_objects", key=after):
+        while page := self.call(list[str], "list_objects", key=after):
             yield from page
             after = page[-1]
 
     def read_object(self, key: str) -> Iterator[bytes]:
         """Yield a cloud object in chunks."""
         position = 0
-        while chunk := self._call(bytes, "read_object", key=key, position=position):
+        while chunk := self.call(bytes, "read_object", key=key, position=position):
             yield chunk
             position += len(chunk)
 
-    def _call(self, response_type: Any, step: Step, **fields: Any) -> Any:
+    def call(self, response_type: Any, step: Step, **fields: Any) -> Any:
+        """Run one step, and decode its response as ``response_type``."""
         body = msgspec.json.encode(BackupRequest(step, self._id, node=self.node_id, **fields))
         request = Request("POST", BACKUP_PATH, (("Content-Type", "application/json"),), body)
         responses: list[bytes] = []

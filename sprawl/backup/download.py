@@ -6,23 +6,24 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
+from sprawl.backup.client import BackupClient
 from sprawl.backup.merged_log import MergedLog, append_time
 from sprawl.backup.progress import Progress
-from sprawl.backup.session import BackupSession
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.index.checkpoint import start_offset_states
 from sprawl.log.index.slot_entries import Batch
+from sprawl.log.index.snapshot_base import resume_state
 from sprawl.log.store.log_store import LogStore, counter_of
 
 
-class ClusterCopy:
+class SlotDownload:
     """One attempt. ``report_corruption`` is called for each batch that no node can read."""
 
     def __init__(
         self,
-        leaders: Sequence[BackupSession],
+        leaders: Sequence[BackupClient],
         store: LogStore,
         progress: Progress,
         report_corruption: Callable[[str], None],
@@ -33,53 +34,74 @@ class ClusterCopy:
         self._progress: Final = progress
         self._report_corruption: Final = report_corruption
         self._keep_alive_s = 0.0
+        # The batches that no node can read, by topic id, partition and base offset.
+        self._missing: Final[dict[tuple[int, int, int], Batch]] = {}
 
-    def run(self) -> int:
+    def run(self, estimated_bytes: int) -> int:
         """Fill the empty store and return the end of its log. Raises Unavailable to start over."""
         try:
-            return self._copy()
+            return self._copy(estimated_bytes)
         except BaseException:
             for leader in self._leaders:
                 with suppress(SprawlError):
                     leader.abort()
             raise
 
-    def _copy(self) -> int:
+    def _copy(self, estimated_bytes: int) -> int:
         # All progress is captured before any log ends, so it is never ahead of the messages.
         parts = [leader.begin_export() for leader in self._leaders]
         if sorted(slot for part in parts for slot in part.slots) != list(range(SLOTS_COUNT)):
             raise Unavailable("some slots are changing leaders", retry_after_s=1)
-        covers: dict[int, int] = {}
+        watermarks: dict[int, int] = {}
         for leader in self._leaders:
-            covers |= leader.seal_export()
+            watermarks |= leader.seal_export()
         self._advance(0)
-        log = MergedLog(self._store, covers)
+        log = MergedLog(self._store, watermarks, estimated_bytes)
         self._store.state_put(next(part.clock for part in parts if 0 in part.slots))
+        self._copy_states(log)
+        for entry in heapq.merge(*map(self._entries, self._leaders), key=append_time):
+            log.append(entry)
+        # A leader has newer start offsets if it deleted windows in the meantime.
+        self._copy_states(log)
+        for leader in self._leaders:
+            leader.end_export()
+        self._reserve_missing_offsets()
+        return log.finish()
+
+    def _copy_states(self, log: MergedLog) -> None:
         for leader in self._leaders:
             for page in leader.entries("state"):
                 log.put_states(leader.node_id, page)
                 self._advance(sum(len(value) for _, value in page))
-        for entry in heapq.merge(*map(self._entries, self._leaders), key=append_time):
-            log.append(entry)
-        for leader in self._leaders:
-            leader.end_export()
-        return log.finish()
 
-    def _entries(self, leader: BackupSession) -> Iterator[bytes]:
+    def _entries(self, leader: BackupClient) -> Iterator[bytes]:
         for page in leader.batches():
             for batch in filter(self._is_needed, page.missing):
-                self._report_corruption(
-                    f"no node has offset {batch.base} of topic id {batch.topic_id:x}, "
-                    f"partition {batch.partition}"
-                )
+                if self._missing.setdefault(batch[3:6], batch) is batch:
+                    self._report_corruption(
+                        f"no node has offset {batch.base} of topic id {batch.topic_id:x}, "
+                        f"partition {batch.partition}"
+                    )
             self._advance(sum(map(len, page.entries)))
             yield from page.entries
+
+    def _reserve_missing_offsets(self) -> None:
+        """Keep the restored node from reusing the offsets of a partition's missing last batch."""
+        for batch in self._missing.values():
+            end = batch.base + batch.records
+            states = resume_state(batch.slot, batch.topic_id, batch.partition, end)
+            (name,) = states
+            if (stored := self._store.state_get(name)) is None or counter_of(name, stored) < end:
+                self._store.state_put(states)
 
     def _is_needed(self, batch: Batch) -> bool:
         """Return False if a batch is below the log start offset or in the bucket."""
         (name,) = start_offset_states([(batch.topic_id, batch.partition, 0)])
-        low = self._store.state_get(name)
-        if low is not None and counter_of(name, low) >= batch.base + batch.records:
+        start_offset = self._store.state_get(name)
+        if (
+            start_offset is not None
+            and counter_of(name, start_offset) >= batch.base + batch.records
+        ):
             return False
         return self._catalogue.last(batch.slot, batch.topic_id, batch.partition) < batch.base
 

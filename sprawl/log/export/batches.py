@@ -1,22 +1,21 @@
-"""Read the live entries of a set of slots in log order, for a snapshot. Runs on pool threads."""
+"""Read the entries of a set of slots in log order, one page at a time. Runs on pool threads."""
 
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl._native import SlotSnapshots, entries_of_slots
 from sprawl.errors import LogDamaged
 from sprawl.limits import MIB, SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
-from sprawl.log.index.corruption import Offsets
+from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
 from sprawl.log.store.log_store import Cleaned, LogStore, Pruned
 
 _SECTION: Final = struct.Struct(">QB")
 _PARTITIONS: Final = 1
-_MANIFESTS_ID: Final = 2
 # Concurrent transfers whose position in a window's index is cached.
 _CACHED_WINDOWS_COUNT: Final = 2
 # A page opens no further window after this many, or after this much of the log.
@@ -27,31 +26,35 @@ _Indexed = tuple[int, int, int, int, int, int, int]
 """Relative LSN, length, slot, topic id, partition, base offset and record count."""
 
 
+class Unreadable(NamedTuple):
+    """A pruned or corrupt batch, which belongs before ``entries[position]`` of its page."""
+
+    batch: Batch
+    position: int
+    is_pruned: bool
+
+
 @dataclass(slots=True)
 class Batches:
-    """A page of entries, their partitions, and what could not be read.
-
-    ``corrupt`` maps the offsets of corrupt entries to their slots. ``pruned`` lists slots.
-    """
+    """A page of entries, their partitions, and the batches that could not be read."""
 
     next_lsn: int
     size_bytes: int = 0
     examined_count: int = 0
     entries: list[bytes] = field(default_factory=list)
     partitions: set[tuple[int, int]] = field(default_factory=set)
-    corrupt: dict[Offsets, int] = field(default_factory=dict)
-    pruned: set[int] = field(default_factory=set)
+    unreadable: list[Unreadable] = field(default_factory=list)
 
 
 class BatchReader:
-    """Finds retained batches and manifest records. Other records are sent from checkpoints."""
+    """Reads the batches for which ``is_wanted(topic id, partition, end offset)`` is True."""
 
     def __init__(
-        self, store: LogStore, windows: Windows, is_needed: Callable[[int, int, int], bool]
+        self, store: LogStore, windows: Windows, is_wanted: Callable[[int, int, int], bool]
     ) -> None:
         self._store = store
         self._windows = windows
-        self._is_needed = is_needed
+        self._is_wanted = is_wanted
         self._indexed = lru_cache(_CACHED_WINDOWS_COUNT)(self._load_index)
 
     def read(self, windows: Sequence[Window], slots: bytes, lsn: int) -> Batches:
@@ -74,7 +77,7 @@ class BatchReader:
         size = page.size_bytes
         while at < end and (not size or size + indexed[at][1] <= SNAPSHOT_PAGE_BYTES):
             _, length, _, topic_id, partition, base, records = indexed[at]
-            if topic_id == _MANIFESTS_ID or self._is_needed(topic_id, partition, base + records):
+            if self._is_wanted(topic_id, partition, base + records):
                 live.append(indexed[at])
                 size += length
             at += 1
@@ -82,16 +85,14 @@ class BatchReader:
         page.size_bytes = size
         page.next_lsn = window.first_lsn + indexed[at][0] if at < len(indexed) else window.end_lsn
         found = self._store.read_entries([(window.first_lsn + one[0], one[1]) for one in live])
-        for (_, _, slot, topic_id, partition, base, records), entry in zip(
-            live, found, strict=True
-        ):
+        for one, entry in zip(live, found, strict=True):
             if isinstance(entry, bytes) and SlotSnapshots.is_intact(entry):
                 page.entries.append(entry)
-                page.partitions.add((topic_id, partition))
-            elif isinstance(entry, Pruned):
-                page.pruned.add(slot)
+                page.partitions.add(one[3:5])
             elif not isinstance(entry, Cleaned):
-                page.corrupt[topic_id, partition, base, base + records] = slot
+                batch = Batch(window.first_lsn + one[0], *one[1:])
+                is_pruned = isinstance(entry, Pruned)
+                page.unreadable.append(Unreadable(batch, len(page.entries), is_pruned))
         if at == len(indexed):
             self._indexed.cache_clear()
 

@@ -1,7 +1,7 @@
-"""Serve a slot leader's steps of a cluster backup. See ``backup_protocol`` for their order."""
+"""Serve a slot leader's steps of a backup. See ``protocol`` for their order."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
 from functools import partial
 from typing import Final
@@ -9,11 +9,13 @@ from typing import Final
 import msgspec
 
 from sprawl._native import Engine
+from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
+from sprawl.backup.slot_export import SlotExport
 from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S
-from sprawl.log.backup.export import SlotExport
-from sprawl.log.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
+from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.index.node_time import time_state
+from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.tier import DiskTier
 
@@ -21,18 +23,23 @@ from sprawl.log.tier import DiskTier
 _PAUSE_S: Final = 30.0
 
 
-class LeaderBackup:
-    """One session at a time. With a cloud tier, the node sets ``pause_commits``."""
+class LeaderSession:
+    """Runs one backup at a time. ``pause_commits`` blocks the commits of uploads to the bucket."""
 
-    def __init__(self, disk: DiskTier, engine: Engine, now_ns: Callable[[], int]) -> None:
-        self.pause_commits: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+    def __init__(
+        self,
+        disk: DiskTier,
+        engine: Engine,
+        pause_commits: Callable[[], AbstractAsyncContextManager[None]] = nullcontext,
+    ) -> None:
+        self._pause_commits: Final = pause_commits
         self._disk: Final = disk
         self._engine: Final = engine
-        self._now_ns: Final = now_ns
         self._clock: Final = asyncio.get_running_loop().time
         self._lock: Final = asyncio.Lock()
         self._session = ""
         self._slots: list[int] = []
+        self._unreported: list[Batch] = []
         self._until_s = 0.0
         self._export: SlotExport | None = None
         self._pause: asyncio.Task[None] | None = None
@@ -78,14 +85,12 @@ class LeaderBackup:
         disk, slots = self._disk, self._engine.led_slots()
         self._resumed.set()
         self._resumed, paused = asyncio.Event(), AsyncExitStack()
-        await paused.enter_async_context(self.pause_commits())
+        await paused.enter_async_context(self._pause_commits())
         self._pause = asyncio.create_task(_hold(paused, self._resumed), name="backup.pause")
         await disk.sealer.seal_until_now()
-        self._export = await disk.pool.run(
-            partial(SlotExport, disk.store, disk.windows, self._engine, slots, self._now_ns())
-        )
-        self._slots = slots
-        return LedSlots(slots, time_state(self._now_ns(), self._engine.downtime()))
+        self._export = await disk.pool.run(partial(SlotExport, disk, self._engine, slots))
+        self._slots, self._unreported = slots, self._known_losses()
+        return LedSlots(slots, time_state(disk.now_ns(), self._engine.downtime()))
 
     async def _run(self, request: BackupRequest, export: SlotExport) -> object:
         disk, run = self._disk, self._disk.pool.run
@@ -106,7 +111,7 @@ class LeaderBackup:
             case "entries":
                 return await self._next_batches(export)
             case "end":
-                await run(export.require_slots)
+                await run(export.require_complete)
                 self._close()
             case "abort":
                 self._close()
@@ -115,19 +120,35 @@ class LeaderBackup:
         return None
 
     async def _next_batches(self, export: SlotExport) -> BatchPage:
-        disk, page = self._disk, BatchPage([], [])
-        async with disk.windows.rewriting:
-            found = await disk.pool.run(export.next_batches)
-        copies: Mapping[int, bytes] = {}
-        if missing := [batch for batch, data in found if not data]:
-            await disk.pool.run(export.require_slots)
-            copies = await disk.pruning.fetch_batches(missing)
-        for batch, data in found:
-            if entry := data or copies.get(batch.lsn):
-                page.entries.append(entry)
-            else:
-                page.missing.append(batch)
+        """Return the next page. It is empty only at the end."""
+        disk, page = self._disk, BatchPage([], self._unreported)
+        self._unreported = []
+        while not (page.entries or page.missing):
+            async with disk.windows.rewriting:
+                found = await disk.pool.run(export.next_batches)
+            if found is None:
+                break
+            page = BatchPage(found.entries, [])
+            if found.unreadable:
+                await disk.pool.run(export.require_slots)
+                batches = [one.batch for one in found.unreadable]
+                copies = (
+                    await disk.pruning.fetch_batches(batches) if disk.replica.is_replica else {}
+                )
+                page.missing.extend(batch for batch in batches if batch.lsn not in copies)
+                for batch, position, _ in reversed(found.unreadable):
+                    if batch.lsn in copies:
+                        page.entries.insert(position, copies[batch.lsn])
         return page
+
+    def _known_losses(self) -> list[Batch]:
+        """List a standalone log's corrupt offsets. Recovery leaves those it finds out of the index."""
+        disk, locator = self._disk, PartitionLocator(self._engine, None)
+        return [
+            Batch(0, 0, slot, one.topic_id, one.partition, one.first, one.end - one.first)
+            for one in ([] if disk.replica.is_replica else disk.batch_repair.lost_ranges())
+            if (slot := locator.slot(one.topic_id, one.partition)) is not None
+        ]
 
     def _close(self) -> None:
         self._until_s, self._export = 0.0, None

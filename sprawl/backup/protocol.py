@@ -1,11 +1,9 @@
 """Define the messages of ``POST /v1/node/backup``: JSON requests and MessagePack responses.
 
-A backup of a single node copies its raw log: ``begin``, ``entries`` of the states, ``seal``,
-``entries`` of the index, the log and the states again, and ``end``. ``abort`` ends a session early.
-
-In a cluster, ``begin`` only names the slot leaders. Each of these steps is then relayed to all of
-them before the next: ``begin``, ``seal``, ``keep_alive`` (repeated), ``entries`` of the states and of
-the log, and ``end``. Commits to the bucket pause from ``begin`` until the first ``keep_alive``.
+``begin`` without a ``node`` names the slot leaders, or the node itself if it has no peers. Each of
+these steps then goes to all leaders before the next: ``begin``, ``seal``, ``keep_alive`` (repeated),
+``entries`` of the states, of the log and of the states again, and ``end``. ``abort`` ends a session
+early. Commits to the bucket pause from ``begin`` until the first ``keep_alive``.
 
 ``list_objects`` and ``read_object`` need no session because cloud objects are immutable.
 """
@@ -15,11 +13,11 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct
 
 from sprawl.log.index.slot_entries import Batch
-from sprawl.log.store.log_store import Database
 
 BACKUP_PATH: Final = "/v1/node/backup"
 MEDIA_TYPE: Final = "application/vnd.msgpack"
 
+Database = Literal["log", "index", "state"]
 Step = Literal[
     "begin", "entries", "seal", "keep_alive", "end", "abort", "list_objects", "read_object"
 ]
@@ -54,7 +52,10 @@ class Origin(Struct, frozen=True):
 
 
 class Started(Struct, frozen=True):
-    """The response to ``begin``. The backup includes all writes committed before ``time_ns``."""
+    """The response to ``begin``. The backup includes all writes committed before ``time_ns``.
+
+    Only a 0.2.0 node without peers has no ``leaders`` and a nonzero ``subscriptions_lsn``.
+    """
 
     origin: Origin
     time_ns: int

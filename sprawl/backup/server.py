@@ -1,0 +1,91 @@
+"""Serve the steps of ``sprawlctl backup create`` on the node that it calls.
+
+The node names the slot leaders and relays steps to them. A standalone node is the only leader.
+Retention pauses on a leader until its session ends or has been idle for ``SNAPSHOT_HOLD_S``.
+"""
+
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from sprawl._native import Engine
+from sprawl.backup.leader import LeaderSession
+from sprawl.backup.protocol import BackupRequest, Origin, Started
+from sprawl.cloud.store.layout import object_name
+from sprawl.errors import InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
+from sprawl.limits import REPLICAS_WANTED_COUNT, SNAPSHOT_PAGE_BYTES
+from sprawl.log.tier import DiskTier
+
+if TYPE_CHECKING:
+    # A node imports these only if it has a cloud tier or peers.
+    from sprawl.cloud.tier import CloudTier
+    from sprawl.cluster.backup_rpc import BackupRpc
+
+
+class BackupServer:
+    """The node's side of a backup. The node sets ``relay`` once it has a cluster."""
+
+    def __init__(self, engine: Engine, disk: DiskTier, cloud: "CloudTier | None") -> None:
+        self.relay: BackupRpc | None = None
+        self.leader: Final = LeaderSession(
+            disk, engine, nullcontext if cloud is None else cloud.pause_commits
+        )
+        self._disk: Final = disk
+        self._cloud: Final = cloud
+        disk.is_backup_running = lambda: self.leader.is_active
+
+    async def begin(self, session: str, origin: Origin) -> Started:
+        """Name the slot leaders. ``session`` is an id chosen by the client.
+
+        Raises Unavailable if a slot has no leader, or this replica has not joined its cluster yet.
+        """
+        if not session:
+            raise InvalidRequest("session is required to begin a backup", code="invalid_member")
+        disk = self._disk
+        if disk.replica.is_replica and self.relay is None:
+            raise Unavailable("this node has not joined its cluster yet", retry_after_s=1)
+        time_ns, size_bytes = disk.now_ns(), await disk.pool.run(disk.store.used_bytes)
+        leaders = [] if self.relay is None else self.relay.leaders()
+        return Started(
+            origin=origin,
+            time_ns=time_ns,
+            is_replica=disk.replica.is_replica or bool(leaders),
+            has_cloud=self._cloud is not None,
+            subscriptions_lsn=0,
+            estimated_bytes=max(size_bytes, size_bytes * len(leaders) // REPLICAS_WANTED_COUNT),
+            leaders=leaders or [origin.node_id],
+        )
+
+    async def advance(self, request: BackupRequest) -> object:
+        """Run any later step, and return its response.
+
+        Raises NotFound for an unknown session, and Unavailable if the backup must start over.
+        """
+        if request.step in ("list_objects", "read_object"):
+            return await self._read_bucket(request)
+        if request.node:
+            body = msgspec.msgpack.encode(request)
+            if self.relay is None:
+                return msgspec.Raw(await self.leader.handle(body))
+            return msgspec.Raw(await self.relay.call(request.node, body))
+        if request.step != "abort":
+            raise NotFound("the backup session does not exist: name its leader in node")
+        return None
+
+    async def _read_bucket(self, request: BackupRequest) -> list[str] | bytes:
+        """Return a page of keys, or part of an object, from below the cluster's prefix."""
+        if request.step == "read_object" and not object_name(request.key):
+            raise InvalidRequest(f"{request.key!r} is not a segment object", code="invalid_member")
+        if self._cloud is None:
+            raise NotAvailable("the cloud tier is off")
+        bucket, prefix = self._cloud.recorder.prefix.remote, self._cloud.stats().prefix
+        key = prefix + request.key
+        try:
+            if request.step == "list_objects":
+                page = await bucket.page(prefix, after=key)
+                return [info.key.removeprefix(prefix) for info in page]
+            start, length = request.position, SNAPSHOT_PAGE_BYTES
+            return bytes(await bucket.get(key, start=start, length=length, is_urgent=False))
+        except SprawlError as error:
+            raise Unavailable(f"cannot read the bucket: {error.detail}", retry_after_s=1) from error

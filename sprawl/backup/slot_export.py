@@ -1,0 +1,217 @@
+"""Read the slots that this node leads, as its part of a backup.
+
+Internal topics are exported as state records, and client batches as log entries. The methods block,
+so call them on pool threads.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Final
+
+from sprawl._native import Engine, SlotSnapshots, slot_of
+from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
+from sprawl.errors import Unavailable
+from sprawl.limits import SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
+from sprawl.log.catalogue.locator import PartitionLocator
+from sprawl.log.catalogue.segments import (
+    COLD_STATE,
+    MANIFEST_PART_KEY,
+    Catalogue,
+    slot_records,
+    states_of_records,
+)
+from sprawl.log.compaction.horizons import horizon_changes, load_horizons
+from sprawl.log.export.batches import Batches, BatchReader
+from sprawl.log.index.checkpoint import (
+    DEDUP_STATE,
+    INTERNAL_ID_MAX,
+    dedup_states,
+    load_subscriptions,
+    start_offset_states,
+    subscription_states,
+    topic_states,
+)
+from sprawl.log.index.floors import load_floors
+from sprawl.log.index.publisher_ids import PUBLISHER_ID_STATE, publisher_id_states
+from sprawl.log.index.snapshot_base import resume_state
+from sprawl.log.index.windows import Window
+from sprawl.log.tier import DiskTier
+from sprawl.model import slot_bits, slots_of
+
+_LSN_BYTES: Final = 8
+
+_State = tuple[bytes, bytes]
+
+
+class SlotExport:
+    """Captures consumer progress when it is created, and the messages later, in ``freeze``.
+
+    At its size limit, a log deletes its oldest windows even during a backup. The export then skips
+    them, and offers the start offsets and deduplication state again after the last batch.
+    """
+
+    def __init__(self, disk: DiskTier, engine: Engine, slots: Sequence[int]) -> None:
+        self._store: Final = disk.store
+        self._windows: Final = disk.windows
+        self._has_cloud: Final = disk.catalogue is not None
+        self._engine: Final = engine
+        self._snapshots: Final = SlotSnapshots(engine)
+        self._locator: Final = PartitionLocator(engine, None)
+        self._slots: Final = frozenset(slots)
+        self._slot_bits: Final = slot_bits(slots_of(slots))
+        self._reader: Final = BatchReader(
+            disk.store, disk.windows, lambda topic_id, _partition, _end: topic_id > INTERNAL_ID_MAX
+        )
+        self._dedup_since_ns: Final = engine.remembered_since(disk.now_ns())
+        self._floors: Final = self._load_floors()
+        self._progress: Final = self._load_progress()
+        self._frozen: Sequence[Window] = ()
+        self._watermarks: dict[int, int] = {}
+        self._topic_ids: Final[set[int]] = set()
+        self._states: Iterator[_State] = iter(())
+        self._next_lsn = self._end_lsn = 0
+        self._has_unsent_states = False
+
+    def freeze(self) -> dict[int, int]:
+        """Limit the export to the sealed log. Return the slots' upload watermarks."""
+        self._frozen = self._windows.all
+        self._next_lsn = self._end_lsn = self._store.cut_lsn()
+        if self._frozen:
+            self._next_lsn, self._end_lsn = self._frozen[0].first_lsn, self._frozen[-1].end_lsn
+        watermarks = Catalogue(self._store).covers()
+        self._watermarks = {slot: last for slot, last in watermarks if slot in self._slots}
+        self._states = self._all_states()
+        return self._watermarks
+
+    def next_states(self) -> list[_State]:
+        """Return the next page of state records, or [] at the end."""
+        page, size = [], 0
+        for name, value in self._states:
+            page.append((name, value))
+            size += len(name) + len(value)
+            if size >= SNAPSHOT_PAGE_BYTES or len(page) >= STATES_PUT_MAX:
+                break
+        if not page:
+            self._has_unsent_states = False
+        return page
+
+    def next_batches(self) -> Batches | None:
+        """Read the next page of batches, which may be empty. Return None at the end.
+
+        Raises Unavailable if the remaining windows have changed, and IndexCorrupted.
+        """
+        frozen = [one for one in self._frozen if one.end_lsn > self._next_lsn]
+        current = [
+            one
+            for one in self._windows.all
+            if one.end_lsn > self._next_lsn and one.first_lsn < self._end_lsn
+        ]
+        deleted_count = len(frozen) - len(current)
+        is_cleaned = _versions(frozen[deleted_count:]) != _versions(current)
+        # With a bucket, a deleted window was uploaded, possibly after the watermarks were sent.
+        if is_cleaned or (deleted_count and self._has_cloud):
+            raise _changed()
+        if deleted_count:
+            self._next_lsn = current[0].first_lsn if current else self._end_lsn
+            self._states, self._has_unsent_states = self._states_after_deletion(), True
+        if not current:
+            return None
+        page = self._reader.read(current, self._slot_bits, self._next_lsn)
+        self._next_lsn = page.next_lsn
+        return page
+
+    def require_slots(self) -> None:
+        """Raise Unavailable if one of the slots has been dropped from this node."""
+        if self._load_floors() != self._floors:
+            raise Unavailable("slots moved to other nodes during the backup", retry_after_s=1)
+
+    def require_complete(self) -> None:
+        """Raise Unavailable unless the pages that were read form a consistent backup."""
+        self.require_slots()
+        if self._has_unsent_states:
+            raise _changed()
+
+    def _load_floors(self) -> dict[int, int]:
+        return {slot: lsn for slot, lsn in load_floors(self._store).items() if slot in self._slots}
+
+    def _load_progress(self) -> dict[bytes, bytes]:
+        """Read the consumer and compaction progress, which must not be ahead of the messages."""
+        records = {
+            key: record
+            for key, record in load_subscriptions(self._store).items()
+            if slot_of_subscription_key(key) in self._slots
+        }
+        horizons = {
+            partition: horizon
+            for partition, horizon in load_horizons(self._store).items()
+            if self._locator.slot(*partition) in self._slots
+        }
+        return subscription_states(records) | horizon_changes({}, horizons)[0]
+
+    def _all_states(self) -> Iterator[_State]:
+        yield from self._progress.items()
+        yield from self._topics()
+        for slot, watermark in self._watermarks.items():
+            yield from self._cloud_index(slot, watermark)
+        yield from self._key_indexes()
+
+    def _states_after_deletion(self) -> Iterator[_State]:
+        if not all(map(self._engine.is_known, self._topic_ids)):
+            # The backup would restore a purged topic, with holes.
+            raise _changed()
+        yield from self._topics()
+        yield from self._key_indexes()
+
+    def _topics(self) -> Iterator[_State]:
+        """Yield the topic records, the log start offsets, and the offsets skipped after crashes."""
+        for topic_id, record, offsets in iter_topics(self._engine):
+            if (name := self._engine.topics_for_segment([topic_id])[0][1]) is None:
+                continue
+            self._topic_ids.add(topic_id)
+            if slot_of(name, 0) in self._slots:
+                yield from topic_states({topic_id.to_bytes(8, "big"): record}).items()
+            ours = [(topic_id, n) for n in range(len(offsets)) if slot_of(name, n) in self._slots]
+            for _, number, start_offset, resumed in self._snapshots.partition_offsets(ours):
+                if start_offset:
+                    yield from start_offset_states([(topic_id, number, start_offset)]).items()
+                if resumed > start_offset:
+                    slot = slot_of(name, number)
+                    yield from resume_state(slot, topic_id, number, resumed).items()
+
+    def _cloud_index(self, slot: int, watermark: int) -> Iterator[_State]:
+        """Yield the manifest states up to ``watermark``, as if their data had left the disk."""
+        for name, value in self._store.state_iter(COLD_STATE + slot.to_bytes(2, "big")):
+            if MANIFEST_PART_KEY.unpack(name.removeprefix(COLD_STATE))[1] <= watermark:
+                yield name, bytes(_LSN_BYTES) + value[_LSN_BYTES:]
+        ((_, records),) = slot_records([(slot, 0, 0, watermark)], [])
+        yield from states_of_records(records, 0).items()
+
+    def _key_indexes(self) -> Iterator[_State]:
+        """Yield the idempotency keys and producer state of batches that the export may omit."""
+        for name, value in chain(self._saved_key_indexes(), self._uploaded_key_indexes()):
+            if (ours := self._snapshots.filter_dedup(value, self._slot_bits)) is not None:
+                yield name, ours
+
+    def _saved_key_indexes(self) -> Iterator[_State]:
+        for name, value in self._store.state_iter(DEDUP_STATE):
+            first_lsn = int.from_bytes(name.removeprefix(DEDUP_STATE)[:_LSN_BYTES], "big")
+            # A later window's keys would mark messages as duplicates that the backup lacks.
+            if first_lsn < max(self._end_lsn, 1):
+                yield name, value
+        yield from self._store.state_iter(PUBLISHER_ID_STATE)
+
+    def _uploaded_key_indexes(self) -> Iterator[_State]:
+        for window in self._frozen if self._watermarks else ():
+            pages: Iterable[dict[bytes, bytes]] = publisher_id_states(self._store, window)
+            if window.newest_ns >= self._dedup_since_ns:
+                pages = chain(pages, dedup_states(self._store, window))
+            for states in pages:
+                yield from states.items()
+
+
+def _versions(windows: Iterable[Window]) -> list[tuple[int, int]]:
+    return [(window.first_lsn, window.cleaned_bytes) for window in windows]
+
+
+def _changed() -> Unavailable:
+    return Unavailable("the log was cleaned or truncated during the backup", retry_after_s=1)

@@ -1,0 +1,202 @@
+"""A backup of a live log: a node that starts from it has the source's messages and state."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+from sprawl.backup.client import BackupClient
+from sprawl.backup.download import SlotDownload
+from sprawl.backup.progress import Progress
+from sprawl.backup.protocol import BackupRequest, Step
+from sprawl.backup.server import BackupServer
+from sprawl.errors import NotFound, Unavailable
+from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.journal import JOURNAL_NAME, make_journal
+from sprawl.log.store.log_store import LogStore
+from tests.support.storage.copies import TOPICS, lived
+from tests.support.storage.local import SECOND, Storage
+
+Hook = Callable[[BackupRequest], Awaitable[None]]
+
+
+async def no_hook(_request: BackupRequest) -> None:
+    pass
+
+
+class DirectClient(BackupClient):
+    """Calls a server on another thread's event loop, and runs ``before`` ahead of each step."""
+
+    def __init__(self, server: BackupServer, before: Hook) -> None:
+        super().__init__("", "n")
+        self._server, self._before, self._loop = server, before, asyncio.get_running_loop()
+
+    def call(self, response_type: Any, step: Step, **fields: Any) -> Any:
+        async def run() -> object:
+            request = BackupRequest(step, "session", node=self.node_id, **fields)
+            await self._before(request)
+            return await self._server.advance(request)
+
+        response = asyncio.run_coroutine_threadsafe(run(), self._loop).result()
+        return msgspec.msgpack.decode(msgspec.msgpack.encode(response), type=response_type)
+
+
+async def restored(
+    source: Storage, directory: Path, before: Hook = no_hook, skipped: list[str] | None = None
+) -> Storage:
+    """Back up ``source`` into ``directory``, and open the result."""
+    clock = source.tier.clock
+    client = DirectClient(BackupServer(source.engine, source.tier, None), before)
+    report = pytest.fail if skipped is None else skipped.append
+
+    def download() -> None:
+        directory.mkdir()
+        with LogStore(directory, disk_bytes_max=0, is_new=True, clock=clock) as store:
+            end_lsn = SlotDownload([client], store, Progress(len, clock), report).run(0)
+            make_journal(store.path / JOURNAL_NAME, 1)
+            store.state_put(start_state(1, end_lsn))
+
+    await asyncio.to_thread(download)
+    twin = Storage(directory, 2, source.now_ns)
+    twin.open()
+    return twin
+
+
+@pytest.fixture
+async def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """A log with three windows of 50 messages, which is exported one window per page."""
+    monkeypatch.setattr("sprawl.log.export.batches._PAGE_WINDOWS_MAX", 1)
+    (tmp_path / "source").mkdir()
+    storage = Storage(tmp_path / "source", 1)
+    storage.open()
+    for _ in range(3):
+        await storage.publish("t", 50)
+        await storage.tier.evict_memory()
+    yield storage
+    await storage.tier.stop()
+
+
+def before_first_batch(action: Callable[[], Awaitable[object]]) -> Hook:
+    actions = [action]
+
+    async def hook(request: BackupRequest) -> None:
+        if request.database == "log" and actions:
+            await actions.pop()()
+
+    return hook
+
+
+async def delete_oldest_window(storage: Storage) -> None:
+    """Delete a window regardless of the backup, as a log does at its size limit."""
+    tier = storage.tier
+    await tier.maintenance._drop(tier.windows.all[0], storage.engine.discard_value)
+
+
+def described(storage: Storage) -> dict[str, object]:
+    infos = {topic: storage.engine.topic_get(topic) for topic in TOPICS}
+    topics = {
+        topic: (info["topic_id"], info["config"], held["low_offset"], held["high_offset"])
+        for topic, info in infos.items()
+        if info and (held := storage.held(topic))
+    }
+    keys = [storage.engine.message_by_key(f"key-{number}") for number in range(5)]
+    return {"topics": topics, "keys": keys, "records": load_subscriptions(storage.tier.store)}
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+@pytest.mark.parametrize("seed", range(4))
+async def test_backup_matches_the_source(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, is_full: bool
+) -> None:
+    """With ``is_full``, the oldest window is deleted before the export has read it."""
+    rng = Random(seed)
+    monkeypatch.setattr("sprawl.log.export.batches.SNAPSHOT_PAGE_BYTES", rng.choice((1, 100_000)))
+    (tmp_path / "source").mkdir()
+    source = await lived(tmp_path / "source", rng)
+    hook = before_first_batch(lambda: delete_oldest_window(source)) if is_full else no_hook
+    twin = await restored(source, tmp_path / "backup", hook)
+    assert described(twin) == described(source)
+    topics = [topic for topic in TOPICS if source.engine.topic_get(topic)]
+    assert await twin.messages(*topics) == await source.messages(*topics)
+    await twin.assert_intact()
+    await source.tier.stop()
+    await twin.tier.stop()
+
+
+async def test_backup_suspends_retention_and_omits_later_messages(source, tmp_path) -> None:
+    expected = await source.messages("t")
+
+    async def publish_and_clean() -> None:
+        source.engine.topic_put("t", {"retention": {"count": 1}})
+        await source.publish("t", 5)
+        await source.tier.evict_memory()
+        await source.tier.compact(60)
+
+    twin = await restored(source, tmp_path / "backup", before_first_batch(publish_and_clean))
+    assert await twin.messages("t") == expected
+    await twin.tier.stop()
+
+
+async def test_window_deleted_ahead_of_the_export_raises_the_start_offset(source, tmp_path) -> None:
+    hook = before_first_batch(lambda: delete_oldest_window(source))
+    twin = await restored(source, tmp_path / "backup", hook)
+    assert twin.held("t")["low_offset"] == 50
+    assert [offset for offset, _ in (await twin.messages("t"))["t"]] == [*range(50, 150)]
+    await twin.tier.stop()
+
+
+async def test_backup_fails_if_the_client_misses_the_newer_start_offsets(
+    source, tmp_path, monkeypatch
+) -> None:
+    """A 0.2.0 ``sprawlctl`` reads the state records only once."""
+    copy_states, passes = SlotDownload._copy_states, [True, False]
+    monkeypatch.setattr(
+        SlotDownload, "_copy_states", lambda *args: passes.pop(0) and copy_states(*args)
+    )
+    hook = before_first_batch(lambda: delete_oldest_window(source))
+    with pytest.raises(Unavailable, match="cleaned or truncated"):
+        await restored(source, tmp_path / "backup", hook)
+
+
+async def test_backup_fails_if_a_window_is_cleaned_ahead_of_the_export(source, tmp_path) -> None:
+    await source.publish("quiet", 1)
+    await source.publish("t", 50)
+    await source.tier.evict_memory()
+
+    async def clean() -> None:
+        source.tier.is_backup_running = lambda: False
+        source.engine.topic_put("t", {"retention": {"count": 1}})
+        await source.publish("t", 1)
+        await source.tier.compact(60)
+        assert source.tier.stats().cleaned_windows
+
+    with pytest.raises(Unavailable, match="cleaned or truncated"):
+        await restored(source, tmp_path / "failed", before_first_batch(clean))
+    twin = await restored(source, tmp_path / "backup")
+    assert await twin.messages("t", "quiet") == await source.messages("t", "quiet")
+    await twin.tier.stop()
+
+
+async def test_topic_purged_with_a_deleted_window_is_not_restored(source, tmp_path) -> None:
+    async def purge() -> None:
+        await delete_oldest_window(source)
+        source.engine.topic_delete("t", source.now_ns)
+        source.now_ns += 30 * 86_400 * SECOND
+        source.engine.end_tick(source.now_ns)
+        while source.engine.sweep(source.now_ns):
+            pass
+
+    with pytest.raises(Unavailable, match="cleaned or truncated"):
+        await restored(source, tmp_path / "backup", before_first_batch(purge))
+
+
+async def test_step_without_a_session_is_rejected(source) -> None:
+    server = BackupServer(source.engine, source.tier, None)
+    for node in ("", "n"):
+        with pytest.raises(NotFound, match="backup session"):
+            await server.advance(BackupRequest("entries", "session", node=node))
