@@ -15,13 +15,13 @@ COORDINATOR_SLOT: Final = 0
 """The leader of this slot is the coordinator, which runs cluster-wide tasks."""
 
 SLOTTED_MARKER_KEY: Final = b"u\0\0"
-"""Key of a migration marker in ``$sys.subscriptions``, written to the coordinator's slot.
+"""Key of a layout marker in ``$sys.subscriptions``, written to the coordinator's slot.
 
 After the marker, each subscription's records are stored in that subscription's own slot.
 """
 
 SHARDED_MARKER_KEY: Final = b"v\0\0"
-"""Key of the migration marker after which subscription progress is stored per partition."""
+"""Key of the layout marker after which subscription progress is stored per partition."""
 
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000

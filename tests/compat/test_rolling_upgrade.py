@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.cases import RELEASES, call
+from tests.compat.cases import RELEASES, call, pull
 from tests.compat.traffic import Traffic
 from tests.support.api.calls import ask, payloads, store
+from tests.support.api.cluster_status import coordinator
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
@@ -95,3 +96,41 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
     for node in cluster:
         lines = node.log.read_text().splitlines()
         assert not list(filter(_MISUNDERSTOOD.search, lines)), node.name
+
+
+@pytest.mark.parametrize("upgrades_coordinator", [False, True])
+def test_first_subscription_is_created_during_the_upgrade(release, nodes, upgrades_coordinator):
+    """The previous release writes the layout markers only with its first subscription."""
+    for number in range(3):
+        node = make_node(nodes, f"n{number}", *nodes.all[:1])
+        node.root = release
+        node.spawn()
+    cluster = nodes.all
+    _until_healthy(cluster)
+    leader = coordinator(cluster[0])
+    order = sorted(cluster, key=lambda node: (node.name == leader) != upgrades_coordinator)
+    names = []
+    for step, upgraded in enumerate(order):
+        assert upgraded.stop() == 0
+        upgraded.root = _ROOT
+        upgraded.start()
+        _until_healthy(cluster)
+        if step == 0:
+            until(lambda: coordinator(cluster[0]) == leader)
+        for node in order:
+            for number in range(3):
+                names.append(name := f"{node.name}-{step}-{number}")
+                call(
+                    node, "PUT", f"/v1/subscriptions/{name}", {"topics": ["jobs"], "from": "latest"}
+                )
+        store(upgraded, "jobs", f"step {step}", headers={"Idempotency-Key": f"step-{step}"})
+        for at, name in enumerate(names):
+            messages = pull(cluster[at % 3], 1, name)
+            assert [message["payload"] for message in messages] == [f"step {step}"]
+            ack_ids = [message["ack_id"] for message in messages]
+            call(
+                cluster[(at + 1) % 3], "POST", f"/v1/subscriptions/{name}:ack", {"ack_ids": ack_ids}
+            )
+        assert not call(upgraded, "POST", "/v1/cluster:upgrade")["changed"]
+    for name in names:
+        assert call(cluster[0], "GET", f"/v1/subscriptions/{name}")["backlog"] == 0

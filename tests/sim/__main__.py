@@ -16,7 +16,7 @@ from pathlib import Path
 
 from tests.sim.cover import LINES_MIN, report_coverage
 from tests.sim.planted import BUGS
-from tests.sim.runner import Report, format_failures, run
+from tests.sim.runner import Report, find_bug, format_failures, run
 
 # Most bugs are detected within twenty seeds, and the rarest within a few hundred.
 BUG_SEEDS_MAX = 2_000
@@ -72,10 +72,9 @@ def _find_bugs(first: int, results: Path | None) -> int:
     """Inject each bug in turn, and return how many were not detected."""
     missed = 0
     for bug in BUGS:
-        report = run(first, BUG_SEEDS_MAX, bug=bug, failures_max=1)
-        seeds = ", ".join(map(str, report.failures))
-        missed += not report.failures
-        sys.stdout.write(f"{bug}: {f'found by seed {seeds}' if seeds else 'NOT FOUND'}\n")
+        seed = find_bug(bug, first, BUG_SEEDS_MAX)
+        missed += seed is None
+        sys.stdout.write(f"{bug}: {'NOT FOUND' if seed is None else f'found by seed {seed}'}\n")
     if results is not None:
         figures: dict[str, float] = {"planted": len(BUGS), "found": len(BUGS) - missed}
         title = "bugs injected into the cluster simulation, one at a time"

@@ -1,4 +1,4 @@
-"""Request/response calls between simulated nodes on one channel.
+"""Calls and one-way messages between simulated nodes on one channel.
 
 A response travels only on the connection of its request. If that connection is lost, the handler
 still runs to completion.
@@ -6,7 +6,7 @@ still runs to completion.
 
 import asyncio
 import struct
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 # Frame type and request id.
 _HEAD: Final = struct.Struct("<BI")
-_REQUEST, _RESPONSE, _REJECTION, _UNKNOWN = range(4)
+_REQUEST, _RESPONSE, _REJECTION, _UNKNOWN, _MESSAGE = range(5)
 
 
 class Calls:
@@ -37,11 +37,22 @@ class Calls:
         self._numbers: Final = count()
         self._pending: Final[dict[int, tuple[str, asyncio.Future[bytes]]]] = {}
         self._handler: Callable[[str, bytes], Awaitable[bytes]]
+        self._receiver: Callable[[str, bytes], None]
 
     def on_request(
         self, channel: Channel, handler: Callable[[str, bytes], Awaitable[bytes]]
     ) -> None:
         self._channel, self._handler = channel, handler
+
+    def on_message(self, _channel: Channel, receiver: Callable[[str, bytes], None]) -> None:
+        self._receiver = receiver
+
+    @property
+    def node_ids(self) -> Collection[str]:
+        return self._host.links.keys()
+
+    def send(self, peer: str, channel: Channel, body: bytes) -> bool:
+        return self._host.send(peer, channel, _HEAD.pack(_MESSAGE, 0) + body)
 
     def call(self, peer: str, channel: Channel, body: bytes, timeout_s: float) -> Awaitable[bytes]:
         number = next(self._numbers)
@@ -54,10 +65,12 @@ class Calls:
         return response
 
     def handle_message(self, peer: str, frame: bytes) -> None:
-        """Handle an incoming request or response frame."""
+        """Handle an incoming frame."""
         (kind, number), body = _HEAD.unpack_from(frame), frame[_HEAD.size :]
         if kind == _REQUEST:
             self._spawn(self._reply(peer, self._host.links[peer], number, body))
+        elif kind == _MESSAGE:
+            self._receiver(peer, body)
         elif kind == _RESPONSE:
             self._end(number, body)
         else:

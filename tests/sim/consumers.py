@@ -15,7 +15,7 @@ from sprawl.delivery.rpc.messages import Verb
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.delivery.subscriptions.live import LiveSubscription, Outlet, PulledBatch, PullOptions
-from sprawl.errors import Conflict, NotFound
+from sprawl.errors import NotFound
 from sprawl.model import COORDINATOR_SLOT
 from tests.sim import slots
 from tests.sim.delivery import Delivery, draw_from
@@ -51,11 +51,8 @@ class Consumers:
         self.topics: Final = topics
         draw_from(world.rng)
         self.ledger: Final = Ledger(world)
-        # A quarter of the runs start with subscriptions on the coordinator, and a quarter with each
-        # in the slot of its name.
-        is_legacy = self._rng.choice((False, True))
-        legacy_layout = self._rng.choice(("slots", "coordinator"))
-        self.initial_layout = legacy_layout if is_legacy else "sharded"
+        self.can_shard = self._rng.random() < 0.5
+        """Half of the runs delay sharding, so that faults also hit unsharded subscriptions."""
         self._is_sparse: Final = self._rng.random() < 0.5
         self._is_draining = False
         self._is_over = False
@@ -95,8 +92,8 @@ class Consumers:
             )
             account = self.ledger.accounts[name] = Account(name, [config])
             world.later(rng.uniform(0, 15 if number else 3), Owner(world, self, account).make)
-        if self.initial_layout != "sharded":
-            world.later(rng.uniform(5, 20), self._upgrade)
+        if not self.can_shard:
+            world.later(rng.uniform(5, 20), self._enable_sharding)
         Waits(world, self.ledger).look()
 
     def drain(self) -> None:
@@ -110,7 +107,7 @@ class Consumers:
 
     def request(
         self,
-        name: str | None,
+        name: str,
         work: Callable[[Delivery], Awaitable[_T]],
         done: Callable[[_T | None], None],
     ) -> None:
@@ -119,7 +116,7 @@ class Consumers:
         asked = self._rng.choice(list(hosts.values())) if hosts else None
         leader = None
         if asked is not None and asked.table is not None and asked.delivery is not None:
-            leader = hosts.get(asked.table.leader_id(asked.delivery.slot_for(name)) or "")
+            leader = hosts.get(asked.table.leader_id(slot_of_subscription(name)) or "")
         if leader is None or leader.delivery is None:
             done(None)
         else:
@@ -129,20 +126,11 @@ class Consumers:
         """Schedule a call after a short random delay."""
         self._world.later(self._rng.uniform(0.2, 1), call, *given)
 
-    def _upgrade(self) -> None:
-        """Mark all members as upgraded and finalize the upgrade."""
-
-        async def finish(at: Delivery) -> bool:
-            try:
-                await at.ownership.finish()
-            except Conflict:
-                # The log is not replicated yet.
-                return False
-            await at.settled()
-            return True
-
-        self.initial_layout = "sharded"
-        self.request(None, finish, lambda is_done: None if is_done else self.again(self._upgrade))
+    def _enable_sharding(self) -> None:
+        self.can_shard = True
+        for host in self._world.hosts.values():
+            if host.delivery is not None:
+                host.delivery.enable_sharding()
 
     # --- Consumers. ---
 

@@ -65,10 +65,10 @@ CORES: Final = {
         "streams",
         "transfers",
     ),
-    "delivery": ("registry",),
+    "delivery": ("ownership", "record_feed", "registry"),
     "delivery/rpc": ("messages", "router"),
     "delivery/shards": ("lifecycle", "retention_holds", "service"),
-    "delivery/state": ("inactive_shards", "keyring", "records"),
+    "delivery/state": ("inactive_shards", "keyring", "reader", "records"),
     "delivery/subscriptions": (
         "acks",
         "factory",

@@ -14,23 +14,25 @@ from sprawl._native import Page, SlotTable, Subscription
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Links
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.cluster.reads.service import ReadService
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
-from sprawl.delivery import ownership
+from sprawl.delivery import ownership, record_feed
 from sprawl.delivery.groups.offsets import Groups
-from sprawl.delivery.legacy_records import load_standalone
+from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.state import ack_keys
 from sprawl.delivery.state.records import Records, slot_of_subscription
+from sprawl.delivery.state.standalone import load_standalone
 from sprawl.delivery.subscriptions import manager
 from sprawl.delivery.subscriptions.live import LiveSubscription, not_leader_error
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.log.read.pages import Want
-from sprawl.model import COORDINATOR_SLOT
+from sprawl.upgrade.subscription_records import UnprefixedRecords
 from tests.sim import slots
 from tests.sim.calls import Calls
 from tests.sim.loop import Loop
 from tests.sim.watched import watched_subscriptions
 from tests.support.fakes.gossip_network import MS
-from tests.support.storage.legacy_layouts import LegacyOwnership
 
 if TYPE_CHECKING:
     from tests.sim.host import Host
@@ -47,7 +49,7 @@ def draw_from(rng: Random) -> None:
     # In half of the runs, orphaned records expire before the run ends.
     ownership.UNKNOWN_TOPIC_GRACE_S = rng.choice((3, 60))  # type: ignore[attr-defined]
     # Yield at every opportunity, so that the run does not depend on CPU speed.
-    ownership._TURN_S = 0
+    record_feed._TIME_SLICE_S = 0
 
 
 class Delivery:
@@ -73,16 +75,15 @@ class Delivery:
             self, engine, found, records, now_ns=host.node_ns, slots=served
         )
         self.all.edge = self
-        self.ownership: Final = LegacyOwnership(
+        self.ownership: Final = Ownership(
             engine,
             records,
             self.all,
             Groups(found, records, engine, now_ns=host.node_ns),
-            sealed=self._sealed,
-            note_slots=lambda _: self._wait_for_disk(),
+            read_sealed=self._sealed,
+            migration=UnprefixedRecords(records),
             changed=lambda _: None,
         )
-        self.ownership.initial_layout = lambda: consumers.initial_layout
         self.calls: Final = Calls(host, self._loop, self._spawn)
         self._leaders: Final = SubscriptionRpc(
             host.name, cast("Links", self.calls), lambda _, work: self._spawn(work)
@@ -95,6 +96,13 @@ class Delivery:
         self._waits.attach(self)
         self.all.table.attach(self)
         self.ownership.attach(self, self._turn_soon)
+        # An owner that does not store a partition learns of new messages through remote reads.
+        self.read_calls: Final = Calls(host, self._loop, self._spawn)
+        self._send_read_requests: Callable[[], None] = lambda: None
+        partitions, links = Partitions(engine, host.name), cast("Links", self.read_calls)
+        self._reads: Final = self._loop.within(
+            lambda: ReadService(partitions, links, self, host.node_ns())
+        )
 
     @property
     def waits_for_commit(self) -> bool:
@@ -116,16 +124,15 @@ class Delivery:
         for request in list(self._open):
             self._open.pop(request)(None)
 
-    # --- Requests. ---
+    def enable_sharding(self) -> None:
+        """Make the node shard its subscriptions, after a run has delayed that."""
+        self._loop.within(self.ownership._needs_load.set)
 
-    def slot_for(self, name: str | None) -> int:
-        """Return the slot that handles a subscription's requests, or with None cluster-wide ones."""
-        is_own = name is not None and self.ownership.in_slots
-        return slot_of_subscription(name or "") if is_own else COORDINATOR_SLOT
+    # --- Requests. ---
 
     def request(
         self,
-        name: str | None,
+        name: str,
         work: Callable[["Delivery"], Awaitable[_T]],
         done: Callable[[_T | None], None],
     ) -> None:
@@ -144,8 +151,8 @@ class Delivery:
         world = self.host.world
         world.at(self.host, world.rng.randrange(2 * MS), lambda: self._spawn(answer()))
 
-    def _check_here(self, name: str | None) -> None:
-        slot, table = self.slot_for(name), self.host.table
+    def _check_here(self, name: str) -> None:
+        slot, table = slot_of_subscription(name), self.host.table
         if (
             table is None
             or table.leader_id(slot) != self.host.name
@@ -176,6 +183,7 @@ class Delivery:
 
     def down(self, peer: str) -> None:
         self.calls.lose(peer)
+        self.read_calls.lose(peer)
         if peer in self._leaders.led():
             self._doubt()
 
@@ -188,6 +196,7 @@ class Delivery:
         if not self._is_succeeding:
             self._is_succeeding = True
             self._spawn(self._succeed())
+            self._spawn(self._reads.run(lambda: self.host.engine.slots_changes))
 
     async def _succeed(self) -> None:
         slots.hold_others(self.host.engine, self.host.node_ns())
@@ -222,10 +231,23 @@ class Delivery:
         del self._watching[reader]
         self._parked.discard(reader)
 
+    def use_remote_reads(self, send_requests: Callable[[], None], _read_remote: object) -> None:
+        self._send_read_requests = send_requests
+
+    def send_read_requests(self) -> None:
+        self._loop.within(self._send_read_requests)
+
+    def schedule_tick(self) -> None:
+        self._turn_soon()
+
+    def retry_leaderless(self) -> None:
+        """Do nothing, because simulated clients retry by themselves."""
+
     def introduce(self, born: list[int]) -> None:
         """Attach newly created topics to the readers that match them."""
         for reader in tuple(self._watching) if born else ():
-            handles = reader.adopt(born)
+            # A peer's watch has a fixed partition.
+            handles = reader.adopt(born) if hasattr(reader, "adopt") else []
             for handle in handles:
                 self.host.engine.watch(handle, True)
             self._wake(handles)

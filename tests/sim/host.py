@@ -345,6 +345,9 @@ class Host(ReplicaNode):
         elif channel == Channel.FORWARD:
             assert self.delivery is not None, "all nodes of a run have subscriptions, or none"
             self.delivery.calls.handle_message(peer, body)
+        elif channel == Channel.READS:
+            assert self.delivery is not None, "only subscriptions read from other nodes"
+            self.delivery.read_calls.handle_message(peer, body)
         else:
             self.replicator.receive(peer, body)
             self._turn_after_input()
@@ -477,6 +480,7 @@ class Host(ReplicaNode):
         if delivery is not None:
             delivery.introduce(born)
             delivery.progress(woken)
+            delivery.send_read_requests()
         if self.world.memory_bytes < COMMIT_BYTES:
             self.seal(self.world.memory_bytes // 8)
         self._commit()

@@ -15,22 +15,21 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Verb
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.inactive_shards import progress_in_slot
-from sprawl.delivery.state.records import by_slot
+from sprawl.delivery.state.records import by_slot, slot_of_subscription
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import ELSEWHERE
-from sprawl.model import COORDINATOR_SLOT
 from tests.sim.delivery import Delivery
 
 if TYPE_CHECKING:
     from tests.sim.world import Message, World
 
-ON_COORDINATOR, IN_NAME_SLOT, SHARDED = range(3)
+IN_NAME_SLOT, SHARDED = range(2)
 # A message number greater than any real one.
 NONE: Final = 1 << 60
 
 
 class Term(NamedTuple):
-    """Where a subscription's state is stored (its migration stage), and the epoch of that slot."""
+    """Where a subscription's state is stored (its own slot or its shards), and the epoch of that slot."""
 
     stage: int
     epoch: int
@@ -170,16 +169,12 @@ class Ledger:
         """Return the current term of the slot that owns a subscription, as a node sees it."""
         table = at.host.table
         assert table is not None, "a serving node has a slot table"
-        return Term(at.ownership.in_slots, table.epoch(at.slot_for(account.name)))
+        return Term(IN_NAME_SLOT, table.epoch(slot_of_subscription(account.name)))
 
     @staticmethod
     def _place(at: Delivery, live: LiveSubscription, message: "Message") -> tuple[Term, int]:
         """Return the term and slot in which a node stores the progress of a message's partition."""
-        stage, slot = ON_COORDINATOR, COORDINATOR_SLOT
-        if live.revision:
-            stage, slot = SHARDED, message.slot
-        elif at.ownership.in_slots:
-            stage, slot = IN_NAME_SLOT, live.slot
+        stage, slot = (SHARDED, message.slot) if live.revision else (IN_NAME_SLOT, live.slot)
         table = at.host.table
         assert table is not None, "a serving node has a slot table"
         # The routing table shows no leader while the same leader recovers in a new epoch.
@@ -230,9 +225,8 @@ class Ledger:
     def _end(self, at: Delivery, key: tuple[int, int, int]) -> None:
         tenure = self._tenures[at].pop(key)
         tenure.is_over = True
-        if at.ownership.in_slots:
-            ((_, _, epoch, end, _, _),) = at.host.log.positions([tenure.slot])
-            tenure.end = end, epoch
+        ((_, _, epoch, end, _, _),) = at.host.log.positions([tenure.slot])
+        tenure.end = end, epoch
 
     # --- Messages. ---
 

@@ -73,9 +73,6 @@ class Owner:
         account, config = self._account, self._account.config
 
         async def put(at: Delivery) -> bool:
-            if await at.ownership.begin_if_unused():
-                # Subscriptions have just moved to their slots, so retry on the new owner.
-                return False
             positions = await at.all.positions.resolve(account.name, config, config.start)
             if at.all.put(account.name, config, replaces=True, positions=positions) == "created":
                 self._ledger.check_absence(at, account)

@@ -32,13 +32,13 @@ from sprawl.cluster.replication.messages import LogPosition
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.streams import PeerStreams
-from sprawl.delivery import ownership
-from sprawl.delivery.ownership import Ownership
+from sprawl.delivery.record_feed import CommittedRecords, RecordFeed
 from sprawl.delivery.shards import lifecycle
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.shards.service import LocalShards
 from sprawl.delivery.state import records
 from sprawl.delivery.state.inactive_shards import SavedProgress
+from sprawl.delivery.state.reader import RecordReader
 from sprawl.delivery.subscriptions import factory, progress_writer
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
@@ -47,6 +47,7 @@ from sprawl.model import slots_of
 from sprawl.worker.work import Response
 from tests.sim import cloud, consumers
 from tests.support.fakes import replication_nodes as nodes
+from tests.support.patching import patch_existing
 
 _TOOK: Final = struct.Struct("<HHIQQ")
 
@@ -405,13 +406,7 @@ def _progress_not_restored() -> None:
 def _served_from_windows() -> None:
     """A new leader ignores committed subscription records that are not sealed yet."""
     consumers.every = 1
-    Ownership._unsealed = lambda _: {}  # type: ignore[assignment,method-assign]
-
-
-def _earlier_not_copied() -> None:
-    """Legacy subscription records are loaded but not migrated to their slot."""
-    consumers.every = 1
-    ownership.migrate_slot = lambda _slot, own, earlier, _records: own or earlier  # type: ignore[attr-defined,assignment]
+    RecordReader._unsealed = lambda _: {}  # type: ignore[assignment,method-assign]
 
 
 def _in_flight_settled() -> None:
@@ -484,17 +479,17 @@ def _part_answers_early() -> None:
 def _parts_unused() -> None:
     """A slot that contains only shard progress is treated as empty."""
     consumers.every = 1
-    go_on = Ownership._apply
+    go_on = RecordFeed._apply
 
-    def buggy(self: Ownership, told: ownership.CommittedRecords) -> None:
-        for key, value in told:
+    def buggy(self: RecordFeed, committed: CommittedRecords) -> None:
+        for key, value in committed:
             slot, rest = records.split_key(key)
-            is_new = slot not in self._used
+            is_new = slot not in self.used_slots
             go_on(self, [(key, value)])
             if is_new and slot is not None and rest[:1] in (b"q", b"l"):
-                self._used.remove(slot)
+                self.used_slots.remove(slot)
 
-    Ownership._apply = buggy  # type: ignore[method-assign]
+    RecordFeed._apply = buggy  # type: ignore[method-assign]
 
 
 def _leases_not_inherited() -> None:
@@ -557,7 +552,6 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "ack-unwritten": _ack_unwritten,
     "progress-not-restored": _progress_not_restored,
     "served-from-windows": _served_from_windows,
-    "earlier-not-copied": _earlier_not_copied,
     "in-flight-settled": _in_flight_settled,
     "leases-unwritten": _leases_unwritten,
     "order-not-restored": _order_not_restored,
@@ -583,6 +577,12 @@ COMMON: Final = (
 )
 
 
-def plant(name: str) -> None:
-    """Inject a bug into this process. Raise KeyError for an unknown name."""
-    BUGS[name]()
+def plant(name: str, *, is_control: bool = False) -> None:
+    """Inject a bug into this process. Raise KeyError for an unknown name.
+
+    With ``is_control``, keep only the simulator's settings that the bug changes.
+    """
+    changes = patch_existing(BUGS[name], globals())
+    for target, attribute, original in changes if is_control else ():
+        if target not in (cloud, consumers):
+            setattr(target, attribute, original)

@@ -97,17 +97,19 @@ def _folder() -> Iterator[Path]:
         yield Path(name)
 
 
-def _begin_run(next_seed: "Synchronized[int]", bug: str, lines: Path | None, nodes: int) -> None:
+def _begin_run(
+    next_seed: "Synchronized[int]", bug: str, is_control: bool, lines: Path | None, nodes: int
+) -> None:
     global _next  # noqa: PLW0603 # per-process state
     _next = next_seed
-    begin(bug, lines)
+    begin(bug, lines, is_control=is_control)
     if nodes:
         from tests.sim import world
 
         world.clusters[:] = [ascii_lowercase[:nodes]]
 
 
-def begin(bug: str = "", lines: Path | None = None) -> None:
+def begin(bug: str = "", lines: Path | None = None, *, is_control: bool = False) -> None:
     """Patch this process for running simulations."""
     global _coverage, _library  # noqa: PLW0603 # per-process state
     if lines is not None:
@@ -134,7 +136,7 @@ def begin(bug: str = "", lines: Path | None = None) -> None:
     if bug:
         from tests.sim.planted import plant
 
-        plant(bug)
+        plant(bug, is_control=is_control)
 
 
 class _Library:
@@ -269,6 +271,7 @@ def run(
     processes: int = 0,
     seconds: float = 1e9,
     bug: str = "",
+    is_control: bool = False,
     failures_max: int = 3,
     lines: Path | None = None,
     nodes: int = 0,
@@ -276,7 +279,8 @@ def run(
     """Run ``count`` seeds from ``first``, stopping early on the time or failure limit.
 
     Each worker runs at least one seed if any is left. Coverage data is written to the directory
-    ``lines``, and ``nodes`` fixes the cluster size.
+    ``lines``, and ``nodes`` fixes the cluster size. ``is_control`` uses the settings of ``bug``
+    without injecting it.
     """
     processes = min(count, processes or os.cpu_count() or 1)
     end_s = time.monotonic() + seconds
@@ -289,7 +293,7 @@ def run(
             processes,
             context,
             initializer=_begin_run,
-            initargs=(context.Value("q", first), bug, lines, nodes),
+            initargs=(context.Value("q", first), bug, is_control, lines, nodes),
         ) as pool:
             runs = [pool.submit(_run, first + count, end_s, failures_max) for _ in range(processes)]
             for each in runs:
@@ -300,3 +304,21 @@ def run(
         else:
             os.environ["PYTHONHASHSEED"] = before
     return total
+
+
+def find_bug(bug: str, first: int, count: int) -> int | None:
+    """Return a seed that fails because of a planted bug, or None if none of them fails.
+
+    Raises AssertionError if the seed also fails without the bug, or if the bug's patch no longer
+    fits the code.
+    """
+    report = run(first, count, bug=bug, failures_max=1)
+    if not report.failures:
+        return None
+    seed, trace = min(report.failures.items())
+    error = trace.rstrip().rpartition("\n")[2]
+    is_stale = error.startswith(("TypeError", "AttributeError", "NameError"))
+    assert not is_stale, f"{bug} no longer fits the code:{format_failures(report, bug)}"
+    control = run(seed, 1, bug=bug, is_control=True)
+    assert not control.failures, f"seed {seed} also fails without {bug}:\n{control.failures[seed]}"
+    return seed

@@ -14,7 +14,6 @@ from sprawl._native import Engine, Replicas, SlotTable, slot_of
 from sprawl.cluster import placement, tiering_rpc
 from sprawl.cluster.control import consensus, state_machine
 from sprawl.cluster.replication import leadership, serving
-from sprawl.delivery import ownership
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node import replica_storage
 
@@ -147,10 +146,8 @@ def few() -> None:
         serving,
         replica_storage,
         tiering_rpc,
-        ownership,
     ):
         module.SLOTS_COUNT = COUNT  # type: ignore[attr-defined]
-    ownership._ALL = frozenset(range(COUNT))
     consensus.SlotTable = _table  # type: ignore[attr-defined,misc,assignment]
     placement.placement_of.cache_clear()
 

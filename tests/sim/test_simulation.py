@@ -1,9 +1,15 @@
 """Simulated clusters keep their guarantees and expose planted bugs. ``make sim`` runs more."""
 
+import multiprocessing
 import random
+from concurrent.futures import ProcessPoolExecutor
 
-from tests.sim.planted import COMMON
-from tests.sim.runner import format_failures, run
+import pytest
+
+from tests.sim import planted_sharding
+from tests.sim.planted import BUGS, COMMON, plant
+from tests.sim.runner import find_bug, format_failures, run
+from tests.support.patching import patch_existing
 
 SEEDS_COUNT = 16
 BUG_SEEDS_MAX = 200
@@ -21,8 +27,27 @@ def test_guarantees_hold_under_random_faults() -> None:
 
 def test_planted_bug_is_detected() -> None:
     bug = random.choice(COMMON)
-    report = run(0, BUG_SEEDS_MAX, bug=bug, failures_max=1)
-    assert report.failures, f"{report.seeds} seeds did not find {bug}"
+    assert find_bug(bug, 0, BUG_SEEDS_MAX) is not None, f"{BUG_SEEDS_MAX} seeds did not find {bug}"
+
+
+def _plant_all() -> None:
+    for name in BUGS:
+        plant(name, is_control=True)
+    for patch, *_ in planted_sharding.SCRIPTED_BUGS.values():
+        patch_existing(patch, vars(planted_sharding))
+
+
+def test_every_planted_bug_patches_existing_code() -> None:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        pool.submit(_plant_all).result()
+
+
+def test_patch_of_a_missing_attribute_is_rejected() -> None:
+    class Target:
+        __module__ = "tests"
+
+    with pytest.raises(AttributeError, match=r"Target\.renamed"):
+        patch_existing(lambda: setattr(Target, "renamed", 1), {"Target": Target})
 
 
 def test_a_follower_resumes_after_a_stale_snapshot_notice() -> None:

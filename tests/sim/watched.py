@@ -1,4 +1,4 @@
-"""Instrument the real subscription classes to report to the ledger, with unchanged behaviour."""
+"""Instrument the real subscription classes to report to the ledger, and to delay sharding."""
 
 import asyncio
 from collections.abc import Collection, Sequence
@@ -82,6 +82,11 @@ def watched_subscriptions(at: "Delivery", *args: Any, **kwargs: Any) -> Subscrip
             return outcome, written
 
     class Loader(SubscriptionLoader):
+        @property
+        def can_shard(self) -> bool:
+            consumers = at.host.world.consumers
+            return consumers is not None and consumers.can_shard and super().can_shard
+
         def give_up(self, slots: Collection[int]) -> list[str]:
             names = super().give_up(slots)
             at.ledger.given_up(at, slots)

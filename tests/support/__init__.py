@@ -12,6 +12,7 @@ Test a component without processes              ``fakes``
 Run a browser, nginx or documented commands     ``programs``
 Create certificates, keys and tokens            ``security``
 Limit CPU, networks and disks                   ``system``
+Check that a planted bug patches real code      ``patching``
 Declare an optional prerequisite                ``needs``
 Allocate a port                                 ``ports``
 

@@ -66,14 +66,6 @@ class OwnershipManager(Protocol):
         """Set the RPC client for other slot leaders, and return the handler for their requests."""
 
     @property
-    def is_sharded(self) -> bool:
-        """Whether subscription progress is sharded by partition."""
-
-    @property
-    def in_slots(self) -> bool:
-        """Whether each subscription's records are replicated in the slot that it belongs to."""
-
-    @property
     def holds_retention(self) -> bool:
         """Whether any local subscription keeps retention from deleting messages that it needs."""
 

@@ -214,14 +214,12 @@ class Groups:
                     self._unindex(place)
 
     @property
-    def is_empty(self) -> bool:
-        """Whether there are no groups and no offsets."""
-        return not (self._groups or self._offsets or self.memberships.names or self.configs.names)
-
-    @property
     def in_slots(self) -> bool:
-        """Whether this node knows that groups are served by their own slots' leaders."""
-        return self._records.in_slots
+        """Whether this node knows that groups are served by their own slots' leaders.
+
+        A coordinator that runs version 0.2.0 serves all of them until the first one is created.
+        """
+        return self._records.has_markers
 
     def names(self) -> set[str]:
         """Return the names that have a legacy definition, an offset, a membership or a config."""

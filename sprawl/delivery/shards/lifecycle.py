@@ -192,11 +192,7 @@ class ShardLifecycle:
         """Return the committed configuration of subscription ``number`` if it should run here."""
         delivery = self._delivery
         listed, live = delivery.registry.get(number), delivery.table.find(number)
-        if (
-            listed is None
-            or not listed.revision
-            or not (self._records.in_slots and delivery.table.slots)
-        ):
+        if listed is None or not listed.revision or not delivery.table.slots:
             return None
         if live is None:
             # If this node is the owner, it has just deleted the subscription.

@@ -109,7 +109,7 @@ class RetentionHolds:
         self._by_number.pop(number, None)
         holds = listed is not None and listed.config.hold_retention
         if listed is not None and holds:
-            native = new_native(self._engine, self._seal, number, None, listed.config)
+            native = new_native(self._engine, self._seal, number, listed.slot, listed.config)
             native.hold()
             # An unsharded subscription rewrites all its progress when it starts to hold.
             for state in () if known is None or listed.revision else known.native.states():

@@ -36,8 +36,13 @@ class Keyring:
 
     def renew_keys(self) -> None:
         """On the coordinator, rotate and persist the ack signing keys if rotation is due."""
+        if COORDINATOR_SLOT in self._slots:
+            self.write_keys_if_due()
+
+    def write_keys_if_due(self) -> None:
+        """Like ``renew_keys``, for a coordinator that does not serve its slot yet."""
         now_ns = self._now_ns()
-        if COORDINATOR_SLOT in self._slots and self._keys.is_due(now_ns):
+        if self._keys.is_due(now_ns):
             keys = self._keys.renewed(now_ns)
             self._records.write_keys(keys)
             self._use(keys)

@@ -1,8 +1,7 @@
 """Keys and values of the ``$sys.subscriptions`` topic, which stores subscriptions and groups.
 
-Once the ``u`` marker is written, every key except ``k``, ``u`` and ``v`` is prefixed with ``/`` and
-its slot (u16). The next byte identifies the record type. Keys differ in length from those of the
-other system topics.
+Every key except ``k``, ``u`` and ``v`` is prefixed with ``/`` and its slot (u16). The next byte
+identifies the record type. Keys differ in length from those of the other system topics.
 
 | key | value |
 |---|---|
@@ -22,8 +21,8 @@ other system topics.
 | ``t``, 0 u64, topic u64, partition u16 | the log start offset, encoded by native code |
 | ``m``, 0 u16 | marker: unprefixed records have been copied into this slot |
 | ``k``, 0 u16 | ack signing keys; see ``ack_keys`` |
-| ``u``, 0 u16 | marker: later records are stored in their own slots |
-| ``v``, 0 u16 | marker: subscriptions are sharded from here on |
+| ``u``, 0 u16 | layout marker: later records are stored in their own slots |
+| ``v``, 0 u16 | layout marker: subscriptions are sharded once the log is replicated |
 """
 
 import struct
@@ -49,7 +48,7 @@ _PROGRESS: Final = struct.Struct(">cQQH")
 _REVISION: Final = struct.Struct("<I")
 _VERSION: Final = 1
 # Sharded subscriptions have their own version, because an older reader would miss their progress.
-_VERSION_IN_PARTS: Final = 2
+_VERSION_SHARDED: Final = 2
 
 Partition = tuple[int, int]
 """Topic id and partition number."""
@@ -68,16 +67,20 @@ class Appending(Protocol):
 
 
 class Records:
-    """Appends to ``$sys.subscriptions``. Writes are discarded without a disk tier."""
+    """Appends to ``$sys.subscriptions``. Writes are discarded without a disk tier.
+
+    The layout markers precede all other records, because version 0.2.0 assumes an older layout
+    without them. A standalone node appends them with its first record, because only a node with an
+    empty log can join a cluster. In a replicated log, ``Ownership`` appends them.
+    """
 
     def __init__(self, engine: Appending, *, has_disk: bool, now_ns: Callable[[], int]) -> None:
         self._engine = engine
-        self.has_disk: Final = has_disk
-        self.in_slots = False
-        """Whether records are stored in their own slots, instead of unprefixed in slot 0."""
-        self.is_sharded = False
-        """Whether subscriptions are sharded once the log is replicated."""
         self._now_ns = now_ns
+        self.has_disk: Final = has_disk
+        self.is_replicated = False
+        self.has_markers = False
+        """Whether the log has the layout markers. In a replicated log, they must be committed."""
 
     def write(self, slot: int, key: bytes, value: bytes | None) -> None:
         """Append one record to a slot. A value of None is a tombstone."""
@@ -85,29 +88,24 @@ class Records:
 
     def write_all(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Append records to a slot in order. A few small records are written atomically."""
-        if self.in_slots:
-            head = key_in_slot(slot)
-            self._append(slot, [(head + key, value) for key, value in records])
-        else:
-            self._append(COORDINATOR_SLOT, records)
-
-    def write_slotted_marker(self) -> None:
-        """Append the marker that moves subscriptions from slot 0 to their own slots.
-
-        Only the coordinator may call this. It takes effect once committed.
-        """
-        self._append(COORDINATOR_SLOT, [(SLOTTED_MARKER_KEY, b"\1")])
-
-    def write_sharded_marker(self) -> None:
-        """Append the marker that moves subscription progress to the partitions' leaders.
-
-        Only the coordinator may call this. It takes effect once committed.
-        """
-        self._append(COORDINATOR_SLOT, [(SHARDED_MARKER_KEY, b"\1")])
+        self.ensure_markers()
+        prefix = key_in_slot(slot)
+        self._append(slot, [(prefix + key, value) for key, value in records])
 
     def write_keys(self, keys: AckKeys) -> None:
         """Append the ack signing keys. Coordinator only."""
+        self.ensure_markers()
         self._append(COORDINATOR_SLOT, [(ACK_KEYS_KEY, keys.encode())])
+
+    def ensure_markers(self) -> None:
+        """Append the layout markers to a standalone log that does not have them."""
+        if not self.has_markers and not self.is_replicated:
+            self.append_markers()
+            self.has_markers = True
+
+    def append_markers(self) -> None:
+        """Append the layout markers. Coordinator only."""
+        self._append(COORDINATOR_SLOT, [(SLOTTED_MARKER_KEY, b"\1"), (SHARDED_MARKER_KEY, b"\1")])
 
     def _append(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         if self.has_disk:
@@ -196,7 +194,7 @@ def config_record(
         "config": config.document(),
     }
     if revision:
-        members |= {"version": _VERSION_IN_PARTS, "revision": revision}
+        members |= {"version": _VERSION_SHARDED, "revision": revision}
     if creator:
         members["creator"] = creator
     if former_dead_letters:
@@ -277,9 +275,9 @@ def read_records(records: Mapping[bytes, bytes]) -> dict[int, Stored]:
 def stored_of(value: bytes) -> Stored:
     """Decode a configuration record. Raises LogDamaged for an unsupported version."""
     record = orjson.loads(value)
-    if record["version"] not in {_VERSION, _VERSION_IN_PARTS}:
+    if record["version"] not in {_VERSION, _VERSION_SHARDED}:
         raise LogDamaged(
-            f"subscription record has unsupported version {record['version']}, this node reads {_VERSION} and {_VERSION_IN_PARTS}"
+            f"subscription record has unsupported version {record['version']}, this node reads {_VERSION} and {_VERSION_SHARDED}"
         )
     name = record["name"]
     config = read_config(name, record["config"])

@@ -7,7 +7,6 @@ from sprawl._native import AckSeal, Subscription
 from sprawl._native import Engine as NativeEngine
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
-    Records,
     slot_of_subscription,
 )
 from sprawl.delivery.state.redrive_topics import redrive_topics
@@ -20,14 +19,12 @@ class SubscriptionFactory:
     def __init__(
         self,
         engine: NativeEngine,
-        records: Records,
         seal: AckSeal,
         busy: set[LiveSubscription],
         counters: dict[str, int],
         now_ns: Callable[[], int],
     ) -> None:
         self._engine: Final = engine
-        self._records: Final = records
         self._seal: Final = seal
         self._busy: Final = busy
         self._counters: Final = counters
@@ -40,19 +37,18 @@ class SubscriptionFactory:
 
         ``number`` is its id. ``revision`` is its configuration version if it is sharded, else 0.
         """
-        slot = slot_of_subscription(name) if self._records.in_slots else None
-        native = self.create_native(number, name, slot, config, revision)
+        native = self.create_native(number, name, config, revision)
         return self.wrap(number, name, config, native, revision)
 
     def create_native(
-        self, number: int, name: str, slot: int | None, config: SubscriptionConfig, revision: int
+        self, number: int, name: str, config: SubscriptionConfig, revision: int
     ) -> Subscription:
         """Create the Rust state machine for the subscription with id ``number``.
 
-        It stores its records in ``slot``, or unprefixed in slot 0 if None. ``revision`` is its
-        configuration version if it is sharded, else 0.
+        ``revision`` is its configuration version if it is sharded, else 0.
         """
-        copies = redrive_topics(slot_of_subscription(name), number).copies
+        slot = slot_of_subscription(name)
+        copies = redrive_topics(slot, number).copies
         return new_native(self._engine, self._seal, number, slot, config, revision, copies)
 
     def wrap(

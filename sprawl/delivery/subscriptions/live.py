@@ -155,14 +155,14 @@ def new_native(
     engine: Engine,
     ack_seal: AckSeal,
     number: int,
-    slot: int | None,
+    slot: int,
     config: SubscriptionConfig,
     revision: int = 0,
     redrive_topic: str | None = None,
 ) -> Subscription:
     """Create the Rust state machine for the subscription with id ``number``, with no progress.
 
-    It stores its records in ``slot``, or unprefixed in slot 0 if None. ``ack_seal`` signs its ack
+    It stores its records in ``slot``. ``ack_seal`` signs its ack
     ids. A nonzero configuration ``revision`` creates one partition leader's part of the
     subscription (a shard), which serves no partitions yet.
     """

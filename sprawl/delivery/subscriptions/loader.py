@@ -1,4 +1,4 @@
-"""Load and unload subscriptions and shards. ``ownership`` and ``local_shards`` decide when."""
+"""Load and unload subscriptions and shards. ``ownership`` and ``shards`` decide when."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
@@ -56,11 +56,7 @@ class SubscriptionLoader:
     @property
     def can_shard(self) -> bool:
         """Whether subscription progress should be tracked by each partition's leader."""
-        return (
-            self._table.new_shard_client is not None
-            and self._records.in_slots
-            and self._records.is_sharded
-        )
+        return self._table.new_shard_client is not None
 
     def take_over(
         self, slots: Iterable[int], found: Mapping[bytes, bytes], *, keeps_leases: bool = False
@@ -213,7 +209,7 @@ class SubscriptionLoader:
         self._metrics.retire(live)
         live.in_flight_count = 0
         live.native.release_hold()
-        live.use(self._factory.create_native(live.number, live.name, live.slot, live.config, 1), 1)
+        live.use(self._factory.create_native(live.number, live.name, live.config, 1), 1)
         if live.config.hold_retention:
             live.native.hold()
         self._table.connect_shards(live)

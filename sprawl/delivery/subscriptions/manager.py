@@ -102,7 +102,7 @@ class Subscriptions:
         self.edge: Edge | None = None
         """Set by the server before the node starts serving."""
         self.registry: Final = Registry()
-        self.metrics: Final = DeliveryMetrics(records, now_ns)
+        self.metrics: Final = DeliveryMetrics(now_ns)
         self.scheduler: Final = Scheduler(engine, self.metrics, now_ns)
         self.table: Final = SubscriptionTable(self.scheduler, self.metrics, self._idle)
         self.writer: Final = ProgressWriter(self.table.find, now_ns)
@@ -112,7 +112,7 @@ class Subscriptions:
         self._consumers = secrets.randbits(31)
         self.keyring: Final = Keyring(found.get(ACK_KEYS_KEY), records, self.table.slots, now_ns)
         self.factory: Final = SubscriptionFactory(
-            engine, records, self.keyring.seal, self.scheduler.busy, self.metrics.counters, now_ns
+            engine, self.keyring.seal, self.scheduler.busy, self.metrics.counters, now_ns
         )
         self.loader: Final = SubscriptionLoader(
             self.table,
@@ -252,8 +252,8 @@ class Subscriptions:
             live.is_paused = known.is_paused
             live.positioned = live.positioned or known.positioned
             live.former_dead_letters = self._former_dead_letters(known, config.dead_letter)
-        is_in_parts = self.loader.can_shard if known is None else known.revision > 0
-        if is_in_parts:
+        is_sharded = self.loader.can_shard if known is None else known.revision > 0
+        if is_sharded:
             live = self._write_sharded(live, known, has_new=has_new)
         else:
             self._write_unsharded(live, known, has_new=has_new)
@@ -449,7 +449,8 @@ class Subscriptions:
         """Run one background job per step. Yields True if another follows in the same tick."""
         backlogs = self.metrics.sum_backlogs(self.table.loaded)
         while True:
-            if self.table.by_name or self.registry:
+            # A standalone node keeps its log empty until the first subscription or group.
+            if self.table.by_name or self._records.has_markers:
                 self.keyring.renew_keys()
             self._end_idle(self.now_ns())
             yield True

@@ -5,9 +5,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.state.records import (
-    Records,
-)
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.delivery.subscriptions.series import Backlog, SubscriptionSeries
@@ -15,7 +12,6 @@ from sprawl.limits import (
     PULL_PARTITIONS_MAX,
 )
 from sprawl.metrics.labeled import SubscriptionValues
-from sprawl.model import COORDINATOR_SLOT
 
 _COUNTED: Final = (
     "subscription_deliveries",
@@ -39,8 +35,7 @@ _REQUEST_COST: Final = 20
 class DeliveryMetrics:
     """Aggregates the counters of all subscriptions on a node."""
 
-    def __init__(self, records: Records, now_ns: Callable[[], int]) -> None:
-        self._records: Final = records
+    def __init__(self, now_ns: Callable[[], int]) -> None:
         self._now_ns: Final = now_ns
         self.counters: Final = dict.fromkeys((*_COUNTED, "subscription_disconnects"), 0)
         """Totals since startup, by metric name."""
@@ -122,8 +117,7 @@ class DeliveryMetrics:
 
     def _count_delivered(self, live: LiveSubscription, count: int) -> None:
         """Attribute deliveries evenly to the slots that served them, for load balancing."""
-        own = live.slot if self._records.in_slots else COORDINATOR_SLOT
-        slots = (live.native.slots if live.revision and count else None) or [own]
+        slots = (live.native.slots if live.revision and count else None) or [live.slot]
         each, rest = divmod(count, len(slots))
         for at, slot in enumerate(slots if each else slots[:rest]):
             self._delivered[slot] += each + (at < rest)

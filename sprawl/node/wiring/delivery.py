@@ -32,7 +32,9 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
     from sprawl.delivery.push.connector import Connector
     from sprawl.delivery.push.manager import PushManager
     from sprawl.delivery.state.records import Records
+    from sprawl.delivery.state.standalone import load_standalone
     from sprawl.delivery.subscriptions.manager import Subscriptions
+    from sprawl.upgrade.subscription_records import UnprefixedRecords, migrate_standalone
 
     settings, now_ns = context.settings, context.view.now_ns
     engine, disk = storage.engine, storage.disk
@@ -41,9 +43,7 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
     is_replica = disk is not None and disk.replica.is_replica
     found = {}
     if disk is not None and not is_replica:
-        from sprawl.delivery.legacy_records import load_standalone
-
-        found = load_standalone(disk.subscriptions, records)
+        found = load_standalone(migrate_standalone(disk.subscriptions, records), records)
     subscriptions = Subscriptions(
         engine,
         found,
@@ -70,8 +70,8 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
         records,
         subscriptions,
         groups,
-        sealed=disk.lookups.subscriptions_sealed,
-        note_slots=disk.note_slots,
+        read_sealed=disk.lookups.subscriptions_sealed,
+        migration=UnprefixedRecords(records),
         changed=push.follow,
     )
     return Delivery(subscriptions, groups, push, ownership)

@@ -1,7 +1,7 @@
 """A stand-in for the engine that stores consumer groups."""
 
 from sprawl.delivery.groups.offsets import Groups
-from sprawl.delivery.state.records import Records
+from sprawl.delivery.state.records import Records, split_key
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 
 
@@ -12,8 +12,11 @@ class Log:
 
     def __init__(self):
         self.records = {}
+        self.slots = set()
 
-    def record_subscriptions(self, _slot, records, _now_ns):
+    def record_subscriptions(self, slot, records, _now_ns):
+        records = [(split_key(key)[1], value) for key, value in records if key.startswith(b"/")]
+        self.slots |= {slot for _ in records}
         assert all(len(value or b"") <= TOPIC_STATE_BYTES_MAX for _, value in records)
         self.records = {
             key: value for key, value in (self.records | dict(records)).items() if value

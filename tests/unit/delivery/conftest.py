@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from tests.unit.delivery.sharded_log import ShardedLog
 from tests.unit.delivery.shared_log import remote_slot
 
@@ -13,9 +14,11 @@ async def start(monkeypatch: pytest.MonkeyPatch):
     logs: list[ShardedLog] = []
 
     async def started(*, is_sharded: bool = True) -> ShardedLog:
-        log = ShardedLog(
-            {remote_slot(f"jobs.{name}"): name for name in "bc"}, is_sharded=is_sharded
-        )
+        """Start the nodes. Without ``is_sharded``, subscriptions stay as on a standalone node."""
+        log = ShardedLog({remote_slot(f"jobs.{name}"): name for name in "bc"})
+        if not is_sharded:
+            log.can_shard = False
+            monkeypatch.setattr(SubscriptionLoader, "can_shard", property(lambda _: log.can_shard))
         logs.append(log)
         monkeypatch.setattr(asyncio.get_running_loop(), "time", log.time)
         await log.start()

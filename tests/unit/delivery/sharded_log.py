@@ -70,12 +70,13 @@ class Host:
 
 
 class ShardedLog(SharedLog):
-    """Three nodes with shards. Without ``is_sharded``, one member is too old to support them."""
+    """Three nodes with shards."""
 
-    def __init__(self, leads: Mapping[int, str], *, is_sharded: bool = True) -> None:
+    def __init__(self, leads: Mapping[int, str]) -> None:
         self.led: dict[str | None, Slots] = {}
         self._unled: set[str] = set()
-        super().__init__(leads, in_slots=False)
+        self.can_shard = True
+        super().__init__(leads, has_markers=False)
         self.partitioned: set[str] = set()
         """Partitioned node pairs, such as "bc"."""
         self.requests: list[tuple[str, Request]] = []
@@ -84,14 +85,18 @@ class ShardedLog(SharedLog):
         self.tasks: list[asyncio.Task[None]] = []
         self.handlers: list[asyncio.Task[bytes]] = []
         self.hosts = {name: Host(node, self) for name, node in self.nodes.items()}
-        self.nodes["a"].ownership.initial_layout = lambda: "sharded" if is_sharded else "slots"
 
     async def start(self) -> None:
         """Start all nodes and wait until they serve their slots."""
         for name, node in self.nodes.items():
             self.hosts[name].spawn(node.ownership.run())
-        assert await self.done(self.nodes["a"].ownership.begin_if_unused())
         await self.settle()
+
+    def enable_sharding(self) -> None:
+        """Let the owners shard the subscriptions of a log that started without sharding."""
+        self.can_shard = True
+        for node in self.nodes.values():
+            node.ownership.lead(node.led)
 
     async def stop(self) -> None:
         """Cancel all tasks and re-raise any failure, which would have stopped a real node."""

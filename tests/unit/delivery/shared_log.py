@@ -9,12 +9,13 @@ from typing import Any, Final, TypeVar
 from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.replica_storage import replay
-from tests.support.storage.legacy_layouts import LegacyOwnership
+from sprawl.upgrade.subscription_records import UnprefixedRecords
 
 NAMES: Final = ("a", "b", "c")
 START_NS: Final = 1_700_000_000 * SECOND_NS
@@ -50,29 +51,23 @@ class Node:
         self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: log.now_ns, slots=())
         self.all.table.attach(self)
         self.groups = Groups({}, records, self.engine, now_ns=lambda: log.now_ns)
-        self.ownership = LegacyOwnership(
+        self.ownership = Ownership(
             self.engine,
             records,
             self.all,
             self.groups,
-            sealed=self._sealed,
-            note_slots=self._note_slots,
+            read_sealed=self._sealed,
+            migration=UnprefixedRecords(records),
             changed=lambda _: None,
         )
         self.ownership.attach(self, lambda: None)
         self.led: frozenset[int] = frozenset()
         self.has_table = False
-        self.is_noted = False
-        self.is_noted_in_parts = False
 
     async def _sealed(self, _prefixes: Sequence[bytes]) -> dict[bytes, bytes]:
         """Yield once and return nothing, because no window is ever sealed."""
         await asyncio.sleep(0)
         return {}
-
-    async def _note_slots(self, is_sharded: bool) -> None:
-        await asyncio.sleep(0)
-        self.is_noted, self.is_noted_in_parts = True, is_sharded
 
     @property
     def readers(self) -> set[object]:
@@ -180,21 +175,19 @@ class Node:
 
 
 class SharedLog:
-    """Three nodes.
+    """Three nodes. ``a`` leads every slot not in ``leads``.
 
-    ``a`` leads every slot not in ``leads``. Without ``in_slots``, it also owns all subscriptions,
-    as in the legacy layout.
+    With ``has_markers``, it has committed the layout markers and loaded its slots.
     """
 
-    def __init__(self, leads: Mapping[int, str], *, in_slots: bool = True) -> None:
+    def __init__(self, leads: Mapping[int, str], *, has_markers: bool = True) -> None:
         self.now_ns = START_NS
         self._epoch = 0
         self.nodes = {name: Node(name, self) for name in NAMES}
         self.assign(leads)
-        coordinator = self.nodes["a"]
-        coordinator.load()
-        if in_slots:
-            assert _done(coordinator.ownership.begin_if_unused())
+        if has_markers:
+            coordinator = self.nodes["a"]
+            coordinator.load()
             self.replicate()
             coordinator.load()
 
@@ -230,7 +223,7 @@ class SharedLog:
                     others = [(other, True) for other in range(len(NAMES)) if other != number]
                     node.replicas.lead(slots, others, self.now_ns)
             if is_new:
-                _done(node.ownership.gather())
+                _done(node.ownership.scan())
 
     def replicate(self, *partitioned: str) -> None:
         """Replicate until idle, except between partitioned pairs such as "bc"."""

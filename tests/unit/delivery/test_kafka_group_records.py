@@ -8,9 +8,9 @@ from sprawl.broker.groups.lag import GroupLag
 from sprawl.delivery.groups.consumer_protocol import assigned_partitions, subscribed_topics
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import Commit, slot_of_group
-from sprawl.delivery.legacy_records import LEGACY_PREFIXES, legacy_by_slot
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER
+from sprawl.upgrade.subscription_records import UNPREFIXED_KINDS, by_owner_slot
 from tests.support.fakes.group_log import Log
 
 
@@ -36,10 +36,11 @@ def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
     groups.store_offsets("g", "t", {0: Commit(5, "kept"), 1: Commit(6, "replaced")})
     groups.reset(("g", "t", 1), 2)
     assert [one.metadata for one in log.open().offsets_of("g")["t"].values()] == ["kept", ""]
-    assert all(key.startswith(LEGACY_PREFIXES) for key in log.records)
-    assert legacy_by_slot(log.records) == {slot_of_group("g"): log.records}
+    assert log.slots == {slot_of_group("g")}
+    assert all(key.startswith(UNPREFIXED_KINDS) for key in log.records)
+    assert by_owner_slot(log.records) == {slot_of_group("g"): log.records}
     groups.give_up({slot_of_group("g")})
-    assert groups.is_empty
+    assert not groups.names()
     log.open().delete("g")
     assert log.records == {}
 

@@ -328,15 +328,9 @@ async def test_slots_are_loaded_as_they_arrive() -> None:
     running.cancel()
 
 
-async def test_slot_gained_while_persisting_the_format_is_loaded(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    log = SharedLog({WORK: "b"})
+def test_unannounced_commits_are_applied_before_loading(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = loaded_cluster({WORK: "b"})
     _, leader, successor = log.nodes.values()
-    leader.load()
-    loading = asyncio.ensure_future(successor.ownership.load())
-    await asyncio.sleep(0)
-    assert not successor.is_noted
     with monkeypatch.context() as patch:
         # A commit caused by a local fsync triggers no notification.
         patch.setattr(successor.ownership, "apply_commits", lambda: None)
@@ -344,8 +338,7 @@ async def test_slot_gained_while_persisting_the_format_is_loaded(
         log.replicate()
         log.assign({WORK: "c"})
         log.replicate()
-    successor.ownership.lead(successor.led)
-    await loading
+    successor.load()
     assert "work" in successor.all
 
 
@@ -360,93 +353,3 @@ def test_deliveries_are_counted_by_owner_slot() -> None:
     coordinator.all.tick()
     assert coordinator.all.metrics.take_delivered() == {WORK: 3}
     assert not coordinator.all.metrics.take_delivered()
-
-
-async def _legacy_cluster(leads: dict[int, str]) -> SharedLog:
-    """Build the legacy layout with a group and `work`, which holds retention and has one ack."""
-    log = SharedLog(leads, in_slots=False)
-    load(log)
-    coordinator = log.nodes["a"]
-    coordinator.publish("jobs", *"123")
-    coordinator.subscribe("work", "jobs", hold_retention=True)
-    coordinator.groups.put("readers", ["jobs"], [], None)
-    coordinator.groups.reset(("readers", "jobs", 0), 2)
-    log.replicate()
-    coordinator.engine.topic_put("jobs", {"retention": {"count": 1}})
-    await coordinator.ack("work", coordinator.take("work")[0])
-    log.replicate()
-    return log
-
-
-def _kept(log: SharedLog) -> set[int]:
-    log.replicate()
-    for node in log.nodes.values():
-        node.all.tick()
-    log.run_retention()
-    return {node.kept("jobs") for node in log.nodes.values()}
-
-
-async def test_legacy_layout_is_kept_until_the_upgrade_finishes() -> None:
-    log = await _legacy_cluster({WORK: "b"})
-    coordinator, leader, successor = log.nodes.values()
-    assert not await coordinator.ownership.begin_if_unused()
-    assert (listed(leader), leader.all.table.slots, _kept(log)) == (["work"], set(), {2})
-    log.assign({WORK: "b"}, coordinator="c")
-    load(log)
-    assert successor.texts("work") == ["2", "3"]
-    assert successor.groups.committed(("readers", "jobs", 0)).offset == 2
-    own, _ = by_slot(dict(successor.replicas.unsealed_subscriptions() or ()))
-    assert {key[:1] for records in own.values() for key in records} == {b"t"}, "only a start offset"
-    assert not any(node.is_noted for node in log.nodes.values())
-
-
-async def test_upgrade_migrates_subscriptions_without_dropping_holds() -> None:
-    log = await _legacy_cluster({WORK: "b", READERS: "c"})
-    coordinator, leader, other = log.nodes.values()
-    with pytest.raises(Unavailable):
-        await leader.ownership.finish()
-    assert await coordinator.ownership.finish()
-    assert not coordinator.all.table.slots
-    assert _kept(log) == {2}
-    load(log)
-    assert all(node.is_noted for node in log.nodes.values())
-    assert (listed(coordinator), _kept(log)) == (["work"], {2})
-    assert [
-        group.name for group in coordinator.all.registry.groups(coordinator.all.table.slots)
-    ] == ["readers"]
-    assert not leader.take("work"), "their leases are still valid"
-    log.now_ns += 31 * SECOND_NS
-    delivered = leader.take("work")
-    assert [message["payload"] for message in delivered] == ["2", "3"]
-    assert other.groups.committed(("readers", "jobs", 0)).offset == 2
-    await leader.ack("work", *delivered)
-    assert _kept(log) == {1}
-    assert not await coordinator.ownership.finish()
-
-
-async def test_truncated_upgrade_has_no_effect() -> None:
-    log = await _legacy_cluster({WORK: "b"})
-    assert await log.nodes["a"].ownership.finish()
-    log.assign({WORK: "b"}, coordinator="c")
-    load(log)
-    assert not any(node.ownership.in_slots for node in log.nodes.values())
-    assert log.nodes["c"].texts("work") == ["2", "3"]
-
-
-async def test_legacy_records_are_ignored_after_migration() -> None:
-    log = await _legacy_cluster({WORK: "b"})
-    coordinator, leader, successor = log.nodes.values()
-    # One replica receives the last legacy record after the slot's own records.
-    coordinator.all.pause("work", is_paused=True)
-    assert await coordinator.ownership.finish()
-    log.replicate("ac")
-    leader.load()
-    leader.all.delete("work")
-    log.replicate("ac")
-    log.replicate()
-    assert listed(successor) == []
-    log.assign({WORK: "c"})
-    load(log)
-    assert successor.all.serves("work")
-    assert [listed(node) for node in log.nodes.values()] == [[], [], []]
-    assert _kept(log) == {1}

@@ -4,11 +4,9 @@ import pytest
 
 from sprawl._native import cursor_encode, topic_id_parse
 from sprawl.broker.subscriptions.admin import seek_subscription
-from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.rpc.messages import ReadStarts, Resolve
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.errors import InvalidRequest, Unavailable
-from tests.support.storage.legacy_layouts import LegacyOwnership
 from tests.unit.delivery.shard_calls import WORK, B, C, filled, publish, revisions
 from tests.unit.delivery.sharded_log import texts
 
@@ -114,12 +112,11 @@ async def test_only_the_owner_watches_partitions(log):
         assert watching == [owner]
 
 
-async def test_unsharded_progress_moves_to_its_partitions_by_itself(start, monkeypatch):
+async def test_unsharded_progress_moves_to_its_partitions_by_itself(start):
     log = await start(is_sharded=False)
     await filled(log, "b1", "b2", "c1")
     await log.ack(*await log.pull())
-    monkeypatch.setattr(LegacyOwnership, "_upgrade_layout", Ownership._upgrade_layout)
-    log.assign(log.leads)
+    log.enable_sharding()
     await log.until(lambda: log.owner.all.table.get("work").revision)
     assert not await log.pull()
     await log.settle()

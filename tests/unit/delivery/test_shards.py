@@ -10,7 +10,6 @@ from typing import Any, Final
 import pytest
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.legacy_records import load_standalone
 from sprawl.delivery.rpc.messages import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
@@ -21,12 +20,13 @@ from sprawl.delivery.state.records import (
     read_records,
     stored_of,
 )
+from sprawl.delivery.state.standalone import load_standalone
 from sprawl.delivery.subscriptions.live import PulledBatch
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import LinkBroken, Timeout, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S
 from sprawl.log.index.checkpoint import stale_progress
-from sprawl.model import SHARDED_MARKER_KEY, slot_bits, slots_of
+from sprawl.model import slot_bits, slots_of
 from tests.unit.delivery.shard_calls import (
     SLOTS,
     WORK,
@@ -780,22 +780,7 @@ async def test_hold_uses_progress_that_arrived_with_its_topic(log: ShardedLog) -
     assert await held(log) == [2, 2, 2]
 
 
-# Upgrades and single-node restore
-
-
-async def test_legacy_layout_stays_unsharded_until_upgraded(start: Start) -> None:
-    log = await start(is_sharded=False)
-    await filled(log, "b1")
-    await log.ack(*await log.pull())
-    await log.settle()
-    assert revisions(log) == {WORK: [0]}
-    assert SHARDED_MARKER_KEY not in log.found()
-    assert not log.requests
-    assert not any(node.is_noted_in_parts for node in log.nodes.values())
-
-
-async def finish(log: ShardedLog) -> None:
-    assert await log.done(log.owner.ownership.finish())
+# From a standalone node to a cluster, and back
 
 
 async def test_sharding_keeps_leases_and_consumers(start: Start) -> None:
@@ -805,7 +790,7 @@ async def test_sharding_keeps_leases_and_consumers(start: Start) -> None:
     await publish(log, "b4")
     (unwritten,) = await log.pull()
     waiting = await log.waiting()
-    await finish(log)
+    log.enable_sharding()
     live = log.owner.all.table.get("work")
     await log.until(lambda: live.revision)
     # The shards are not serving yet.
@@ -818,8 +803,6 @@ async def test_sharding_keeps_leases_and_consumers(start: Start) -> None:
     await log.settle(LEASE_S + 1)
     assert texts(await log.pull()) == ["a3", "b3"]
     assert revisions(log) == {WORK: [0, 0], A: [1], B: [1]}
-    assert all(node.is_noted_in_parts for node in log.nodes.values())
-    assert not await log.owner.ownership.finish()
 
 
 async def test_unshardable_subscription_does_not_block_others(
@@ -832,7 +815,7 @@ async def test_unshardable_subscription_does_not_block_others(
     config = log.owner.all.table.get("work").config
     size = len(config_record(0, "work", config, is_paused=False)[1])
     monkeypatch.setattr("sprawl.delivery.state.records.TOPIC_STATE_BYTES_MAX", size)
-    await finish(log)
+    log.enable_sharding()
     await log.settle()
     assert [log.owner.all.table.get(name).revision for name in ("work", "mail")] == [0, 1]
     assert texts(await log.pull()) == ["b1"]

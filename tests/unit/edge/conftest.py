@@ -26,7 +26,7 @@ class Unwritten(Records):
     """Records of a node without a disk tier."""
 
     has_disk = False
-    in_slots = False
+    has_markers = True
 
     def __init__(self) -> None:
         """Skip the base initializer, because nothing is written."""

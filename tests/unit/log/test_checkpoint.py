@@ -8,14 +8,14 @@ from typing import Any, Final
 import pytest
 
 from sprawl._native import topic_id_parse
-from sprawl.delivery.legacy_records import load_standalone
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import ACK_KEYS_KEY, Records, by_slot
+from sprawl.delivery.state.standalone import load_standalone
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
 from sprawl.log.index import checkpoint as checkpoint_module
-from sprawl.log.store.log_store import FORMAT_IN_SLOTS, FORMAT_STATE, LogStore, counter
+from sprawl.log.store.log_store import FORMAT_SHARDED, FORMAT_STATE, LogStore, counter
 from tests.support.storage.corruption import overwrite
 from tests.support.storage.local import Storage
 
@@ -182,9 +182,6 @@ class Queue:
         self._offsets: dict[str, int] = {}
         records = Records(storage.engine, has_disk=True, now_ns=lambda: storage.now_ns)
         found = load_standalone(storage.tier.subscriptions, records)
-        if not records.in_slots:
-            records.write_slotted_marker()
-            records.in_slots = True
         self.all = Subscriptions(storage.engine, found, records, now_ns=lambda: storage.now_ns)
         self.all.table.attach(self)
 
@@ -340,8 +337,8 @@ async def test_startup_deletes_progress_of_purged_topics(
         assert len(progress) == left
         assert any(int.from_bytes(key[12:20], "big") == jobs for key in progress)
         assert len([*again.tier.store.state_iter(b"sub:" + progress[0][:4])]) == left
-        assert len(again.tier.subscriptions) == left + 3
-        assert again.tier.store.state_get(FORMAT_STATE) == counter(FORMAT_IN_SLOTS) or number == 2
+        assert len(again.tier.subscriptions) == left + 4
+        assert again.tier.store.state_get(FORMAT_STATE) == counter(FORMAT_SHARDED) or number == 2
         again.now_ns = now_ns = now_ns + 86_401 * 10**9
         again.engine.sweep(now_ns)
         await again.tier.maintain()

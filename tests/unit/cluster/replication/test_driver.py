@@ -55,7 +55,7 @@ def replication_of(node: Node, **members: object) -> Replication:
         claim=b"",
         refusal=AsyncMock(return_value=""),
         binding_conflict=AsyncMock(return_value=""),
-        **{"ownership": Mock(holds_retention=False, in_slots=False, run=AsyncMock())} | members,
+        **{"ownership": Mock(holds_retention=False, run=AsyncMock())} | members,
     )
     return Replication(
         node.node_id,
@@ -219,7 +219,6 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
     calls: list[int | str] = []
     ownership = Mock(
         holds_retention=False,
-        in_slots=False,
         run=AsyncMock(),
         lead=lambda slots: calls.append(len(slots)),
         suspend_retention=lambda: calls.append("suspend retention"),

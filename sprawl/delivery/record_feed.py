@@ -1,0 +1,208 @@
+"""Apply committed ``$sys.subscriptions`` records to the registry, retention holds and ack keys.
+
+Every node of a cluster does this for all the records that it has, whichever slots it leads.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol
+
+from sprawl._native import Replicas
+from sprawl.delivery.groups.offsets import is_group, read_group
+from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.shards.retention_holds import RetentionHolds
+from sprawl.delivery.state.ack_keys import AckKeys
+from sprawl.delivery.state.inactive_shards import SavedProgress
+from sprawl.delivery.state.reader import RecordReader
+from sprawl.delivery.state.records import (
+    ACK_KEYS_KEY,
+    SlotRecords,
+    config_number,
+    is_config,
+    progress_of,
+    progress_prefixes,
+    slot_of_subscription,
+    split_key,
+    stored_of,
+)
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
+
+# Poll interval while waiting for this node to replicate all slots.
+_POLL_S: Final = 0.02
+# Long-running work yields to the event loop at this interval.
+_TIME_SLICE_S: Final = 0.005
+_RECORDS_PER_STEP: Final = 64
+# Key type of the log start offset records.
+_START_OFFSET: Final = b"t"
+
+CommittedRecords = Iterable[tuple[bytes, bytes | None]]
+"""Committed keys and values in log order. None is a tombstone."""
+
+ConfigChanged = Callable[[int, SubscriptionInfo | None, SubscriptionInfo | None], None]
+"""Receives a subscription id with its previous and its new configuration."""
+
+
+class Migration(Protocol):
+    """Handles the records without a slot prefix that earlier releases wrote."""
+
+    def track(self, key: bytes, value: bytes | None) -> bool:
+        """Index a committed unprefixed record. Return True if it is still in effect."""
+
+    def supersede(self, slot: int) -> set[bytes]:
+        """Return the keys that a slot's first prefixed record takes out of effect."""
+
+    async def read(self, reader: RecordReader) -> set[int]:
+        """Read the unprefixed records, and return the slots that they belong to."""
+
+    def migrate(self, slot: int, own: SlotRecords) -> SlotRecords:
+        """Return the records of a led slot, after copying its unprefixed ones if necessary."""
+
+
+class TimeSlice:
+    """Lets a long-running task share the event loop."""
+
+    def __init__(self) -> None:
+        self._end_s = 0.0
+
+    async def yield_if_due(self) -> None:
+        """Yield to the event loop if the time slice is used up."""
+        if time.monotonic() >= self._end_s:
+            await asyncio.sleep(0)
+            self._end_s = time.monotonic() + _TIME_SLICE_S
+
+
+class RecordFeed:
+    """Follows the committed subscription records. Call ``scan`` once, then ``apply_commits``.
+
+    ``on_markers`` is called when the layout markers are committed, and ``load_soon`` when
+    ``read_hold_progress`` has work to do.
+    """
+
+    def __init__(
+        self,
+        replicas: Replicas,
+        reader: RecordReader,
+        delivery: Subscriptions,
+        holds: RetentionHolds,
+        migration: Migration,
+        *,
+        on_markers: Callable[[], None],
+        load_soon: Callable[[], None],
+    ) -> None:
+        self._replicas: Final = replicas
+        self._reader: Final = reader
+        self._delivery: Final = delivery
+        self._holds: Final = holds
+        self._migration: Final = migration
+        self._on_markers: Final = on_markers
+        self._load_soon: Final = load_soon
+        self.on_config: ConfigChanged = lambda *_: None
+        self.ack_keys: AckKeys | None = None
+        """The committed ack signing keys."""
+        self.used_slots: Final[set[int]] = set()
+        """The slots that have had a subscription or group record."""
+        # Buffers newly committed records during the initial scan; None afterwards.
+        self._buffered: dict[bytes, bytes | None] | None = {}
+        # Sharded subscriptions whose progress must be read to initialize their retention holds.
+        self._unread_holds: Final[dict[int, None]] = {}
+
+    @property
+    def is_scanned(self) -> bool:
+        """Whether the initial scan has finished."""
+        return self._buffered is None
+
+    async def scan(self) -> None:
+        """Apply every committed record once, before incremental updates begin."""
+        while (found := self._replicas.unsealed_subscriptions()) is None:  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
+        # The pending commits are already included in ``found``.
+        self._replicas.take_subscription_records()
+        self._buffered = dict(found)
+        known: dict[bytes, bytes | None] = {**await self._reader.read_sealed([b""])}
+        time_slice = TimeSlice()
+        while known or self._buffered:
+            # Apply configurations before their progress.
+            committed = sorted((known | self._buffered).items(), key=_is_not_config)
+            known, self._buffered = {}, {}
+            for first in range(0, len(committed), _RECORDS_PER_STEP):
+                self._apply(committed[first : first + _RECORDS_PER_STEP])
+                await time_slice.yield_if_due()
+        self._buffered = None
+
+    def apply_commits(self) -> None:
+        """Apply the records committed since the last call."""
+        if not (committed := self._replicas.take_subscription_records()):
+            return
+        if self._buffered is None:
+            self._apply(committed)
+        else:
+            self._buffered.update(committed)
+
+    async def read_hold_progress(self) -> None:
+        """Initialize new retention holds from progress committed before their configuration."""
+        while self._unread_holds:
+            number, _ = self._unread_holds.popitem()
+            slots = self._holds.slots(number)
+            for saved in await self._reader.read_progress(slots, progress_prefixes(number)):
+                self._holds.follow(saved, is_late=True)
+
+    def _apply(self, committed: CommittedRecords) -> None:
+        for whole_key, value in committed:
+            slot, key = split_key(whole_key)
+            if slot is None:
+                self._apply_unprefixed(key, value)
+            # The engine writes start offsets, also to slots that have not been migrated yet.
+            elif not key.startswith(_START_OFFSET):
+                if slot not in self.used_slots:
+                    self.used_slots.add(slot)
+                    for superseded in self._migration.supersede(slot):
+                        self._register(superseded, None)
+                self._register(key, value, slot)
+
+    def _apply_unprefixed(self, key: bytes, value: bytes | None) -> None:
+        if key == ACK_KEYS_KEY:
+            self.ack_keys = None if value is None else AckKeys.decode(value)
+            if COORDINATOR_SLOT not in self._delivery.table.slots:
+                self._delivery.keyring.use_keys(self.ack_keys)
+        elif key == SHARDED_MARKER_KEY:
+            # This is the last of the two markers.
+            self._on_markers()
+        elif key != SLOTTED_MARKER_KEY and self._migration.track(key, value):
+            self._register(key, value)
+
+    def _register(self, key: bytes, value: bytes | None, slot: int | None = None) -> None:
+        """Apply a committed record to the subscription registry and the retention holds.
+
+        ``slot`` is where it is stored; None means the subscription's own slot.
+        """
+        registry = self._delivery.registry
+        if value is not None and (found := progress_of(key, value)) is not None:
+            if (of := registry.get(found[0])) is not None:
+                self._holds.follow(
+                    SavedProgress(found[0], of.slot if slot is None else slot, *found[1:])
+                )
+        elif is_config(key):
+            self._register_config(config_number(key), value)
+        elif is_group(key):
+            registry.put_group(key, None if value is None else read_group(value))
+
+    def _register_config(self, number: int, value: bytes | None) -> None:
+        registry = self._delivery.registry
+        before, listed = registry.get(number), None
+        if value is not None:
+            of = stored_of(value)
+            listed = SubscriptionInfo(
+                of.name, of.config, slot_of_subscription(of.name), of.revision
+            )
+        registry.put(number, listed)
+        # No extra read is needed during the initial scan, which applies progress afterwards.
+        if self._holds.replace(number, listed) and self.is_scanned:
+            self._unread_holds[number] = None
+            self._load_soon()
+        self.on_config(number, before, listed)
+
+
+def _is_not_config(record: tuple[bytes, bytes | None]) -> bool:
+    return not is_config(split_key(record[0])[1])

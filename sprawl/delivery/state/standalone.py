@@ -1,0 +1,69 @@
+"""Prepare the subscription records that a node without replication loads at startup."""
+
+from collections.abc import Mapping
+
+from sprawl.delivery.state.inactive_shards import (
+    SavedProgress,
+    effective_progress,
+    progress_in_slot,
+)
+from sprawl.delivery.state.records import (
+    ACK_KEYS_KEY,
+    Records,
+    SlotRecords,
+    by_slot,
+    config_number,
+    config_record,
+    is_config,
+    progress_keys,
+    stored_of,
+)
+from sprawl.model import SHARDED_MARKER_KEY
+
+
+def load_standalone(found: Mapping[bytes, bytes], records: Records) -> SlotRecords:
+    """Return the subscription, group and ack key records in ``found``, without slot prefixes."""
+    own, unprefixed = by_slot(found)
+    records.has_markers |= SHARDED_MARKER_KEY in unprefixed
+    _unshard(own, records)
+    merged = {key: value for of_slot in own.values() for key, value in of_slot.items()}
+    if ACK_KEYS_KEY in unprefixed:
+        merged[ACK_KEYS_KEY] = unprefixed[ACK_KEYS_KEY]
+    return merged
+
+
+def _unshard(own: dict[int, SlotRecords], records: Records) -> None:
+    """Move subscription progress from the partitions' slots to each subscription's own slot.
+
+    Needed after a standalone node is restored from a cluster's log. Updates both the log and
+    ``own``, the records by slot.
+    """
+    configs = [(slot, key) for slot, of_slot in own.items() for key in of_slot if is_config(key)]
+    shards = {slot: keys for slot, of in own.items() if (keys := [k for k in of if k[:1] == b"q"])}
+    saved: dict[int, list[SavedProgress]] = {}
+    for slot, of_slot in own.items():
+        for one in progress_in_slot(slot, of_slot):
+            saved.setdefault(one.number, []).append(one)
+    for slot, key in configs:
+        number, of = config_number(key), stored_of(own[slot][key])
+        if of.revision:
+            joined = [
+                (progress_keys(number, one.partition)[0], one.progress)
+                for one in effective_progress(saved.get(number, ()), slot)
+            ]
+            joined.append(
+                config_record(
+                    number,
+                    of.name,
+                    of.config,
+                    is_paused=of.is_paused,
+                    positioned=of.positioned,
+                    creator=of.creator,
+                    former_dead_letters=of.former_dead_letters,
+                )
+            )
+            records.write_all(slot, joined)
+            own[slot].update(joined)
+    # Delete shard progress last, so that a crash cannot lose it.
+    for slot, keys in shards.items():
+        records.write_all(slot, [(key, None) for key in keys])

@@ -1,0 +1,126 @@
+"""Copy subscription and group records without a slot prefix into their own slots.
+
+Version 0.2.0 was the last to write such records, all to slot 0, and only to a log that had them
+already. Each slot's leader copies them once, followed by a marker. The originals stay in the log.
+They are ignored once the slot has the marker, because a replica may receive them after newer ones.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from sprawl.delivery.groups.offsets import group_slots, is_group, read_group, subscription_of
+from sprawl.delivery.state.reader import RecordReader
+from sprawl.delivery.state.records import (
+    Records,
+    SlotRecords,
+    by_slot,
+    config_key,
+    is_config,
+    key_in_slot,
+    progress_place,
+    slot_of_subscription,
+    stored_of,
+)
+from sprawl.model import SHARDED_MARKER_KEY
+
+# The key of the marker that a slot's unprefixed records have been copied.
+_COPIED_KEY: Final = b"m\0\0"
+
+UNPREFIXED_KINDS: Final = (b"s", b"p", b"g", b"c", b"o", b"i", b"d", b"e")
+"""The first key bytes of the records that are copied."""
+
+
+def migrate_standalone(found: Mapping[bytes, bytes], records: Records) -> Mapping[bytes, bytes]:
+    """Migrate the records ``found`` in an unreplicated log, and return them with the copies."""
+    own, unprefixed = by_slot(found)
+    if not unprefixed:
+        return found
+    records.has_markers = SHARDED_MARKER_KEY in unprefixed
+    records.ensure_markers()
+    migrated = dict(found)
+    for slot, originals in by_owner_slot(unprefixed).items():
+        copies = _copy_once(slot, own.get(slot, {}), originals, records)
+        migrated |= {key_in_slot(slot) + key: value for key, value in copies.items()}
+    return migrated
+
+
+class UnprefixedRecords:
+    """Migrates a replicated log, and keeps the records of unmigrated slots in effect meanwhile."""
+
+    def __init__(self, records: Records) -> None:
+        self._records: Final = records
+        self._has_any = False
+        # The live configuration and group keys with their slots, indexed both ways.
+        self._slots: Final[dict[bytes, int]] = {}
+        self._keys: Final[dict[int, set[bytes]]] = {}
+        self._superseded: Final[set[int]] = set()
+        self._originals: dict[int, SlotRecords] | None = None
+
+    def track(self, key: bytes, value: bytes | None) -> bool:
+        """Index a committed unprefixed record. Return True if it is still in effect."""
+        self._has_any = True
+        if (place := progress_place(key)) is not None:
+            return config_key(place[0]) in self._slots
+        if value is None:
+            if (slot := self._slots.pop(key, None)) is not None:
+                self._keys[slot].remove(key)
+            return slot is not None
+        if not is_config(key) and not is_group(key):
+            return False
+        name = stored_of(value).name if is_config(key) else subscription_of(read_group(value).name)
+        if (slot := slot_of_subscription(name)) in self._superseded:
+            return False
+        self._slots[key] = slot
+        self._keys.setdefault(slot, set()).add(key)
+        return True
+
+    def supersede(self, slot: int) -> set[bytes]:
+        """Return the keys that a slot's first prefixed record takes out of effect.
+
+        The copies precede all other records of the slot.
+        """
+        self._superseded.add(slot)
+        keys = self._keys.pop(slot, set())
+        for key in keys:
+            del self._slots[key]
+        return keys
+
+    async def read(self, reader: RecordReader) -> set[int]:
+        """Read the originals, which cannot change after the layout markers. Return their slots."""
+        if self._originals is None and self._has_any:
+            self._originals = by_owner_slot(await reader.read_unprefixed(UNPREFIXED_KINDS))
+        return set(self._originals or ())
+
+    def migrate(self, slot: int, own: SlotRecords) -> SlotRecords:
+        """Return the records of a led slot, given those stored in it. Call ``read`` first."""
+        return _copy_once(slot, own, (self._originals or {}).get(slot, {}), self._records)
+
+
+def by_owner_slot(unprefixed: Mapping[bytes, bytes]) -> dict[int, SlotRecords]:
+    """Group unprefixed records by the slot that should store them.
+
+    Progress without a subscription is dropped. Raises LogDamaged for an unsupported version.
+    """
+    slots = group_slots(unprefixed)
+    for key, value in unprefixed.items():
+        if is_config(key):
+            slots[key] = slot_of_subscription(stored_of(value).name)
+    found: dict[int, SlotRecords] = {}
+    for key, value in unprefixed.items():
+        place = progress_place(key)
+        slot = slots.get(key if place is None else config_key(place[0]))
+        if slot is not None:
+            found.setdefault(slot, {})[key] = value
+    return found
+
+
+def _copy_once(
+    slot: int, own: SlotRecords, originals: SlotRecords, records: Records
+) -> SlotRecords:
+    """Copy ``originals`` into the slot and return them, or return ``own`` if that was done before."""
+    if not originals or _COPIED_KEY in own:
+        return own
+    # Configurations go first: replicas ignore progress of unknown subscriptions.
+    ordered = sorted(originals.items(), key=lambda record: not is_config(record[0]))
+    records.write_all(slot, [*ordered, (_COPIED_KEY, b"\1")])
+    return originals
