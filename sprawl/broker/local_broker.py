@@ -22,7 +22,7 @@ from sprawl.broker.operations import requests
 from sprawl.broker.operations.access import OperationAccess, TopicChange
 from sprawl.broker.operations.requests import AnyOperation, Caller, DeliveryStatus
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.peers import Peers, Upgrade
+from sprawl.broker.peers import Peers
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
 from sprawl.broker.subscriptions.legacy import Delivery, LoggedSubscriptions, log_delivery
@@ -51,8 +51,6 @@ class DeliveryComponents(Protocol):
     def groups(self) -> Groups: ...
     @property
     def push(self) -> PushManager: ...
-    @property
-    def ownership(self) -> Upgrade | None: ...
 
 
 class Notifications(DiskCallbacks, Watcher, Protocol):
@@ -83,7 +81,6 @@ class LocalBroker:
         self.delivery: Final = delivery.subscriptions
         self.groups: Final = delivery.groups
         self.push: Final = delivery.push
-        self.upgrade: Final = delivery.ownership
         self.tier = tiers.disk
         self.cloud: Final = tiers.cloud
         self.backups: Final = tiers.backups
@@ -121,7 +118,7 @@ class LocalBroker:
         self.logged_subscriptions.attach(notifications)
         self.disk.attach(notifications)
         self.delivery.table.attach(notifications)
-        self.delivery.edge = self
+        self.delivery.broker = self
         self.push.start()
         self.redrives.start()
         self._tasks = [
@@ -157,7 +154,6 @@ class LocalBroker:
 
     async def explain_delivery(self, subscription: str, message_id: str) -> DeliveryStatus:
         """Explain a message of a subscription that this node owns. Raises NotFound or Unavailable."""
-        self.view.cluster.require_upgraded("explain")
         live = self.delivery.table.get(subscription)
         explainer = DeliveryExplainer(
             live, self.engine, self.disk, self.operations, self.redrives, self.partitions

@@ -67,19 +67,3 @@ class Peers(Protocol):
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership transfers and start them unless ``is_dry``. Runs on the coordinator."""
-
-
-class Upgrade(Protocol):
-    """The irreversible upgrade that moves subscriptions from the coordinator to slot leaders."""
-
-    async def begin_if_unused(self) -> bool:
-        """Switch to storing subscriptions in their own slots, if none exists yet.
-
-        All members must support it. Returns True if the current request must be routed again.
-        """
-
-    async def finish(self) -> bool:
-        """Move all subscriptions to per-slot storage. Return True if anything changed.
-
-        The change is durable after the next sync. Raises Conflict or Unavailable.
-        """

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from sprawl.cluster.placement import PlacedNode, placement_of
-from sprawl.errors import Conflict
 from sprawl.limits import SLOTS_COUNT
 
 if TYPE_CHECKING:
@@ -34,8 +33,6 @@ class MemberView:
     zone: str = ""
     host_label: str = ""
     is_decommissioned: bool = False
-    is_outdated: bool = False
-    """Whether it runs a version before 0.2.0."""
     is_older_release: bool = False
     """Whether its feature level is below this node's."""
     unreachable: frozenset[str] = frozenset()
@@ -152,13 +149,6 @@ class ClusterView:
                     incoming.update(dict.fromkeys(wanted - replicas, len(slots)))
                     outgoing.update(dict.fromkeys(replicas - wanted, len(slots)))
         return Reassignment(pending, under_replicated, incoming, outgoing)
-
-    def require_upgraded(self, operation: str) -> None:
-        """Raise Conflict if a member could not read the records or requests of ``operation``."""
-        for member in self.members:
-            if member.is_outdated:
-                detail = f"node {member.node_id} is too old for {operation}; upgrade it first"
-                raise Conflict(detail, code="older_version")
 
     def count(self, liveness: Liveness) -> int:
         """Return the number of members in the given gossip state."""

@@ -15,7 +15,6 @@ from starlette.responses import Response
 from sprawl.edge.access.origin import SAFE_METHODS
 from sprawl.edge.endpoints.endpoint import Endpoint
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.first_use import RelayedResponse
 from sprawl.edge.request.json_body import parse
 from sprawl.errors import InvalidRequest
 from sprawl.predictor.thresholds import ROWS
@@ -41,9 +40,8 @@ async def run_audited(endpoint: Endpoint, call: Call) -> Response:
     with audit.recording_failures(partial(_record, endpoint, call)):
         result = endpoint.handler(call)
         response = result if isinstance(result, Response) else await result
-    if not isinstance(response, RelayedResponse):
-        status = response.status_code
-        _record(endpoint, call, "ok" if status < 400 else "failed", status=status)
+    status = response.status_code
+    _record(endpoint, call, "ok" if status < 400 else "failed", status=status)
     return response
 
 

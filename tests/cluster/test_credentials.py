@@ -154,7 +154,6 @@ def test_a_forwarded_change_is_recorded_once_with_its_client(nodes, file, admin,
     proxy = nodes.start("proxy", first, **settings, **DISKLESS)
     changes = [
         ("PUT", "/v1/topics/orders", {"retention": {"count": 5}}),
-        # The coordinator reroutes a cluster's first subscription.
         ("PUT", "/v1/subscriptions/first", {"topics": ["orders"]}),
         ("PUT", "/consumer-groups/g", {"topic": "orders"}),
         ("DELETE", "/consumer-groups/g", None),

@@ -1,8 +1,8 @@
-"""Delayed delivery on three nodes: remote shards, failover and an unfinished upgrade."""
+"""Delayed delivery on three nodes: remote shards and failover."""
 
 import pytest
 
-from tests.support.api.calls import ask, publish, retry_unavailable
+from tests.support.api.calls import ask
 from tests.support.api.delays import HOUR_S, labeled, receive
 from tests.support.api.queues import Queue
 from tests.support.api.retries import check_only_new_jobs_arrive, fail_jobs
@@ -14,8 +14,8 @@ from tests.support.polling import until
 pytestmark = pytest.mark.long
 
 
-def start_three(nodes, *programs):
-    for name, program in zip(("one", "two", "three"), programs, strict=True):
+def start_three(nodes, program="sprawl"):
+    for name in ("one", "two", "three"):
         node = nodes.make(name, *nodes.all[:1])
         node.program = program
         node.start()
@@ -28,7 +28,7 @@ def leaders(node):
 
 
 def test_pending_messages_survive_the_loss_of_their_leader(nodes):
-    one, two, three = start_three(nodes, *["spread"] * 3)
+    one, two, three = start_three(nodes, "spread")
     until(lambda: leaders(one) == set(NAMES))
     topic = topic_of("two", "jobs")
     put(one, topic)
@@ -43,7 +43,7 @@ def test_pending_messages_survive_the_loss_of_their_leader(nodes):
 
 
 def test_a_large_progress_record_survives_the_loss_of_its_leader(nodes):
-    one, two, three = start_three(nodes, *["spread"] * 3)
+    one, two, three = start_three(nodes, "spread")
     until(lambda: leaders(one) == set(NAMES))
     queue = Queue(one, topic_of("two", "jobs"), hold_retention=True)
     count = len(fail_jobs(queue, 56_000, 12 * HOUR_S))
@@ -53,25 +53,8 @@ def test_a_large_progress_record_survives_the_loss_of_its_leader(nodes):
     check_only_new_jobs_arrive(queue, count)
 
 
-def test_delays_are_rejected_until_every_node_is_upgraded(nodes):
-    one, _, three = start_three(nodes, "sprawl", "sprawl", "former")
-
-    def publish_delayed():
-        return retry_unavailable(lambda: publish(one, "jobs", "x", headers={"Sprawl-Delay": "1h"}))
-
-    assert publish_delayed().json()["code"] == "not_available"
-    past = retry_unavailable(
-        lambda: publish(one, "jobs", "x", headers={"Sprawl-At": "2020-01-01T00:00:00Z"})
-    )
-    assert past.json()["code"] == "not_available"
-    three.stop()
-    three.program = "sprawl"
-    three.start()
-    until(lambda: publish_delayed().status_code == 201)
-
-
 def test_a_delay_raises_the_log_format_of_every_replica(nodes):
-    one, *_ = start_three(nodes, *["sprawl"] * 3)
+    one, *_ = start_three(nodes)
     put(one, "jobs")
     publish_lines(one, "jobs", [{"payload": "x", "delay_s": HOUR_S}])
     until(lambda: [log_format(node) for node in nodes.all] == [6, 6, 6])

@@ -74,7 +74,7 @@ class Delivery:
         self.all: Final = watched_subscriptions(
             self, engine, found, records, now_ns=host.node_ns, slots=served
         )
-        self.all.edge = self
+        self.all.broker = self
         self.ownership: Final = Ownership(
             engine,
             records,

@@ -58,7 +58,7 @@ async def flush_dead_letters(
     if it rejects one that a seek to ``before_seek`` would discard.
     """
     live = delivery.table.get(name)
-    local = [] if delivery.edge is None else await delivery.edge.flush_dead_letters(live)
+    local = [] if delivery.broker is None else await delivery.broker.flush_dead_letters(live)
     moved = None if isinstance(before_seek, str) else {one[:2] for one in before_seek}
     for letter in (*local, *await delivery.flush_remote_dead_letters(live)):
         if moved is None or (letter.topic, letter.partition) in moved:

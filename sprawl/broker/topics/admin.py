@@ -17,7 +17,6 @@ from sprawl.broker.topics.config import (
     check_remote_ttls,
     put_topic,
     requests_compaction,
-    settings_needing_upgrade,
 )
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.broker.topics.names import check_topic_name
@@ -68,8 +67,6 @@ class TopicAdmin:
 
         Raises like ``put_topic``, and NotFound or PreconditionFailed if ``mode`` does not apply.
         """
-        for setting in settings_needing_upgrade(config):
-            self._view.cluster.require_upgraded(f"the topic setting {setting}")
         if requests_compaction(config) and mode != "create":
             await check_remote_ttls(self._engine, self._partitions, name)
         if mode == "update":
@@ -116,7 +113,6 @@ class TopicAdmin:
         Returns False if the partition leaders are still applying the purge. Raises Conflict if the
         topic's id is not ``topic_id``, and InvalidRequest for an unknown offset or partition.
         """
-        self._view.cluster.require_upgraded("a purge")
         known_id = find_topic(self._engine, name)["topic_id"]
         reject_redrive_topic(name)
         topic_id = topic_id or known_id
@@ -140,7 +136,6 @@ class TopicAdmin:
 
         They can no longer be undeleted. Raises NotFound if there is none.
         """
-        self._view.cluster.require_upgraded("a purge")
         topic = self._engine.topic_purge_deleted(check_topic_name(name), topic_id)
         await self._wait_propagated()
         return topic

@@ -6,7 +6,7 @@ enough nodes.
 """
 
 from collections.abc import Mapping
-from typing import Final, Literal
+from typing import Literal
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topics.names import check_topic_name
@@ -17,23 +17,6 @@ from sprawl.errors import Conflict, InvalidRequest, Unavailable
 
 Durability = Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"]
 """All durability levels. ``Engine.levels`` lists those that this node supports."""
-
-_KEY_SETTING_DEFAULTS: Final = {
-    "compaction": False,
-    "cleanup_policy": "delete",
-    "tombstone_retention_s": 86_400,
-    "min_compaction_lag_s": 0,
-    "partitioner": "xxh3",
-}
-
-
-def settings_needing_upgrade(config: Mapping[str, object]) -> list[str]:
-    """Return the settings in ``config`` that make a topic unreadable for older nodes."""
-    return [
-        name
-        for name, default in _KEY_SETTING_DEFAULTS.items()
-        if config.get(name, default) != default
-    ]
 
 
 def put_topic(

@@ -245,10 +245,9 @@ def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
 @nodes_option
 @output_option
 def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # confirmation only
-    """Enable new features after all nodes are upgraded.
+    """Confirm that an upgrade needs no further step.
 
-    Subscriptions and groups are distributed over all nodes, and their progress is stored with their
-    partitions.
+    Nodes migrate stored data automatically. This command remains for existing scripts.
     """
 
     async def work() -> int:

@@ -38,16 +38,14 @@ MemberState = Literal["active", "draining"]
 """A ``draining`` member is not given leadership of any more slots."""
 
 
-# Feature levels, in order: follow slots without being their replica; support durability level
-# `quorum`; read pruned data from peers. Levels 4 to 6 are unused.
+# Feature levels; see docs/design/protocols.md. Those up to 8 remain because the Raft log of a
+# cluster depends on them, and not because a peer could lack them.
+# A rejoin advances all slot epochs.
 FEATURE_STORAGE_NODES: Final = 2
+# A client has used durability level `quorum`, so a crashed replica may lack acknowledged entries.
 FEATURE_QUORUM: Final = 3
-FEATURE_PRUNING: Final = 7
-# Sharding, purge, redrive, explain and delays. A cluster is raised to this level with its fourth
-# storage node.
+# A cluster is raised to this level with its fourth storage node.
 FEATURE_SHARDING: Final = 8
-FEATURE_REDRIVE: Final = 8
-FEATURE_DELAYS: Final = 8
 FEATURE_REPAIR: Final = 9
 # `ForceRemove` raises a cluster to this level.
 FEATURE_FORCED_REMOVAL: Final = 9

@@ -55,12 +55,6 @@ class Context:
         """Whether this node may lead, follow and take part in slot elections."""
         return not self.is_rejoining
 
-    @property
-    def remote_coordinator(self) -> str | None:
-        """The leader of slot 0, or None if that is this node, is vacant, or is not known yet."""
-        coordinator = self.assignments.coordinator
-        return None if self.is_rejoining or coordinator == self.me else coordinator
-
     def peer_number(self, node_id: str) -> int:
         """Return the number by which the native log knows a node, assigning one on first use."""
         if node_id not in self._peer_numbers:

@@ -13,7 +13,6 @@ from sprawl._native import Replicas, SlotTable
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
-    FEATURE_DELAYS,
     FEATURE_EXTRA_HEADERS,
     FEATURE_QUORUM,
     FEATURE_REPAIR,
@@ -336,9 +335,6 @@ class Replication:
             self._expect_offset_reuse()
         before, self._state = self._state.table, state
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
-        self._held.replicas.has_members_without_delays = any(
-            member.feature_level < FEATURE_DELAYS for member in state.members.values()
-        )
         self._held.replicas.has_members_below_level_9 = any(
             member.feature_level < FEATURE_EXTRA_HEADERS for member in state.members.values()
         )
@@ -633,9 +629,9 @@ class Replication:
         """Enable durability level ``quorum`` for the cluster once a client requests it."""
         state = self._state
         if state.feature_level < FEATURE_QUORUM and self._held.replicas.misses_quorum:
-            # Irreversible, so clusters that never use the level keep the option to roll back.
-            why = "requested by a client; once it is enabled, older versions cannot join"
-            self._warn_once("quorum", "level quorum", why)
+            # Only clusters that use the level need the stricter elections after a crash.
+            why = "a client requested it"
+            self._warn_once("quorum", "Enabling durability level quorum", why)
             self._replicator.proposals.submit_if_idle(SetFeatureLevel(FEATURE_QUORUM))
 
     def _warn_once(self, key: str, what: str, why: str) -> None:

@@ -105,8 +105,8 @@ class LocalShards:
         self._delivery: Final = delivery
         self._holds: Final = holds
         self._leaders: Final = leaders
-        assert delivery.edge is not None, "the server starts before the cluster"
-        self._edge: Final = delivery.edge
+        assert delivery.broker is not None, "the broker is built before the cluster"
+        self._broker: Final = delivery.broker
         self._learn: Final = learn
         self._now_ns: Final = delivery.now_ns
         self.lifecycle: Final = ShardLifecycle(
@@ -215,9 +215,9 @@ class LocalShards:
                 response.has_more = True
                 await self._await_commit(delivery.writer.write_soon(live))
             case FlushDeadLetters():
-                response.rejected = await self._edge.flush_dead_letters(live)
+                response.rejected = await self._broker.flush_dead_letters(live)
             case Inspect():
-                response.inspected = await self._edge.inspect_message(live, request)
+                response.inspected = await self._broker.inspect_message(live, request)
             case GetStats():
                 response.standings = await collect_stats(live)
                 response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
@@ -243,7 +243,7 @@ class LocalShards:
             case ClampOffsets(offsets):
                 return self._delivery.positions.clamp_locally(offsets)
             case _:
-                return await self._edge.rewind_cursor(query.entries)
+                return await self._broker.rewind_cursor(query.entries)
 
     async def _take(self, live: LiveSubscription, take: Pull, response: Response) -> None:
         live.expire()
@@ -275,7 +275,7 @@ class LocalShards:
         try:
             if written is not None:
                 await asyncio.shield(written)
-            await self._edge.settled()
+            await self._broker.settled()
         except SprawlError as error:
             raise Timeout(error.detail, code="leader_lost") from error
 

@@ -62,8 +62,8 @@ _CONSUMERS_MAX: Final = (1 << 32) - 1
 _log: Final = logging.getLogger("sprawl.delivery")
 
 
-class Edge(Protocol):
-    """The server operations needed to handle subscription requests from other nodes."""
+class Broker(Protocol):
+    """The broker operations needed to handle subscription requests from other nodes."""
 
     async def settled(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""
@@ -99,8 +99,8 @@ class Subscriptions:
         self._records: Final = records
         self._idle: Final = IdleExpiry(engine)
         self.now_ns: Final = now_ns
-        self.edge: Edge | None = None
-        """Set by the server before the node starts serving."""
+        self.broker: Broker | None = None
+        """Set by the broker before the node starts serving."""
         self.registry: Final = Registry()
         self.metrics: Final = DeliveryMetrics(now_ns)
         self.scheduler: Final = Scheduler(engine, self.metrics, now_ns)

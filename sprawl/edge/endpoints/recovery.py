@@ -15,7 +15,6 @@ _JOB_ERRORS: Final = (
     "invalid_member",
     "subscription_not_found",
     "subscription_conflict",
-    "older_version",
 )
 _LOOKUP_ERRORS: Final = ("message_not_found", "message_expired", "subscription_not_found")
 
@@ -42,7 +41,7 @@ def endpoints() -> Iterator[Endpoint]:
         permission="consume",
         handler=explain.delivery,
         responses={200: DeliveryExplanation},
-        errors=(*_LOOKUP_ERRORS, "older_version"),
+        errors=_LOOKUP_ERRORS,
     )
     yield Endpoint(
         method="GET",

@@ -165,7 +165,6 @@ def endpoints() -> Iterator[Endpoint]:
             "topic_not_found",
             "topic_conflict",
             "offset_out_of_range",
-            "older_version",
             "forbidden",
         ),
         guard="local",

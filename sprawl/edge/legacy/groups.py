@@ -20,7 +20,6 @@ from sprawl.delivery.groups.offsets import (
 )
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.first_use import reroute_on_first_use
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.json_body import nesting_depth
 from sprawl.edge.request.query import integer
@@ -65,8 +64,6 @@ async def put(call: Call) -> Response:
         raise _invalid_field("metadata", f"at most {GROUP_METADATA_BYTES_MAX} bytes", size)
     if (depth := nesting_depth(metadata)) > JSON_DEPTH_MAX:
         raise _invalid_field("metadata", f"nested at most {JSON_DEPTH_MAX} levels deep", depth)
-    if (response := await reroute_on_first_use(call)) is not None:
-        return response
     count = call.broker.delivery.registry.groups_count
     outcome = _groups(call, name, topics).put(
         name, topics, consumers, metadata, registered_count=count
@@ -123,8 +120,6 @@ async def commit(call: Call) -> Response:
     if generation is None:
         if subscription_of(group) in delivery:
             access.require_manage(call.principal, delivery, subscription_of(group))
-        if (response := await reroute_on_first_use(call)) is not None:
-            return response
         committed = await reset_offset(delivery, groups, place, offset)
     else:
         try:

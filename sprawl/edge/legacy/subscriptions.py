@@ -11,7 +11,6 @@ from sprawl.delivery.state.config import check_name
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.legacy.groups import check_group_name
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.first_use import reroute_on_first_use
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.schemas.legacy import OriginalSubscribe, OriginalUnsubscribe
@@ -42,8 +41,6 @@ async def subscribe(call: Call) -> Response:
     for topic in topics:
         if _needs_remote_creation(call, topic):
             await ensure_topic(call.engine, call.broker.operations, topic)
-    if (response := await reroute_on_first_use(call)) is not None:
-        return response
     name, subscribed = await _operations(call).subscribe(topics, subscription_id, group)
     await call.broker.settled()
     return json_response(

@@ -193,10 +193,9 @@ async def accept_data_loss(call: Call) -> Response:
 
 
 async def upgrade(call: Call) -> Response:
-    """Finalize an upgrade by enabling formats that earlier versions cannot read."""
-    is_changed = call.broker.upgrade is not None and await call.broker.upgrade.finish()
+    """Report that the upgrade is finished. The coordinator migrates stored data by itself."""
     await call.broker.settled()
-    return json_response({"status": "finished", "changed": is_changed})
+    return json_response({"status": "finished", "changed": False})
 
 
 async def rebalance(call: Call) -> Response:

@@ -87,7 +87,6 @@ async def _start(call: Call, action: Action) -> Response:
     request = decode(call.body, DeadLetterRequest)
     selection = msgspec.convert(msgspec.to_builtins(request.filter), Selection)
     spec = JobSpec(action, selection, request.limit or None, request.rate or None)
-    call.view.cluster.require_upgraded(f"a {action}")
     await flush_dead_letters(call.broker.delivery, _subscription(call).name)
     live = _subscription(call)
     runner = call.broker.redrives.runner(live)

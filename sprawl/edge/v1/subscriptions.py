@@ -26,7 +26,6 @@ from sprawl.delivery.subscriptions.positions import Offsets
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.consumer_requests import ack_command, encode_pull_response, open_consumer
-from sprawl.edge.request.first_use import reroute_on_first_use
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
@@ -65,8 +64,6 @@ async def put(call: Call) -> Response:
     authorize()
     if config.push is not None:
         await call.broker.push.check(name, config.push)
-    if (response := await reroute_on_first_use(call)) is not None:
-        return response
     if call.broker.delivery.applies_start(name, config, replaces=replaces):
         await _check_cursor(call, config.start)
     elif "from" in fields and config.start != call.broker.delivery.table.get(name).config.start:

@@ -80,15 +80,6 @@ def owner_after_join(call: Call) -> str:
     return next_owner(call.principal, node.authenticator, node.groups, call.request.group_id)
 
 
-async def prepare_write(coordinator: GroupCoordinator, call: Call, name: str) -> None:
-    """Like ``require_usable``, for a request that may create the cluster's first group."""
-    require_usable(coordinator, call, name)
-    if call.node.upgrade is not None and not call.node.groups.in_slots:
-        # This moves groups from the leader of slot 0 to their own slots' leaders.
-        await call.node.upgrade.begin_if_unused()
-        require_usable(coordinator, call, name)
-
-
 async def wait_for_removal(
     coordinator: GroupCoordinator, call: Call, member: Member | None
 ) -> None:

@@ -18,7 +18,6 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
     group_outcome,
     owner_after_join,
-    prepare_write,
     require_usable,
     wait_for_removal,
 )
@@ -52,7 +51,7 @@ async def heartbeat(coordinator: GroupCoordinator, resolver: RegexResolver, call
             if call.node.view.cluster.is_upgrading:
                 reason = "group.protocol=consumer is available once all nodes are upgraded"
                 raise Rejected(ErrorCode.unsupported_version, reason)
-            await prepare_write(coordinator, call, name)
+            require_usable(coordinator, call, name)
         since_s = time.monotonic() - KAFKA_HEARTBEAT_LEASE_S
         try:
             return await _renew(coordinator, resolver, call)

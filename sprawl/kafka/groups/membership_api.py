@@ -14,7 +14,6 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
     group_outcome,
     owner_after_join,
-    prepare_write,
     require_usable,
     wait_for_removal,
 )
@@ -40,7 +39,7 @@ async def join_group(coordinator: GroupCoordinator, call: Call) -> Fields:
     request = call.request
 
     async def join() -> Fields:
-        await prepare_write(coordinator, call, request.group_id)
+        require_usable(coordinator, call, request.group_id)
         member = _member(call)
         require_usable(coordinator, call, request.group_id, member.topics)
         wanted = Join(

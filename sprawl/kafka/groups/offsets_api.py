@@ -17,7 +17,6 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
     group_outcome,
     may_use,
-    prepare_write,
     require_usable,
     require_visible,
     wait_and_audit,
@@ -50,7 +49,7 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
     errors: _Errors = {}
 
     async def commit() -> None:
-        await prepare_write(coordinator, call, name)
+        require_usable(coordinator, call, name)
         identity = identity_of(request, request.generation_id_or_member_epoch)
         # A topic may have been recreated during the wait.
         topics[:] = _named(call, request.topics)

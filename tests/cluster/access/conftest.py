@@ -103,7 +103,6 @@ def secured(request, tmp_path_factory, fork_server):
         for number in range(request.param):
             made.nodes.append(nodes.start(f"n{number}", *made.nodes[:1], **settings))
         until(made.is_replicated)
-        # A cluster reroutes the request for its first subscription.
         assert made.subscribe("owner", "team-a", "orders.eu").status_code == 201
         assert made.subscribe("admin", "secret-sub", "secret.pay").status_code == 201
         made.publish("orders.eu")

@@ -121,7 +121,7 @@ def test_an_admin_may_use_host_only_routes_through_a_proxy(secured):
     assert secured.call("admin", "DELETE", "/v1/topics/doomed", headers=headers).status_code == 204
 
 
-def test_the_audit_log_names_the_caller_of_a_rerouted_request(secured):
+def test_the_audit_log_names_the_caller_of_a_forwarded_request(secured):
     lines = [line for node in secured.nodes for line in node.log.read_text().splitlines()]
     (created,) = [
         line

@@ -171,11 +171,6 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
-    # Advertises an earlier feature level.
-    "former": [
-        "-c",
-        "from tests.support.nodes.variants.versions import former; raise SystemExit(former())",
-    ],
     # Delays, drops, duplicates and reorders gossip.
     "lossy-gossip": ["-m", "tests.support.nodes.variants.lossy_gossip"],
     # Crashes after an upload's manifest records are durable, before applying them.

@@ -18,7 +18,7 @@ import pytest
 
 from sprawl._native import Replicas, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_PRUNING, Member
+from sprawl.cluster.control.commands import FEATURE_SHARDING, Member
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.cluster.slot_copies import BatchIds, SlotCopies
@@ -63,7 +63,7 @@ KEPT: Final = tuple(topic for topic in TOPICS if topic not in PRUNED)
 
 
 def state_of(
-    node_id: str, holders: str, epoch: int, level: int = FEATURE_PRUNING, members: str = NAMES
+    node_id: str, holders: str, epoch: int, level: int = FEATURE_SHARDING - 1, members: str = NAMES
 ) -> ClusterState:
     """Return a node's cluster state for a slot table with the given storage nodes."""
     placed = tuple(map(PlacedNode, holders))
@@ -72,7 +72,7 @@ def state_of(
     return ClusterState(
         node_id,
         "c1",
-        {name: Member(name, "10.0.0.1", 1, 2, 1, FEATURE_PRUNING) for name in members},
+        {name: Member(name, "10.0.0.1", 1, 2, 1, FEATURE_SHARDING - 1) for name in members},
         SlotTable(list(holders), entries[:SLOTS_COUNT], epoch),
         feature_level=level,
         placement=placed,

@@ -7,7 +7,6 @@ import pytest
 import xxhash
 
 from sprawl.cluster.control.commands import (
-    FEATURE_PRUNING,
     FEATURE_SHARDING,
     Boot,
     ChangePlacement,
@@ -120,7 +119,7 @@ def test_a_node_that_restarted_since_its_invitation_is_not_admitted():
 
 def test_sharding_waits_until_all_members_are_upgraded():
     cluster = Cluster()
-    cluster.run(Boot(member("e", 2, FEATURE_PRUNING)))
+    cluster.run(Boot(member("e", 2, FEATURE_SHARDING - 1)))
     assert (cluster.admit("bcd"), cluster.placed) == ("unsupported", "")
 
 

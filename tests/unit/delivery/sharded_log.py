@@ -32,7 +32,7 @@ class Host:
         self._log = log
         self.letters: list[int] = []
         """Offsets of the stored dead letters."""
-        node.all.edge = self
+        node.all.broker = self
         self.handle = node.ownership.connect(self)
 
     def led(self) -> Mapping[str | None, Slots]:

@@ -12,8 +12,8 @@ from sprawl._native import Engine, Replicas, SlotTable
 from sprawl.broker.topics.config import put_topic
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
-    FEATURE_PRUNING,
     FEATURE_QUORUM,
+    FEATURE_SHARDING,
     Member,
     SetFeatureLevel,
 )
@@ -190,7 +190,7 @@ async def test_quorum_level_is_enabled_on_first_use() -> None:
     table = SlotTable(["a", "b", "c"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
 
     def learn(level: int) -> None:
-        members = {name: Member(name, "h", 1, 1, 1, FEATURE_PRUNING) for name in "abc"}
+        members = {name: Member(name, "h", 1, 1, 1, FEATURE_SHARDING) for name in "abc"}
         state = ClusterState(
             "a", "c1", members=members, table=table, feature_level=level, leader_id="a"
         )
