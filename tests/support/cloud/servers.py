@@ -16,7 +16,7 @@ from sprawl.cloud.store.location import StoreLocation, parse_location
 from tests.support.needs import s3s_fs
 from tests.support.ports import free_port
 
-ROOT = Path(__file__).resolve().parents[4]
+ROOT = Path(__file__).resolve().parents[3]
 READY_S = 60
 
 
