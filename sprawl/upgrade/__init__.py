@@ -1,5 +1,12 @@
 """Code that only the data and the peers of earlier releases need.
 
-The rest of the source knows one current format. Each module here reads or converts one older
-format, and its docstring names the last release that wrote it.
+Each module stands alone, and can be deleted once its release is no longer supported. Only the node
+and the commands import them; the packages below see at most an interface.
+
+| Module | Needed for |
+|---|---|
+| ``subscription_records`` | Subscription records without a slot prefix |
+| ``pruning`` | The directories of a 0.1.0 cluster that pruned old batches |
+| ``http_operations`` | A cluster in which a member still runs 0.2.0 |
+| ``raw_backup`` | A backup of a 0.2.0 node without peers |
 """

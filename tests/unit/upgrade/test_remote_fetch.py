@@ -5,8 +5,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import msgpack
 
 from sprawl._native import Page, Replicas, slot_of
+from sprawl.backup.leader import LeaderSession
+from sprawl.backup.protocol import BackupRequest, BatchPage, Step
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.segments import ColdRange
 from sprawl.log.read.pages import ColdWant
@@ -166,6 +169,22 @@ async def test_oversized_request_is_rejected(
     assert isinstance((await c.pruned.fetcher.serve_batches([(first.topic_id, 0, [0])]))[0], bytes)
     with pytest.raises(InvalidRequest, match="borrow_bytes_max"):
         await c.pruned.fetcher.serve_batches([(first.topic_id, 0, [0, 0])])
+
+
+async def test_backup_has_the_pruned_batches_in_log_order(holders: StorageCluster) -> None:
+    a = holders["a"]
+    expected = list(a.stored().values())
+    holders.prune()
+    await a.tier.replica.become_replica()
+    leader = LeaderSession(a.tier, a.engine)
+
+    async def step(name: Step) -> bytes:
+        return await leader.handle(msgpack.encode(BackupRequest(name, "session", "log")))
+
+    for name in ("begin", "seal", "keep_alive"):
+        await step(name)
+    assert msgpack.decode(await step("entries"), type=BatchPage) == BatchPage(expected, [])
+    await step("end")
 
 
 # --- Log start offsets ---
