@@ -428,6 +428,10 @@ GROUP_PARTITIONS_MAX: Final = 10_000
 # Characters of a Kafka consumer's regular expression, and states of the compiled expression.
 GROUP_REGEX_LENGTH_MAX: Final = 4_096
 GROUP_REGEX_STATES_MAX: Final = 8_192
+# States that one match of such an expression against all topic names may visit.
+GROUP_REGEX_WORK_MAX: Final = 5_000_000
+# Regular expressions that a node matches against its topics at the same time.
+GROUP_REGEX_SCANS_MAX: Final = 4
 # Time that an empty Kafka group waits for further members before its first rebalance.
 GROUP_INITIAL_DELAY_S: Final = 0.5
 # Time after which a Kafka group with neither members nor offsets is deleted.

@@ -9,6 +9,8 @@ from sprawl.clock import SECOND_NS
 
 _ORIGIN_S: Final = 1_704_067_200  # 2024-01-01
 _EPOCH_MAX: Final = 2**31 - 1
+# The epochs of a topic that was created after July 2024 are above this. Kafka's count from 0.
+_FOREIGN_EPOCH_MAX: Final = 2**24
 
 
 def leader_epoch(created_ns: int, slot_epoch: int) -> int:
@@ -17,3 +19,11 @@ def leader_epoch(created_ns: int, slot_epoch: int) -> int:
     A recreated topic has a higher epoch than its predecessor, so consumers validate their positions.
     """
     return min(max(created_ns // SECOND_NS - _ORIGIN_S, 0) + slot_epoch, _EPOCH_MAX)
+
+
+def is_foreign_epoch(epoch: int, current_epoch: int) -> bool:
+    """Return True if no topic of this cluster can have had ``epoch``.
+
+    Offsets that were copied from Kafka have such epochs, and some clients commit 0 in place of -1.
+    """
+    return epoch == 0 or 0 < epoch <= _FOREIGN_EPOCH_MAX < current_epoch

@@ -8,7 +8,7 @@ from sprawl.broker.pacing import paced
 from sprawl.errors import Unavailable
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
-from sprawl.kafka.leader_epochs import leader_epoch
+from sprawl.kafka.leader_epochs import is_foreign_epoch, leader_epoch
 from sprawl.kafka.offsets import list_offsets
 from sprawl.kafka.time_index import TimeIndexes
 from sprawl.security import rights
@@ -19,24 +19,25 @@ async def offset_for_leader_epoch(call: Call) -> Fields:
     found: dict[tuple[str, int, int, int], Fields] = {}
     topics = []
     async for topic in paced(call.request.topics):
-        partitions = []
+        partitions, epochs = [], _current_epochs(call, topic.topic)
         async for one in paced(topic.partitions):
             key = topic.topic, one.partition, one.current_leader_epoch, one.leader_epoch
             if key not in found:
-                found[key] = await _find_end(call, topic.topic, one) | {"partition": one.partition}
+                end = await _find_end(call, topic.topic, epochs, one)
+                found[key] = end | {"partition": one.partition}
             partitions.append(found[key])
         topics.append({"topic": topic.topic, "partitions": partitions})
     return {"topics": topics}
 
 
-async def _find_end(call: Call, topic: str, wanted: Any) -> Fields:
+async def _find_end(call: Call, topic: str, epochs: list[int], wanted: Any) -> Fields:
     if not rights.may_describe(call.principal, topic):
         call.deny(rights.forbidden(call.principal, f"describe {topic[:256]!r}").detail)
         return {"error_code": ErrorCode.topic_authorization_failed}
-    # No partition has epoch 0, but some clients commit it in place of -1. If it ended before the
-    # first batch, the next consumer of their group would rewind to the start of the log.
+    # A foreign epoch ends where the current one does. If it ended before the first batch, a consumer
+    # that starts from a commit with that epoch would rewind to the start of the log.
     searched = wanted.leader_epoch
-    if searched == 0 and 0 <= wanted.partition < len(epochs := _current_epochs(call, topic)):
+    if 0 <= wanted.partition < len(epochs) and is_foreign_epoch(searched, epochs[wanted.partition]):
         searched = epochs[wanted.partition]
     search = KafkaEpochSearch(
         call.node.engine, topic, wanted.partition, wanted.current_leader_epoch, searched
@@ -49,8 +50,8 @@ async def _find_end(call: Call, topic: str, wanted: Any) -> Fields:
             except Unavailable:
                 return {"error_code": ErrorCode.kafka_storage_error}
     code, epoch, offset = found
-    if wanted.leader_epoch == 0:
-        epoch = min(epoch, 0)
+    if searched != wanted.leader_epoch:
+        epoch = min(epoch, wanted.leader_epoch)
     return {"error_code": ErrorCode(code), "leader_epoch": epoch, "end_offset": offset}
 
 

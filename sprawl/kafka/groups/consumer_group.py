@@ -276,33 +276,37 @@ class ConsumerGroup:
             others = (one.topics for one in self._members() if one is not known)
             check_topics_count(topics := member.topics.union(*others))
             metadata = self._look_up(topics, metadata)
-        if member != known:
-            self._check_growth(known, member, metadata if needs_epoch else None, spare_bytes)
+        needs_epoch = needs_epoch or (
+            metadata is not self._topic_metadata and metadata != self._topic_metadata
+        )
+        is_updated = member != known
+        if is_updated or needs_epoch:
+            self._check_growth(known, member, metadata, spare_bytes)
+        if is_updated:
             if known is not None and known.member_id != member.member_id:
                 self._remove(known)
             self._put(member, now_s)
             self.is_dirty = True
         if metadata is not self._topic_metadata:
             self._refresh_s = now_s + _TOPICS_REFRESH_S
-            if needs_epoch or metadata != self._topic_metadata:
-                self._start_epoch(metadata, now_s)
+        if needs_epoch:
+            self._start_epoch(metadata, now_s)
         return self._sessions[member.member_id].member
 
     def _check_growth(
         self,
         known: Member | None,
         member: Member,
-        metadata: Mapping[str, TopicMetadata] | None,
+        metadata: Mapping[str, TopicMetadata],
         spare_bytes: float,
     ) -> None:
-        """Check the limits. ``metadata`` has the group's topics if the subscription changes."""
+        """Check the limits. ``metadata`` has the topics that the group would have."""
         added_bytes = member_bytes(member) - (0 if known is None else member_bytes(known))
-        if metadata is not None and not metadata.keys() <= self._topic_metadata.keys():
-            count, count_max = _partitions_count(metadata), limits.GROUP_PARTITIONS_MAX
-            if count > count_max:
-                reason = f"the group's topics have {count} partitions, but the limit is {count_max}"
-                raise Rejected(ErrorCode.policy_violation, reason)
-            added_bytes += _PARTITION_BYTES * (count - _partitions_count(self._topic_metadata))
+        count, count_max = _partitions_count(metadata), limits.GROUP_PARTITIONS_MAX
+        if count > count_max:
+            reason = f"the group's topics have {count} partitions, but the limit is {count_max}"
+            raise Rejected(ErrorCode.policy_violation, reason)
+        added_bytes += _PARTITION_BYTES * (count - _partitions_count(self._topic_metadata))
         check_growth(self.size_bytes, added_bytes, spare_bytes)
 
     def _put(self, member: Member, now_s: float) -> None:
@@ -335,7 +339,9 @@ class ConsumerGroup:
         for member in members:
             self._remove(member)
         topics = frozenset[str]().union(*(member.topics for member in self._members()))
-        self._start_epoch(self._look_up(topics, self._topic_metadata), now_s)
+        # Topics grow only in a heartbeat, which can be rejected if that exceeds a limit.
+        kept = {name: topic for name, topic in self._topic_metadata.items() if name in topics}
+        self._start_epoch(kept, now_s)
 
     # Rebalances
 

@@ -35,6 +35,11 @@ _log: Final = logging.getLogger("sprawl.kafka")
 
 # From this version on, the client generates its member id.
 _OWN_ID_VERSION: Final = 1
+_LOGGED_ERRORS: Final = (
+    ErrorCode.invalid_request,
+    ErrorCode.invalid_regular_expression,
+    ErrorCode.group_max_size_reached,
+)
 
 
 async def heartbeat(coordinator: GroupCoordinator, resolver: RegexResolver, call: Call) -> Fields:
@@ -63,7 +68,7 @@ async def heartbeat(coordinator: GroupCoordinator, resolver: RegexResolver, call
     # librdkafka 2.12 silently retries POLICY_VIOLATION, and shows no error message for any code.
     if fields["error_code"] == ErrorCode.policy_violation:
         fields["error_code"] = ErrorCode.group_max_size_reached
-    if fields["error_code"] in (ErrorCode.invalid_request, ErrorCode.group_max_size_reached):
+    if fields["error_code"] in _LOGGED_ERRORS:
         details = {"group": name[:256], "client": call.client_host}
         _log.warning("Rejected a Kafka consumer: %s", fields["error_message"], extra=details)
     return fields

@@ -11,7 +11,7 @@ import unicodedata
 from collections.abc import Generator
 from typing import Final, NamedTuple, TypeAlias
 
-from sprawl.limits import GROUP_REGEX_LENGTH_MAX, GROUP_REGEX_STATES_MAX
+from sprawl.limits import GROUP_REGEX_LENGTH_MAX, GROUP_REGEX_STATES_MAX, GROUP_REGEX_WORK_MAX
 
 _ASCII: Final = frozenset(map(chr, range(128)))
 _WORD: Final = frozenset(string.ascii_letters + string.digits + "_")
@@ -32,11 +32,20 @@ _POSIX_CLASSES: Final = {
     "word": _WORD,
     "xdigit": string.hexdigits,
 }
+# The general categories, such as "Lu", and their groups, such as "L".
+_UNICODE_CLASSES: Final = {
+    name: frozenset(one for one in _ASCII if unicodedata.category(one).startswith(name))
+    for category in set(map(unicodedata.category, _ASCII))
+    for name in (category, category[0])
+}
 _CONTROL_ESCAPES: Final = dict(zip("afnrtv", "\a\f\n\r\t\v", strict=True))
 _ASSERTIONS: Final = {"^": "^", "$": "$", r"\A": "^", r"\z": "$", r"\b": "b", r"\B": "B"}
 _REPEATS: Final = {"*": (0, None), "+": (1, None), "?": (0, 1)}
 _DEPTH_MAX: Final = 50
 _CACHED_STATES_MAX: Final = 100_000
+# Nested groups add no states, so the limit on states does not bound the work of compiling.
+_COMPILED_NODES_MAX: Final = 3 * GROUP_REGEX_STATES_MAX
+_TOO_COMPLEX: Final = "it is too complex; use smaller repetition counts"
 
 # The tokens of an expression. None of these needs backtracking.
 _ASSERTION: Final = re.compile(r"[$^]|\\[AzbB]")
@@ -53,7 +62,7 @@ _CHARACTER: Final = re.compile(
 
 
 class InvalidRegex(ValueError):
-    """The expression is malformed, uses syntax that RE2 lacks, or is too large."""
+    """The expression is malformed, uses syntax that RE2 lacks, or exceeds a limit."""
 
 
 class _Repeat(NamedTuple):
@@ -78,28 +87,39 @@ class TopicRegex:
             raise InvalidRegex(f"it is longer than {GROUP_REGEX_LENGTH_MAX} characters")
         # Each state has a character class, an assertion or "", and its successors. State 0 accepts.
         self._states: Final[list[tuple[frozenset[str] | str, list[int]]]] = [("", [])]
+        self._compiled_count = 0
         self._start: Final = frozenset([self._compile(_Parser(text).parse(), 0)])
         self._transitions: Final[dict[tuple[frozenset[int], str, str], frozenset[int]]] = {}
+        # Equal sets are one object, so that a cached transition compares them in constant time.
+        self._state_sets: Final[dict[frozenset[int], frozenset[int]]] = {}
         self._cached_count = 0
+        self._visited_count = 0
 
     def match(self, name: str) -> Generator[None, None, bool]:
-        """Return whether the whole name matches. Yields after each step that was not cached."""
+        """Return whether the whole name matches. Yields after each step that was not cached.
+
+        Raises InvalidRegex once all calls together have exceeded ``GROUP_REGEX_WORK_MAX``.
+        """
         states, previous = self._start, ""
         for character in (*name, ""):
             key = states, previous, character
             if (following := self._transitions.get(key)) is None:
-                following = self._step(*key)
-                self._cached_count += 1 + len(following)
-                if self._cached_count > _CACHED_STATES_MAX:
-                    self._transitions.clear()
-                    self._cached_count = 0
-                self._transitions[key] = following
+                following = self._transitions[key] = self._intern(self._step(*key))
                 yield
             if not following:
                 return False
             # Assertions depend only on whether the previous character is a word character.
             states, previous = following, "a" if character in _WORD else "-"
         return True
+
+    def _intern(self, states: frozenset[int]) -> frozenset[int]:
+        """Return the cached copy of a new transition's target. Empties the cache if it is full."""
+        if self._cached_count > _CACHED_STATES_MAX:
+            self._transitions.clear()
+            self._state_sets.clear()
+            self._cached_count = 0
+        self._cached_count += 1 if states in self._state_sets else 1 + len(states)
+        return self._state_sets.setdefault(states, states)
 
     def _step(self, states: frozenset[int], previous: str, character: str) -> frozenset[int]:
         """Return the states after ``character``, which is empty at the end of the name."""
@@ -113,10 +133,16 @@ class TopicRegex:
             elif condition in holds:
                 pending += (one for one in successors if one not in seen)
                 seen.update(successors)
+        self._visited_count += len(seen)
+        if self._visited_count > GROUP_REGEX_WORK_MAX:
+            raise InvalidRegex("it takes too long to match against the topic names; simplify it")
         return frozenset(following if character else seen & {0})
 
     def _compile(self, node: _Node, after: int) -> int:
         """Add the states that match ``node`` and continue at ``after``. Return the first one."""
+        self._compiled_count += 1
+        if self._compiled_count > _COMPILED_NODES_MAX:
+            raise InvalidRegex(_TOO_COMPLEX)
         if isinstance(node, _Choice):
             return self._add("", [self._compile(option, after) for option in node.options])
         if isinstance(node, _Repeat):
@@ -128,7 +154,6 @@ class TopicRegex:
                 first = self._add("", [after, self._compile(node.item, first)])
             for _ in range(node.minimum):
                 first = self._compile(node.item, first)
-            # Every node adds a state, so the limit on states also bounds the work.
             return first if first != after else self._add("", [after])
         if isinstance(node, list):
             for item in reversed(node or [""]):
@@ -138,7 +163,7 @@ class TopicRegex:
 
     def _add(self, condition: frozenset[str] | str, successors: list[int]) -> int:
         if len(self._states) >= GROUP_REGEX_STATES_MAX:
-            raise InvalidRegex("it is too complex; use smaller repetition counts")
+            raise InvalidRegex(_TOO_COMPLEX)
         self._states.append((condition, successors))
         return len(self._states) - 1
 
@@ -231,8 +256,7 @@ class _Parser:
         if named[1]:
             return self._class(frozenset(_PERL_CLASSES[named[1].lower()]), named[1].isupper())
         name = named[3] or named[5]
-        members = frozenset(one for one in _ASCII if unicodedata.category(one).startswith(name))
-        if not members:
+        if not (members := _UNICODE_CLASSES.get(name)):
             raise self._error(f"unsupported class {named[0][:16]!r}")
         return self._class(members, (named[2] == "P") != bool(named[4]))
 
@@ -255,7 +279,7 @@ class _Parser:
 
     def _class(self, members: frozenset[str], is_negated: bool = False) -> frozenset[str]:
         if self._ignores_case:
-            members |= {one.swapcase() for one in members}
+            members = members.union("".join(members).swapcase())
         return _ASCII - members if is_negated else members
 
     def _take(self, token: re.Pattern[str]) -> re.Match[str] | None:

@@ -1,5 +1,6 @@
 """Resolve the subscriptions of group members to the topics that exist."""
 
+import asyncio
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
@@ -14,7 +15,7 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.members import check_topics_count
 from sprawl.kafka.groups.topic_regex import InvalidRegex, TopicRegex
 from sprawl.kafka.rejection import Rejected
-from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
+from sprawl.limits import GROUP_REGEX_SCANS_MAX, SUBSCRIPTION_TOPICS_MAX
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -44,27 +45,50 @@ def look_up_topics(
 class _Result(NamedTuple):
     topics: frozenset[str]
     expires_s: float
+    error: str | None = None
+    """Set if the scan exceeded the work limit."""
 
 
 class RegexResolver:
-    """Finds the topics that match a regular expression, and caches them for each credential."""
+    """Finds the topics that match a regular expression, and caches them for each credential.
+
+    Few scans run at a time, so that their time slices do not add up to a stall of the event loop.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine: Final = engine
         self._cache: Final[dict[tuple[str, str], _Result]] = {}
         self._cached_items = 0
+        self._scans: Final = asyncio.Semaphore(GROUP_REGEX_SCANS_MAX)
 
     async def resolve(self, regex: str, principal: Principal | None) -> frozenset[str]:
         """Return the matching topics that the caller may read. Raises Rejected."""
         key = regex, "" if principal is None else principal.name
-        result, started_s = self._cache.get(key), time.monotonic()
-        if result is None or result.expires_s <= started_s:
-            scan = self._scan(_compile(regex), principal)
-            topics = frozenset([name async for name in paced(scan) if name is not None])
-            reuse_s = max(_REUSE_S_MIN, _REUSE_FACTOR * (time.monotonic() - started_s))
-            self._store(key, result := _Result(topics, started_s + reuse_s))
+        result = self._cache.get(key)
+        # A member uses an expired result instead of waiting, so that its session does not time out.
+        if result is None or (result.expires_s <= time.monotonic() and not self._scans.locked()):
+            async with self._scans:
+                result = await self._refresh(key, principal)
+        if result.error is not None:
+            raise _invalid(regex, result.error)
         check_topics_count(result.topics)
         return result.topics
+
+    async def _refresh(self, key: tuple[str, str], principal: Principal | None) -> _Result:
+        # Without this, each waiting request would compile in the same event loop iteration.
+        await asyncio.sleep(0)
+        result, started_s = self._cache.get(key), time.monotonic()
+        if result is not None and result.expires_s > started_s:
+            return result
+        scan = self._scan(_compile(key[0]), principal)
+        topics, error = frozenset[str](), None
+        try:
+            topics = frozenset([name async for name in paced(scan) if name is not None])
+        except InvalidRegex as exceeded:
+            error = str(exceeded)
+        reuse_s = max(_REUSE_S_MIN, _REUSE_FACTOR * (time.monotonic() - started_s))
+        self._store(key, result := _Result(topics, started_s + reuse_s, error))
+        return result
 
     def _scan(self, regex: TopicRegex, principal: Principal | None) -> Iterator[str | None]:
         """Yield the matches, up to one more than the limit, and None after each unit of work."""
@@ -93,5 +117,9 @@ def _compile(regex: str) -> TopicRegex:
     try:
         return TopicRegex(regex)
     except InvalidRegex as error:
-        reason = f"the regular expression {regex[:256]!r} is invalid: {error}"
-        raise Rejected(ErrorCode.invalid_regular_expression, reason) from None
+        raise _invalid(regex, str(error)) from None
+
+
+def _invalid(regex: str, cause: str) -> Rejected:
+    reason = f"the regular expression {regex[:256]!r} is invalid: {cause}"
+    return Rejected(ErrorCode.invalid_regular_expression, reason)

@@ -65,19 +65,23 @@ def read(consumer, count):
     return [one.value() for one in consumer.consume(count, 60)]
 
 
-def test_epoch_0_ends_at_the_end_of_the_log(wire, topic):
+@pytest.mark.parametrize("epoch", [0, 1, 7, 100_000])
+def test_an_epoch_from_kafka_ends_at_the_end_of_the_log(wire, topic, epoch):
     wire.produce(topic, batch(*OLD))
-    end = wire.epoch_end(topic, 0)
-    assert (end.error_code, end.leader_epoch, end.end_offset) == (ErrorCode.none, 0, len(OLD))
-    assert wire.epoch_end(f"{topic}-missing", 0).error_code == ErrorCode.unknown_topic_or_partition
+    end = wire.epoch_end(topic, epoch)
+    assert (end.error_code, end.leader_epoch, end.end_offset) == (ErrorCode.none, epoch, len(OLD))
+    assert (
+        wire.epoch_end(f"{topic}-missing", epoch).error_code == ErrorCode.unknown_topic_or_partition
+    )
 
 
 @pytest.mark.long
-def test_librdkafka_resumes_from_a_commit_with_epoch_0(node, wire, topic):
+@pytest.mark.parametrize("epoch", [0, 7])
+def test_librdkafka_resumes_from_a_commit_with_an_epoch_from_kafka(node, wire, topic, epoch):
     wire.produce(topic, batch(*OLD))
     config = {"bootstrap.servers": address(node), "group.id": topic}
     with closing(confluent_kafka.Consumer(config)) as consumer:
-        position = confluent_kafka.TopicPartition(topic, 0, 3, leader_epoch=0)
+        position = confluent_kafka.TopicPartition(topic, 0, 3, leader_epoch=epoch)
         consumer.commit(offsets=[position], asynchronous=False)
         consumer.assign([confluent_kafka.TopicPartition(topic, 0)])
         assert read(consumer, 2) == OLD[3:]

@@ -29,6 +29,15 @@ def test_librdkafka_lists_many_short_topic_names(tmp_path):
         assert list_topics(node).keys() == names
 
 
+def test_version_9_is_a_quarter_of_what_librdkafka_2_2_needs_for_a_topic():
+    # librdkafka 2.1 and 2.2 are the only releases that stop at version 9. 2.2 needs more: 40 bytes
+    # and the name for a topic, and 80 for a partition with one replica.
+    partition = {"replica_nodes": [1], "isr_nodes": [1]}
+    topics = [{"name": "a", "partitions": [partition]}]
+    empty, one = (encode_response(METADATA, 9, 0, {"topics": it}) for it in ([], topics))
+    assert 4 * (len(one) - len(empty)) >= 40 + 8 + 80
+
+
 @pytest.mark.parametrize("host", ["a", "n1", "kafka", "kafka-0", "10.0.0.1"])
 @pytest.mark.parametrize("count", [1, 3, 200])
 def test_a_response_is_a_quarter_of_what_librdkafka_needs_for_its_brokers(host, count):

@@ -203,6 +203,29 @@ def test_member_beyond_a_limit_changes_nothing(monkeypatch, limit, value):
     h.settle(a)
 
 
+@pytest.mark.parametrize("grown", ["t", "u"], ids=["partitions added", "topic created"])
+@pytest.mark.parametrize(
+    ("limit", "value"), [("GROUP_PARTITIONS_MAX", 50), ("GROUP_STATE_BYTES_MAX", 20_000)]
+)
+def test_topics_that_grow_beyond_a_limit_are_not_assigned(monkeypatch, limit, value, grown):
+    monkeypatch.setattr(limits, limit, value)
+    h = Harness()
+    a, b = Client(h, "a", topics="tu"), Client(h, "b", topics="tu")
+    h.settle(a, b)
+    h.topics[grown] = TopicMetadata(1 if grown == "t" else 2, 51)
+    h.wait(2)
+    b.leave()
+    before = h.group.snapshot()
+    assert before.topic_metadata == {"t": TopicMetadata(1, 4)}
+    for client in (a, Client(h, "c")):
+        with pytest.raises(Rejected):
+            client.heartbeat()
+    assert h.group.snapshot() == before
+    h.topics[grown] = h.topics[grown]._replace(partitions_count=10)
+    h.settle(a)
+    assert len(a.assigned) == (10 if grown == "t" else 14)
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_no_partition_ever_has_two_consumers(seed):
     rng, h, clients = random.Random(seed), Harness(7), []

@@ -1,11 +1,20 @@
 """Regular expressions agree with Python's on their common syntax, and never backtrack."""
 
+import asyncio
 import random
 import re
 
 import pytest
 
+from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.groups import topic_regex
 from sprawl.kafka.groups.topic_regex import InvalidRegex, TopicRegex
+from sprawl.kafka.groups.topics import RegexResolver
+from sprawl.kafka.rejection import Rejected
+from sprawl.limits import GROUP_REGEX_SCANS_MAX
+
+COSTLY = ".*a.{40}"
+"""Its DFA has 2^40 states, so hardly any step is cached."""
 
 
 def run(regex, name):
@@ -83,3 +92,49 @@ def test_catastrophic_expression_takes_one_step_per_character(text):
     is_match, steps = run(TopicRegex(text), "a" * 249)
     assert not is_match
     assert steps <= 250
+
+
+def test_nested_groups_count_towards_the_size_limit():
+    assert run(TopicRegex("(a){8000}"), "a") == (False, 2)
+    with pytest.raises(InvalidRegex, match="too complex"):
+        TopicRegex("(" * 40 + "a" + ")" * 40 + "{8000}")
+
+
+def random_names(count, length):
+    rng = random.Random(1)
+    return ["".join(rng.choices("ab", k=length)) for _ in range(count)]
+
+
+def test_only_uncached_steps_count_towards_the_work_limit(monkeypatch):
+    monkeypatch.setattr(topic_regex, "GROUP_REGEX_WORK_MAX", 5_000)
+    names, ordinary, costly = random_names(500, 60), TopicRegex("a.*b"), TopicRegex(COSTLY)
+    assert [run(ordinary, one)[0] for one in names] == [one[0] + one[-1] == "ab" for one in names]
+    with pytest.raises(InvalidRegex, match="too long to match"):
+        [run(costly, one) for one in names]
+
+
+class Topics:
+    """An engine that lists topics, and counts how often."""
+
+    def __init__(self, names):
+        self.page, self.scans_count = [{"name": name} for name in names], 0
+
+    def topics_page(self, *_):
+        self.scans_count += 1
+        return self.page, None
+
+
+async def test_scans_are_limited_and_their_rejections_are_reused(monkeypatch):
+    monkeypatch.setattr(topic_regex, "GROUP_REGEX_WORK_MAX", 30_000)
+    resolver = RegexResolver(engine := Topics([*random_names(500, 60), "orders"]))
+    regexes = [COSTLY + "c?" * number for number in range(3 * GROUP_REGEX_SCANS_MAX)]
+    scans = [asyncio.create_task(resolver.resolve(one, None)) for one in regexes]
+    while not any(one.done() for one in scans):
+        assert engine.scans_count <= GROUP_REGEX_SCANS_MAX
+        await asyncio.sleep(0)
+    assert await resolver.resolve("ord.*", None) == {"orders"}
+    errors = await asyncio.gather(*scans, return_exceptions=True)
+    assert {one.code for one in errors} == {ErrorCode.invalid_regular_expression}
+    with pytest.raises(Rejected, match="too long to match"):
+        await resolver.resolve(regexes[-1], None)
+    assert engine.scans_count == len(regexes) + 1
