@@ -146,7 +146,7 @@ def find_offset(folder: Path) -> dict[str, float]:
     """Measure the p99 in ms of a random offset lookup in 1,000 windows."""
     from sprawl.clock import SystemClock
     from sprawl.log.index.windows import Windows
-    from sprawl.log.recovery.scan import find_log
+    from sprawl.log.recovery.scan import scan_log
     from sprawl.log.store.boot_records import Starts
     from sprawl.log.store.log_store import LogStore
 
@@ -169,8 +169,8 @@ def find_offset(folder: Path) -> dict[str, float]:
     number = int.from_bytes(_base32(topic_id))
     clock = SystemClock()
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=clock) as store:
-        found = find_log(store, Starts(number=2, with_log=1, was_clean=True))
-        windows = Windows(store)
+        found = scan_log(store, Starts(number=2, with_log=1, was_clean=True))
+        windows = Windows(store.index)
         for window in found.windows:
             windows.append(window)
         took = []

@@ -20,8 +20,8 @@ from sprawl.backup.protocol import Origin
 from sprawl.cloud.store.layout import object_name
 from sprawl.errors import InvalidRequest, ObjectDamaged
 from sprawl.limits import MIB
+from sprawl.log.store.environment import DATA_NAME, FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
-from sprawl.log.store.log_store import DATA_NAME, FOLDER_NAME
 from sprawl.portable import fsync
 
 FORMAT: Final = 1

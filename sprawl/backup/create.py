@@ -19,7 +19,8 @@ from sprawl.clock import Clock, rfc3339
 from sprawl.cloud.store.layout import build_name, locate_objects, object_name, segment_name
 from sprawl.errors import LogDamaged, NotFound, Unavailable
 from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.recovery.scan import corrupt_bytes, find_log, unapplied_manifest_states
+from sprawl.log.recovery.restore import unapplied_manifest_states
+from sprawl.log.recovery.scan import find_corruption, scan_log
 from sprawl.log.store.boot_records import Starts, start_state
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
@@ -90,14 +91,14 @@ class _Backup:
             else:
                 end_lsn = copy_raw_log(self._client, started, store, self._progress)
             make_journal(store.path / JOURNAL_NAME, _START)
-            store.state_put(start_state(_START, end_lsn))
+            store.state.put(start_state(_START, end_lsn))
         self._progress.start("Checking the log")
         with LogStore(self._folder, disk_bytes_max=0, is_new=False, clock=self._clock) as store:
-            log = find_log(store, Starts(_START + 1, _START, was_clean=True))
+            log = scan_log(store, Starts(_START + 1, _START, was_clean=True))
             catalogue = Catalogue(store)
             if started.has_cloud:
-                store.state_put(unapplied_manifest_states(store, log, catalogue))
-            for corruption in corrupt_bytes(store, store.cut_lsn(), log.end_lsn):
+                store.state.put(unapplied_manifest_states(store, log, catalogue))
+            for corruption in find_corruption(store.payloads, store.start_lsn(), log.end_lsn):
                 self._report_corruption(
                     f"log positions {corruption.lsn} to {corruption.end_lsn} are corrupt"
                 )

@@ -12,10 +12,11 @@ from sprawl.backup.progress import Progress
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.index.checkpoint import start_offset_states
+from sprawl.log.checkpoint.records import start_offset_states
+from sprawl.log.checkpoint.slot_ends import resume_state
 from sprawl.log.index.slot_entries import Batch
-from sprawl.log.index.snapshot_base import resume_state
-from sprawl.log.store.log_store import LogStore, counter_of
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import decode_counter
 
 
 class SlotDownload:
@@ -57,7 +58,7 @@ class SlotDownload:
             watermarks |= leader.seal_export()
         self._advance(0)
         log = MergedLog(self._store, watermarks, estimated_bytes)
-        self._store.state_put(next(part.clock for part in parts if 0 in part.slots))
+        self._store.state.put(next(part.clock for part in parts if 0 in part.slots))
         self._copy_states(log)
         for entry in heapq.merge(*map(self._entries, self._leaders), key=append_time):
             log.append(entry)
@@ -91,16 +92,18 @@ class SlotDownload:
             end = batch.base + batch.records
             states = resume_state(batch.slot, batch.topic_id, batch.partition, end)
             (name,) = states
-            if (stored := self._store.state_get(name)) is None or counter_of(name, stored) < end:
-                self._store.state_put(states)
+            if (stored := self._store.state.get(name)) is None or decode_counter(
+                name, stored
+            ) < end:
+                self._store.state.put(states)
 
     def _is_needed(self, batch: Batch) -> bool:
         """Return False if a batch is below the log start offset or in the bucket."""
         (name,) = start_offset_states([(batch.topic_id, batch.partition, 0)])
-        start_offset = self._store.state_get(name)
+        start_offset = self._store.state.get(name)
         if (
             start_offset is not None
-            and counter_of(name, start_offset) >= batch.base + batch.records
+            and decode_counter(name, start_offset) >= batch.base + batch.records
         ):
             return False
         return self._catalogue.last(batch.slot, batch.topic_id, batch.partition) < batch.base

@@ -14,7 +14,7 @@ from sprawl.backup.slot_export import SlotExport
 from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.locator import PartitionLocator
-from sprawl.log.index.node_time import time_state
+from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.tier import DiskTier

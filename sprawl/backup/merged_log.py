@@ -6,12 +6,13 @@ from typing import Final
 
 import xxhash
 
-from sprawl._native import build_window, cut_log
+from sprawl._native import build_window
 from sprawl.errors import LogDamaged
 from sprawl.limits import MIB, SLOTS_COUNT, WINDOW_BYTES
-from sprawl.log.index.checkpoint import DEDUP_STATE, sequence_states, subscriptions_state
-from sprawl.log.index.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
-from sprawl.log.store.log_store import CUT_STATE, FORMAT, LogStore, counter
+from sprawl.log.checkpoint.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
+from sprawl.log.checkpoint.records import DEDUP_STATE, sequence_states, subscriptions_state
+from sprawl.log.store.log_store import FORMAT, LOG_START_STATE, LogStore
+from sprawl.log.store.state_store import encode_counter
 
 # The positions below this one number the key indexes of the leaders' windows.
 _FIRST_LSN: Final = 1 << 32
@@ -49,12 +50,14 @@ class MergedLog:
         self._pending = bytearray()
         self._end_lsn = _FIRST_LSN
         sequences = sequence_states((slot, last, 0) for slot, last in enumerate(self._lasts))
-        store.state_put(sequences | store.raised_format(FORMAT) | {CUT_STATE: counter(_FIRST_LSN)})
+        store.state.put(
+            sequences | store.raised_format(FORMAT) | {LOG_START_STATE: encode_counter(_FIRST_LSN)}
+        )
 
     def put_states(self, node_id: str, states: Iterable[tuple[bytes, bytes]]) -> None:
         """Store a page of a leader's state records."""
-        self._store.grow_map_if_needed()
-        self._store.state_put({self._unique_key(node_id, name): value for name, value in states})
+        self._store.environment.grow_map_if_needed()
+        self._store.state.put({self._unique_key(node_id, name): value for name, value in states})
 
     def _unique_key(self, node_id: str, name: bytes) -> bytes:
         for prefix in (DEDUP_STATE, PUBLISHER_ID_STATE):
@@ -86,14 +89,15 @@ class MergedLog:
         """Write the last window, and return the end of the log."""
         if self._pending:
             self._seal()
-        self._store.state_put(subscriptions_state(self._end_lsn))
+        self._store.state.put(subscriptions_state(self._end_lsn))
         return self._end_lsn
 
     def _seal(self) -> None:
         data, self._pending = bytes(self._pending), bytearray()
         _, index = build_window(self._end_lsn, [data], True)
-        self._store.grow_map_if_needed()
-        self._store.put_commit(cut_log(self._end_lsn, [data]), index)
+        self._store.environment.grow_map_if_needed()
+        self._store.payloads.append(self._end_lsn, [data])
+        self._store.put_index(index)
         self._end_lsn += len(data)
 
 

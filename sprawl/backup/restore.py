@@ -29,9 +29,10 @@ from sprawl.log.catalogue.segments import (
     new_history,
 )
 from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
-from sprawl.log.store.log_store import FOLDER_NAME, REPLICA_STATE, LogStore
+from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 
 _UPLOAD_TIMEOUT_S: Final = 600
 # States that tie a log to the cluster and the bucket prefix it was copied from.
@@ -82,7 +83,7 @@ def _assign_identity(
         states[REPLICA_STATE] = b"1"
     with LogStore(folder, disk_bytes_max=0, is_new=False, clock=clock) as store:
         make_journal(store.path / JOURNAL_NAME, boot_number)
-        store.put_commit((), state=states, state_deletes=_SOURCE_STATES - states.keys())
+        store.state.put(states, _SOURCE_STATES - states.keys())
 
 
 def _upload_objects(

@@ -20,21 +20,20 @@ from sprawl.log.catalogue.segments import (
     slot_records,
     states_of_records,
 )
-from sprawl.log.compaction.horizons import horizon_changes, load_horizons
-from sprawl.log.export.batches import Batches, BatchReader
-from sprawl.log.index.checkpoint import (
+from sprawl.log.checkpoint.publisher_ids import PUBLISHER_ID_STATE, publisher_id_states
+from sprawl.log.checkpoint.records import (
     DEDUP_STATE,
-    INTERNAL_ID_MAX,
     dedup_states,
     load_subscriptions,
     start_offset_states,
     subscription_states,
     topic_states,
 )
+from sprawl.log.checkpoint.slot_ends import resume_state
+from sprawl.log.compaction.horizons import horizon_changes, load_horizons
+from sprawl.log.export.batches import Batches, BatchReader
 from sprawl.log.index.floors import load_floors
-from sprawl.log.index.publisher_ids import PUBLISHER_ID_STATE, publisher_id_states
-from sprawl.log.index.snapshot_base import resume_state
-from sprawl.log.index.windows import Window
+from sprawl.log.index.windows import INTERNAL_ID_MAX, Window
 from sprawl.log.tier import DiskTier
 from sprawl.model import slot_bits, slots_of
 
@@ -75,7 +74,7 @@ class SlotExport:
     def freeze(self) -> dict[int, int]:
         """Limit the export to the sealed log. Return the slots' upload watermarks."""
         self._frozen = self._windows.all
-        self._next_lsn = self._end_lsn = self._store.cut_lsn()
+        self._next_lsn = self._end_lsn = self._store.start_lsn()
         if self._frozen:
             self._next_lsn, self._end_lsn = self._frozen[0].first_lsn, self._frozen[-1].end_lsn
         watermarks = Catalogue(self._store).covers()
@@ -132,18 +131,20 @@ class SlotExport:
             raise _changed()
 
     def _load_floors(self) -> dict[int, int]:
-        return {slot: lsn for slot, lsn in load_floors(self._store).items() if slot in self._slots}
+        return {
+            slot: lsn for slot, lsn in load_floors(self._store.state).items() if slot in self._slots
+        }
 
     def _load_progress(self) -> dict[bytes, bytes]:
         """Read the consumer and compaction progress, which must not be ahead of the messages."""
         records = {
             key: record
-            for key, record in load_subscriptions(self._store).items()
+            for key, record in load_subscriptions(self._store.state).items()
             if slot_of_subscription_key(key) in self._slots
         }
         horizons = {
             partition: horizon
-            for partition, horizon in load_horizons(self._store).items()
+            for partition, horizon in load_horizons(self._store.state).items()
             if self._locator.slot(*partition) in self._slots
         }
         return subscription_states(records) | horizon_changes({}, horizons)[0]
@@ -180,7 +181,7 @@ class SlotExport:
 
     def _cloud_index(self, slot: int, watermark: int) -> Iterator[_State]:
         """Yield the manifest states up to ``watermark``, as if their data had left the disk."""
-        for name, value in self._store.state_iter(COLD_STATE + slot.to_bytes(2, "big")):
+        for name, value in self._store.state.items(COLD_STATE + slot.to_bytes(2, "big")):
             if MANIFEST_PART_KEY.unpack(name.removeprefix(COLD_STATE))[1] <= watermark:
                 yield name, bytes(_LSN_BYTES) + value[_LSN_BYTES:]
         ((_, records),) = slot_records([(slot, 0, 0, watermark)], [])
@@ -193,16 +194,16 @@ class SlotExport:
                 yield name, ours
 
     def _saved_key_indexes(self) -> Iterator[_State]:
-        for name, value in self._store.state_iter(DEDUP_STATE):
+        for name, value in self._store.state.items(DEDUP_STATE):
             first_lsn = int.from_bytes(name.removeprefix(DEDUP_STATE)[:_LSN_BYTES], "big")
             # A later window's keys would mark messages as duplicates that the backup lacks.
             if first_lsn < max(self._end_lsn, 1):
                 yield name, value
-        yield from self._store.state_iter(PUBLISHER_ID_STATE)
+        yield from self._store.state.items(PUBLISHER_ID_STATE)
 
     def _uploaded_key_indexes(self) -> Iterator[_State]:
         for window in self._frozen if self._watermarks else ():
-            pages: Iterable[dict[bytes, bytes]] = publisher_id_states(self._store, window)
+            pages: Iterable[dict[bytes, bytes]] = publisher_id_states(self._store.index, window)
             if window.newest_ns >= self._dedup_since_ns:
                 pages = chain(pages, dedup_states(self._store, window))
             for states in pages:

@@ -10,10 +10,10 @@ from typing import Protocol
 
 from sprawl._native import Page
 from sprawl.errors import Timeout, Unavailable
-from sprawl.log.index.windows import Found
+from sprawl.log.index.windows import KeyMatches
 from sprawl.log.read.pages import Want
 
-FindKey = Callable[[str, int], Awaitable[Found | None]]
+FindKey = Callable[[str, int], Awaitable[KeyMatches | None]]
 """Searches the next log windows below a position for an idempotency key.
 
 None: no windows remain.
@@ -90,7 +90,7 @@ class DiskWaits:
         assert self._disk is not None, "attach must be called first"
         self._disk.when_synced(mark, callback, is_patient)
 
-    async def find_key(self, key: str, below_lsn: int) -> Found | None:
+    async def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
         """Search the next part of the disk log below position ``below_lsn`` for an idempotency key.
 
         Returns the matches as (topic id, partition, offset) and the position to continue from, or

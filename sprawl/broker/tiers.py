@@ -4,7 +4,8 @@ from typing import Final, NamedTuple, Protocol
 
 from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindKey
-from sprawl.log.stats import CloudStats, DiskStats
+from sprawl.cloud.stats import CloudStats
+from sprawl.log.stats import DiskStats
 
 
 class Disk(Protocol):

@@ -40,6 +40,7 @@ from sprawl.cloud.plan.mover import Mover
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.cloud.read.reader import CloudReader
+from sprawl.cloud.stats import CloudStats
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
@@ -52,7 +53,6 @@ from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
 from sprawl.log.read.pages import ColdWant, Parts, Want
-from sprawl.log.stats import CloudStats
 from sprawl.log.store.read_pool import Run
 
 _log: Final = logging.getLogger("sprawl.log")

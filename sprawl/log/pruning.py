@@ -7,10 +7,10 @@ by a later version every operation is trivial.
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from sprawl.log.index.checkpoint import Changes
 from sprawl.log.index.slot_entries import Batch, Envelopes
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import ColdWant, Parts, Want
+from sprawl.log.store.state_store import StateChanges
 from sprawl.model import Slots
 
 
@@ -44,7 +44,7 @@ class Pruning(Protocol):
     def forget_window(self, window: Window) -> None:
         """Stop tracking a window that was refilled and then cleaned."""
 
-    def forget_slots(self, slots: Slots) -> Changes:
+    def forget_slots(self, slots: Slots) -> StateChanges:
         """Stop tracking dropped slots. Return the state records to write and to delete."""
 
     async def fetch_parts(self, want: Want, parts: Parts) -> Parts | ColdWant:

@@ -6,10 +6,10 @@ from functools import partial
 from typing import Final
 
 from sprawl.errors import LogDamaged
-from sprawl.log.cleanup.sparse import Range
-from sprawl.log.floors.reclaim import dead_ranges
+from sprawl.log.cleanup.reclaim import dead_ranges
 from sprawl.log.index.windows import IndexCorrupted, Window
-from sprawl.log.recovery.scan import CORRUPTION_STATE, FLAWED_STATE
+from sprawl.log.recovery.lost_entries import CORRUPTION_STATE, FLAWED_STATE
+from sprawl.log.store.payloads import Range
 from sprawl.log.tier import DiskTier
 from sprawl.model import slots_of
 
@@ -24,8 +24,8 @@ class TieringSource:
         self._tier = tier
         self._verify_entry = verify_entry
         self.durable: Final = tier.synced.wait
-        self.put_states: Final = tier.maintenance.put_states
-        self.save_start_offsets: Final = tier.maintenance.save_start_offsets
+        self.put_states: Final = tier.committer.put_states
+        self.save_start_offsets: Final = tier.checkpointer.save_start_offsets
         self.release_to_cloud: Final = tier.maintenance.release_to_cloud
         self.evict_memory: Final = tier.evict_memory
         self.seal_until_now: Final = tier.sealer.seal_until_now
@@ -61,13 +61,15 @@ class TieringSource:
         async with tier.windows.entries_lock:
             await tier.pruning.refill(window, slots_of(slots))
             async with tier.windows.rewriting:
-                dead = await tier.pool.run(partial(dead_ranges, tier.store, tier.windows, window))
+                dead = await tier.pool.run(
+                    partial(dead_ranges, tier.store.state, tier.windows, window)
+                )
             yield dead
 
     async def has_corruption(self) -> bool:
         """Return True if corruption was ever found, so missing data may be lost, not expired."""
         names = (CORRUPTION_STATE, FLAWED_STATE)
-        is_recorded = await self._tier.pool.run(lambda: any(map(self._tier.store.state_get, names)))
+        is_recorded = await self._tier.pool.run(lambda: any(map(self._tier.store.state.get, names)))
         return is_recorded or self._tier.corruption.count > 0
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
@@ -87,7 +89,7 @@ class TieringSource:
         batch = next(self._tier.windows.batches(topic_id, partition, offset), None)
         if batch is None:
             return None
-        (data,) = self._tier.store.read_ranges([(batch.lsn, batch.length)])
+        (data,) = self._tier.store.payloads.read_ranges([(batch.lsn, batch.length)])
         if batch.base != offset or not isinstance(data, bytes):
             return b""
         try:

@@ -30,9 +30,9 @@ from sprawl.clock import SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
 from sprawl.limits import GOSSIP_SEEDS_MAX, NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
+from sprawl.log.store.environment import DATA_NAME, FOLDER_NAME
 from sprawl.log.store.filesystem import is_rocksdb, require_writable, sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME
-from sprawl.log.store.log_store import DATA_NAME, FOLDER_NAME
 from sprawl.model import first_start, first_start_after
 
 FORMAT: Final = 2

@@ -76,7 +76,7 @@ class ReplicaStorage:
         self._pruned: Final = disk.pruning
         self.serve_batches: Final = self._pruned.serve_batches
         self.serve_entries: Final = self._pruned.serve_entries
-        self.drop_slots: Final = disk.floors.drop
+        self.drop_slots: Final = disk.slot_dropper.drop
         self.note_shared: Final = disk.replica.set_shared
         self.record_refetched: Final = disk.replica.mark_recovered
         self._listener: Listener | None = None
@@ -84,7 +84,7 @@ class ReplicaStorage:
     def use(self, listener: Listener) -> None:
         """Attach the listener whose clients wait for commits."""
         self._listener = listener
-        self._disk.floors.use(self.replicas, lambda: listener.on_replicated([]))
+        self._disk.slot_dropper.use(self.replicas, lambda: listener.on_replicated([]))
         self.ownership.attach(listener, lambda: listener.on_replicated([]))
 
     @property
@@ -134,7 +134,7 @@ class ReplicaStorage:
     async def drop_surplus(self, slots: Collection[int], is_allowed: Callable[[], bool]) -> None:
         """Drop slots that have moved away, unless a backup is running. Raises Unavailable."""
         await self.drop_slots(
-            slots, is_allowed=lambda: not self._disk.is_backup_running() and is_allowed()
+            slots, is_allowed=lambda: not self._disk.pins.is_backup_running() and is_allowed()
         )
 
     async def rewrite_windows(self, copies: "SlotCopies") -> None:

@@ -15,8 +15,9 @@ from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.restore import Fault, Restored, restore_states
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
+from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
-from sprawl.log.store.log_store import FOLDER_NAME, LogStore
+from sprawl.log.store.log_store import LogStore
 from sprawl.model import node_id_of
 from sprawl.node.directory import LOCK_NAME, NODE_NAME, Identity, new_directory
 

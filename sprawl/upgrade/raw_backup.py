@@ -10,8 +10,8 @@ from sprawl.backup.client import BackupClient
 from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import Database, Started
 from sprawl.errors import SprawlError
-from sprawl.log.index.checkpoint import subscriptions_state
-from sprawl.log.recovery.scan import (
+from sprawl.log.checkpoint.records import subscriptions_state
+from sprawl.log.recovery.replica_status import (
     FORGOTTEN_STATE,
     INSTALL_STATE,
     LOG_ID_STATE,
@@ -35,8 +35,8 @@ def copy_raw_log(
     def copy(database: Database) -> None:
         for page in client.entries(database):
             kept = [one for one in page if database != "state" or one[0] not in _OWN_STATES]
-            store.grow_map_if_needed()
-            store.put_entries(database, kept)
+            store.environment.grow_map_if_needed()
+            store.put_raw(database, kept)
             progress.advance(sum(len(value) for _, value in page))
 
     try:
@@ -51,9 +51,9 @@ def copy_raw_log(
         with suppress(SprawlError):
             client.abort()
         raise
-    if cut_lsn := store.cut_lsn():
+    if cut_lsn := store.start_lsn():
         for _ in store.drop_window(0, cut_lsn):
             pass
     checkpoint = subscriptions_state(started.subscriptions_lsn)
-    store.state_put(time_state | checkpoint | {REPLICA_STATE: SHARED_REPLICA})
+    store.state.put(time_state | checkpoint | {REPLICA_STATE: SHARED_REPLICA})
     return end_lsn

@@ -6,7 +6,7 @@ from typing import Any
 import httpx
 import lmdb
 
-from sprawl.log.store.entry_parser import HEADER_BYTES, header_of, is_intact
+from sprawl.log.repair.entry_parser import HEADER_BYTES, header_of, is_intact
 from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
 

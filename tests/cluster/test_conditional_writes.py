@@ -5,7 +5,7 @@ import json
 import pytest
 
 from sprawl.cli.ctl.app import main
-from sprawl.log.stats import NON_ATOMIC_FENCING
+from sprawl.cloud.stats import NON_ATOMIC_FENCING
 from tests.support.api.calls import ask, payloads, store
 from tests.support.cloud import servers
 from tests.support.cloud.s3_proxy import Rule, S3Proxy, condition_ignored, status

@@ -311,7 +311,7 @@ def start_damaged(node: NodeProcess) -> None:
     for file in (node.directory / "log" / name for name in ("journal", "data.mdb")):
         file.write_bytes(file.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))
     node.start("/health")
-    assert "is damaged: this node will repair its log" in node.log.read_text()
+    assert "is corrupt: this node will repair its log" in node.log.read_text()
 
 
 @pytest.mark.long

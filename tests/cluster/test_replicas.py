@@ -456,7 +456,7 @@ def test_a_corrupt_replica_resyncs(three: list[NodeProcess]) -> None:
     three[2].kill()
     corrupt_message(three[2])
     three[2].start()
-    assert "is damaged: this node will repair its log" in three[2].log.read_text()
+    assert "is corrupt: this node will repair its log" in three[2].log.read_text()
     until_recovered(three)
     takes_part(three, publisher, three[2])
     assert payloads(three[2], "t") == publisher.sent

@@ -12,7 +12,7 @@ from websockets.sync.client import connect
 from sprawl._native import slot_of
 from sprawl.clock import SystemClock
 from sprawl.delivery.state.records import by_slot, progress_of
-from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
 from tests.support.api.calls import ask, publish, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
@@ -99,7 +99,7 @@ def test_leases_and_acks_fail_over_with_their_partition(nodes: Nodes) -> None:
     assert moved.is_success, moved.text
     assert head.stop() == 0
     with LogStore(head.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        own, _ = by_slot(load_subscriptions(store))
+        own, _ = by_slot(load_subscriptions(store.state))
     lying = {
         (slot, found[1][1])
         for slot, records in own.items()

@@ -20,7 +20,8 @@ from pathlib import Path
 
 import httpx
 
-from sprawl.log.store.log_store import FORMAT_STATE, counter_of, first_states
+from sprawl.log.store.log_store import FORMAT_STATE
+from sprawl.log.store.state_store import decode_counter, first_states
 from tests.compat.cases import CASES, FROZEN, RELEASES, call, is_formed, pull, read
 from tests.compat.features import write_features
 from tests.compat.http_names import http_names, kafka_names, start_sampled_node
@@ -107,7 +108,7 @@ def _compact(node):
 
 def _log_format(node):
     (state,) = first_states(node.directory, [FORMAT_STATE])
-    return state and counter_of(*state)
+    return state and decode_counter(*state)
 
 
 def _populate(case, nodes):

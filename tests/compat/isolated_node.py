@@ -16,10 +16,10 @@ from sprawl.errors import ConnectionFailed
 
 _open, _write = Links._open, Gossip._write
 _KILL_POINTS = {
-    "checkpoint_changes": "sprawl.log.floors.drop.checkpoint_changes",
-    "filter_index": "sprawl.log.floors.drop.filter_index",
-    "reclaim_step": "sprawl.log.floors.reclaim.plan_step",
-    "refill_step": "sprawl.upgrade.pruning.refill.write_step",
+    "checkpoint_changes": "sprawl.log.slot_drop.checkpoint_changes",
+    "filter_index": "sprawl.log.slot_drop.filter_index",
+    "reclaim_step": "sprawl.log.cleanup.reclaim.commit_rewrite",
+    "refill_step": "sprawl.upgrade.pruning.refill.commit_rewrite",
 }
 
 

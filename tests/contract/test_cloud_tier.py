@@ -25,10 +25,11 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from sprawl.errors import ObjectNotFound
-from sprawl.log.cleanup.cleaning import Sparse, plan_cleaning
-from sprawl.log.index.checkpoint import start_offset_states
+from sprawl.log.checkpoint.records import start_offset_states
+from sprawl.log.cleanup.cleaning import Reclaimable, plan_cleaning
 from sprawl.log.index.windows import window_of
-from sprawl.log.store.log_store import FORMAT, LogStore, counter
+from sprawl.log.store.log_store import FORMAT, LogStore
+from sprawl.log.store.state_store import encode_counter
 from sprawl.node.directory import open_directory
 from tests.support.api.tiers import (
     START,
@@ -88,12 +89,12 @@ def everything(node: NodeProcess, topic: str) -> list[dict[str, Any]]:
 def half_clean(directory: Path, topic_id: int, low: int) -> None:
     """Edit a stopped node's log to simulate a crash while cleaning its largest window."""
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        store.state_put(start_offset_states([(topic_id, 0, low)]))
-        headers = [window_header(value) for key, value in store.index_iter() if key[8] == 0]
+        store.state.put(start_offset_states([(topic_id, 0, low)]))
+        headers = [window_header(value) for key, value in store.index.items() if key[8] == 0]
         window = window_of(max(headers, key=lambda header: header["batches"]))
         entries = [
             entry
-            for _, value in store.index_iter(window.first_lsn.to_bytes(8, "big") + b"\1")
+            for _, value in store.index.items(window.first_lsn.to_bytes(8, "big") + b"\1")
             for entry in all_entries(value)
         ]
         kept = sorted(
@@ -102,7 +103,7 @@ def half_clean(directory: Path, topic_id: int, low: int) -> None:
             if topic != topic_id or base + records > low
         )
         assert 0 < len(kept) < len(entries) / 2
-        steps = store.clean_window(plan_cleaning(store, Sparse(window, kept))[0])
+        steps = store.clean_window(plan_cleaning(store, Reclaimable(window, kept))[0])
         # Apply only the states and the first part of the log. The index still lists removed data.
         next(steps)
         next(steps)
@@ -570,7 +571,7 @@ def test_no_bucket_is_created_if_data_directory_is_rejected(
         if why == "log format":
             open_directory(str(path), node.bind_port, "", "0.1.0", lambda: "mine").release()
             with LogStore(path, disk_bytes_max=0, is_new=True, clock=SystemClock()) as log:
-                log.state_put({b"format": counter(FORMAT + 1)})
+                log.state.put({b"format": encode_counter(FORMAT + 1)})
         with pytest.raises(StartFailed) as failed:
             node.start()
     (line,) = failed.value.text.splitlines()

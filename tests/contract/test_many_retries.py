@@ -6,7 +6,7 @@ import pytest
 
 from sprawl.delivery.state.records import key_in_slot, slot_of_subscription
 from sprawl.limits import DISK_VALUE_BYTES_MAX
-from sprawl.log.store.log_store import first_states
+from sprawl.log.store.state_store import first_states
 from tests.support.api.queues import Queue
 from tests.support.api.retries import HOUR_S, STEP, check_only_new_jobs_arrive, fail_jobs
 from tests.support.api.tiers import to_disk

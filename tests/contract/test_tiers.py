@@ -15,7 +15,8 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.log.store.filesystem import file_system_warning
-from sprawl.log.store.log_store import FORMAT, LogStore, counter
+from sprawl.log.store.log_store import FORMAT, LogStore
+from sprawl.log.store.state_store import encode_counter
 from tests.support.api.tiers import (
     Start,
     ask,
@@ -77,7 +78,7 @@ def test_newer_log_format_is_rejected_without_changes(start: Start, tmp_path: Pa
     publish(node, "a", 5)
     assert node.stop() == 0
     with LogStore(node.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        store.state_put({b"format": counter(FORMAT + 1)})
+        store.state.put({b"format": encode_counter(FORMAT + 1)})
     before = content(node.directory)
     with pytest.raises(StartFailed) as failed:
         node.start()

@@ -8,11 +8,15 @@ import contextlib
 import dataclasses
 import threading
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any, Final
 
 from sprawl import errors
+from sprawl.log.store.boot_records import LogLocation, Starts
+from sprawl.log.store.environment import FOLDER_NAME, Environment
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import StateStore
 from tests.models.disk import journal_record
+from tests.support.storage.payloads import PAYLOAD_STORE
 
 # Maps each bug to its scenario and a pattern for the expected failure.
 MODEL_BUGS: Final[dict[str, tuple[str, str]]] = {
@@ -40,17 +44,17 @@ def _put_all() -> None:
     """Route all commits through the patched Python code instead of the native fast path."""
     from sprawl._native import CommitSignal
     from sprawl.log.store.committer import Commit
-    from sprawl.log.tier import Source
+    from sprawl.log.store.write_ahead import EngineSource
 
     def follow(
-        self: Source, signal: CommitSignal, bytes_max: int, timeout_s: float
+        self: EngineSource, signal: CommitSignal, bytes_max: int, timeout_s: float
     ) -> Commit | None:
         commit = self.take_commit(bytes_max)
         if commit is None:
             signal.wait(timeout_s)
         return commit
 
-    Source.follow = follow  # type: ignore[method-assign]
+    EngineSource.follow = follow  # type: ignore[method-assign]
 
 
 def _answer_before_sync() -> None:
@@ -90,12 +94,12 @@ def _commit_halved() -> None:
     """
     from sprawl.log.store import write_ahead
 
-    relevant = write_ahead.relevant
+    select = write_ahead.records_to_replay
 
     def halved(*args: Any) -> Any:
-        return relevant(*args)[:-2]
+        return select(*args)[:-2]
 
-    write_ahead.relevant = halved
+    write_ahead.records_to_replay = halved
 
 
 def _commit_skipped() -> None:
@@ -150,7 +154,7 @@ def _no_meta_sync() -> None:
 
 
 def _with_lmdb_options(**options: bool) -> None:
-    """Patch ``lmdb.open``. Call before importing the store, which binds it as a default."""
+    """Patch ``lmdb.open``."""
     import lmdb
 
     original_open = lmdb.open
@@ -171,13 +175,14 @@ def _sync_error_ignored() -> None:
 def _full_acknowledged() -> None:
     """Report commits as durable on a full disk, bypassing the preallocated journal."""
     from sprawl.log.store.journal import Journal
-    from sprawl.log.store.log_store import LogStore
 
     def has_none(self: Journal, size: int) -> bool:
         return False
 
     Journal.has_room = has_none  # type: ignore[method-assign]
-    _ignore(LogStore, "put_commit", errors.DiskFull)
+    _ignore(PAYLOAD_STORE, "append", errors.DiskFull)
+    _ignore(LogStore, "put_index", errors.DiskFull)
+    _ignore(StateStore, "put", errors.DiskFull)
 
 
 def _ignore(owner: Any, name: str, error: type[Exception]) -> None:
@@ -192,47 +197,38 @@ def _ignore(owner: Any, name: str, error: type[Exception]) -> None:
 
 def _stuck_after_full() -> None:
     """Never retry writes after the disk has been full."""
-    from sprawl.log.store.log_store import LogStore
+    writing, was_full = Environment.writing, False
 
-    put, was_full = LogStore.put_commit, False
-
-    def stuck(self: LogStore, *args: Any, **named: Any) -> None:
+    @contextlib.contextmanager
+    def stuck(self: Environment, *args: Any) -> Any:
         nonlocal was_full
         if was_full:
             raise errors.DiskFull("the disk was full once")
         try:
-            put(self, *args, **named)
+            with writing(self, *args) as txn:
+                yield txn
         except errors.DiskFull:
             was_full = True
             raise
 
-    LogStore.put_commit = stuck  # type: ignore[method-assign]
+    Environment.writing = stuck  # type: ignore[method-assign]
 
 
 def _drop_tail() -> None:
-    """Skip the last log fragment during recovery."""
-    from sprawl.log.store.log_store import LogStore
-
-    iterate = LogStore.iter_log
-
-    def shorter(self: LogStore, *args: Any) -> Any:
-        stretches = list(iterate(self, *args))
-        return iter(stretches[:-1])
-
-    LogStore.iter_log = shorter  # type: ignore[method-assign]
+    """Skip the last part of the log during recovery."""
+    iterate = PAYLOAD_STORE.iter_range
+    PAYLOAD_STORE.iter_range = lambda *args: iter(list(iterate(*args))[:-1])
 
 
 def _twice_at_recovery() -> None:
-    """Replay the last log fragment twice during recovery."""
-    from sprawl.log.store.log_store import LogStore
+    """Replay the last part of the log twice during recovery."""
+    iterate = PAYLOAD_STORE.iter_range
 
-    iterate = LogStore.iter_log
+    def longer(*args: Any) -> Any:
+        parts = list(iterate(*args))
+        return iter(parts + parts[-1:])
 
-    def longer(self: LogStore, *args: Any) -> Any:
-        stretches = list(iterate(self, *args))
-        return iter(stretches + stretches[-1:])
-
-    LogStore.iter_log = longer  # type: ignore[method-assign]
+    PAYLOAD_STORE.iter_range = longer
 
 
 def _start_empty() -> None:
@@ -240,19 +236,16 @@ def _start_empty() -> None:
     import shutil
 
     from sprawl.log import startup
-    from sprawl.log.store import boot_records, log_store
 
     original_open = startup.open_tier
 
-    def emptied(
-        directory: Path, new_engine: Callable[[int], Any], start: boot_records.Starts, **named: Any
-    ) -> Any:
+    def emptied(location: LogLocation, *args: Any, **named: Any) -> Any:
         try:
-            return original_open(directory, new_engine, start, **named)
+            return original_open(location, *args, **named)
         except (errors.StartError, errors.LogDamaged):
-            shutil.rmtree(directory / log_store.FOLDER_NAME, ignore_errors=True)
-            fresh = boot_records.Starts(start.number, 0, was_clean=True)
-            return original_open(directory, new_engine, fresh, **named)
+            shutil.rmtree(location.path / FOLDER_NAME, ignore_errors=True)
+            fresh = Starts(location.starts.number, 0, was_clean=True)
+            return original_open(LogLocation(location.path, fresh), *args, **named)
 
     startup.open_tier = emptied
 
@@ -301,6 +294,5 @@ def plant(name: str) -> None:
 
         planted.plant(name)
     else:
-        # Inject the bug first: some must be in place before the log modules are imported.
         PRODUCT_BUGS[name][0]()
         _put_all()

@@ -70,7 +70,7 @@ def cut(lsn: int, log: bytes) -> list[tuple[bytes, bytes]]:
     return pairs
 
 
-def piece(lsn: int, body: bytes) -> tuple[bytes, bytes]:
+def fragment(lsn: int, body: bytes) -> tuple[bytes, bytes]:
     """Encode up to 65,504 arbitrary bytes as a log fragment's key and value."""
     assert 0 < len(body) <= VALUE_BYTES_MAX - HEAD
     head = struct.pack("<B3xIQ", 1, len(body), lsn)

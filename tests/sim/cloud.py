@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import orjson
 
-from sprawl._native import SegmentManifest, cut_log
+from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.client import RemoteStore
@@ -43,13 +43,13 @@ from sprawl.errors import (
 )
 from sprawl.limits import START_OFFSETS_TAKEN_MAX
 from sprawl.log.catalogue.segments import CLUSTER_STATE, HISTORY_STATE, Catalogue
-from sprawl.log.cleanup.maintenance import Lost
-from sprawl.log.index.checkpoint import (
+from sprawl.log.checkpoint.records import (
     start_offset_states,
     states_of_window,
     subscription_changes,
     subscription_records,
 )
+from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.windows import Window, Windows, window_of
 from sprawl.log.seal.manifest_apply import learn
 from sprawl.log.store.log_store import LogStore
@@ -201,8 +201,8 @@ class Shelf:
         self.store: Final = LogStore(folder, disk_bytes_max=0, is_new=True, clock=SystemClock())
         # A snapshot from the first node would contain these records.
         ours = bytes.fromhex(CLUSTER_ID)
-        self.store.put_commit((), state={HISTORY_STATE: ours, CLUSTER_STATE: ours})
-        self.windows: Final = Windows(self.store)
+        self.store.state.put({HISTORY_STATE: ours, CLUSTER_STATE: ours})
+        self.windows: Final = Windows(self.store.index)
         self.begin_process()
 
     def begin_process(self) -> None:
@@ -216,11 +216,12 @@ class Shelf:
         window = window_of(header)
         snapshot = (bytes(value) for key, value in items if key[8] == _SNAPSHOT)
         learned = learn(self.store, self.catalogue, self.windows.all, window, items)
-        self.store.put_commit(cut_log(window.first_lsn, [data]), items)
+        self.store.payloads.append(window.first_lsn, [data])
+        self.store.put_index(items)
         for states, deletes in subscription_changes(subscription_records(snapshot), window.end_lsn):
-            self.store.put_commit((), state=states, state_deletes=deletes)
+            self.store.state.put(states, deletes)
         if learned is not None:
-            self.store.put_commit((), state=learned.states, state_deletes=learned.removed)
+            self.store.state.put(learned.states, learned.removed)
             self.catalogue.learn(learned)
         self.windows.append(window)
 
@@ -253,7 +254,7 @@ class _Disk:
     async def put_states(
         self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
     ) -> None:
-        self._shelf.store.put_commit((), state=states, state_deletes=deletes)
+        self._shelf.store.state.put(states, deletes)
 
     async def save_start_offsets(self) -> None:
         while lows := self._host.engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
@@ -277,7 +278,7 @@ class _Disk:
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         raise AssertionError(f"unexpected repair read of offset {offset} in topic {topic_id}")
 
-    async def release_to_cloud(self, window: Window, lost: Lost | None = None) -> None:
+    async def release_to_cloud(self, window: Window, lost: FindLostSpans | None = None) -> None:
         """Delete a local log segment, asserting that the bucket has all of its messages."""
         shelf, name = self._shelf, self._host.name
         held = self._host.disk.offsets(window.first_lsn, window.end_lsn)

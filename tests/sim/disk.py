@@ -21,7 +21,7 @@ from sprawl._native import (
     snapshot_entries,
     snapshot_pack,
 )
-from sprawl.log.index.checkpoint import subscription_records
+from sprawl.log.checkpoint.records import subscription_records
 from sprawl.log.read.pages import Want
 from sprawl.model import slot_bits, slots_of
 from tests.models.envelope import HEAD, REST

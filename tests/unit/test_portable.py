@@ -13,7 +13,7 @@ import pytest
 
 from sprawl import portable
 from sprawl.clock import SystemClock
-from sprawl.log.store import log_store
+from sprawl.log.store import environment, log_store
 
 F_FULLFSYNC = 51
 
@@ -78,9 +78,9 @@ def test_no_other_module_makes_these_calls_directly():
 
 @pytest.mark.parametrize(("platform", "syncs_count"), [("darwin", 1), ("linux", 0)])
 def test_only_macos_syncs_again_after_an_lmdb_commit(monkeypatch, tmp_path, platform, syncs_count):
-    monkeypatch.setattr(log_store, "sys", SimpleNamespace(platform=platform))
+    monkeypatch.setattr(environment, "sys", SimpleNamespace(platform=platform))
     with log_store.LogStore(tmp_path, is_new=True, disk_bytes_max=0, clock=SystemClock()) as log:
-        environment = log._environment = Mock(wraps=log._environment)
-        log.put_commit([], state={b"key": b"value"})
-        assert environment.sync.call_count == syncs_count
-        assert log.state_get(b"key") == b"value"
+        opened = log.environment._lmdb = Mock(wraps=log.environment._lmdb)
+        log.state.put({b"key": b"value"})
+        assert opened.sync.call_count == syncs_count
+        assert log.state.get(b"key") == b"value"

@@ -76,7 +76,7 @@ class SegmentRewriter:
         segments: dict[str, _Ranges] = {}
         for partition in plan.partitions.values():
             for found in self._catalogue.ranges(partition.slots[0], *partition.id):
-                if found.last >= partition.low and found.first < partition.end:
+                if found.last >= partition.start_offset and found.first < partition.end:
                     segments.setdefault(original_key(found.key), []).append((partition, found))
         return segments
 
@@ -114,16 +114,20 @@ class SegmentRewriter:
                 counted[partition.id] = version
                 continue
             totals = await self._run(partial(self._totals, partition))
-            if self._engine.recount_cold(partition.id, (partition.low, partition.cold_end), totals):
+            if self._engine.recount_cold(
+                partition.id, (partition.start_offset, partition.cold_end), totals
+            ):
                 counted[partition.id] = version
         self._counted = counted
 
     def _totals(self, partition: Partition) -> list[tuple[int, int, int]]:
         """Sum a partition's cloud-only data as (expiry time, records, bytes)."""
         totals: dict[int, tuple[int, int]] = {}
-        spans = self._catalogue.spans(partition.slots[0], *partition.id, partition.low)
+        spans = self._catalogue.spans(partition.slots[0], *partition.id, partition.start_offset)
         for *_, first, last, records, _, _, size, expiry_ns in spans:
-            inside = min(records, min(last + 1, partition.cold_end) - max(first, partition.low))
+            inside = min(
+                records, min(last + 1, partition.cold_end) - max(first, partition.start_offset)
+            )
             if inside > 0:
                 known = totals.get(expiry_ns, (0, 0))
                 totals[expiry_ns] = known[0] + inside, known[1] + size * inside // records

@@ -14,7 +14,8 @@ from sprawl.cloud.store.layout import TRASH_PREFIX, trash_key
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.store.log_store import LogStore, counter, counter_of
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import decode_counter, encode_counter
 
 RELEASED_GRACE_S: Final = 86_400
 ABORTED_GRACE_S: Final = 86_400
@@ -33,7 +34,9 @@ async def due_segments(
     """
 
     def load() -> dict[bytes, int]:
-        return {name: counter_of(name, value) for name, value in store.state_iter(_RELEASED_STATE)}
+        return {
+            name: decode_counter(name, value) for name, value in store.state.items(_RELEASED_STATE)
+        }
 
     since_ns = await asyncio.to_thread(load)
     keys = {_RELEASED_STATE + key.encode(): key for key in released}
@@ -41,7 +44,7 @@ async def due_segments(
     for at in range(0, len(changed), STATES_PUT_MAX):
         names = changed[at : at + STATES_PUT_MAX]
         await disk.put_states(
-            {name: counter(now_ns) for name in names if name in keys},
+            {name: encode_counter(now_ns) for name in names if name in keys},
             [name for name in names if name not in keys],
         )
     limit_ns = now_ns - RELEASED_GRACE_S * SECOND_NS

@@ -16,7 +16,7 @@ from sprawl.cloud.commit.slot_requests import GetState
 from sprawl.cloud.commit.slot_scans import iter_topics
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.errors import SprawlError
-from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions
 
 _log: Final = logging.getLogger("sprawl.log")
 _POLL_S: Final = 1.0
@@ -111,7 +111,7 @@ class MetadataWriter:
 
     def _local_structure(self, epoch: int) -> bytes:
         """Digest what is uploaded without delay: commits, topics and the set of subscriptions."""
-        topics, keys = self._topics(), list(load_subscriptions(self._store))
+        topics, keys = self._topics(), list(load_subscriptions(self._store.state))
         self._entries_count = len(topics) + len(keys)
         if any(self._topic_records.get(key, record) != record for key, record in topics.items()):
             self._topic_changed_ns = self._now_ns()

@@ -11,7 +11,7 @@ from sprawl._native import Engine, SegmentManifest, slot_of
 from sprawl.cloud.commit.slot_requests import SlotReport
 from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.catalogue.segments import COLD_STATE, Catalogue
-from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
@@ -50,7 +50,7 @@ def scan_parts(
     for slot in slots:
         scanned.append(slot)
         if slot > next_used:
-            with store.state_view() as states:
+            with store.state.view() as states:
                 found = states.seek_ge(COLD_STATE + slot.to_bytes(2, "big"), COLD_STATE)
                 next_used = SLOTS_COUNT if found is None else slot_of_part(found[0])
         if slot == next_used:
@@ -93,7 +93,7 @@ def scan_state(
 ) -> SlotReport:
     """Report the checkpointed subscription records of slots, and optionally their offsets."""
     records: dict[int, dict[bytes, bytes]] = {}
-    for key, value in load_subscriptions(store).items():
+    for key, value in load_subscriptions(store.state).items():
         records.setdefault(slot_of_subscription_key(key), {})[key] = value
     offsets = _offsets_by_slot(engine) if with_offsets else {}
     report, size = SlotReport(), 0

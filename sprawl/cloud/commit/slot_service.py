@@ -15,7 +15,7 @@ from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.errors import Unavailable
 from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.catalogue.segments import COLD_STATE, Record, unapplied_states
-from sprawl.log.index.publisher_ids import expired_publisher_id_keys
+from sprawl.log.checkpoint.publisher_ids import expired_publisher_id_keys
 
 # A slot without a quorum holds up the coordinator for at most this long.
 _TIMEOUT_S: Final = 20.0
@@ -149,7 +149,9 @@ class SlotService:
         for at in range(0, len(names), STATES_PUT_MAX):
             await self._remove({name: parts[name].key for name in names[at : at + STATES_PUT_MAX]})
         oldest_ns = self._catalogue.times[0] or self._now_ns()
-        if names := await asyncio.to_thread(expired_publisher_id_keys, self._store, oldest_ns):
+        if names := await asyncio.to_thread(
+            expired_publisher_id_keys, self._store.state, oldest_ns
+        ):
             await self._disk.put_states({}, names)
         return SlotReport(slots, segments=sorted(keys - released), readable=sorted(found.readable))
 

@@ -17,6 +17,7 @@ from sprawl.cloud.fencing.generations import Location
 from sprawl.cloud.fencing.history import put_history
 from sprawl.cloud.fencing.ownership import POLL_S
 from sprawl.cloud.plan.interfaces import Peers
+from sprawl.cloud.stats import NON_ATOMIC_FENCING
 from sprawl.cloud.store.layout import (
     CONDITIONAL_PUT_KEY,
     DATA_PREFIX,
@@ -26,7 +27,6 @@ from sprawl.cloud.store.layout import (
 )
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.log.catalogue.owner_record import OwnerRecord
-from sprawl.log.stats import NON_ATOMIC_FENCING
 
 _log: Final = logging.getLogger("sprawl.log")
 

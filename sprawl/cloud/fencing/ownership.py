@@ -89,7 +89,7 @@ class Ownership:
         self._now_ns = now_ns
         self._lock = asyncio.Lock()
         self._writer = secrets.token_hex(16)
-        self._record = decode_owner(store.state_get(OWNER_KEY))
+        self._record = decode_owner(store.state.get(OWNER_KEY))
         self._serial = 0
         self._latest: Generation | None = None
         self._checked_epoch: int | None = None
@@ -304,7 +304,7 @@ class Ownership:
         await self.learn(record)
 
     async def _load_record(self) -> None:
-        await self.learn(decode_owner(await asyncio.to_thread(self._store.state_get, OWNER_KEY)))
+        await self.learn(decode_owner(await asyncio.to_thread(self._store.state.get, OWNER_KEY)))
 
     async def _probe(self) -> None:
         await self._prefix.put(PROBE_KEY, self._writer.encode())

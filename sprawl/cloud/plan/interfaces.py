@@ -8,7 +8,7 @@ from typing import Protocol
 from sprawl._native import Engine
 from sprawl.cloud.plan.permits import Epochs, Sequences
 from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.cleanup.maintenance import Lost
+from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.windows import Window, Windows
 from sprawl.log.store.log_store import LogStore
 
@@ -58,7 +58,7 @@ class Disk(Protocol):
     async def save_start_offsets(self) -> None:
         """Persist the log start offsets."""
 
-    async def release_to_cloud(self, window: Window, lost: Lost | None = None) -> None:
+    async def release_to_cloud(self, window: Window, lost: FindLostSpans | None = None) -> None:
         """Delete the oldest log window from disk after its upload, unless it is already gone.
 
         ``lost`` returns the offset ranges that no tier will have afterwards.

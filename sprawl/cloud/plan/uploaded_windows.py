@@ -14,11 +14,12 @@ from sprawl._native import Engine, last_entries
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.window_queries import INTERNAL_TOPIC_ID_MAX
 from sprawl.errors import LogDamaged
-from sprawl.log.catalogue.segments import Catalogue, ColdRange
-from sprawl.log.index.checkpoint import cut_sequence
-from sprawl.log.index.retention_queries import ColdSpan, indexed_expiry
+from sprawl.log.catalogue.segments import Catalogue, ColdRange, ColdSpan
+from sprawl.log.checkpoint.records import cut_sequence
+from sprawl.log.cleanup.retention import indexed_expiry
 from sprawl.log.index.windows import Window, Windows, newest_sequences
-from sprawl.log.store.log_store import LogStore, Pruned
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import Pruned
 
 _PARTITION_ORDER: Final = 1
 _SECTION: Final = struct.Struct(">QB")
@@ -84,7 +85,7 @@ class UploadedWindows:
         spans: list[ColdSpan] = []
         for slot, of_slot in groupby(self._ends(window), lambda found: found[0]):
             ends = {place: end for _, place, end in of_slot}
-            moved = self._catalogue.moved(slot, ends, cut_sequence(self._store, slot))
+            moved = self._catalogue.moved(slot, ends, cut_sequence(self._store.state, slot))
             missing: dict[Partition, int] = {}
             for place, end in ends.items():
                 if (
@@ -121,7 +122,7 @@ class UploadedWindows:
         for batch in self._windows.batches_in(window, *place, 0):
             if batch.base >= end:
                 break
-            (data,) = self._store.read_entries([(batch.lsn, batch.length)])
+            (data,) = self._store.payloads.read_entries([(batch.lsn, batch.length)])
             if isinstance(data, Pruned):
                 continue
             if not isinstance(data, bytes):
@@ -180,7 +181,7 @@ class UploadedWindows:
 
     def _has_all(self, window: Window) -> bool:
         self._expired.pop(window.first_lsn, None)
-        newest = newest_sequences(self._store, window)
+        newest = newest_sequences(self._store.index, window)
         behind = {slot for slot, at in newest.items() if self._catalogue.cover(slot) < at}
         if not behind:
             return True
@@ -211,7 +212,7 @@ class UploadedWindows:
         # A partition can continue in the next index value. Its last entry wins.
         ends = {
             (slot, (topic_id, partition)): base + records
-            for _, value in self._store.index_iter(section)
+            for _, value in self._store.index.items(section)
             for topic_id, partition, slot, base, records, _ in last_entries(value)
             if topic_id > INTERNAL_TOPIC_ID_MAX
         }
@@ -220,7 +221,7 @@ class UploadedWindows:
     def _is_expired(self, window: Window, place: Partition, offset: int, now_ns: int) -> bool:
         """Return whether all of a partition's batches in a window have expired, from ``offset``."""
         for batch in self._windows.batches_in(window, *place, offset):
-            (data,) = self._store.read_entries([(batch.lsn, batch.length)])
+            (data,) = self._store.payloads.read_entries([(batch.lsn, batch.length)])
             if isinstance(data, Pruned):
                 until_ns = indexed_expiry(self._windows, self._engine, place, batch)
             else:

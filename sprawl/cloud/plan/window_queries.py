@@ -16,8 +16,8 @@ from sprawl.log.catalogue.segments import (
     Place,
     window_ends,
 )
-from sprawl.log.index.checkpoint import cut_sequence
-from sprawl.log.index.snapshot_base import snapshot_end
+from sprawl.log.checkpoint.records import cut_sequence
+from sprawl.log.checkpoint.slot_ends import snapshot_end
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore
 
@@ -56,9 +56,10 @@ class Indexes:
     def window_ends(self, places: Collection[Place]) -> dict[Place, int]:
         """Map each (slot, sequence) to the end LSN of its sealed log window, or to 0 if none."""
         newest = (
-            (window.end_lsn, newest_sequences(self._store, window)) for window in self._windows.all
+            (window.end_lsn, newest_sequences(self._store.index, window))
+            for window in self._windows.all
         )
-        return window_ends(places, partial(cut_sequence, self._store), newest)
+        return window_ends(places, partial(cut_sequence, self._store.state), newest)
 
     def sealed_until(self, lasts: Sequences) -> int | None:
         """Return the LSN up to which to upload for each slot to reach its sequence in ``lasts``.
@@ -68,11 +69,11 @@ class Indexes:
         places = [
             (slot, last)
             for slot, last in lasts.items()
-            if last > max(self._catalogue.cover(slot), cut_sequence(self._store, slot))
+            if last > max(self._catalogue.cover(slot), cut_sequence(self._store.state, slot))
         ]
         ends = self.window_ends(places)
         absent = [place for place, end_lsn in ends.items() if not end_lsn]
-        if any(last >= snapshot_end(self._store, slot) for slot, last in absent):
+        if any(last >= snapshot_end(self._store.state, slot) for slot, last in absent):
             return None
         # A snapshot omits entries such as acks. The batches before them can be in any window.
         windows = self._windows.all
@@ -81,7 +82,7 @@ class Indexes:
     def first_partly_uploaded(self) -> Window | None:
         """Return the oldest window in which some slots are uploaded and others are not."""
         for window in self._windows.all:
-            newest = newest_sequences(self._store, window)
+            newest = newest_sequences(self._store.index, window)
             are_covered = {self._catalogue.cover(slot) >= at for slot, at in newest.items()}
             if len(are_covered) > 1:
                 return window
@@ -94,7 +95,7 @@ class Indexes:
         retention and cleaning have deleted nothing are omitted.
         """
         behind = (slot for slot, last in lasts.items() if self._catalogue.cover(slot) < last)
-        return {slot: cut for slot in behind if (cut := cut_sequence(self._store, slot)) >= 0}
+        return {slot: cut for slot in behind if (cut := cut_sequence(self._store.state, slot)) >= 0}
 
     def fully_deleted(self, lasts: Sequences) -> tuple[dict[int, int], int]:
         """Find the slots whose messages still to be uploaded were all deleted locally.
@@ -112,7 +113,7 @@ class Indexes:
             # An incomplete index would hide messages.
             self._windows.verify_window_index(window)
             newest, pending = (
-                newest_sequences(self._store, window),
+                newest_sequences(self._store.index, window),
                 self.lasts(window, deleted_sequences),
             )
             for slot in deleted_sequences.keys() & newest.keys():
@@ -128,7 +129,7 @@ class Indexes:
 
     def lasts(self, window: Window, slots: Epochs = ALL_SLOTS) -> dict[int, int]:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
-        newest = newest_sequences(self._store, window)
+        newest = newest_sequences(self._store.index, window)
         return {
             slot: newest[slot]
             for slot in sorted({slot for _, slot in self.topics(window.first_lsn)})
@@ -138,7 +139,7 @@ class Indexes:
     def topics(self, first_lsn: int) -> set[tuple[int, int]]:
         """Return (topic id, slot) for the user messages in the log window at ``first_lsn``."""
         found: set[tuple[int, int]] = set()
-        for _, value in self._store.index_iter(first_lsn.to_bytes(8, "big") + _PARTITION_ORDER):
+        for _, value in self._store.index.items(first_lsn.to_bytes(8, "big") + _PARTITION_ORDER):
             found |= {
                 (one[0], one[2]) for one in last_entries(value) if one[0] > INTERNAL_TOPIC_ID_MAX
             }

@@ -24,8 +24,8 @@ from sprawl.limits import (
     CORRUPT_RANGES_LISTED_MAX,
     DISK_PAGE_BYTES,
 )
+from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.read.pages import ColdWant, Parts, Want
-from sprawl.log.stats import CorruptRange
 from sprawl.log.store.read_pool import Run
 from sprawl.worker.frames import Body
 from sprawl.worker.host import BACKGROUND, URGENT

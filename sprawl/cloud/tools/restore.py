@@ -36,16 +36,18 @@ from sprawl.log.catalogue.segments import (
     states_of_records,
     takeover_state,
 )
-from sprawl.log.index.checkpoint import (
+from sprawl.log.checkpoint.node_time import time_state
+from sprawl.log.checkpoint.records import (
     sequence_states,
     start_offset_states,
     subscription_states,
     topic_states,
 )
-from sprawl.log.index.node_time import time_state
-from sprawl.log.recovery.scan import RESTORED_STATE, corruption_state
+from sprawl.log.recovery.lost_entries import corruption_state
+from sprawl.log.recovery.restore import RESTORED_STATE
 from sprawl.log.store.boot_records import start_state
-from sprawl.log.store.log_store import LogStore, counter
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import encode_counter
 
 _SLOT: Final = struct.Struct(">H")
 _PUT_BYTES_MAX: Final = 8 * MIB
@@ -106,7 +108,9 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
             fault(manifest.key, "the manifests of its build contradict each other")
     found.unfinished_builds, found.partitions = len(unfinished), len(totals.starts)
     _restore_metadata(bucket, states, totals, topics, found, fault)
-    states.put({COVER_STATE + _SLOT.pack(s): counter(last) for s, last in totals.covered.items()})
+    states.put(
+        {COVER_STATE + _SLOT.pack(s): encode_counter(last) for s, last in totals.covered.items()}
+    )
     # The metadata object also knows the sequences of segments that have been removed since.
     lasts = [
         max(totals.covered.get(slot, 0), totals.metadata.covers.get(slot, 0))
@@ -138,7 +142,7 @@ class _StateWriter:
 
     def flush(self) -> None:
         """Write and fsync the buffered entries."""
-        self._store.state_put(self._waiting)
+        self._store.state.put(self._waiting)
         self._waiting, self._bytes = {}, 0
 
 
@@ -232,7 +236,7 @@ def _restore_metadata(
     jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
     states.put(corruption_state(range(_LOST_LSN, _LOST_LSN + jumps)))
     created_ns = max((topic.created_ns for topic in topics.values()), default=0)
-    states.put({RESTORED_STATE: counter(created_ns)})
+    states.put({RESTORED_STATE: encode_counter(created_ns)})
     # The time since the recovery point counts as downtime, which retention ignores.
     states.put(time_state(now_ns))
 

@@ -22,10 +22,10 @@ from sprawl.cloud.upload.coordinator_client import HeldPermit
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD_OBJECT_TIMEOUT_S
 from sprawl.log.catalogue.segments import Record, slot_records
-from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.index.windows import Window
 from sprawl.log.recovery.scan import corrupt_ranges
-from sprawl.log.store.log_store import Corruption, LogBytes
+from sprawl.log.store.payloads import Corruption, LogBytes
 from sprawl.worker.frames import Body
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -120,7 +120,7 @@ class SegmentBuilder:
             return await self._request_build(epoch, window, ids, (), permit)
         except LogDamaged:
             corrupt = await asyncio.to_thread(
-                corrupt_ranges, self._store, window.first_lsn, window.end_lsn
+                corrupt_ranges, self._store.payloads, window.first_lsn, window.end_lsn
             )
             if not corrupt:
                 raise
@@ -235,7 +235,7 @@ class SegmentBuilder:
             names += self._engine.topics_for_segment(page)
             states += self._engine.topic_states(page)
         # With a permit, the coordinator uploads the subscription states.
-        subscriptions = load_subscriptions(self._store) if permit is None else {}
+        subscriptions = load_subscriptions(self._store.state) if permit is None else {}
         sections = {
             "topics_bytes": msgspec.json.encode(names),
             "states_bytes": pack_states(states),
@@ -250,7 +250,7 @@ class SegmentBuilder:
     def _read_window(self, window: LocalWindow, patches: _Patches) -> Iterator[Body]:
         at = window.first_lsn
         for start, end, replacement in (*patches, (window.end_lsn, window.end_lsn, b"")):
-            for part in self._store.iter_log(at, start):
+            for part in self._store.payloads.iter_range(at, start):
                 if isinstance(part, Corruption):
                     raise LogDamaged(
                         f"log positions {part.lsn} to {part.end_lsn}: {part.why}",

@@ -20,7 +20,7 @@ from sprawl.log.repair.messages import Outcome
 
 if TYPE_CHECKING:
     # A proxy node never imports the disk tier.
-    from sprawl.log.repair_storage import DiskRepairs
+    from sprawl.log.repair.service import DiskRepairs
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # The pause after a stalled repair, each attempt at which costs the peers a scan of their log tails.

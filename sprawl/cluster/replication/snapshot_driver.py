@@ -25,7 +25,7 @@ from sprawl.log.snapshot.messages import Page, Request, decode
 from sprawl.model import Slots
 
 if TYPE_CHECKING:
-    from sprawl.log.repair_storage import DiskRepairs
+    from sprawl.log.repair.service import DiskRepairs
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

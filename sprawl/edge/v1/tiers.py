@@ -4,10 +4,11 @@ from starlette.responses import Response
 
 from sprawl._native import topic_id_text
 from sprawl.broker.storage.usage import TierReport, store_report
+from sprawl.cloud.stats import NON_ATOMIC_FENCING, CloudStats
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.errors import NotAvailable
-from sprawl.log.stats import NON_ATOMIC_FENCING, CloudStats, DiskStats
+from sprawl.log.stats import DiskStats
 from sprawl.metrics.registry import gauge
 
 

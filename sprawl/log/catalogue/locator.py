@@ -1,22 +1,10 @@
 """Map a partition to its slot and to the offset ranges that it has in the cloud tier."""
 
-from collections.abc import Sequence
 from itertools import islice
-from typing import Protocol
 
-from sprawl._native import slot_of
+from sprawl._native import Engine, slot_of
 from sprawl.limits import RETIRE_RANGES_MAX
-from sprawl.log.catalogue.segments import Catalogue, ColdRange
-from sprawl.log.index.retention_queries import ColdSpan
-
-
-class Engine(Protocol):
-    """The engine operation that resolves topic ids."""
-
-    def topics_for_segment(
-        self, ids: Sequence[int]
-    ) -> Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]]:
-        """Return the id, name and TTL history of each topic. A purged topic has no name."""
+from sprawl.log.catalogue.segments import Catalogue, ColdRange, ColdSpan
 
 
 class PartitionLocator:

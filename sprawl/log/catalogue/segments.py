@@ -31,18 +31,10 @@ from sprawl.errors import LogDamaged, StartError
 from sprawl.limits import CATALOGUE_BYTES, MANIFEST_PART_BYTES
 from sprawl.log.catalogue.owner_record import OWNER_KEY, OwnerRecord, decode_owner
 from sprawl.log.catalogue.revision_keys import original_key
-from sprawl.log.index.retention_queries import ColdSpan
 from sprawl.log.index.windows import Window, newest_sequences
-from sprawl.log.store.log_store import (
-    FOLDER_NAME,
-    FORMAT_STATE,
-    REPLICA_STATE,
-    LogStore,
-    counter,
-    counter_of,
-    first_states,
-    require_format,
-)
+from sprawl.log.store.environment import FOLDER_NAME
+from sprawl.log.store.log_store import FORMAT_STATE, REPLICA_STATE, LogStore, require_format
+from sprawl.log.store.state_store import decode_counter, encode_counter, first_states
 
 COLD_STATE: Final = b"cold:"
 COVER_STATE: Final = b"cover:"
@@ -72,6 +64,10 @@ Cover = tuple[int, int, int, int]
 
 _Slot = tuple[tuple[SegmentManifest, bytes], ...]
 """The manifests of a slot, each parsed and encoded."""
+
+ColdSpan = tuple[int, int, int, int, int, int, int, int, int, int]
+"""Cloud records that expire together, as returned by ``SegmentManifest.spans``."""
+
 
 Record = tuple[bytes, bytes]
 """Key and value of a record of ``$sys.manifest``."""
@@ -113,14 +109,14 @@ def slot_records(
                 for number, piece in enumerate(pieces)
             ]
     for slot, of_slot in records.items():
-        of_slot.append((_SLOT.pack(slot), counter(last[slot])))
+        of_slot.append((_SLOT.pack(slot), encode_counter(last[slot])))
     return list(records.items())
 
 
 def manifest_records(value: bytes) -> list[Record]:
     """Extract the ``$sys.manifest`` records from one value of a sealed log window's index.
 
-    ``value`` is from the snapshot section, which holds the records of the internal topics.
+    ``value`` is from the state section, which holds the records of the internal topics.
     """
     return [
         (key, state)
@@ -133,7 +129,7 @@ def manifest_records(value: bytes) -> list[Record]:
 def removed_pieces(value: bytes) -> list[bytes]:
     """Return the state keys of the segment manifests that have tombstones in ``value``.
 
-    ``value`` is from a log window index's snapshot section, which holds internal topic records.
+    ``value`` is from a log window index's state section, which holds internal topic records.
     """
     return [
         COLD_STATE + key
@@ -206,7 +202,7 @@ class Catalogue:
 
     def owner(self) -> OwnerRecord:
         """Return the stored record of this log's bucket ownership, or a blank one."""
-        return decode_owner(self._store.state_get(OWNER_KEY))
+        return decode_owner(self._store.state.get(OWNER_KEY))
 
     def load(self) -> Iterator[tuple[int, bytes]]:
         """Yield the stored manifests in slot order, adding their segments to the statistics.
@@ -214,7 +210,7 @@ class Catalogue:
         Each item is the end position of the uploaded log window and an encoded single-slot part of
         a manifest. Call once at startup.
         """
-        for name, value in self._store.state_iter(COLD_STATE):
+        for name, value in self._store.state.items(COLD_STATE):
             end_lsn, piece = _stored(name, value)
             self._count_segment(SegmentManifest(piece))
             yield end_lsn, piece
@@ -279,7 +275,7 @@ class Catalogue:
         """
         prefix, left = COLD_STATE + _SLOT.pack(slot), dict(ends)
         moved: dict[tuple[int, int], tuple[int, int]] = {}
-        with self._store.state_view() as states:
+        with self._store.state.view() as states:
             found = states.seek_ge(prefix + (after + 1).to_bytes(8, "big"), prefix)
             while found is not None and left:
                 name, value = found
@@ -299,7 +295,7 @@ class Catalogue:
 
     def removed(self, names: Iterable[bytes]) -> dict[bytes, SegmentManifest]:
         """Return the manifests that are still stored under the given state keys."""
-        found = ((name, self._store.state_get(name)) for name in names)
+        found = ((name, self._store.state.get(name)) for name in names)
         return {
             name: SegmentManifest(_stored(name, value)[1])
             for name, value in found
@@ -365,7 +361,7 @@ class Catalogue:
     def pieces(self, slot: int | None = None) -> Iterator[tuple[bytes, SegmentManifest]]:
         """Yield (state key, manifest) for the stored manifest pieces of one slot, or of all."""
         prefix = COLD_STATE if slot is None else COLD_STATE + _SLOT.pack(slot)
-        for name, value in self._store.state_iter(prefix):
+        for name, value in self._store.state.items(prefix):
             yield name, SegmentManifest(_stored(name, value)[1])
 
     def stored_pieces(self, slot: int, sequence: int, part: int) -> list[tuple[int, bytes]]:
@@ -374,36 +370,36 @@ class Catalogue:
 
     def is_covered(self, window: Window) -> bool:
         """Return True if a sealed log window has entries and all of them have been uploaded."""
-        newest = newest_sequences(self._store, window)
+        newest = newest_sequences(self._store.index, window)
         return bool(newest) and all(self.cover(slot) >= at for slot, at in newest.items())
 
     def cover(self, slot: int) -> int:
         """Return the sequence up to which a slot has been uploaded, or -1."""
         name = COVER_STATE + _SLOT.pack(slot)
-        value = self._store.state_get(name)
-        return -1 if value is None else counter_of(name, value)
+        value = self._store.state.get(name)
+        return -1 if value is None else decode_counter(name, value)
 
     def covers(self) -> list[Place]:
         """Return (slot, last uploaded sequence) for every slot with uploads, in slot order."""
         return [
-            (_SLOT.unpack_from(name, len(COVER_STATE))[0], counter_of(name, value))
-            for name, value in self._store.state_iter(COVER_STATE)
+            (_SLOT.unpack_from(name, len(COVER_STATE))[0], decode_counter(name, value))
+            for name, value in self._store.state.items(COVER_STATE)
         ]
 
     def open_build(self) -> str:
         """Return the space-separated names of the builds that some slots have yet to commit."""
-        return (self._store.state_get(BUILD_KEY) or b"").decode()
+        return (self._store.state.get(BUILD_KEY) or b"").decode()
 
     def cluster_id(self) -> str:
         """Return the hex cluster id under which replicas store their objects, or "" if unset."""
-        return _id_of(CLUSTER_STATE, self._store.state_get(CLUSTER_STATE))
+        return _id_of(CLUSTER_STATE, self._store.state.get(CLUSTER_STATE))
 
     def history(self) -> str:
         """Return the history id in hex, or "" if it is not yet assigned.
 
         This random id distinguishes this log's cloud objects from those of any other log.
         """
-        return _id_of(HISTORY_STATE, self._store.state_get(HISTORY_STATE))
+        return _id_of(HISTORY_STATE, self._store.state.get(HISTORY_STATE))
 
     def bucket_binding(self) -> str:
         """Return the bucket identity agreed by replicas that enabled the cloud tier later.
@@ -411,7 +407,7 @@ class Catalogue:
         The result is 64 hex digits: the cluster id (the object prefix), then the history id (which
         identifies the owning log). It is "" if there is no such agreement.
         """
-        return (self._store.state_get(BINDING_STATE) or b"").hex()
+        return (self._store.state.get(BINDING_STATE) or b"").hex()
 
     def pending_takeover(self) -> tuple[str, Held]:
         """Describe the log whose cloud segments this one has yet to take over.
@@ -419,7 +415,7 @@ class Catalogue:
         Return its hex history id and the last (epoch, sequence) of each slot when this log split
         from it. Both are empty if no takeover is pending.
         """
-        value = self._store.state_get(TAKEOVER_STATE) or b""
+        value = self._store.state.get(TAKEOVER_STATE) or b""
         held = _HELD.iter_unpack(value[_ID_BYTES:])
         return value[:_ID_BYTES].hex(), {slot: (epoch, last) for slot, epoch, last in held}
 
@@ -446,7 +442,7 @@ class Catalogue:
     def _load_parts(self, prefix: bytes) -> list[tuple[int, bytes]]:
         """Read pieces in one transaction, because compaction replaces several at once."""
         pieces, start = [], prefix
-        with self._store.state_view() as states:
+        with self._store.state.view() as states:
             while found := states.seek_ge(start, prefix):
                 pieces.append(_stored(found[0], bytes(found[1])))
                 start = found[0] + b"\0"
@@ -575,7 +571,7 @@ def unapplied_states(
         if len(key) == MANIFEST_PART_KEY.size:
             slot, sequence, _, _ = MANIFEST_PART_KEY.unpack(key)
         else:
-            slot, sequence = _SLOT.unpack(key)[0], counter_of(b"cover", value)
+            slot, sequence = _SLOT.unpack(key)[0], decode_counter(b"cover", value)
         if catalogue.cover(slot) < sequence:
             missing.append(((slot, sequence), (key, value)))
         elif len(key) == MANIFEST_PART_KEY.size and _is_revision(value):

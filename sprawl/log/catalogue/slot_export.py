@@ -18,7 +18,7 @@ from sprawl.log.catalogue.segments import (
     slot_records,
     states_of_records,
 )
-from sprawl.log.index.checkpoint import cut_sequence
+from sprawl.log.checkpoint.records import cut_sequence
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
@@ -27,9 +27,9 @@ _WINDOW_END_BYTES: Final = 8
 
 def export_cloud_index(store: LogStore, catalogue: Catalogue, slot: int) -> Iterator[Record]:
     """Yield the pieces of a slot that recovery counts in the cloud tier, then their watermark."""
-    cut_lsn, cut = store.cut_lsn(), cut_sequence(store, slot)
+    cut_lsn, cut = store.start_lsn(), cut_sequence(store.state, slot)
     cover, exported = catalogue.cover(slot), cut
-    for name, value in store.state_iter(COLD_STATE + slot.to_bytes(2, "big")):
+    for name, value in store.state.items(COLD_STATE + slot.to_bytes(2, "big")):
         piece = value[_WINDOW_END_BYTES:]
         ((_, _, first, last),) = SegmentManifest(piece).covers
         if first <= cut or int.from_bytes(value[:_WINDOW_END_BYTES], "little") <= cut_lsn:
@@ -40,7 +40,7 @@ def export_cloud_index(store: LogStore, catalogue: Catalogue, slot: int) -> Iter
         yield from slot_records([(slot, 0, 0, cover)], [])[0][1]
     if slot == COORDINATOR_SLOT:
         for key in (BUILD_KEY, OWNER_KEY):
-            if (stored := store.state_get(key)) is not None:
+            if (stored := store.state.get(key)) is not None:
                 yield key, stored
 
 

@@ -1,4 +1,6 @@
-"""Apply retention and the disk limit, and reclaim space.
+"""Remove old data and free its space.
 
-Start with ``maintenance``.
+Start with ``maintenance``, which runs the jobs in order. ``retention`` raises log start offsets,
+``deletion`` deletes the oldest window, and ``cleaning`` shrinks a window that is mostly obsolete.
+``disk_limit`` measures usage and rejects publishes. ``reclaim`` frees the space of dropped slots.
 """

@@ -1,98 +1,179 @@
-"""Reclaim space by rewriting mostly obsolete windows in place.
+"""Free space by rewriting reclaimable windows, which are mostly obsolete, in place.
 
 Batches are kept or removed whole. Kept batches retain their bytes and positions, and are verified
 before anything is removed. Removed ranges get explicit markers, so an unmarked hole still means
-corruption. This module only plans the writes, and runs on pool threads.
+corruption.
 """
 
-import struct
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final, Protocol
+import contextlib
+import logging
+import sys
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final
 
 from msgspec import Struct
 
-from sprawl._native import Lifespans, cut_log
-from sprawl.errors import LogDamaged
+from sprawl._native import Engine
+from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import (
+    CLEAN_VALUES_MAX,
     CLEANED_BYTES_MIN,
-    CLEANED_FRAGMENTS_COUNT,
     CLEANED_RUN_BYTES,
     CLEANED_SHARE,
     CLEANED_URGENT_PERCENT,
-    LOG_READ_BYTES_MAX,
+    DISK_CLEAN_PERCENT,
+    DISK_REJECT_PERCENT,
     LOG_STRETCH_BYTES,
 )
-from sprawl.log.index.checkpoint import cleaned_state, end_states, slot_states
-from sprawl.log.index.verification import build_live_index, prune_state_key
-from sprawl.log.index.windows import IndexCorrupted, Window, Windows, window_of
-from sprawl.log.store.log_store import (
-    Absent,
-    Cleaned,
-    Cleaning,
-    Item,
-    LogStore,
-    Piece,
-    Rewrite,
-    cleaned_item,
-    fragment_item,
-)
+from sprawl.log.checkpoint.records import cleaned_state, internal_offset_states, slot_states
+from sprawl.log.cleanup.disk_limit import DiskLimit
+from sprawl.log.index.builder import build_live_index, prune_state_key, stale_index_keys
+from sprawl.log.index.windows import IndexCorrupted, Window, Windows, blaming_index, window_of
+from sprawl.log.open_log import OpenLog
+from sprawl.log.pruning import Pruning
+from sprawl.log.store.index_store import IndexStore, Section, section_key
+from sprawl.log.store.log_store import Cleaning, LogStore
+from sprawl.log.store.payloads import LogBytes, Range
+from sprawl.model import ALL_SLOTS
 
-_SECTION: Final = struct.Struct(">QB")
-_PARTITION_ORDER: Final = 1
-_EXPIRIES: Final = 5
-
-Run = tuple[int, int]
-"""A log range ``[start, end)`` of adjacent whole batches."""
+_log: Final = logging.getLogger("sprawl.log")
 
 
-class Engine(Protocol):
-    """The engine operations that decide which batches are still live."""
-
-    def kept_ranges(self, value: bytes) -> tuple[Sequence[tuple[int, int]], int]:
-        """Return the batches that cleaning must keep, and the size of all batches in ``value``.
-
-        ``value`` is a part of a log window's partition index. Each returned batch is a (position
-        within the window, length) pair.
-        """
-
-    def live_bytes(self, value: bytes, lifespans: Lifespans, start: int) -> tuple[int, int | None]:
-        """Sum the sizes of the readable batches in ``value``, a part of a log window's index.
-
-        ``lifespans`` holds the window's TTLs. One call examines a bounded number of batches from
-        number ``start``. Return their sum and the next ``start``, which is None at the end.
-        """
-
-    def skip_expired_batches(self, value: bytes, lifespans: Lifespans, start: int) -> int | None:
-        """Advance log start offsets past the leading expired batches in an index value.
-
-        ``lifespans`` holds the batches' TTLs. One call examines a bounded number of batches from
-        number ``start``. Return the next ``start``, or None at the end.
-        """
-
-
-class Sparse(Struct, frozen=True):
-    """A sealed log window that is mostly obsolete, and the byte ranges to keep in it."""
+class Reclaimable(Struct, frozen=True):
+    """A window that is worth cleaning, and the ranges of whole batches to keep in it."""
 
     window: Window
-    kept: Sequence[Run]
+    kept: Sequence[Range]
     replaced: Mapping[int, bytes] = {}
     """Entries outside ``kept`` that key compaction has shortened or emptied, by position."""
 
 
-class SparseWindows:
-    """Incrementally finds sealed log windows with enough obsolete data to be worth rewriting."""
+class WindowCleaner:
+    """Cleans the windows of one log. ``LogMaintenance`` serializes the calls."""
 
-    def __init__(self, store: LogStore, windows: Windows, engine: Engine) -> None:
+    def __init__(self, log: OpenLog, limit: DiskLimit, pruning: Pruning) -> None:
+        self.cleaned_windows = 0
+        self._log: Final = log
+        self._windows: Final = log.windows
+        self._limit: Final = limit
+        self._pruning: Final = pruning
+        self._scan: Final = _ReclaimableScan(log.store.index, log.windows, log.engine)
+        # The end of the sealed log at the last full scan.
+        self._scanned_lsn: int | None = None
+
+    def is_full_scan_due(self) -> bool:
+        """Return True if the log has grown enough to justify another scan of all windows."""
+        reserve = self._limit.bytes_max * (100 - DISK_REJECT_PERCENT) // 100
+        return self._scanned_lsn is None or self._sealed_lsn() - self._scanned_lsn >= reserve
+
+    async def clean(self, *, full_scan: bool) -> None:
+        """Clean the reclaimable windows among all windows, or among the next few.
+
+        Nothing is cleaned with a cloud tier, which will upload the windows soon. Raises
+        IndexCorrupted.
+        """
+        log, limit = self._log, self._limit
+        if log.has_cloud:
+            return
+        self._scan.is_urgent = 100 * limit.used_bytes >= DISK_CLEAN_PERCENT * limit.bytes_max
+        end_lsn = self._sealed_lsn()
+        if full_scan:
+            self._scan.restart()
+            self._scanned_lsn = end_lsn
+        find = partial(self._scan.find, sys.maxsize if full_scan else CLEAN_VALUES_MAX)
+        while (found := await log.pool.run(find)) is not None:
+            window = found.window
+            if window.first_lsn >= end_lsn:
+                # Following new windows could keep this round from ever finishing.
+                self._scan.restart()
+                return
+            try:
+                async with self.refilled(window):
+                    # Batches that have since fallen below the log start offset were not refilled.
+                    found = await log.pool.run(partial(self._scan.refresh, found))
+                    # Those offsets must survive a crash.
+                    await log.checkpointer.save_start_offsets()
+                    if not await self._clean_unless_changed(found):
+                        return
+            except IndexCorrupted:
+                raise
+            except (Unavailable, LogDamaged) as error:
+                _log.debug("cleaning of window %d postponed: %s", window.first_lsn, error.detail)
+
+    @contextlib.asynccontextmanager
+    async def refilled(self, window: Window) -> AsyncIterator[None]:
+        """Keep all live batches in ``window``, because its new index is built from its bytes."""
+        async with self._windows.entries_lock:
+            await self._pruning.refill(window, ALL_SLOTS)
+            yield
+
+    async def rewrite(self, reclaimable: Reclaimable) -> bool:
+        """Clean a window inside ``LogMaintenance.exclusive``, for key compaction.
+
+        Return False to retry later. Raises LogDamaged.
+        """
+        log, window = self._log, reclaimable.window
+        await log.checkpointer.save_start_offsets()
+        async with self._windows.rewriting:
+            if self._limit.are_windows_frozen() or window not in self._windows.all:
+                return False
+            planned = await log.pool.run(partial(plan_cleaning, log.store, reclaimable))
+            return await self._apply(window, *planned)
+
+    async def _clean_unless_changed(self, reclaimable: Reclaimable) -> bool:
+        """Remove a window's obsolete batches, unless it has changed since it was scanned.
+
+        Return False if a snapshot transfer, a backup or a full disk prevents cleaning for now.
+        """
+        log, window = self._log, reclaimable.window
+        async with self._windows.rewriting:
+            if self._limit.are_windows_frozen():
+                return False
+            if window not in self._windows.all:
+                return True
+            try:
+                planned = await log.pool.run(partial(plan_cleaning, log.store, reclaimable))
+            except LogDamaged as error:
+                # Leave a corrupt window alone: parts may be readable, and reads report the rest.
+                _log.warning("cannot clean window %d: %s", window.first_lsn, error.detail)
+                self._scan.exclude(window)
+                return True
+            return await self._apply(window, *planned)
+
+    async def _apply(self, window: Window, cleaning: Cleaning, cleaned: Window) -> bool:
+        """Write a planned cleaning. Return False if the disk is too full for that."""
+        dedup = await self._log.checkpointer.dedup_checkpoint(window)
+        if not await self._log.committer.clean_window(replace(cleaning, dedup_checkpoint=dedup)):
+            # If the disk stays full, the next commit reports it.
+            _log.debug("window not cleaned: no space", extra={"lsn": window.first_lsn})
+            # Some bytes may have changed, so invalidate scans in progress.
+            self._windows.replace(window, replace(window))
+            return False
+        self._windows.replace(window, cleaned)
+        self._pruning.forget_window(cleaned)
+        self.cleaned_windows += 1
+        _log.debug("window cleaned", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
+        return True
+
+    def _sealed_lsn(self) -> int:
+        return self._windows.all[-1].end_lsn if self._windows.all else 0
+
+
+class _ReclaimableScan:
+    """Incrementally finds the windows that are worth cleaning. Runs on pool threads."""
+
+    def __init__(self, index: IndexStore, windows: Windows, engine: Engine) -> None:
         self.is_urgent = False
         """Whether space is so low that a window is worth rewriting although most of it is live."""
-        self._store = store
-        self._windows = windows
-        self._engine = engine
+        self._index: Final = index
+        self._windows: Final = windows
+        self._engine: Final = engine
         self._next_lsn = 0
-        self._excluded: set[int] = set()
+        self._excluded: Final[set[int]] = set()
 
-    def begin(self) -> None:
+    def restart(self) -> None:
         """Restart the scan at the oldest window."""
         self._next_lsn = 0
 
@@ -100,8 +181,8 @@ class SparseWindows:
         """Exclude a window from cleaning until the node restarts."""
         self._excluded.add(window.first_lsn)
 
-    def find(self, values_max: int) -> Sparse | None:
-        """Return the next mostly obsolete log window, with the byte ranges to keep.
+    def find(self, values_max: int) -> Reclaimable | None:
+        """Return the next reclaimable window.
 
         Return None at the end of a pass, or after about ``values_max`` index values. After
         IndexCorrupted, the corrupt window is skipped for the rest of the pass.
@@ -113,211 +194,115 @@ class SparseWindows:
             if scanned >= values_max:
                 return None
             self._next_lsn = window.end_lsn
-            try:
+            with blaming_index(window):
                 kept, count = self._ranges_to_keep(window)
                 if kept is None and self._skip_expired(window):
                     kept, _ = self._ranges_to_keep(window)
                 if kept is not None:
                     # Batches that are missing from a corrupt index would look obsolete.
                     self._windows.verify_window_index(window)
-            except LogDamaged as error:
-                raise IndexCorrupted(window, error.detail) from error
+                    return Reclaimable(window, kept)
             scanned += count
-            if kept is not None:
-                return Sparse(window, kept)
         self._next_lsn = 0
         return None
 
-    def refresh(self, sparse: Sparse) -> Sparse:
-        """Recompute the byte ranges to keep, since log start offsets may have advanced.
+    def refresh(self, found: Reclaimable) -> Reclaimable:
+        """Recompute the ranges to keep, since log start offsets may have advanced.
 
         Raises LogDamaged if the window's index is corrupt.
         """
-        kept, _ = self._ranges_to_keep(sparse.window)
-        self._windows.verify_window_index(sparse.window)
-        return sparse if kept is None else Sparse(sparse.window, kept)
+        kept, _ = self._ranges_to_keep(found.window)
+        self._windows.verify_window_index(found.window)
+        return found if kept is None else Reclaimable(found.window, kept)
 
     def _skip_expired(self, window: Window) -> bool:
         """If most of a window has expired, advance log start offsets and return True.
 
         This is deferred until it frees space, because readers see skipped offsets as a gap.
         """
-        section = _SECTION.pack(window.first_lsn, _EXPIRIES)
-        if self._store.index_seek_ge(section, section) is None:
+        section = section_key(window.first_lsn, Section.EXPIRIES)
+        if self._index.seek_ge(section, section) is None:
             return False
-        lifespans = self._windows.lifespans(window)
-        values = [
-            value
-            for _, value in self._store.index_iter(
-                _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
-            )
-        ]
-        live = 0
+        ttls, values = self._windows.lifespans(window), list(self._windows.partition_values(window))
+        live_bytes = 0
         for value in values:
             start: int | None = 0
             while start is not None:
-                size, start = self._engine.live_bytes(value, lifespans, start)
-                live += size
-                if live * CLEANED_SHARE > window.end_lsn - window.first_lsn:
+                size, start = self._engine.live_bytes(value, ttls, start)
+                live_bytes += size
+                if live_bytes * CLEANED_SHARE > window.end_lsn - window.first_lsn:
                     return False
         self._windows.verify_window_index(window)
         for value in values:
             start = 0
             while start is not None:
-                start = self._engine.skip_expired_batches(value, lifespans, start)
+                start = self._engine.skip_expired_batches(value, ttls, start)
         return True
 
-    def _ranges_to_keep(self, window: Window) -> tuple[list[Run] | None, int]:
-        """Return a log window's live byte ranges and the number of index values read.
+    def _ranges_to_keep(self, window: Window) -> tuple[list[Range] | None, int]:
+        """Return a window's live ranges and the number of index values read.
 
         The ranges are None if rewriting the window would free too little space.
         """
         span = window.end_lsn - window.first_lsn
         live_max = CLEANED_URGENT_PERCENT / 100 if self.is_urgent else 1 / CLEANED_SHARE
-        found: list[Run] = []
-        kept = held = count = 0
-        for _, value in self._store.index_iter(_SECTION.pack(window.first_lsn, _PARTITION_ORDER)):
+        found: list[Range] = []
+        live_bytes = stored_bytes = count = 0
+        for value in self._windows.partition_values(window):
             ranges, size = self._engine.kept_ranges(value)
             found += [
                 (window.first_lsn + lsn, window.first_lsn + lsn + length) for lsn, length in ranges
             ]
-            kept += sum(length for _, length in ranges)
-            held += size
+            live_bytes += sum(length for _, length in ranges)
+            stored_bytes += size
             count += 1
-            if kept > live_max * span:
+            if live_bytes > live_max * span:
                 return None, count
         runs = merge_adjacent(found)
-        is_sparse = kept + CLEANED_RUN_BYTES * len(runs) <= live_max * held
-        return runs if is_sparse and held - kept >= CLEANED_BYTES_MIN else None, count
+        is_reclaimable = (
+            live_bytes + CLEANED_RUN_BYTES * len(runs) <= live_max * stored_bytes
+            and stored_bytes - live_bytes >= CLEANED_BYTES_MIN
+        )
+        return runs if is_reclaimable else None, count
 
 
-def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
-    """Return the writes that remove a log window's obsolete batches, and the resulting window.
+def plan_cleaning(store: LogStore, reclaimable: Reclaimable) -> tuple[Cleaning, Window]:
+    """Return the writes that remove a window's obsolete batches, and the resulting window.
 
-    Raises LogDamaged if a batch that must be kept is corrupt.
+    Blocks. Raises LogDamaged if a batch that must be kept is corrupt.
     """
-    window = sparse.window
-    groups = list(_groups(store.pieces(window.first_lsn, window.end_lsn)))
-    runs = list(_split(sparse.kept, [group[0].lsn for group in groups]))
-    kept = list(zip(runs, _read(store, runs), strict=True))
-    if sparse.replaced:
-        kept += [((lsn, lsn + len(data)), data) for lsn, data in sparse.replaced.items() if data]
-        kept.sort(key=_begin)
-        groups = [group for group in groups if _shrinks(store, window, group, kept)]
+    window = reclaimable.window
+    remaining, rewrites = store.payloads.plan_cleaning(
+        (window.first_lsn, window.end_lsn), reclaimable.kept, reclaimable.replaced
+    )
     parts: list[bytes] = []
-    skip: list[Run] = []
+    removed: list[Range] = []
     at = window.first_lsn
-    for (start, end), data in (*kept, ((window.end_lsn, window.end_lsn), b"")):
-        if at < start:
-            parts.append(bytes(start - at))
-            skip.append((at, start))
-        parts.append(data)
-        at = end
-    header, index = build_live_index(store, window.first_lsn, parts, skip)
-    keys = {bytes(key) for key, _ in index}
-    existing = store.index_iter(window.first_lsn.to_bytes(8, "big"))
-    cleaned_bytes = sum(end - start for start, end in skip)
+    for part in (*remaining, LogBytes(window.end_lsn, b"")):
+        if at < part.lsn:
+            parts.append(bytes(part.lsn - at))
+            removed.append((at, part.lsn))
+        parts.append(part.data)
+        at = part.lsn + len(part.data)
+    header, index = build_live_index(store.state, window.first_lsn, parts, removed)
+    cleaned_bytes = sum(end - start for start, end in removed)
     cleaning = Cleaning(
-        states=slot_states(store, window) | end_states(store, window),
-        rewrites=[_rewrite(store, window, group, kept) for group in groups],
+        checkpoint=slot_states(store, window) | internal_offset_states(store, window),
+        rewrites=rewrites,
         index=index,
-        stale=[key for key, _ in existing if key not in keys],
-        done=cleaned_state(window.first_lsn, cleaned_bytes),
-        void=[prune_state_key(window.first_lsn)],
+        stale_keys=stale_index_keys(store.index, window.first_lsn, index),
+        final_states=cleaned_state(window.first_lsn, cleaned_bytes),
+        final_deletes=[prune_state_key(window.first_lsn)],
     )
     return cleaning, window_of(header, cleaned_bytes)
 
 
-def merge_adjacent(ranges: Iterable[Run]) -> list[Run]:
+def merge_adjacent(ranges: Iterable[Range]) -> list[Range]:
     """Sort ranges and merge adjacent ones, up to ``LOG_STRETCH_BYTES`` each."""
-    out: list[Run] = []
+    merged: list[Range] = []
     for start, end in sorted(ranges):
-        if out and out[-1][1] == start and end - out[-1][0] <= LOG_STRETCH_BYTES:
-            out[-1] = out[-1][0], end
+        if merged and merged[-1][1] == start and end - merged[-1][0] <= LOG_STRETCH_BYTES:
+            merged[-1] = merged[-1][0], end
         else:
-            out.append((start, end))
-    return out
-
-
-def _groups(pieces: Sequence[Piece]) -> Iterator[Sequence[Piece]]:
-    """Group fragments into transactions. Every group but the first starts at an entry boundary."""
-    begin = 0
-    for at, piece in enumerate(pieces):
-        if at - begin >= CLEANED_FRAGMENTS_COUNT and piece.first_lsn == piece.lsn:
-            yield pieces[begin:at]
-            begin = at
-    yield pieces[begin:]
-
-
-def _split(runs: Iterable[Run], cuts: Sequence[int]) -> Iterator[Run]:
-    """Split ``runs`` at the positions in ``cuts``, which are entry boundaries."""
-    for start, end in runs:
-        at = start
-        for cut in cuts[bisect_right(cuts, start) : bisect_left(cuts, end)]:
-            yield at, cut
-            at = cut
-        yield at, end
-
-
-def _rewrite(
-    store: LogStore, window: Window, group: Sequence[Piece], kept: Sequence[tuple[Run, bytes]]
-) -> Rewrite:
-    """Plan one transaction that replaces the stored log fragments in ``group``.
-
-    ``kept`` holds the window's live ranges with their bytes; the rest become cleaned markers. Bytes
-    that belong to adjacent windows are preserved.
-    """
-    first, end = group[0], group[-1].end_lsn
-    low, high = max(first.lsn, window.first_lsn), min(end, window.end_lsn)
-    items: list[Item] = []
-    if first.lsn < low:
-        begin = first.first_lsn if first.first_lsn is not None and first.first_lsn < low else None
-        items.append(fragment_item(first.lsn, store.read_log(first.lsn, low - first.lsn), begin))
-    at = low
-    begins = slice(*(bisect_left(kept, lsn, key=_begin) for lsn in (low, high)))
-    for (start, stop), data in kept[begins]:
-        if at < start:
-            items.append(cleaned_item(at, start))
-        items += cut_log(start, [data])
-        at = stop
-    if at < high:
-        items.append(cleaned_item(at, high))
-    if high < end:
-        items.append(fragment_item(high, store.read_log(high, end - high), high))
-    return Rewrite(first.lsn, end, items)
-
-
-def _shrinks(
-    store: LogStore, window: Window, group: Sequence[Piece], kept: Sequence[tuple[Run, bytes]]
-) -> bool:
-    """Return whether the fragments in ``group`` hold more of the window than its ``kept`` ranges."""
-    low, high = max(group[0].lsn, window.first_lsn), min(group[-1].end_lsn, window.end_lsn)
-    cleaned = sum(
-        part.end_lsn - part.lsn for part in store.iter_log(low, high) if isinstance(part, Cleaned)
-    )
-    inside = kept[bisect_left(kept, low, key=_begin) : bisect_left(kept, high, key=_begin)]
-    return sum(len(data) for _, data in inside) != high - low - cleaned
-
-
-def _begin(kept: tuple[Run, bytes]) -> int:
-    return kept[0][0]
-
-
-def _read(store: LogStore, runs: Iterable[Run]) -> Iterator[bytes]:
-    """Yield the bytes of each log range in ``runs``. Raise LogDamaged if any are absent."""
-    ranges: list[tuple[int, int]] = []
-    size = 0
-    for start, end in runs:
-        if size + end - start > LOG_READ_BYTES_MAX:
-            yield from _require_present(store.read_ranges(ranges))
-            ranges, size = [], 0
-        ranges.append((start, end - start))
-        size += end - start
-    yield from _require_present(store.read_ranges(ranges))
-
-
-def _require_present(found: Iterable[bytes | Absent]) -> Iterator[bytes]:
-    for part in found:
-        if not isinstance(part, bytes):
-            raise LogDamaged(f"log positions {part.lsn} to {part.end_lsn} cannot be read")
-        yield part
+            merged.append((start, end))
+    return merged

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -10,12 +10,11 @@ from typing import Final
 
 from sprawl._native import KeyIndex
 from sprawl.clock import SECOND_NS
-from sprawl.errors import SprawlError
+from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import COMPACTION_FULL_PASS_S, COMPACTION_INTERVAL_S, COMPACTION_KEYS_MAX
 from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizons
 from sprawl.log.compaction.plan import (
     CleanOffset,
-    Engine,
     Partition,
     PartitionId,
     PeerCleanOffsets,
@@ -24,11 +23,11 @@ from sprawl.log.compaction.plan import (
     Rewriter,
     require_page,
 )
-from sprawl.log.store.log_store import LogStore
-from sprawl.log.store.read_pool import Run
+from sprawl.log.open_log import OpenLog
 from sprawl.model import Slots
 
 _log: Final = logging.getLogger("sprawl.log")
+_FINAL_PASS_STATE: Final = b"compacted"
 _NO_OFFSET: Final = (1 << 64) - 1
 
 
@@ -58,26 +57,16 @@ class Compactor:
     The node sets ``peer_clean_offsets`` once it is in a cluster.
     """
 
-    def __init__(
-        self,
-        store: LogStore,
-        engine: Engine,
-        rewriter: Rewriter | None,
-        *,
-        read: ReadPage,
-        run: Run,
-        put_states: Callable[[Mapping[bytes, bytes], Sequence[bytes]], Awaitable[None]],
-        now_ns: Callable[[], int],
-    ) -> None:
+    def __init__(self, log: OpenLog, rewriter: Rewriter | None, read: ReadPage) -> None:
         self.rewriter = rewriter
         self.peer_clean_offsets: PeerCleanOffsets | None = None
-        self._has_cloud: Final = rewriter is None
-        self._store: Final = store
-        self._engine: Final = engine
+        self._has_cloud: Final = log.has_cloud
+        self._store: Final = log.store
+        self._engine: Final = log.engine
         self._read: Final = read
-        self._run: Final = run
-        self._put_states: Final = put_states
-        self._now_ns: Final = now_ns
+        self._run: Final = log.pool.run
+        self._put_states: Final = log.committer.put_states
+        self._now_ns: Final = log.now_ns
         self._lock: Final = asyncio.Lock()
         self._scanned: dict[PartitionId, _Scanned] = {}
         # The clean offsets that other replicas are waiting for this one to reach.
@@ -99,10 +88,10 @@ class Compactor:
                 offsets.append(0)
             elif self._has_cloud:
                 # The leader compacts the bucket, so only local windows can differ.
-                offsets.append(max(partition.low, partition.cold_end))
+                offsets.append(max(partition.start_offset, partition.cold_end))
             else:
                 last = self._scanned.get(partition.id)
-                offsets.append(max(partition.low, last.clean_offset if last else 0))
+                offsets.append(max(partition.start_offset, last.clean_offset if last else 0))
                 self._awaited[partition.id] = offset
         return offsets
 
@@ -137,11 +126,11 @@ class Compactor:
             known = {partition.id for partition in partitions}
             self._scanned = {key: last for key, last in self._scanned.items() if key in known}
             self._awaited = {key: offset for key, offset in self._awaited.items() if key in known}
-            stored = await self._run(partial(load_horizons, self._store))
+            stored = await self._run(partial(load_horizons, self._store.state))
             horizons = {key: horizon for key, horizon in stored.items() if key in known}
             full, grown = [], []
             for partition in await self.rewriter.prepare(partitions, is_requested=is_requested):
-                if partition.low >= partition.end:
+                if partition.start_offset >= partition.end:
                     continue
                 if is_requested or self._needs_full_pass(partition, horizons.get(partition.id)):
                     full.append(partition)
@@ -154,13 +143,30 @@ class Compactor:
             if horizons != stored:
                 await self._put_states(*horizon_changes(stored, horizons))
 
-    async def remove_superseded(self, rewriter: Rewriter) -> None:
-        """Run a full pass over the tier of ``rewriter`` that keeps each key's last tombstone."""
-        async with self._lock:
-            partitions = await rewriter.prepare(self.partitions(), is_requested=True)
-            due = [one for one in partitions if one.low < one.end]
-            await self._run_pass(rewriter, due, {}, is_full=True)
-            self._scanned.clear()
+    async def run_final_disk_pass(
+        self,
+        disk: Rewriter,
+        evict_memory: Callable[[], Awaitable[None]],
+        is_current: Callable[[], bool],
+    ) -> None:
+        """Compact a replica's disk once more, keeping tombstones, when its cluster enables the cloud.
+
+        Replicas compact independently. Without this pass, one leader could upload a value whose
+        tombstone its successor has already removed, and the key would return. Raises Unavailable
+        until the replica ``is_current``.
+        """
+        if await self._run(partial(self._store.state.get, _FINAL_PASS_STATE)):
+            return
+        if not is_current():
+            raise Unavailable("this replica must catch up before its first upload", retry_after_s=1)
+        if self.partitions():
+            await evict_memory()
+            async with self._lock:
+                partitions = await disk.prepare(self.partitions(), is_requested=True)
+                due = [one for one in partitions if one.start_offset < one.end]
+                await self._run_pass(disk, due, {}, is_full=True)
+                self._scanned.clear()
+        await self._put_states({_FINAL_PASS_STATE: b"1"})
 
     def _needs_full_pass(self, partition: Partition, horizon: Horizon | None) -> bool:
         last = self._scanned.get(partition.id)
@@ -182,7 +188,7 @@ class Compactor:
     async def _has_doubled(self, partition: Partition) -> bool:
         """Return whether the partition has as many new, old enough records as it had keys."""
         last = self._scanned[partition.id]
-        offset = max(partition.low, last.end + last.keys - 1, last.end)
+        offset = max(partition.start_offset, last.end + last.keys - 1, last.end)
         if offset >= partition.end:
             return False
         probe = KeyIndex(1, 0)
@@ -212,7 +218,9 @@ class Compactor:
                 index.add_partition(
                     one.id, one.cutoff_ns, _expired_offset(one, horizons.get(one.id))
                 )
-                results[one.id].end = await self._scan(index, one.id, one.low, results[one.id].end)
+                results[one.id].end = await self._scan(
+                    index, one.id, one.start_offset, results[one.id].end
+                )
             dirty = {}
             for one, summary in zip(partitions, await self._run(index.summaries), strict=True):
                 keys, has_obsolete, first_tombstone, first_shadowing = summary

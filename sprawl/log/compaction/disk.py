@@ -6,7 +6,6 @@ itself, so a compacted entry is never replicated, pruned or fetched from a peer.
 
 import asyncio
 import logging
-import struct
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
@@ -15,42 +14,29 @@ from sprawl._native import all_entries
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import COMPACTION_REPLICA_AGE_S, DISK_PAGE_BYTES, RETIRE_BATCHES_MAX
-from sprawl.log.cleanup.cleaning import Sparse, merge_adjacent
+from sprawl.log.cleanup.cleaning import Reclaimable, merge_adjacent
 from sprawl.log.cleanup.maintenance import LogMaintenance
-from sprawl.log.compaction.plan import Engine, Partition, Plan, Resized
-from sprawl.log.index.windows import Entry, Window, Windows
-from sprawl.log.recovery.replica_status import ReplicaStatus
-from sprawl.log.store.log_store import Cleaned, LogStore
-from sprawl.log.store.read_pool import Run
+from sprawl.log.compaction.plan import Partition, Plan, Resized
+from sprawl.log.index.windows import Entry, Window
+from sprawl.log.open_log import OpenLog
+from sprawl.log.store.payloads import Cleaned
 from sprawl.model import ALL_SLOTS, Slots
 
 _log: Final = logging.getLogger("sprawl.log")
-_SECTION: Final = struct.Struct(">QB")
-_PARTITION_ORDER: Final = 1
 
 
 class WindowRewriter:
     """Compacts the disk tier. The node sets ``unpruned_slots`` once it is in a cluster."""
 
-    def __init__(
-        self,
-        store: LogStore,
-        windows: Windows,
-        engine: Engine,
-        maintenance: LogMaintenance,
-        replica: ReplicaStatus,
-        *,
-        run: Run,
-        now_ns: Callable[[], int],
-    ) -> None:
+    def __init__(self, log: OpenLog, maintenance: LogMaintenance) -> None:
         self.unpruned_slots: Callable[[], Awaitable[Slots]] | None = None
-        self._store: Final = store
-        self._windows: Final = windows
-        self._engine: Final = engine
+        self._store: Final = log.store
+        self._windows: Final = log.windows
+        self._engine: Final = log.engine
         self._maintenance: Final = maintenance
-        self._replica: Final = replica
-        self._run: Final = run
-        self._now_ns: Final = now_ns
+        self._replica: Final = log.replica
+        self._run: Final = log.pool.run
+        self._now_ns: Final = log.now_ns
         self._end_lsn = 0
 
     async def prepare(
@@ -65,10 +51,12 @@ class WindowRewriter:
             old_lsn = next(
                 (w.first_lsn for w in self._windows.all if w.newest_ns > since_ns), self._end_lsn
             )
-            if self._maintenance.state == "ok":
+            if self._maintenance.limit.state == "ok":
                 shared_lsn = self._engine.shared_lsn() if is_requested else 0
                 self._end_lsn = min(self._end_lsn, max(old_lsn, shared_lsn))
-        allowed = [one for one in partitions if one.low < one.end and slots >> one.slots[0] & 1]
+        allowed = [
+            one for one in partitions if one.start_offset < one.end and slots >> one.slots[0] & 1
+        ]
         return await self._run(lambda: list(map(self._limit, allowed)))
 
     def _limit(self, partition: Partition) -> Partition:
@@ -95,10 +83,10 @@ class WindowRewriter:
         if not replaced:
             return
         async with self._maintenance.exclusive(window):
-            sparse = await self._run(partial(self._layout, window, replaced))
+            layout = await self._run(partial(self._layout, window, replaced))
             before = await self._run(partial(self._windows.lifespans, window))
             plan.require_current()
-            if not await self._maintenance.rewrite(sparse):
+            if not await self._maintenance.cleaner.rewrite(layout):
                 raise Unavailable(
                     "a window is being copied or changed, or the disk is full", retry_after_s=1
                 )
@@ -119,7 +107,7 @@ class WindowRewriter:
         if all(self._windows.first_in(window, *partition) is None for partition in plan.partitions):
             return replaced, resized
         total = saved = 0
-        for entries in self._sparse_topic_entries(window):
+        for entries in self._compacted_topic_entries(window):
             stored = self._read(entries)
             compacted = iter(plan.index.compact([data for data in stored if data]))
             for (topic_id, partition, base, records, lsn, length), old in zip(
@@ -134,11 +122,11 @@ class WindowRewriter:
                     resized.append((topic_id, partition, base, records, length, len(data)))
         return (replaced, resized) if plan.is_worthwhile(saved, total) else ({}, [])
 
-    def _sparse_topic_entries(self, window: Window) -> Iterator[list[Entry]]:
+    def _compacted_topic_entries(self, window: Window) -> Iterator[list[Entry]]:
         """Yield the live entries of all compacted topics in a window, about a page at a time."""
         entries: list[Entry] = []
         size = 0
-        for value in self._index_values(window):
+        for value in self._windows.partition_values(window):
             listed, live = all_entries(value), dict(self._engine.kept_ranges(value)[0])
             topics = set(filter(self._engine.is_sparse, {entry[0] for entry in listed}))
             for topic_id, partition, base, records, lsn, length in listed:
@@ -155,24 +143,20 @@ class WindowRewriter:
     def _read(self, entries: Sequence[Entry]) -> list[bytes]:
         """Read entries, with empty bytes for those already removed. Raises LogDamaged."""
         stored = []
-        for data in self._store.read_entries([entry[4:] for entry in entries]):
+        for data in self._store.payloads.read_entries([entry[4:] for entry in entries]):
             if not isinstance(data, bytes | Cleaned):
                 raise LogDamaged(f"log positions {data.lsn} to {data.end_lsn} cannot be read")
             stored.append(data if isinstance(data, bytes) else b"")
         return stored
 
-    def _layout(self, window: Window, replaced: dict[int, bytes]) -> Sparse:
+    def _layout(self, window: Window, replaced: dict[int, bytes]) -> Reclaimable:
         """Combine the ``replaced`` entries with the window's other live batches."""
         kept = merge_adjacent(
             (window.first_lsn + lsn, window.first_lsn + lsn + length)
-            for value in self._index_values(window)
+            for value in self._windows.partition_values(window)
             for lsn, length in self._engine.kept_ranges(value)[0]
             if window.first_lsn + lsn not in replaced
         )
         # Batches that are missing from a corrupt index would look obsolete.
         self._windows.verify_window_index(window)
-        return Sparse(window, kept, replaced)
-
-    def _index_values(self, window: Window) -> Iterator[bytes]:
-        section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
-        return (value for _, value in self._store.index_iter(section))
+        return Reclaimable(window, kept, replaced)

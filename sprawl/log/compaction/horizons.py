@@ -9,8 +9,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from sprawl.log.compaction.plan import PartitionId
-from sprawl.log.index.checkpoint import Changes
-from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import StateChanges, StateStore
 
 _PREFIX: Final = b"horizon:"
 _KEY: Final = struct.Struct(">QH")
@@ -24,17 +23,17 @@ class Horizon(NamedTuple):
     since_ns: int
 
 
-def load_horizons(store: LogStore) -> dict[PartitionId, Horizon]:
+def load_horizons(store: StateStore) -> dict[PartitionId, Horizon]:
     """Read all stored horizons. Blocks."""
     return {
         _KEY.unpack_from(name, len(_PREFIX)): Horizon(*_VALUE.unpack(value))
-        for name, value in store.state_iter(_PREFIX)
+        for name, value in store.items(_PREFIX)
     }
 
 
 def horizon_changes(
     old: Mapping[PartitionId, Horizon], new: Mapping[PartitionId, Horizon]
-) -> Changes:
+) -> StateChanges:
     """Return the state records to write and to delete, so that ``new`` replaces ``old``."""
     changed = {
         _PREFIX + _KEY.pack(*partition): _VALUE.pack(*horizon)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from sprawl._native import KeyIndex, Lifespans, Page
+from sprawl._native import KeyIndex, Page
 from sprawl.errors import Unavailable
 from sprawl.log.read.pages import Want
 
@@ -29,9 +29,9 @@ class Partition(NamedTuple):
     id: PartitionId
     slots: tuple[int, int]
     """The slots of the partition and of its topic's record."""
-    low: int
+    start_offset: int
     end: int
-    """The offsets ``[low, end)`` may be compacted. 0 suspends compaction."""
+    """The offsets ``[start_offset, end)`` may be compacted. 0 suspends compaction."""
     cold_end: int
     cutoff_ns: int
     """Later records are within the minimum compaction lag."""
@@ -39,32 +39,6 @@ class Partition(NamedTuple):
     """Tombstone retention that began by this time has ended."""
     max_lag_s: int | None = None
     """The longest time between two full passes, if the topic limits it."""
-
-
-class Engine(Protocol):
-    """The engine operations that compaction uses."""
-
-    def compacted_partitions(
-        self, now_ns: int
-    ) -> Sequence[tuple[PartitionId, tuple[int, int], int, int, int, int, int, int | None]]:
-        """Return the fields of every ``Partition``."""
-
-    def is_sparse(self, topic_id: int) -> bool:
-        """Return whether compaction may have removed records from a topic."""
-
-    def kept_ranges(self, value: bytes) -> tuple[Sequence[tuple[int, int]], int]:
-        """Return the (position, length) of an index value's live batches, and the size of all."""
-
-    def recount_stored(
-        self, resized: Sequence[Resized], before: Lifespans, after: Lifespans
-    ) -> None:
-        """Update the disk totals, given the TTL sections of a window's old and new index."""
-
-    def tail_lsn(self) -> int:
-        """Return the first log position that is still in memory."""
-
-    def shared_lsn(self) -> int:
-        """Return the position below which all followers have the entries of this node's slots."""
 
 
 @dataclass(frozen=True, slots=True)

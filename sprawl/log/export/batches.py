@@ -12,7 +12,8 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import MIB, SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
-from sprawl.log.store.log_store import Cleaned, LogStore, Pruned
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import Cleaned, Pruned
 
 _SECTION: Final = struct.Struct(">QB")
 _PARTITIONS: Final = 1
@@ -84,7 +85,9 @@ class BatchReader:
             page.examined_count += 1
         page.size_bytes = size
         page.next_lsn = window.first_lsn + indexed[at][0] if at < len(indexed) else window.end_lsn
-        found = self._store.read_entries([(window.first_lsn + one[0], one[1]) for one in live])
+        found = self._store.payloads.read_entries(
+            [(window.first_lsn + one[0], one[1]) for one in live]
+        )
         for one, entry in zip(live, found, strict=True):
             if isinstance(entry, bytes) and SlotSnapshots.is_intact(entry):
                 page.entries.append(entry)
@@ -99,7 +102,7 @@ class BatchReader:
     def _load_index(self, window: Window, slots: bytes) -> list[_Indexed]:
         # A missing index value would silently omit batches.
         self._windows.verify_window_index(window)
-        values = self._store.index_iter(_SECTION.pack(window.first_lsn, _PARTITIONS))
+        values = self._store.index.items(_SECTION.pack(window.first_lsn, _PARTITIONS))
         try:
             return sorted(entry for _, value in values for entry in entries_of_slots(value, slots))
         except LogDamaged as error:

@@ -7,11 +7,10 @@ from typing import Final, TypeVar
 
 from sprawl._native import SegmentManifest
 from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
-from sprawl.log.catalogue.segments import MANIFEST_PART_KEY, Catalogue
+from sprawl.log.catalogue.segments import MANIFEST_PART_KEY, Catalogue, Record
 from sprawl.log.catalogue.slot_export import export_cloud_index
-from sprawl.log.index.checkpoint import dedup_state_names, load_subscriptions
+from sprawl.log.checkpoint.records import dedup_state_names, load_subscriptions
 from sprawl.log.index.windows import Window
-from sprawl.log.snapshot.messages import Record
 from sprawl.log.store.log_store import LogStore
 
 T = TypeVar("T")
@@ -45,7 +44,9 @@ def subscription_items(
 ) -> Iterator[tuple[Position, int, tuple[int, Record]]]:
     """List the slots' subscription and group records."""
     for slot in slots:
-        for key, value in sorted(load_subscriptions(store, [b"/" + slot.to_bytes(2)]).items()):
+        for key, value in sorted(
+            load_subscriptions(store.state, [b"/" + slot.to_bytes(2)]).items()
+        ):
             yield (slot, key), len(key) + len(value), (slot, (key, value))
 
 
@@ -73,14 +74,14 @@ def dedup_items(
     # Checkpoints sort after index values, which become checkpoints when their window is deleted.
     saved = (
         ((lsn, name), len(value), value)
-        for lsn, name in dedup_state_names(store, since_ns)
-        if lsn in lsns and (value := store.state_get(name))
+        for lsn, name in dedup_state_names(store.state, since_ns)
+        if lsn in lsns and (value := store.state.get(name))
     )
     indexed = (
         ((window.first_lsn, key), len(value), value)
         for window in windows
         if window.first_lsn in lsns and window.newest_ns >= since_ns
         for section in _DEDUP_SECTIONS
-        for key, value in store.index_iter(_SECTION.pack(window.first_lsn, section))
+        for key, value in store.index.items(_SECTION.pack(window.first_lsn, section))
     )
     return iter(merge(saved, indexed))

@@ -1,4 +1,4 @@
-"""The indexes of sealed windows, and the state that is checkpointed with them.
+"""The indexes of sealed windows: lookups, rebuilding, floors and the registry of corruption.
 
 Start with ``windows``.
 """

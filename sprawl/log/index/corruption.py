@@ -2,18 +2,27 @@
 
 import threading
 from collections.abc import Callable, Container, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from sprawl.errors import LogDamaged
 from sprawl.limits import CORRUPT_RANGES_KNOWN_MAX, CORRUPT_RANGES_LISTED_MAX
 from sprawl.log.index.windows import Windows
-from sprawl.log.stats import CorruptRange
-
-Claim = tuple[int, int, int, int]
-"""Topic id, partition, base offset and record count from the header of a corrupt entry."""
+from sprawl.log.store.payloads import ClaimedBatch
 
 Offsets = tuple[int, int, int, int]
 """Topic id, partition, first offset and end offset."""
+
+
+@dataclass(frozen=True, slots=True)
+class CorruptRange:
+    """Offsets ``[first, end)`` of a partition that are unreadable, and the reason."""
+
+    topic_id: int
+    partition: int
+    first: int
+    end: int
+    why: str
 
 
 class CorruptionRegistry:
@@ -44,7 +53,7 @@ class CorruptionRegistry:
         with self._lock:
             return tuple(self._listed)
 
-    def note(self, found: CorruptRange) -> bool:
+    def record(self, found: CorruptRange) -> bool:
         """Record a corrupt offset range. Return False if it was already known."""
         with self._lock:
             if any(_covers(known, found) for known in self._listed):
@@ -96,7 +105,7 @@ class CorruptionRegistry:
         """Make ``record_unindexed`` ignore a log range whose loss is already accounted for."""
         self._ignored.append(range(lsn, end_lsn))
 
-    def record_unindexed(self, lsn: int, claim: Claim | None, why: str) -> None:
+    def record_unindexed(self, lsn: int, claim: ClaimedBatch | None, why: str) -> None:
         """Record corruption at log position ``lsn``, for which the index lists no batch.
 
         ``claim`` is the unverified (topic id, partition, base offset, record count) from the
@@ -105,7 +114,7 @@ class CorruptionRegistry:
         if any(lsn in ignored for ignored in self._ignored):
             return
         if found := self._claimed(claim, why):
-            self.note(found)
+            self.record(found)
             return
         with self._lock:
             self._add((lsn,))
@@ -122,7 +131,7 @@ class CorruptionRegistry:
                 one for one in self._listed if (one.topic_id, one.partition) not in partitions
             ]
 
-    def _claimed(self, claim: Claim | None, why: str) -> CorruptRange | None:
+    def _claimed(self, claim: ClaimedBatch | None, why: str) -> CorruptRange | None:
         """Return the offsets in a corrupt entry's header if they are plausible, else None.
 
         The header itself may be corrupt. It is trusted only if its offsets overlap no intact batch,

@@ -9,16 +9,13 @@ from typing import Final, NamedTuple
 from sprawl._native import entries_of_slots, find_sequences
 from sprawl.errors import LogDamaged
 from sprawl.limits import LOG_READ_BYTES_MAX, REPLICA_READ_ENTRIES_MAX
-from sprawl.log.index.checkpoint import INTERNAL_ID_MAX
-from sprawl.log.index.windows import IndexCorrupted, Window, Windows
-from sprawl.log.store.entry_parser import is_corrupt
-from sprawl.log.store.log_store import LogStore, Pruned
+from sprawl.log.index.windows import INTERNAL_ID_MAX, IndexCorrupted, Window, Windows
+from sprawl.log.store.index_store import IndexStore, Section, section_key
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import PayloadStore, Pruned, is_corrupt
 from sprawl.model import Slots, slot_bits
 
-_PARTITIONS: Final = 1
-_SLOTS: Final = 2
-_SECTION: Final = struct.Struct(">QB")
-_PLACE: Final = struct.Struct(">QBHQ")
+_SLOT_KEY: Final = struct.Struct(">QBHQ")
 _LENGTH: Final = struct.Struct("<I")
 # The record counts in an entry: as appended (little-endian), and as stored (big-endian).
 _ENVELOPE_COUNT: Final = slice(56, 60)
@@ -49,12 +46,12 @@ class EntryCorrupted(LogDamaged):
         self.lsn: Final = lsn
 
 
-def batches_of(store: LogStore, window: Window, slots: Slots) -> list[Batch]:
+def batches_of(store: IndexStore, window: Window, slots: Slots) -> list[Batch]:
     """Return a window's client batches in ``slots``, sorted by position. Raises LogDamaged."""
     bits = slot_bits(slots)
     return sorted(
         Batch(window.first_lsn + lsn, length, slot, topic_id, *rest)
-        for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _PARTITIONS))
+        for value in store.values(window.first_lsn, Section.PARTITIONS)
         for lsn, length, slot, topic_id, *rest in entries_of_slots(value, bits)
         if topic_id > INTERNAL_ID_MAX
     )
@@ -72,24 +69,24 @@ def read_stream(
     size, sequence = 0, first
     for window in windows.all:
         while sequence < end and size < bytes_max:
-            places = sequence_places(store, window, slot, sequence)
-            if not places:
+            listed = find_slot_entries(store.index, window, slot, sequence)
+            if not listed:
                 break
-            for found, lsn, _ in places:
+            for found, lsn, _ in listed:
                 if found != sequence:
                     return (b"".join(parts), sequence) if parts else None
                 if sequence >= end or size >= bytes_max:
                     break
-                envelope = _envelope(store, window, lsn)
-                if not isinstance(envelope, bytes):
-                    return (b"".join(parts), sequence) if parts else envelope
-                parts.append(envelope)
-                size += len(envelope)
+                entry = _read_entry(store.payloads, window, lsn)
+                if not isinstance(entry, bytes):
+                    return (b"".join(parts), sequence) if parts else entry
+                parts.append(entry)
+                size += len(entry)
                 sequence += 1
     return (b"".join(parts), sequence) if parts else None
 
 
-def _envelope(store: LogStore, window: Window, lsn: int) -> bytes | Pruned | None:
+def _read_entry(store: PayloadStore, window: Window, lsn: int) -> bytes | Pruned | None:
     """Read the entry at ``lsn``, or return None if records were removed from it."""
     (entry,) = store.read_ranges([(lsn, _LENGTH.size)])
     if isinstance(entry, bytes):
@@ -105,13 +102,13 @@ def _envelope(store: LogStore, window: Window, lsn: int) -> bytes | Pruned | Non
     return entry if isinstance(entry, Pruned) else None
 
 
-def sequence_places(
-    store: LogStore, window: Window, slot: int, sequence: int
+def find_slot_entries(
+    store: IndexStore, window: Window, slot: int, sequence: int
 ) -> list[tuple[int, int, int]]:
     """Return (sequence, position, epoch) of a slot's next entries in a window."""
-    section = _SECTION.pack(window.first_lsn, _SLOTS)
-    key = _PLACE.pack(window.first_lsn, _SLOTS, slot, sequence)
-    with store.index_view() as index:
+    section = section_key(window.first_lsn, Section.SLOTS)
+    key = _SLOT_KEY.pack(window.first_lsn, Section.SLOTS, slot, sequence)
+    with store.view() as index:
         try:
             found = index.seek_le(key, section) or index.seek_ge(key, section)
             while found is not None:

@@ -10,6 +10,7 @@ import asyncio
 import struct
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
@@ -30,25 +31,26 @@ from sprawl._native import (
 )
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BYTES, KEY_WINDOWS_COUNT
-from sprawl.log.index.verification import verify_index
-from sprawl.log.store.log_store import IndexView, LogStore
+from sprawl.log.store.environment import View
+from sprawl.log.store.index_store import (
+    WINDOW_KEY_BYTES,
+    IndexStore,
+    Section,
+    section_key,
+    window_key,
+)
 
 if TYPE_CHECKING:
     # These types exist only in the stub file.
     from sprawl._native import _PartitionEntry, _WindowHeader
 
-_HEADER: Final = 0
-_PARTITION_ORDER: Final = 1
-_SLOTS: Final = 2
-_BLOOM: Final = 3
-_EXPIRIES: Final = 5
-_KEYS: Final = 6
+# The highest internal topic id: $sys.topics is 1, $sys.manifest 2 and $sys.subscriptions 3.
+INTERNAL_ID_MAX: Final = 3
 _FIRST_OFFSETS_CACHED: Final = 4_096
-_PLACE: Final = struct.Struct(">QBQHQ")
-_SECTION: Final = struct.Struct(">QB")
+_BATCH_KEY: Final = struct.Struct(">QBQHQ")
 _PARTITION: Final = struct.Struct(">QH")
-_KEY: Final = struct.Struct(">Q")
-_NUMBERED: Final = struct.Struct(">QBH")
+_OFFSET: Final = struct.Struct(">Q")
+_NUMBERED_KEY: Final = struct.Struct(">QBH")
 
 
 class IndexCorrupted(LogDamaged):
@@ -79,6 +81,39 @@ class Window:
     """Whether its index lists any idempotency keys."""
 
 
+@contextmanager
+def blaming_index(window: Window) -> Iterator[None]:
+    """Turn LogDamaged into IndexCorrupted, so that the index of ``window`` gets rebuilt."""
+    try:
+        yield
+    except LogDamaged as error:
+        raise IndexCorrupted(window, error.detail) from error
+
+
+def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader | None", str]:
+    """Check that the key-value pairs of a sealed log window's index are intact and complete.
+
+    Return the decoded header (None if unreadable) and a description of the first fault, or "".
+    """
+    header, fault = None, ""
+    counts = [0] * len(Section)
+    for key, value in values:
+        try:
+            check_index_value(key, value)
+        except LogDamaged as error:
+            fault = fault or error.detail
+            continue
+        section = key[WINDOW_KEY_BYTES]
+        counts[section] += 1
+        if section == Section.HEADER:
+            header = window_header(value)
+    if header is None:
+        fault = fault or "it has no header"
+    elif tuple(counts[1:]) != header["pieces"]:
+        fault = fault or f"sections 1 to 7 have {counts[1:]} values of {list(header['pieces'])}"
+    return header, fault
+
+
 def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
     """Create a ``Window`` from its index header."""
     return Window(
@@ -89,18 +124,14 @@ def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
         oldest_ns=header["oldest_ns"],
         newest_ns=header["newest_ns"],
         cleaned_bytes=cleaned_bytes,
-        has_keys=header["pieces"][_KEYS - 1] > 0,
+        has_keys=header["pieces"][Section.KEYS - 1] > 0,
     )
 
 
-def newest_sequences(store: LogStore, window: Window) -> dict[int, int]:
+def newest_sequences(store: IndexStore, window: Window) -> dict[int, int]:
     """Return the last sequence of each slot in a window. Raises IndexCorrupted."""
-    try:
-        return newest_in(
-            value for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _SLOTS))
-        )
-    except LogDamaged as error:
-        raise IndexCorrupted(window, error.detail) from error
+    with blaming_index(window):
+        return newest_in(store.values(window.first_lsn, Section.SLOTS))
 
 
 def newest_in(values: Iterable[bytes]) -> dict[int, int]:
@@ -108,8 +139,12 @@ def newest_in(values: Iterable[bytes]) -> dict[int, int]:
     return {slot: sequence for value in values for slot, sequence, _ in last_sequences(value)}
 
 
-Found = tuple[Sequence[tuple[int, int, int]], int]
+KeyMatches = tuple[Sequence[tuple[int, int, int]], int]
 """Matches as (topic id, partition, offset), newest first, and the position to resume below."""
+
+
+BatchSummary = tuple[int, int, int, int]
+"""Base offset, record count, length and append time of a batch on disk."""
 
 
 class Located(Struct, frozen=True):
@@ -126,38 +161,43 @@ class Located(Struct, frozen=True):
         """Offset after its last record."""
         return self.base + self.records
 
+    @property
+    def summary(self) -> BatchSummary:
+        """The fields from which the engine decides about retention."""
+        return self.base, self.records, self.length, self.append_ns
+
 
 Entry = tuple[int, int, int, int, int, int]
 """An indexed batch: topic id, partition, base offset, record count, position and length."""
 
 
-def places_of_key(values: IndexView, prefix: bytes, hashed: bytes) -> list[tuple[int, int, int]]:
+def find_key_in_window(values: View, prefix: bytes, hashed: bytes) -> list[tuple[int, int, int]]:
     """Return (topic id, partition, offset) of a window's records with a hashed idempotency key.
 
     ``values`` holds the window's key section, each value stored under ``prefix`` plus its first
     hash. Raises LogDamaged.
     """
-    places: list[tuple[int, int, int]] = []
+    matches: list[tuple[int, int, int]] = []
     found = values.seek_le(prefix + hashed, prefix) or values.seek_ge(prefix, prefix)
     while found is not None:
         some, is_more = find_key_entries(found[1], hashed)
-        places += some
+        matches += some
         found = values.seek_ge(found[0] + b"\0", prefix) if is_more else None
-    return places
+    return matches
 
 
 class Windows:
     """The sealed, indexed ranges of the log, oldest first, with lookups across their indexes."""
 
-    def __init__(self, store: LogStore) -> None:
+    def __init__(self, index: IndexStore, windows: Iterable[Window] = ()) -> None:
         self.entries_lock: Final = asyncio.Lock()
         """Held while it matters which entries a window has. Take it before ``rewriting``."""
         self.rewriting: Final = asyncio.Lock()
         """Held while rewriting a window, from reading its bytes until its index is replaced."""
-        self.has_sparse_rewrites = False
+        self.has_in_place_rewrites = False
         """Whether reclaiming, a refill or a repair has run. None of them replaces the ``Window``."""
-        self._store = store
-        self._windows: tuple[Window, ...] = ()
+        self._index = index
+        self._windows = tuple(windows)
         # Consecutive reads of a partition probe the same windows in their binary search.
         self._cached_first_in = lru_cache(_FIRST_OFFSETS_CACHED)(self.first_in)
 
@@ -206,10 +246,13 @@ class Windows:
         found = self._iter_batches(window, topic_id, partition, offset)
         return (batch for batch in found if batch.end > offset)
 
+    def partition_values(self, window: Window) -> Iterator[bytes]:
+        """Yield the encoded index values that list a window's batches by partition."""
+        return self._index.values(window.first_lsn, Section.PARTITIONS)
+
     def batches_at(self, window: Window, start: int, end: int) -> Iterator[Entry]:
         """Yield the batches that overlap positions ``[start, end)``, skipping corrupt values."""
-        section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
-        for _, value in self._store.index_iter(section):
+        for value in self.partition_values(window):
             try:
                 entries = all_entries(value)
             except LogDamaged:
@@ -229,7 +272,7 @@ class Windows:
                 if found.append_ns >= since_ns:
                     yield found
 
-    def find_key(self, key: str, below_lsn: int) -> Found | None:
+    def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
         """Search the windows that start below ``below_lsn``, newest first, for an idempotency key.
 
         Stops at the first window with a match, or after ``KEY_WINDOWS_COUNT`` windows. Return the
@@ -241,31 +284,27 @@ class Windows:
         for window in reversed(self._windows):
             if not window.has_keys or window.first_lsn >= below_lsn:
                 continue
-            places = self._keyed(window, hashed)
+            matches = self._find_key_in(window, hashed)
             looked, last_lsn = looked + 1, window.first_lsn
-            if places or looked == KEY_WINDOWS_COUNT:
-                return places[::-1], window.first_lsn
+            if matches or looked == KEY_WINDOWS_COUNT:
+                return matches[::-1], window.first_lsn
         return None if looked == 0 else ((), last_lsn)
 
-    def _keyed(self, window: Window, hashed: bytes) -> list[tuple[int, int, int]]:
+    def _find_key_in(self, window: Window, hashed: bytes) -> list[tuple[int, int, int]]:
         """Return (topic id, partition, offset) of the window's records with this key hash."""
-        section = _SECTION.pack(window.first_lsn, _KEYS)
-        with self._store.index_view() as index:
-            try:
-                return places_of_key(index, section, hashed)
-            except LogDamaged as error:
-                raise IndexCorrupted(window, error.detail) from error
+        section = section_key(window.first_lsn, Section.KEYS)
+        with self._index.view() as index, blaming_index(window):
+            return find_key_in_window(index, section, hashed)
 
     def verify_window_index(self, window: Window) -> None:
         """Raise IndexCorrupted if any value of the window's index is missing or corrupt."""
-        _, fault = verify_index(self._store.index_iter(_KEY.pack(window.first_lsn)))
+        _, fault = verify_index(self._index.items(window_key(window.first_lsn)))
         if fault:
             raise IndexCorrupted(window, fault)
 
     def lifespans(self, window: Window) -> Lifespans:
         """Return the TTLs of a window's records. Raises LogDamaged."""
-        section = _SECTION.pack(window.first_lsn, _EXPIRIES)
-        return Lifespans([value for _, value in self._store.index_iter(section)])
+        return Lifespans(list(self._index.values(window.first_lsn, Section.EXPIRIES)))
 
     def lifespans_of(self, topic_id: int, partition: int, batches: Sequence[Located]) -> Lifespans:
         """Return the TTLs for consecutive batches of a partition. Raises IndexCorrupted."""
@@ -273,18 +312,18 @@ class Windows:
         first, last = batches[0], batches[-1]
         for window in self._windows:
             if window.first_lsn <= last.lsn and first.lsn < window.end_lsn:
-                section = _SECTION.pack(window.first_lsn, _EXPIRIES)
+                section = section_key(window.first_lsn, Section.EXPIRIES)
                 place = section + _PARTITION.pack(topic_id, partition)
-                found = self._store.index_seek_le(
-                    place + _KEY.pack(first.base), section
-                ) or self._store.index_seek_ge(section, section)
-                while found is not None and found[0] < place + _KEY.pack(last.end):
+                found = self._index.seek_le(
+                    place + _OFFSET.pack(first.base), section
+                ) or self._index.seek_ge(section, section)
+                while found is not None and found[0] < place + _OFFSET.pack(last.end):
                     try:
                         check_index_value(*found)
                     except LogDamaged as error:
                         raise IndexCorrupted(window, error.detail) from error
                     values.append(found[1])
-                    found = self._store.index_seek_ge(found[0] + b"\0", section)
+                    found = self._index.seek_ge(found[0] + b"\0", section)
         return Lifespans(values)
 
     def _find_window(
@@ -327,11 +366,11 @@ class Windows:
         self, window: Window, topic_id: int, partition: int, offset: int, bytes_max: int
     ) -> "list[_PartitionEntry]":
         """Return the partition's next index entries in a window, or [] at the end."""
-        section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
-        key = _PLACE.pack(window.first_lsn, _PARTITION_ORDER, topic_id, partition, offset)
-        with self._store.index_view() as index:
+        section = section_key(window.first_lsn, Section.PARTITIONS)
+        key = _BATCH_KEY.pack(window.first_lsn, Section.PARTITIONS, topic_id, partition, offset)
+        with self._index.view() as index:
             try:
-                header = index.get(_SECTION.pack(window.first_lsn, _HEADER))
+                header = index.get(section_key(window.first_lsn, Section.HEADER))
                 if header is None:
                     # A deleted window is removed from the list before its index is.
                     if any(there.first_lsn == window.first_lsn for there in self._windows):
@@ -351,13 +390,13 @@ class Windows:
         return []
 
 
-def _admits(index: IndexView, head: memoryview, topic_id: int, partition: int) -> bool:
+def _admits(index: View, head: memoryview, topic_id: int, partition: int) -> bool:
     """Return False if the Bloom filter of the window with header ``head`` rules out a partition."""
     header = window_header(head)
     first_lsn, bloom_bytes = header["first_lsn"], header["bloom_bytes"]
     place = bloom_place(topic_id, partition, bloom_bytes)
     if place is None:
         return False
-    value = index.get(_NUMBERED.pack(first_lsn, _BLOOM, place[0]))
+    value = index.get(_NUMBERED_KEY.pack(first_lsn, Section.BLOOM, place[0]))
     # If the filter is missing, search the window.
     return value is None or bloom_admits(value, topic_id, partition, bloom_bytes)

@@ -3,13 +3,13 @@
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from sprawl.log.index.checkpoint import load_subscriptions
-from sprawl.log.index.publisher_ids import find_publisher_id
+from sprawl.log.checkpoint.publisher_ids import find_publisher_id
+from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
-from sprawl.log.index.windows import Found, Window, Windows
-from sprawl.log.recovery.index_repair import IndexRepair
-from sprawl.log.store.log_store import LogStore, Pruned
-from sprawl.log.store.read_pool import Run
+from sprawl.log.index.windows import KeyMatches
+from sprawl.log.open_log import OpenLog
+from sprawl.log.repair.batches import BatchRepair
+from sprawl.log.store.payloads import Pruned
 
 
 class LogLookups:
@@ -17,20 +17,16 @@ class LogLookups:
 
     def __init__(
         self,
-        store: LogStore,
-        windows: Windows,
-        repair: IndexRepair,
-        *,
-        run: Run,
+        log: OpenLog,
+        batch_repair: BatchRepair,
         fetch_pruned: Callable[[int, int, int], Awaitable[Envelopes | None]],
-        repair_entry: Callable[[Window, int], Awaitable[None]],
     ) -> None:
-        self._store = store
-        self._windows = windows
-        self._repair = repair
-        self._run = run
+        self._store = log.store
+        self._windows = log.windows
+        self._index_repair = log.index_repair
+        self._run = log.pool.run
+        self._batch_repair = batch_repair
         self._fetch_pruned = fetch_pruned
-        self._repair_entry = repair_entry
 
     async def read_stream(
         self, slot: int, first: int, end: int, bytes_max: int
@@ -44,28 +40,30 @@ class LogLookups:
         repaired_lsn = -1
         while True:
             try:
-                found = await self._repair.run(read)
+                found = await self._index_repair.run(read)
                 break
             except EntryCorrupted as error:
                 if error.lsn == repaired_lsn:
                     raise
                 repaired_lsn = error.lsn
-                await self._repair_entry(error.window, error.lsn)
+                await self._batch_repair.repair_entry(error.window, error.lsn)
         return await self._fetch_pruned(slot, first, end) if isinstance(found, Pruned) else found
 
-    async def find_key(self, key: str, below_lsn: int) -> Found | None:
+    async def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
         """Search the next few sealed log windows below ``below_lsn`` for an idempotency key.
 
         Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None
         if no window is left. Raise LogDamaged if a corrupt index cannot be rebuilt.
         """
-        found = await self._repair.run(partial(self._windows.find_key, key, below_lsn))
+        found = await self._index_repair.run(partial(self._windows.find_key, key, below_lsn))
         # Continue with the windows that have moved to the cloud.
-        return found or await self._run(partial(find_publisher_id, self._store, key, below_lsn))
+        return found or await self._run(
+            partial(find_publisher_id, self._store.state, key, below_lsn)
+        )
 
     async def subscriptions_sealed(self, prefixes: Sequence[bytes] = (b"",)) -> dict[bytes, bytes]:
         """Return the checkpointed ``$sys.subscriptions`` records under the key ``prefixes``.
 
         Records in the unsealed tail of the log are not included.
         """
-        return await self._run(partial(load_subscriptions, self._store, prefixes))
+        return await self._run(partial(load_subscriptions, self._store.state, prefixes))

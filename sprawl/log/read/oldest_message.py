@@ -5,70 +5,32 @@ each second, oldest first, so that the tier-wide time is corrected first. Cloud 
 while after a failed read.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice, takewhile
-from typing import Protocol
 
 from sprawl._native import Lifespans, Page
-from sprawl.clock import SECOND_NS, Clock
+from sprawl.clock import SECOND_NS
 from sprawl.limits import (
     OLDEST_BATCHES_MAX,
     OLDEST_IN_CLOUD_MAX,
     OLDEST_ON_DISK_MAX,
     OLDEST_PAUSE_S,
 )
-from sprawl.log.index.retention_queries import Stored
-from sprawl.log.index.windows import IndexCorrupted, Window, Windows
+from sprawl.log.index.windows import BatchSummary, IndexCorrupted
+from sprawl.log.open_log import OpenLog
 from sprawl.log.read.pages import Want
-from sprawl.log.store.read_pool import Run
-
-StalePartition = tuple[int, int, int, int]
-"""Topic id, partition, and the offsets ``[from, end)`` that contain its oldest message."""
-
-
-class Engine(Protocol):
-    """The engine operations that track each partition's oldest append time."""
-
-    def take_oldest_lookups(self, is_cloud: bool, count_max: int) -> Sequence[StalePartition]:
-        """Dequeue partitions whose reported oldest append time may be that of a removed message.
-
-        ``is_cloud`` selects the cloud tier's queue instead of the disk tier's.
-        """
-
-    def requeue_oldest_lookup(self, topic_id: int, partition: int, is_cloud: bool) -> None:
-        """Requeue a partition whose oldest append time on disk or in the cloud is still stale."""
-
-    def find_on_disk(
-        self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
-    ) -> bool:
-        """Update a partition's oldest append time. Return True if ``batches`` contained it.
-
-        ``place`` is the (topic id, partition), and ``lifespans`` holds the batches' TTLs.
-        """
-
-    def find_in_cloud(self, page: Page) -> bool:
-        """Update a partition's oldest time from a cloud page. Return True if it was found."""
 
 
 class OldestTimes:
     """Looks up the append times of the oldest messages on disk and in the cloud."""
 
-    def __init__(
-        self,
-        windows: Windows,
-        engine: Engine,
-        *,
-        clock: Clock,
-        run: Run,
-        repair_index: Callable[[Window], Awaitable[None]],
-        read: Callable[[Want], Awaitable[Page | None]],
-    ) -> None:
-        self._windows = windows
-        self._engine = engine
-        self._clock = clock
-        self._run = run
-        self._repair_index = repair_index
+    def __init__(self, log: OpenLog, read: Callable[[Want], Awaitable[Page | None]]) -> None:
+        self._windows = log.windows
+        self._engine = log.engine
+        self._clock = log.clock
+        self._run = log.pool.run
+        self._repair_index = log.index_repair.rebuild
         self._read = read
         self._cloud_from_ns = 0
 
@@ -103,11 +65,10 @@ class OldestTimes:
 
     def _next_batches(
         self, place: tuple[int, int], offset: int, end: int
-    ) -> tuple[list[Stored], Lifespans] | None:
+    ) -> tuple[list[BatchSummary], Lifespans] | None:
         """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
         inside = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
         located = list(islice(inside, OLDEST_BATCHES_MAX))
         if not located:
             return None
-        stored = [(batch.base, batch.records, batch.length, batch.append_ns) for batch in located]
-        return stored, self._windows.lifespans_of(*place, located)
+        return [batch.summary for batch in located], self._windows.lifespans_of(*place, located)

@@ -8,26 +8,23 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
+from functools import partial
 from typing import Final
 
 from sprawl._native import Page
 from sprawl.errors import Unavailable
-from sprawl.log.index.windows import IndexCorrupted, Window, Windows
+from sprawl.log.index.windows import IndexCorrupted, Window
+from sprawl.log.open_log import OpenLog
 from sprawl.log.read.pages import (
     ColdWant,
-    FindCold,
-    Note,
     Parts,
     Want,
     page_of,
     read_page,
     read_parts,
 )
-from sprawl.log.read.repaired_pages import repair_page
 from sprawl.log.repair.batches import BatchRepair
-from sprawl.log.store.entry_parser import is_corrupt
-from sprawl.log.store.log_store import LogStore, Pruned
-from sprawl.log.store.read_pool import DiskPool
+from sprawl.log.store.payloads import Pruned, is_corrupt
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -46,25 +43,17 @@ class PageReader:
 
     def __init__(
         self,
-        store: LogStore,
-        windows: Windows,
-        pool: DiskPool,
-        *,
-        find_cold: FindCold | None,
-        fetch_pruned: Callable[[Want, Parts], Awaitable[Parts | ColdWant]],
-        report_corruption: Note,
-        rebuild_index: Callable[[Window], Awaitable[None]],
-        is_unrepairable: Callable[[Window], bool],
+        log: OpenLog,
         batch_repair: BatchRepair,
+        fetch_pruned: Callable[[Want, Parts], Awaitable[Parts | ColdWant]],
     ) -> None:
-        self._store = store
-        self._windows = windows
-        self._pool = pool
-        self._find_cold = find_cold
+        self._log = log
+        self._store = log.store
+        self._windows = log.windows
+        self._pool = log.pool
+        self._find_cold = log.locator.find_cloud_range if log.has_cloud else None
         self._fetch_pruned = fetch_pruned
-        self._report_corruption = report_corruption
-        self._rebuild_index = rebuild_index
-        self._is_unrepairable = is_unrepairable
+        self._report_corruption = log.corruption.record
         self._batch_repair = batch_repair
         self._loop = asyncio.get_running_loop()
         self._read_cloud: ReadCloud | None = None
@@ -102,12 +91,14 @@ class PageReader:
     def read_unverified(self, want: Want, bytes_max: int) -> Parts | ColdWant:
         """Return raw batches from disk, or their location in the cloud. Call on a pool thread."""
         note = self._report_corruption
-        return read_parts(self._store, self._windows, want, self._find_cold, bytes_max, note=note)
+        return read_parts(
+            self._store.payloads, self._windows, want, self._find_cold, bytes_max, note=note
+        )
 
     def _read_local(self, want: Want, *, is_last: bool) -> _Result:
         note = self._report_corruption
         return read_page(
-            self._store,
+            self._store.payloads,
             self._windows,
             want,
             self._find_cold,
@@ -146,8 +137,8 @@ class PageReader:
         If the index stays corrupt, the page reports a gap. For a pruned window the read fails
         instead, because other nodes still have the data.
         """
-        await self._rebuild_index(window)
-        if self._is_unrepairable(window):
+        await self._log.index_repair.rebuild(window)
+        if self._log.scrubber.is_unrepairable(window):
             return None
         return await self._pool.run(lambda: self._read_local(want, is_last=True))
 
@@ -158,9 +149,7 @@ class PageReader:
         """
         try:
             if self._batch_repair.is_enabled and any(map(is_corrupt, parts.data)):
-                repaired = await repair_page(
-                    self._batch_repair, self._pool.run, self._find_cold, want, parts
-                )
+                repaired = await self._repair(want, parts)
                 if isinstance(repaired, ColdWant):
                     return repaired
                 parts = repaired
@@ -177,6 +166,30 @@ class PageReader:
         return await self._pool.run(
             lambda: page_of(self._windows, want, parts, self._report_corruption)
         )
+
+    async def _repair(self, want: Want, parts: Parts) -> Parts | ColdWant:
+        """Replace the corrupt batches of ``parts``, and end it before one that may yet be repaired.
+
+        If that is its first batch, return the batch's location in the cloud or raise Unavailable.
+        """
+        topic_id, partition, *_ = want
+        repairs = await self._batch_repair.repair(topic_id, partition, parts.located)
+        located, data = [], []
+        for batch, part in zip(parts.located, parts.data, strict=True):
+            if batch.lsn not in repairs.pending:
+                located.append(batch)
+                data.append(repairs.found.get(batch.lsn, part))
+            elif located:
+                return Parts(batch.base, located, data, parts.gaps)
+            else:
+                if self._find_cold is not None:
+                    cold = await self._pool.run(
+                        partial(self._find_cold, topic_id, partition, batch.base, 0)
+                    )
+                    if cold is not None and cold.first <= batch.base:
+                        return ColdWant(want, cold, min(cold.last + 1, want[4]))
+                raise Unavailable(f"offset {batch.base} is corrupt: {repairs.why}", retry_after_s=1)
+        return Parts(parts.end, located, data, parts.gaps)
 
 
 def _result_of(read: "Future[_Result] | asyncio.Task[_Result]") -> _Result:

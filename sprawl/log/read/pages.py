@@ -16,9 +16,9 @@ from sprawl._native import Page
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
 from sprawl.log.catalogue.segments import ColdRange
+from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.windows import IndexCorrupted, Located, Windows
-from sprawl.log.stats import CorruptRange
-from sprawl.log.store.log_store import Absent, Corruption, LogStore, Pruned
+from sprawl.log.store.payloads import Absent, Corruption, PayloadStore, Pruned
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -64,7 +64,7 @@ class Parts(Struct, frozen=True):
 
 
 def read_page(
-    store: LogStore,
+    store: PayloadStore,
     windows: Windows,
     want: Want,
     find_cold: FindCold | None = None,
@@ -110,7 +110,7 @@ def page_of(windows: Windows, want: Want, found: Parts, note: Note) -> Page:
 
 
 def read_parts(
-    store: LogStore,
+    store: PayloadStore,
     windows: Windows,
     want: Want,
     find_cold: FindCold | None,
@@ -129,7 +129,7 @@ def read_parts(
                 raise
             topic_id, partition, offset, _, end, _ = want
             _log.error(
-                "damaged log: topic id %x, partition %d, offsets %d to %d cannot be found: %s",
+                "corrupt log: topic id %x, partition %d, offsets %d to %d cannot be found: %s",
                 topic_id,
                 partition,
                 offset,
@@ -144,7 +144,7 @@ def read_parts(
 
 
 def _read_parts(
-    store: LogStore,
+    store: PayloadStore,
     windows: Windows,
     want: Want,
     find_cold: FindCold | None,
@@ -213,7 +213,7 @@ def _checked(want: Want, found: Parts, gaps: list[tuple[int, int]], note: Note) 
 def _corrupt(want: Want, batch: Located, why: str, note: Note) -> tuple[int, int]:
     note(CorruptRange(want[0], want[1], batch.base, batch.end, why))
     _log.error(
-        "damaged log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
+        "corrupt log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
         want[0],
         want[1],
         batch.base,

@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Final, TypeVar
 
 from sprawl.errors import SprawlError
@@ -37,3 +38,11 @@ class IndexRepair:
         except IndexCorrupted as error:
             await self.rebuild(error.window)
             return await self._run(lookup)
+
+    @asynccontextmanager
+    async def rebuilding(self) -> AsyncIterator[None]:
+        """Catch IndexCorrupted and rebuild the index. The aborted work is not retried."""
+        try:
+            yield
+        except IndexCorrupted as error:
+            await self.rebuild(error.window)

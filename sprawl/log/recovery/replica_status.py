@@ -2,16 +2,41 @@
 
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
 
 from sprawl.log.catalogue.segments import CLUSTER_STATE, HISTORY_STATE
-from sprawl.log.recovery.scan import (
-    FORGOTTEN_STATE,
-    LOG_ID_STATE,
-    LOST_REPLICA,
-    SHARED_REPLICA,
-    UNVERIFIED_STATE,
-)
 from sprawl.log.store.log_store import FORMAT_QUEUES, REPLICA_STATE, LogStore
+
+FORGOTTEN_STATE: Final = b"forgotten"
+"""State key: a memory-only replica lost entries that counted towards a quorum."""
+
+
+UNVERIFIED_STATE: Final = b"doubted"
+"""State key: a replica crashed and may lack unsynced entries until it has caught up."""
+
+
+LOST_REPLICA: Final = b"2"
+"""``REPLICA_STATE`` value: the log was corrupt, and its slots are being fetched again."""
+
+
+SHARED_REPLICA: Final = b"3"
+"""``REPLICA_STATE`` value: peers have all acknowledged writes, so a corrupt log is replaceable."""
+
+
+INSTALL_STATE: Final = b"installs"
+"""State key: the slots that snapshots are replacing, and the progress of their transfers."""
+
+
+LOG_ID_STATE: Final = b"log id"
+"""State key: a random id that ties snapshot cursors to the positions of this log."""
+
+
+REPAIRING_STATE: Final = b"repairing"
+"""State key: this empty log stands in for a quarantined one, which may yet be reinstated."""
+
+
+REPAIRABLE: Final = b"entries"
+"""``REPAIRING_STATE`` value: only entries are corrupt, which peers can supply."""
 
 
 class ReplicaStatus:
@@ -32,14 +57,14 @@ class ReplicaStatus:
         *,
         has_cloud: bool,
     ) -> None:
-        replica = store.state_get(REPLICA_STATE)
+        replica = store.state.get(REPLICA_STATE)
         self.is_replica = replica is not None
         self.is_lost = replica == LOST_REPLICA
         self.is_shared = replica == SHARED_REPLICA
-        self.has_lost_log = store.state_get(FORGOTTEN_STATE) is not None
-        self.may_lack_entries = self.has_lost_log or store.state_get(UNVERIFIED_STATE) is not None
+        self.has_lost_log = store.state.get(FORGOTTEN_STATE) is not None
+        self.may_lack_entries = self.has_lost_log or store.state.get(UNVERIFIED_STATE) is not None
         self._raised_format = store.raised_format(FORMAT_QUEUES)
-        self._log_id = store.state_get(LOG_ID_STATE)
+        self._log_id = store.state.get(LOG_ID_STATE)
         self._put_states = put_states
         self._has_cloud = has_cloud
 

@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import Final
 
 from sprawl.clock import Clock
-from sprawl.log.index.checkpoint import subscriptions_state
-from sprawl.log.recovery.scan import LOST_REPLICA
+from sprawl.log.checkpoint.records import subscriptions_state
+from sprawl.log.recovery.replica_status import LOST_REPLICA
 from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
-from sprawl.log.store.log_store import FOLDER_NAME, REPLICA_STATE, LogStore
+from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 
 _COPY_NAME: Final = "copy"
 _COPIED_NAME: Final = "copied"
@@ -42,7 +43,7 @@ def quarantine_log(
     with LogStore(folder, disk_bytes_max=0, is_new=True, clock=clock) as store:
         make_journal(store.path / JOURNAL_NAME, start)
         empty = subscriptions_state(0) | start_state(start, 0) | {REPLICA_STATE: LOST_REPLICA}
-        store.state_put({**states, **empty})
+        store.state.put({**states, **empty})
     shutil.rmtree(copied, ignore_errors=True)
     folder.rename(copied)
     install_copy(directory)

@@ -15,25 +15,22 @@ from typing import Final, NamedTuple
 
 from sprawl.errors import DiskFull, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BYTES_MAX, REMOTE_FETCH_RETRY_S, SLOTS_COUNT
-from sprawl.log.index.checkpoint import INTERNAL_ID_MAX
-from sprawl.log.index.corruption import Offsets
+from sprawl.log.index.corruption import CorruptRange, Offsets
 from sprawl.log.index.floors import load_floors
-from sprawl.log.index.lost_entries import Loss, load_losses, loss_state
-from sprawl.log.index.slot_entries import sequence_places
-from sprawl.log.index.windows import Located, Window
+from sprawl.log.index.slot_entries import find_slot_entries
+from sprawl.log.index.windows import INTERNAL_ID_MAX, Located, Window
+from sprawl.log.open_log import OpenLog
+from sprawl.log.recovery.lost_entries import Loss, load_losses, loss_state
 from sprawl.log.repair import matching
-from sprawl.log.repair.interfaces import Disk, Engine
-from sprawl.log.repair.messages import Copies, Peers, Wanted
-from sprawl.log.stats import CorruptRange
-from sprawl.log.store.entry_parser import (
+from sprawl.log.repair.entry_parser import (
     header_of,
-    is_corrupt,
     is_intact,
     read_unverified,
     scan_entries,
     splice,
 )
-from sprawl.log.store.overwrite import overwrite, restore_framing
+from sprawl.log.repair.messages import Copies, Peers, Wanted
+from sprawl.log.store.payloads import is_corrupt
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -71,44 +68,32 @@ class Repairs:
 
 
 class BatchRepair:
-    """Fetches corrupt batches from peers. The cluster sets ``peers``.
+    """Fetches corrupt batches from peers. The cluster sets ``peers``."""
 
-    ``slot_of`` returns a partition's slot, and ``is_uploaded`` whether the cloud tier has a
-    partition's offset, which blocks.
-    """
-
-    def __init__(
-        self,
-        disk: Disk,
-        engine: Engine,
-        slot_of: Callable[[int, int], int | None],
-        is_uploaded: Callable[[int, int, int], bool],
-    ) -> None:
+    def __init__(self, log: OpenLog) -> None:
         self.peers: Peers | None = None
-        self._disk: Final = disk
-        self._engine: Final = engine
-        self._slot_of: Final = slot_of
-        self._is_uploaded: Final = is_uploaded
+        self._log: Final = log
+        self._engine: Final = log.engine
         self._lock: Final = asyncio.Lock()
         self._retry_lost_at_s = 0.0
         # The ranges that await a snapshot. They are retried along with the lost ones.
         self._deferred: Final[set[Offsets]] = set()
-        floors = load_floors(disk.store)
-        self._losses: Final = {loss.lsn: loss for loss in load_losses(disk.store)}
+        floors = load_floors(log.store.state)
+        self._losses: Final = {loss.lsn: loss for loss in load_losses(log.store.state)}
         for loss in self._losses.values():
             if not loss.is_indexed:
-                disk.corruption.ignore_unindexed(loss.lsn, loss.end_lsn)
+                log.corruption.ignore_unindexed(loss.lsn, loss.end_lsn)
             if loss.topic_id and loss.lsn >= floors.get(loss.slot, 0):
-                disk.corruption.record_unrecoverable(loss.offsets)
+                log.corruption.record_unrecoverable(loss.offsets)
 
     @property
     def is_enabled(self) -> bool:
         """Whether other nodes may have copies of the local batches."""
-        return self.peers is not None and self._disk.replica.is_replica
+        return self.peers is not None and self._log.replica.is_replica
 
     def lost_ranges(self) -> list[CorruptRange]:
         """Return the retained client offsets that are known to have no intact copy."""
-        corruption, is_replica = self._disk.corruption, self._disk.replica.is_replica
+        corruption, is_replica = self._log.corruption, self._log.replica.is_replica
         return [
             one
             for one in corruption.listed
@@ -119,7 +104,7 @@ class BatchRepair:
 
     async def round(self) -> bool:
         """Repair all known corruption. Return False if that must wait for an unreachable peer."""
-        corruption, now_s = self._disk.corruption, asyncio.get_running_loop().time()
+        corruption, now_s = self._log.corruption, asyncio.get_running_loop().time()
         if not (corruption.count and self.is_enabled):
             return True
         if includes_lost := now_s >= self._retry_lost_at_s:
@@ -140,13 +125,13 @@ class BatchRepair:
 
     async def _repair_range(self, offsets: Offsets) -> bool:
         topic_id, partition, first, end = offsets
-        disk = self._disk
+        log = self._log
 
         def locate() -> list[Located]:
-            batches = disk.windows.batches(topic_id, partition, first)
+            batches = log.windows.batches(topic_id, partition, first)
             return list(takewhile(lambda batch: batch.base < end, batches))
 
-        batches = await disk.index_repair.run(locate)
+        batches = await log.index_repair.run(locate)
         repairs = await self.repair(topic_id, partition, batches)
         is_indexed = sum(batch.records for batch in batches) >= end - first
         is_needed = self._engine.is_needed(topic_id, partition, end)
@@ -155,7 +140,7 @@ class BatchRepair:
         elif not repairs.pending:
             lost = [(one.base, one.end) for one in batches if one.lsn in repairs.lost]
             if lost != [(first, end)]:
-                disk.corruption.resolve(offsets)
+                log.corruption.resolve(offsets)
         return not repairs.why or repairs.needs_snapshot
 
     async def repair(self, topic_id: int, partition: int, batches: Sequence[Located]) -> Repairs:
@@ -164,13 +149,13 @@ class BatchRepair:
         Raises Unavailable until the members are known, and LogDamaged for an unusable index.
         """
         assert self.peers is not None, "the log has no peers"
-        disk, result = self._disk, Repairs()
+        log, result = self._log, Repairs()
         async with self._lock:
             while batches:
                 inspect = partial(self._inspect, topic_id, partition, batches, result)
-                count, corrupt = await disk.index_repair.run(inspect)
+                count, corrupt = await log.index_repair.run(inspect)
                 if corrupt and await self._restore_framing(corrupt):
-                    count, corrupt = await disk.index_repair.run(inspect)
+                    count, corrupt = await log.index_repair.run(inspect)
                 batches = batches[count:]
                 if corrupt:
                     copies = await self.peers.fetch([one.wanted for one in corrupt if one.wanted])
@@ -179,11 +164,11 @@ class BatchRepair:
 
     async def repair_entry(self, window: Window, lsn: int) -> None:
         """Repair the indexed entry at ``lsn``. Raises Unavailable if that must wait for a peer."""
-        disk = self._disk
-        found = await disk.pool.run(lambda: list(disk.windows.batches_at(window, lsn, lsn + 1)))
+        log = self._log
+        found = await log.pool.run(lambda: list(log.windows.batches_at(window, lsn, lsn + 1)))
         for topic_id, partition, base, records, *_ in found:
             offsets = topic_id, partition, base, base + records
-            disk.corruption.note(CorruptRange(*offsets, "the entry fails its checksum"))
+            log.corruption.record(CorruptRange(*offsets, "the entry fails its checksum"))
             if self.is_enabled and not await self._repair_range(offsets):
                 # The caller retries at once.
                 await asyncio.sleep(REMOTE_FETCH_RETRY_S)
@@ -193,37 +178,41 @@ class BatchRepair:
         """Try once to repair a range of a window without using its index."""
         if self.peers is None or not self.is_enabled:
             return
-        store = self._disk.store
+        store = self._log.store
         with suppress(Unavailable):
-            await self._write(window, partial(restore_framing, store, lsn, end_lsn))
-            entries = await self._disk.pool.run(partial(scan_entries, store, lsn, end_lsn))
+            await self._write(window, partial(store.payloads.restore_framing, lsn, end_lsn))
+            entries = await self._log.pool.run(partial(scan_entries, store.payloads, lsn, end_lsn))
             corrupt = [one for one in entries if one.is_corrupt]
             copies = await self.peers.fetch(matching.wanted_by_header(corrupt))
             fills = matching.match_by_checksum(corrupt, copies.entries)
             for at, data in fills.items():
-                await self._write(window, partial(overwrite, store, at, data))
+                await self._write(window, partial(store.payloads.overwrite, at, data))
 
     async def _restore_framing(self, corrupt: Sequence[_Corrupt]) -> bool:
         """Make the bytes of batches readable, which needs no peer. Return whether any were not."""
         unreadable = [one for one in corrupt if not one.is_readable]
         for batch, window, *_ in unreadable:
             bounds = batch.lsn, batch.lsn + batch.length
-            await self._write(window, partial(restore_framing, self._disk.store, *bounds))
+            await self._write(window, partial(self._log.store.payloads.restore_framing, *bounds))
         return bool(unreadable)
 
     def _inspect(
         self, topic_id: int, partition: int, batches: Sequence[Located], result: Repairs
     ) -> tuple[int, list[_Corrupt]]:
         """Verify batches until one request is full. Return their number, and the corrupt ones."""
-        store, corrupt, size = self._disk.store, list[_Corrupt](), 0
-        slot = partition if topic_id <= INTERNAL_ID_MAX else self._slot_of(topic_id, partition)
-        places: dict[int, Wanted] = {}
+        store, corrupt, size = self._log.store, list[_Corrupt](), 0
+        slot = (
+            partition
+            if topic_id <= INTERNAL_ID_MAX
+            else self._log.locator.slot(topic_id, partition)
+        )
+        wanted_at: dict[int, Wanted] = {}
         listed: set[Window] = set()
         for count, batch in enumerate(batches):
             if corrupt and (size + batch.length > _REQUEST_BYTES or count >= _REQUEST_BATCHES_MAX):
                 return count, corrupt
-            window = self._disk.windows.containing(batch.lsn)
-            (stored,) = store.read_entries([(batch.lsn, batch.length)])
+            window = self._log.windows.containing(batch.lsn)
+            (stored,) = store.payloads.read_entries([(batch.lsn, batch.length)])
             if window is None or not is_corrupt(stored):
                 if isinstance(stored, bytes):
                     # A concurrent repair may have replaced it since the caller read it.
@@ -232,12 +221,12 @@ class BatchRepair:
             if slot is not None and slot < SLOTS_COUNT and window not in listed:
                 listed.add(window)
                 sequence = 0
-                while found := sequence_places(store, window, slot, sequence):
-                    places |= {at: Wanted(slot, n, n + 1, n, epoch) for n, at, epoch in found}
+                while found := find_slot_entries(store.index, window, slot, sequence):
+                    wanted_at |= {at: Wanted(slot, n, n + 1, n, epoch) for n, at, epoch in found}
                     sequence = found[-1][0] + 1
-            data = read_unverified(store, batch.lsn, batch.lsn + batch.length)
+            data = read_unverified(store.payloads, batch.lsn, batch.lsn + batch.length)
             corrupt.append(
-                _Corrupt(batch, window, places.get(batch.lsn), data, isinstance(stored, bytes))
+                _Corrupt(batch, window, wanted_at.get(batch.lsn), data, isinstance(stored, bytes))
             )
             size += batch.length
         return len(batches), corrupt
@@ -251,7 +240,7 @@ class BatchRepair:
         result: Repairs,
     ) -> None:
         """Store the copies of ``corrupt`` batches, and classify the batches that have none."""
-        disk, before = self._disk, dict(self._losses)
+        log, before = self._log, dict(self._losses)
         intact: dict[int, list[bytes]] = {}
         for entry in filter(is_intact, copies.entries.intact):
             if ((header := header_of(entry)).topic_id, header.partition) == (topic_id, partition):
@@ -264,8 +253,8 @@ class BatchRepair:
                 if len(copy) != batch.length:
                     result.needs_snapshot = True
                     continue
-                await self._write(window, partial(overwrite, disk.store, batch.lsn, copy))
-                disk.corruption.resolve(offsets)
+                await self._write(window, partial(log.store.payloads.overwrite, batch.lsn, copy))
+                log.corruption.resolve(offsets)
                 self._losses.pop(batch.lsn, None)
                 _log.warning("Repaired topic id %x, partition %d, offsets %d to %d", *offsets)
             elif wanted and not copies.is_complete and batch.lsn not in self._losses:
@@ -273,10 +262,12 @@ class BatchRepair:
                 result.needs_snapshot |= bool(copies.older)
                 names = ", ".join(map(short_id, (*copies.unreachable, *copies.older)))
                 result.why = f"an intact copy may be on {names or 'another node'}"
-            elif await disk.pool.run(partial(self._is_uploaded, topic_id, partition, batch.base)):
+            elif await log.pool.run(
+                partial(log.locator.is_uploaded, topic_id, partition, batch.base)
+            ):
                 # The peers have deleted their copies, and this node will soon.
                 result.pending.add(batch.lsn)
-                disk.corruption.resolve(offsets)
+                log.corruption.resolve(offsets)
             else:
                 result.lost.add(batch.lsn)
                 is_shared = any(len(one) == batch.length for one in copies.entries.corrupt)
@@ -288,15 +279,15 @@ class BatchRepair:
                 else:
                     self._record_loss(batch, wanted.slot if wanted else 0, offsets)
         if self._losses != before:
-            cut_lsn = disk.windows.all[0].first_lsn if disk.windows.all else 0
+            start_lsn = log.windows.all[0].first_lsn if log.windows.all else 0
             kept = (
-                one for one in self._losses.values() if one.lsn >= cut_lsn or not one.is_indexed
+                one for one in self._losses.values() if one.lsn >= start_lsn or not one.is_indexed
             )
-            await disk.maintenance.put_states(loss_state(kept))
+            await log.committer.put_states(loss_state(kept))
 
     def _record_loss(self, batch: Located, slot: int, offsets: Offsets) -> None:
         loss = Loss(batch.lsn, batch.lsn + batch.length, slot, *offsets, is_indexed=True)
-        self._disk.corruption.record_unrecoverable(loss.offsets)
+        self._log.corruption.record_unrecoverable(loss.offsets)
         if self._losses.setdefault(batch.lsn, loss) is loss:
             _log.error(
                 "No replica has topic id %x, partition %d, offsets %d to %d intact", *offsets
@@ -304,7 +295,7 @@ class BatchRepair:
 
     async def _write(self, window: Window, change: Callable[[], None]) -> None:
         """Change a window's bytes on the committer thread. Raises Unavailable."""
-        disk, failures = self._disk, list[SprawlError]()
+        log, failures = self._log, list[SprawlError]()
 
         def attempt() -> None:
             try:
@@ -313,12 +304,10 @@ class BatchRepair:
                 # Retrying would block the commits and jobs that free space.
                 failures.append(error)
 
-        async with disk.windows.rewriting:
-            if window not in disk.windows.all:
+        async with log.windows.rewriting:
+            if window not in log.windows.all:
                 raise Unavailable("the window changed during its repair", retry_after_s=1)
-            disk.windows.has_sparse_rewrites = True
-            done = asyncio.Event()
-            disk.committer.do(attempt, done.set)
-            await done.wait()
+            log.windows.has_in_place_rewrites = True
+            await log.committer.execute(attempt)
         if failures:
             raise Unavailable(f"cannot store a repair: {failures[0].detail}", retry_after_s=1)

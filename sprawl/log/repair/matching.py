@@ -11,18 +11,18 @@ from typing import Final, NamedTuple
 from sprawl._native import decode_batches
 from sprawl.errors import SprawlError
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.repair.messages import Entries, Wanted
-from sprawl.log.store.entry_parser import (
+from sprawl.log.repair.entry_parser import (
     ENVELOPE_BYTES,
     HEADER_BYTES,
     KIND_BATCH,
     KIND_TRUNCATION,
-    Stored,
+    ParsedEntry,
     header_of,
     is_copy_of,
     is_intact,
     splice,
 )
+from sprawl.log.repair.messages import Entries, Wanted
 
 _NUMBER_MAX: Final = 1 << 61
 # An envelope and a batch header.
@@ -32,7 +32,7 @@ Position = tuple[int, int]
 """The sequence and the epoch of an entry."""
 
 
-def wanted_by_header(corrupt: Iterable[Stored]) -> list[Wanted]:
+def wanted_by_header(corrupt: Iterable[ParsedEntry]) -> list[Wanted]:
     """Return requests for the entries that the corrupt ones claim to be."""
     headers = (one.header for one in corrupt if one.header is not None)
     return [
@@ -42,7 +42,7 @@ def wanted_by_header(corrupt: Iterable[Stored]) -> list[Wanted]:
     ]
 
 
-def match_by_checksum(corrupt: Iterable[Stored], found: Entries) -> dict[int, bytes]:
+def match_by_checksum(corrupt: Iterable[ParsedEntry], found: Entries) -> dict[int, bytes]:
     """Return the intact bytes of the corrupt entries that ``found`` can repair, by position."""
     by_length: dict[int, list[bytes]] = {}
     for entry in filter(is_intact, found.intact):
@@ -55,7 +55,7 @@ def match_by_checksum(corrupt: Iterable[Stored], found: Entries) -> dict[int, by
     return fills
 
 
-def is_identified(corrupt: Stored, found: Entries) -> bool:
+def is_identified(corrupt: ParsedEntry, found: Entries) -> bool:
     """Return whether a corrupt client batch has a trustworthy header.
 
     Its records must be corrupt, and a peer's corrupt copy must have the same header.
@@ -80,7 +80,7 @@ class Candidates(NamedTuple):
 
 
 def candidates_for(
-    tail: Sequence[Stored], at: int, sealed: Mapping[int, Position]
+    tail: Sequence[ParsedEntry], at: int, sealed: Mapping[int, Position]
 ) -> Candidates | None:
     """Derive from the slots' sequences which entries the corrupt range ``tail[at]`` held.
 
@@ -117,7 +117,7 @@ def candidates_for(
 
 
 def fill_range(
-    corrupt: Stored, candidates: Candidates, found: Entries, *, may_infer: bool
+    corrupt: ParsedEntry, candidates: Candidates, found: Entries, *, may_infer: bool
 ) -> bytes | None:
     """Return the entries of a corrupt range, or None if ``found`` does not account for it.
 

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Annotated, Protocol
+from typing import Protocol
 
-from msgspec import Meta, Struct
+from msgspec import Struct
 
-from sprawl.log.snapshot.messages import Number, Slot
+from sprawl.log.wire_types import Epoch, Number, Slot
 
 
 class Wanted(Struct, array_like=True, frozen=True):
@@ -21,7 +21,7 @@ class Wanted(Struct, array_like=True, frozen=True):
     first: Number
     end: Number
     anchor: Number = 0
-    epoch: Annotated[int, Meta(ge=0, lt=1 << 32)] = 0
+    epoch: Epoch = 0
 
 
 class Entries(Struct, array_like=True):

@@ -6,18 +6,18 @@ from functools import cached_property
 from typing import Final
 
 from sprawl.limits import REMOTE_FETCH_BYTES_MAX
-from sprawl.log.index.lost_entries import load_losses
-from sprawl.log.index.slot_entries import sequence_places
+from sprawl.log.index.slot_entries import find_slot_entries
 from sprawl.log.index.windows import Window
-from sprawl.log.repair.messages import Entries, Wanted
-from sprawl.log.store.entry_parser import (
+from sprawl.log.recovery.lost_entries import load_losses
+from sprawl.log.repair.entry_parser import (
     HEADER_BYTES,
     KIND_TRUNCATION,
-    Stored,
+    ParsedEntry,
     header_of,
     is_intact,
     read_unverified,
 )
+from sprawl.log.repair.messages import Entries, Wanted
 from sprawl.log.store.log_store import LogStore
 
 _Copy = tuple[int, int, bytes]
@@ -28,7 +28,7 @@ class EntrySource:
     """A view of a log: its indexed ``windows``, and a function that will ``scan`` its other parts."""
 
     def __init__(
-        self, store: LogStore, windows: Sequence[Window], scan: Callable[[], Iterable[Stored]]
+        self, store: LogStore, windows: Sequence[Window], scan: Callable[[], Iterable[ParsedEntry]]
     ) -> None:
         self._store: Final = store
         self._windows: Final = windows
@@ -38,8 +38,8 @@ class EntrySource:
     def _unindexed(self) -> dict[int, list[_Copy]]:
         """The entries that no index lists and no truncation has voided, by slot."""
         lost = (
-            Stored(one.lsn, one.header, header_of(one.header), is_corrupt=True)
-            for one in load_losses(self._store)
+            ParsedEntry(one.lsn, one.header, header_of(one.header), is_corrupt=True)
+            for one in load_losses(self._store.state)
             if one.header
         )
         found: dict[int, list[_Copy]] = {}
@@ -73,7 +73,7 @@ class EntrySource:
         for window in self._windows:
             sequence = first
             while sequence < end and (
-                found := sequence_places(self._store, window, slot, sequence)
+                found := find_slot_entries(self._store.index, window, slot, sequence)
             ):
                 for number, lsn, epoch in found[: bisect_left(found, (end,))]:
                     missing -= 1
@@ -85,8 +85,8 @@ class EntrySource:
 
     def _entry(self, lsn: int, limit_lsn: int) -> bytes:
         """Read an indexed entry, or only its header if the two length fields disagree."""
-        start = read_unverified(self._store, lsn, lsn + HEADER_BYTES)
+        start = read_unverified(self._store.payloads, lsn, lsn + HEADER_BYTES)
         header = header_of(start)
         if header.length != HEADER_BYTES + header.batch_length:
             return start
-        return read_unverified(self._store, lsn, min(lsn + header.length, limit_lsn))
+        return read_unverified(self._store.payloads, lsn, min(lsn + header.length, limit_lsn))

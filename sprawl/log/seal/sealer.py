@@ -6,24 +6,24 @@ may the engine evict the range from memory.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
-from sprawl._native import Slice, seal_window
-from sprawl.clock import SECOND_NS, Clock
+from sprawl._native import seal_window
+from sprawl.clock import SECOND_NS
 from sprawl.errors import DiskFailed, SprawlError, Unavailable
 from sprawl.limits import SNAPSHOT_TIMEOUT_S
 from sprawl.log.catalogue.segments import CatalogueUpdate
-from sprawl.log.index.checkpoint import Changes, subscription_changes, subscription_records
-from sprawl.log.index.windows import IndexCorrupted, Window, Windows, window_of
+from sprawl.log.checkpoint.records import subscription_changes, subscription_records
+from sprawl.log.index.windows import IndexCorrupted, Window, window_of
+from sprawl.log.open_log import OpenLog
 from sprawl.log.seal.manifest_apply import ManifestApplier
-from sprawl.log.store.committer import Committer
-from sprawl.log.store.log_store import Item
-from sprawl.log.store.read_pool import DiskPool
+from sprawl.log.store.index_store import Item, Section, section_values
+from sprawl.log.store.payloads import Buffer
+from sprawl.log.store.state_store import StateChanges
 
-_SNAPSHOT: Final = 4
 # Interval between attempts to seal entries that are waiting for a quorum.
 _SEAL_RETRY_S: Final = 0.02
 # Time without progress after which uncommitted entries are re-appended, and after which
@@ -32,66 +32,29 @@ _REAPPEND_AFTER_S: Final = 0.3
 _NO_PROGRESS_TIMEOUT_S: Final = 2.0
 # Delay between repairing an older window's index and retrying the seal that needed it.
 _BUILD_RETRY_S: Final = 1.0
+# Later than any append time.
+_END_OF_TIME_NS: Final = (1 << 63) - 1
 
-Buffers = Sequence[bytes | memoryview | Slice]
-"""Consecutive views of log bytes."""
 
-_Built = tuple[Window, Sequence[Item], Sequence[Changes], CatalogueUpdate | None]
+_Built = tuple[Window, Sequence[Item], Sequence[StateChanges], CatalogueUpdate | None]
 """A window with its index entries, subscription changes and cloud catalogue changes."""
-
-
-class Engine(Protocol):
-    """The engine operations that sealing uses."""
-
-    def window(self, bytes_min: int) -> tuple[int, Buffers, int, bytes] | None:
-        """Return the next range to seal, or None if it is smaller than ``bytes_min``.
-
-        The tuple holds the first position, the bytes, the end position, and the positions of the
-        batches that have idempotency keys.
-        """
-
-    def window_sealed(self, end_lsn: int) -> None:
-        """Allow the log below ``end_lsn`` to be evicted from memory."""
-
-    def head_lsn(self) -> int:
-        """Return the end position of the log."""
 
 
 class WindowSealer:
     """Seals committed log ranges into indexed windows, which can then be evicted from memory."""
 
-    def __init__(
-        self,
-        windows: Windows,
-        engine: Engine,
-        committer: Committer,
-        pool: DiskPool,
-        *,
-        sealed_lsn: int,
-        window_bytes: int,
-        clock: Clock,
-        manifests: ManifestApplier | None,
-        wait_synced: Callable[[int], Awaitable[None]],
-        rebuild_index: Callable[[Window], Awaitable[None]],
-        time_state: Callable[[], Mapping[bytes, bytes]],
-        on_sealed: Callable[[], None],
-        on_failed: Callable[[SprawlError], None],
-    ) -> None:
-        self._windows = windows
-        self._engine = engine
-        self._committer = committer
-        self._pool = pool
-        self.sealed_lsn = sealed_lsn
-        self._window_bytes = window_bytes
-        self._clock = clock
-        self._manifests = manifests
-        self._wait_synced = wait_synced
-        self._rebuild_index = rebuild_index
-        self._time_state = time_state
-        self._on_sealed = on_sealed
-        self._on_failed = on_failed
-        self._loop = asyncio.get_running_loop()
-        self._started_at_ns = clock.monotonic_ns()
+    def __init__(self, log: OpenLog, window_bytes: int, on_sealed: Callable[[], None]) -> None:
+        self.sealed_lsn = log.sealed_lsn()
+        self._log: Final = log
+        self._engine: Final = log.engine
+        self._clock: Final = log.clock
+        self._window_bytes: Final = window_bytes
+        self._on_sealed: Final = on_sealed
+        self._manifests: Final = (
+            None if log.catalogue is None else ManifestApplier(log, log.catalogue)
+        )
+        self._loop: Final = asyncio.get_running_loop()
+        self._started_at_ns = log.clock.monotonic_ns()
         self._is_sealing = False
         self._sealed_event = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -137,7 +100,7 @@ class WindowSealer:
         before_lsn, since_s, is_reappended = -1, self._loop.time(), False
         try:
             async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
-                await self._wait_synced(head_lsn)
+                await self._log.synced.wait(head_lsn)
                 while self.sealed_lsn < head_lsn:
                     await self.seal_synced()
                     if self.sealed_lsn != before_lsn:
@@ -152,6 +115,15 @@ class WindowSealer:
             detail = "the log tail is not committed: waiting for another replica to acknowledge it"
             raise Unavailable(detail, retry_after_s=1) from error
         return self.sealed_lsn
+
+    async def evict_sealed(self, before_ns: int = _END_OF_TIME_NS) -> None:
+        """Evict the sealed memory chunks that were written entirely before ``before_ns``."""
+        end_lsn = self._engine.head_lsn()
+        has_more = True
+        while has_more:
+            has_more = self._engine.age_out(before_ns, end_lsn)
+            # Let publishes run between steps.
+            await asyncio.sleep(0)
 
     def _start(self, bytes_min: int) -> bool:
         """Start sealing if ``bytes_min`` bytes are ready. Return True if a seal is in progress."""
@@ -173,17 +145,17 @@ class WindowSealer:
 
         # The callback must not capture its future. That reference cycle would keep the window's
         # bytes alive until the next garbage collection.
-        self._pool.submit(build).add_done_callback(built)
+        self._log.pool.submit(build).add_done_callback(built)
 
-    def _build(self, first_lsn: int, parts: Buffers, keyed: bytes) -> _Built:
+    def _build(self, first_lsn: int, parts: Sequence[Buffer], keyed: bytes) -> _Built:
         """Index a range of the in-memory log. Runs on a pool thread.
 
         ``keyed`` encodes the positions of the batches that have idempotency keys. Return the
         window, its index, and its subscription and cloud catalogue changes.
         """
         header, items = seal_window(first_lsn, parts, keyed)
-        snapshot = (bytes(value) for key, value in items if key[8] == _SNAPSHOT)
-        changes = subscription_changes(subscription_records(snapshot), header["end_lsn"])
+        records = subscription_records(section_values(items, Section.STATE))
+        changes = subscription_changes(records, header["end_lsn"])
         window = window_of(header)
         update = None if self._manifests is None else self._manifests.plan(window, items)
         return window, items, changes, update
@@ -197,13 +169,13 @@ class WindowSealer:
                 self._task = self._loop.create_task(retry, name="log.retry_seal")
                 return
             # This is fatal: without new windows, nothing could be evicted from memory again.
-            self._on_failed(error if isinstance(error, SprawlError) else DiskFailed(str(error)))
+            self._log.on_failed(error if isinstance(error, SprawlError) else DiskFailed(str(error)))
             return
         self._store_window(*future.result())
 
     async def _retry_build(self, build: Callable[[], _Built], corrupt: Window) -> None:
         """Repair the index of the older window that made ``build`` fail, then retry it."""
-        await self._rebuild_index(corrupt)
+        await self._log.index_repair.rebuild(corrupt)
         await asyncio.sleep(_BUILD_RETRY_S)
         self._submit_build(build)
 
@@ -211,7 +183,7 @@ class WindowSealer:
         self,
         window: Window,
         items: Sequence[Item],
-        changes: Sequence[Changes],
+        changes: Sequence[StateChanges],
         update: CatalogueUpdate | None,
     ) -> None:
         """Store a log window's subscription ``changes`` and, in the last commit, its index.
@@ -221,12 +193,12 @@ class WindowSealer:
         and that time may already have skipped an interval.
         """
         (states, deletes), *rest = changes
-        self._committer.submit(
+        self._log.committer.submit(
             () if rest else items,
             partial(self._store_window, window, items, rest, update)
             if rest
             else partial(self._on_stored, window, update),
-            state={**states, **self._time_state()},
+            state={**states, **self._log.checkpointer.time_state()},
             state_deletes=deletes,
         )
 
@@ -247,12 +219,12 @@ class WindowSealer:
         try:
             await self._manifests.apply(update)
         except SprawlError as error:
-            self._on_failed(error)
+            self._log.on_failed(error)
         else:
             self._finish(window)
 
     def _finish(self, window: Window) -> None:
-        self._windows.append(window)
+        self._log.windows.append(window)
         self.sealed_lsn = window.end_lsn
         self._engine.window_sealed(window.end_lsn)
         self._is_sealing = False

@@ -16,15 +16,15 @@ from sprawl._native import Engine, Replicas
 from sprawl.errors import Unavailable
 from sprawl.limits import SNAPSHOT_FINAL_HOLD_S, SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.catalogue.locator import PartitionLocator
+from sprawl.log.checkpoint.publisher_ids import saved_publisher_ids
 from sprawl.log.export import states
 from sprawl.log.export.batches import BatchReader
-from sprawl.log.index.checkpoint import INTERNAL_ID_MAX
+from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.floors import load_floors
-from sprawl.log.index.publisher_ids import saved_publisher_ids
-from sprawl.log.index.windows import IndexCorrupted
-from sprawl.log.snapshot.messages import Content, Number, Page, Request, decode
-from sprawl.log.stats import CorruptRange
+from sprawl.log.index.windows import INTERNAL_ID_MAX, IndexCorrupted
+from sprawl.log.snapshot.messages import Content, Page, Request, decode
 from sprawl.log.tier import DiskTier
+from sprawl.log.wire_types import Number
 from sprawl.model import ALL_SLOTS, Slots, slot_bits, slots_of
 
 _MANIFESTS_ID: Final = 2
@@ -106,7 +106,7 @@ class SnapshotExporter:
 
     async def _read_locked(self, receiver: str, request: Request) -> Page:
         disk = self._disk
-        disk.pin(receiver, SNAPSHOT_HOLD_S)
+        disk.pins.pin(receiver, SNAPSHOT_HOLD_S)
         log_id = await disk.replica.log_id()
         try:
             async with disk.windows.rewriting:
@@ -115,12 +115,12 @@ class SnapshotExporter:
             await disk.index_repair.rebuild(error.window)
             raise
         if not page.cursor:
-            disk.pin(receiver, SNAPSHOT_FINAL_HOLD_S)
+            disk.pins.pin(receiver, SNAPSHOT_FINAL_HOLD_S)
         return page
 
     async def _read(self, request: Request, log_id: bytes) -> Page:
         slots = sorted(set(request.slots))
-        floors = await self._disk.pool.run(partial(load_floors, self._disk.store))
+        floors = await self._disk.pool.run(partial(load_floors, self._disk.store.state))
         floor_lsn = max((floors.get(slot, 0) for slot in slots), default=0)
         if request.cursor:
             cursor = decode(request.cursor, _Cursor)
@@ -227,7 +227,7 @@ class SnapshotExporter:
             # The batches that no node has are omitted.
             unrepaired = corrupt.keys() - disk.corruption.unrecoverable_ranges()
             for offsets in unrepaired:
-                disk.corruption.note(CorruptRange(*offsets, "the entry fails its checksum"))
+                disk.corruption.record(CorruptRange(*offsets, "the entry fails its checksum"))
             if pruned or (unrepaired and request.mode != "salvage"):
                 slots = {corrupt[offsets] for offsets in unrepaired}
                 return Page(unavailable=sorted(pruned), corrupt=sorted(slots))
@@ -285,7 +285,7 @@ class SnapshotExporter:
             case _Phase.PUBLISHER_IDS:
                 saved = (
                     ((0, name), len(value), (at_ns, value))
-                    for name, at_ns, value in saved_publisher_ids(store, first[1])
+                    for name, at_ns, value in saved_publisher_ids(store.state, first[1])
                 )
                 dated, rest = await run(lambda: states.take_page(saved, first))
                 content.publisher_ids = [

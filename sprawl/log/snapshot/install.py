@@ -12,9 +12,9 @@ from typing import Final
 from sprawl._native import Engine, Replicas
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.slot_export import cloud_index_states, load_cloud_index
-from sprawl.log.index.checkpoint import imported_dedup_states
-from sprawl.log.index.publisher_ids import imported_publisher_id_states
-from sprawl.log.index.snapshot_base import end_states, resume_state
+from sprawl.log.checkpoint.publisher_ids import imported_publisher_id_states
+from sprawl.log.checkpoint.records import imported_dedup_states
+from sprawl.log.checkpoint.slot_ends import end_states, resume_state
 from sprawl.log.snapshot.messages import Content, Page, Record, decode
 from sprawl.log.tier import DiskTier
 
@@ -34,7 +34,7 @@ class SnapshotInstaller:
     async def install(self, page: Page) -> None:
         """Apply and sync a page. Raises SprawlError, after which the page can be retried."""
         content, disk = decode(page.content, Content), self._disk
-        if disk.maintenance.state == "refusing" and not disk.store.is_volatile:
+        if disk.maintenance.limit.state == "refusing" and not disk.store.is_volatile:
             raise Unavailable("the disk tier is at its size limit", retry_after_s=1)
         slots = {item[0] for item in content.cloud} | {item[0] for item in content.ends}
         for slot in slots | {item[0] for item in content.records}:
@@ -47,13 +47,13 @@ class SnapshotInstaller:
             self._replicas.learn_topic(key, value)
         self._log.install_starts(content.starts)
         # Recovery would report the offsets before the first batch as lost.
-        await disk.maintenance.save_start_offsets()
+        await disk.checkpointer.save_start_offsets()
         if content.cloud:
             await self._install_cloud_index(content.cloud)
         await self._append(partial(self._log.install_entries, content.entries))
         states = await self._install_positions(content) | self._install_dedup(content.dedup)
         if states := states | imported_publisher_id_states(content.publisher_ids):
-            await disk.maintenance.put_states(states)
+            await disk.committer.put_states(states)
         for slot, records in _by_slot(content.records):
             self._replicas.append_local_records(slot, records)
         for metadata in content.metadata:
@@ -74,7 +74,7 @@ class SnapshotInstaller:
 
     async def _seal(self) -> None:
         self._flush()
-        await self._disk.sealer.seal_until_now(self._disk.floors.unblock_sealing)
+        await self._disk.sealer.seal_until_now(self._disk.slot_dropper.unblock_sealing)
 
     async def _install_cloud_index(self, page: list[tuple[int, Record]]) -> None:
         disk, catalogue = self._disk, self._disk.catalogue
@@ -83,7 +83,7 @@ class SnapshotInstaller:
         # Recovery loads the cloud index only for the topics of sealed windows.
         await self._seal()
         states = partial(cloud_index_states, catalogue, [record for _, record in page])
-        await disk.maintenance.put_states(await disk.pool.run(states))
+        await disk.committer.put_states(await disk.pool.run(states))
         for slot, records in _by_slot(page):
             load = partial(load_cloud_index, self._engine.restore_cold, catalogue, slot, records)
             await disk.pool.run(load)

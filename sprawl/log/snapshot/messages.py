@@ -6,18 +6,13 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
+from sprawl.log.wire_types import Number, Slot, SlotEnd
 
 T = TypeVar("T")
-Slot = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
 SlotList = Annotated[list[Slot], Meta(max_length=SLOTS_COUNT)]
-Number = Annotated[int, Meta(ge=0, le=1 << 62)]
-_Epoch = Annotated[int, Meta(ge=0, lt=1 << 32)]
 _Partition = Annotated[int, Meta(ge=0, lt=1 << 16)]
-_InternalOffsets = Annotated[list[Number], Meta(min_length=3, max_length=3)]
 
 Record = tuple[bytes, bytes]
-SlotEnd = tuple[Slot, Number, list[tuple[_Epoch, Number]], _InternalOffsets]
-"""Slot, next sequence, each epoch with its first sequence, and the internal topics' offsets."""
 PartitionOffsets = tuple[Annotated[int, Meta(ge=0)], _Partition, Number, Number]
 """Topic id, partition, log start offset, and the offset at which it resumed after recovery."""
 

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Final
 
-from sprawl._native import Engine, Replicas
-from sprawl.log.recovery.scan import INSTALL_STATE
-from sprawl.log.repair_storage import DiskRepairs
+from sprawl._native import Engine
+from sprawl.log.recovery.replica_status import INSTALL_STATE
+from sprawl.log.repair.service import DiskRepairs
 from sprawl.log.snapshot.export import SnapshotExporter
 from sprawl.log.snapshot.install import SnapshotInstaller
 from sprawl.log.tier import DiskTier
@@ -19,12 +19,12 @@ class DiskSnapshots:
     ) -> None:
         self._disk = disk
         self.bytes_per_second: Final = bytes_per_second
-        self.saved_state: Final = disk.store.state_get(INSTALL_STATE) or b""
-        self.repairs: Final = DiskRepairs(Replicas(engine), disk)
+        self.saved_state: Final = disk.store.state.get(INSTALL_STATE) or b""
+        self.repairs: Final = DiskRepairs(disk, disk.batch_repair)
         exporter = SnapshotExporter(engine, disk)
         self.read: Final = exporter.read
         self.corrupt_slots: Final = exporter.corrupt_slots
-        self.drop: Final = disk.floors.drop
+        self.drop: Final = disk.slot_dropper.drop
         self.install: Final = SnapshotInstaller(engine, disk, flush).install
 
     @property
@@ -34,7 +34,7 @@ class DiskSnapshots:
 
     async def save(self, state: bytes) -> None:
         """Store the receiver's state."""
-        await self._disk.maintenance.put_states({INSTALL_STATE: state})
+        await self._disk.committer.put_states({INSTALL_STATE: state})
 
     async def mark_restored(self) -> None:
         """Record that a lost log has been fetched again, and delete the corrupt one."""

@@ -1,4 +1,6 @@
-"""Write and read the bytes of the log: the journal, LMDB and the commit thread.
+"""Store the log: its bytes, the window indexes and the state records.
 
-Start with ``log_store`` for what is stored, and ``committer`` for how it is written.
+Start with ``log_store``, which opens the three parts: ``payloads``, ``index_store`` and
+``state_store``. ``committer`` is the thread that writes them, and small commits reach the
+``journal`` first. Only this package imports lmdb or knows how payloads are laid out.
 """

@@ -6,12 +6,14 @@ was restored from an older copy, and startup fails.
 """
 
 import struct
+from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import StateStore
 from sprawl.model import start_of
 
 START_STATE: Final = b"start"
@@ -31,6 +33,19 @@ class Starts(Struct, frozen=True):
     number: int
     with_log: int
     was_clean: bool
+
+
+class LogLocation(Struct, frozen=True):
+    """The directory that holds a node's log, and what is known about that log before opening it.
+
+    A volatile log is never synced. ``is_lost`` means that it is empty, although it may have held
+    entries that counted towards a quorum.
+    """
+
+    path: Path
+    starts: Starts
+    is_volatile: bool = False
+    is_lost: bool = False
 
 
 def start_state(number: int, clean_lsn: int | None = None) -> dict[bytes, bytes]:
@@ -57,7 +72,7 @@ def clean_shutdown_lsn(store: LogStore, starts: Starts) -> int | None:
     Raises StartError if the log or ``node.json`` is stale, and LogDamaged if the boot record is
     corrupt.
     """
-    record = _boot_record(store)
+    record = _boot_record(store.state)
     if record is None:
         if starts.with_log:
             raise _stale_log_error(
@@ -79,15 +94,15 @@ def clean_shutdown_lsn(store: LogStore, starts: Starts) -> int | None:
     return clean_lsn if is_clean else None
 
 
-def last_boot_number(store: LogStore) -> int:
+def last_boot_number(store: StateStore) -> int:
     """Return the number of the last boot that opened the log, or 0."""
     record = _boot_record(store)
     return 0 if record is None else record[1]
 
 
-def _boot_record(store: LogStore) -> tuple[bool, int, int] | None:
+def _boot_record(store: StateStore) -> tuple[bool, int, int] | None:
     """Return the stored (clean shutdown flag, boot number, end position), or None."""
-    value = store.state_get(START_STATE)
+    value = store.get(START_STATE)
     if value is None:
         return None
     if len(value) != _START.size or value[0] != _VERSION or value[1] > 1:

@@ -31,11 +31,13 @@ from sprawl.limits import (
     COMMIT_BYTES_MAX,
     COMMIT_BYTES_PER_JOB_STEP,
     DISK_FULL_RETRY_S,
+    DISK_STUCK_S,
     LOG_JOBS_MAX,
     READER_CHECK_INTERVAL_S,
 )
-from sprawl.log.store.journal import Buffer
-from sprawl.log.store.log_store import Cleaning, Item, LogStore, Rewrite
+from sprawl.log.store.index_store import Item
+from sprawl.log.store.log_store import Cleaning, LogStore
+from sprawl.log.store.payloads import Buffer, Rewrite
 
 _BUCKETS: Final = 40
 _END: Final = object()
@@ -56,7 +58,7 @@ class Commit:
     records: int = 0
 
 
-class Source(Protocol):
+class CommitSource(Protocol):
     """The supplier of commits. Called on the committer thread."""
 
     def take_commit(self, bytes_max: int) -> Commit | None:
@@ -73,7 +75,7 @@ class Source(Protocol):
         """
 
 
-class Log(Protocol):
+class LogWriter(Protocol):
     """The destination of commits. Called only on the committer thread."""
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
@@ -110,20 +112,21 @@ class Committer:
     Callbacks run on the loop. ``on_durable(end_lsn, tick)`` follows commits, with increasing ticks.
     ``on_full`` reports when the disk fills and when space returns. ``on_failed`` is called at most
     once; the node must then exit without sending further acknowledgements.
+
+    Every method that writes queues a job, which runs even if its caller is cancelled. It raises
+    Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
     """
 
     def __init__(
         self,
         store: LogStore,
-        log: Log,
-        source: Source,
+        log: LogWriter,
+        source: CommitSource,
         *,
         clock: Clock,
         on_durable: Callable[[int, int], None],
         on_full: Callable[[bool], None],
         on_failed: Callable[[SprawlError], None],
-        bytes_max: int = COMMIT_BYTES_MAX,
-        retry_s: float = DISK_FULL_RETRY_S,
     ) -> None:
         self._stats: Final = CommitStats()
         self._store = store
@@ -133,8 +136,6 @@ class Committer:
         self._on_durable = on_durable
         self._on_full = on_full
         self._on_failed = on_failed
-        self._bytes_max = bytes_max
-        self._retry_s = retry_s
         self._loop = asyncio.get_running_loop()
         self._jobs: deque[_Job] = deque()
         self._signal: Final = CommitSignal()
@@ -180,79 +181,74 @@ class Committer:
         """Queue one transaction of index values and state records, to run between commits.
 
         ``deletes`` are index keys to delete, and ``state_deletes`` state keys. ``then`` is called
-        on the loop after the sync. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
+        on the loop after the sync.
         """
 
         def put() -> Iterator[None]:
             if index:
                 # The index must refer only to positions that are in the store.
                 self._log.settle()
-            self._store.put_commit(
-                (), index, deletes=deletes, state=state, state_deletes=state_deletes
-            )
+            self._store.put_index(index, deletes=deletes, state=state, state_deletes=state_deletes)
             yield
 
         self._submit(_Job(put, then))
 
-    def drop_window(self, window: int, end_lsn: int, then: Callable[[], None]) -> None:
-        """Queue the deletion of the oldest log window, at positions ``[window, end_lsn)``.
+    def submit_states(
+        self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
+    ) -> "asyncio.Future[None]":
+        """Queue the writes and deletes of state records, and return a future for the sync."""
+        done: asyncio.Future[None] = self._loop.create_future()
+        self.submit((), partial(_resolve, done), state=states, state_deletes=deletes)
+        return done
 
-        ``then`` is called on completion. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
-        """
-        self._submit(_Job(lambda: self._store.drop_window(window, end_lsn), then))
-
-    def clean_window(self, cleaning: Cleaning, then: Callable[[bool], None]) -> None:
-        """Queue the removal of a log window's obsolete batches. ``then`` gets True on success.
-
-        On a full disk the job is abandoned, so that it blocks neither commits nor jobs that free
-        space. The window stays valid. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
-        """
-        self._submit_best_effort(lambda: self._store.clean_window(cleaning), then)
-
-    def rewrite(
-        self, rewrite: Rewrite, state: Mapping[bytes, bytes], then: Callable[[bool], object]
+    async def put_states(
+        self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
     ) -> None:
-        """Queue one transaction that replaces a stored log range and writes ``state`` records.
+        """Write and delete state records, and wait for the sync."""
+        await self.submit_states(states, deletes)
 
-        ``then`` is called with True after the sync, or with False if the disk is full.
+    async def execute(self, action: Callable[[], None]) -> None:
+        """Run ``action`` on the committer thread between commits."""
+        await self._run_job(partial(_single_step, action))
+
+    async def settle_journal(self) -> None:
+        """Move the journal's commits to the store."""
+        await self.execute(self._log.settle)
+
+    async def drop_window(self, first_lsn: int, end_lsn: int) -> None:
+        """Delete the oldest window, at positions ``[first_lsn, end_lsn)``."""
+        await self._run_job(partial(self._store.drop_window, first_lsn, end_lsn))
+
+    async def clean_window(self, cleaning: Cleaning) -> bool:
+        """Remove a window's obsolete batches. Return False if the disk is full."""
+        return await self._run_unless_full(partial(self._store.clean_window, cleaning))
+
+    async def rewrite(self, rewrite: Rewrite, state: Mapping[bytes, bytes]) -> bool:
+        """Apply a rewrite and ``state`` records together. Return False if the disk is full."""
+        write = partial(self._store.rewrite, rewrite, state)
+        return await self._run_unless_full(partial(_single_step, write))
+
+    async def _run_job(self, begin: Callable[[], Iterator[None]]) -> None:
+        done: asyncio.Future[None] = self._loop.create_future()
+        self._submit(_Job(begin, partial(_resolve, done)))
+        await done
+
+    async def _run_unless_full(self, begin: Callable[[], Iterator[None]]) -> bool:
+        """Run a job and return whether it completed.
+
+        On a full disk it is abandoned, so that it blocks neither commits nor jobs that free space.
         """
+        is_complete = True
 
         def steps() -> Iterator[None]:
-            self._store.rewrite(rewrite, state)
-            yield
-
-        self._submit_best_effort(steps, then)
-
-    def _submit_best_effort(
-        self, begin: Callable[[], Iterator[None]], then: Callable[[bool], object]
-    ) -> None:
-        """Queue a job that is abandoned instead of retried if the disk is full.
-
-        ``begin`` returns an iterator that runs one transaction per step. ``then`` is called with
-        whether the job completed.
-        """
-        is_done = True
-
-        def steps() -> Iterator[None]:
-            nonlocal is_done
+            nonlocal is_complete
             try:
                 yield from begin()
             except DiskFull:
-                is_done = False
+                is_complete = False
 
-        self._submit(_Job(steps, lambda: then(is_done)))
-
-    def do(self, act: Callable[[], None], then: Callable[[], None]) -> None:
-        """Run ``act`` on the committer thread between commits, then call ``then`` on the loop.
-
-        Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
-        """
-
-        def steps() -> Iterator[None]:
-            act()
-            yield
-
-        self._submit(_Job(steps, then))
+        await self._run_job(steps)
+        return is_complete
 
     async def stop(self) -> bool:
         """Finish pending commits and jobs, run their callbacks and stop the thread.
@@ -288,11 +284,13 @@ class Committer:
         while True:
             is_stopping = self._stop.is_set()
             if self._jobs or is_stopping:
-                commit = self._source.take_commit(self._bytes_max)
+                commit = self._source.take_commit(COMMIT_BYTES_MAX)
             else:
                 # Release the previous commit's memory before sleeping.
                 commit = None
-                commit = self._source.follow(self._signal, self._bytes_max, READER_CHECK_INTERVAL_S)
+                commit = self._source.follow(
+                    self._signal, COMMIT_BYTES_MAX, READER_CHECK_INTERVAL_S
+                )
             if commit is not None and not self._until_written(partial(self._put, commit)):
                 return False
             # Larger commits create more work. With one step each, deletion would fall behind.
@@ -343,7 +341,7 @@ class Committer:
                 if not is_full:
                     self._call(self._on_full, True)
                 is_full = True
-                if self._stop.wait(self._retry_s):
+                if self._stop.wait(DISK_FULL_RETRY_S):
                     return False
                 continue
             if is_full:
@@ -354,7 +352,7 @@ class Committer:
         now_ns = self._clock.monotonic_ns()
         if now_ns >= self._check_at_ns:
             self._check_at_ns = now_ns + int(READER_CHECK_INTERVAL_S * SECOND_NS)
-            self._store.reader_check()
+            self._store.environment.release_dead_readers()
 
     def _submit(self, job: _Job) -> None:
         if len(self._jobs) >= LOG_JOBS_MAX:
@@ -385,3 +383,59 @@ class Committer:
         if tick > self._reported_tick:
             self._reported_tick = tick
             self._on_durable(end_lsn, tick)
+
+
+class SyncProgress:
+    """The synced log position, the tasks that wait for it, and stall detection."""
+
+    def __init__(self, synced_lsn: int) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._synced_lsn = synced_lsn
+        self._waiters: list[tuple[int, asyncio.Future[None]]] = []
+        # The last time at which the disk completed a sync or had nothing to sync.
+        self._healthy_at_s = 0.0
+        self._checked_at_s = 0.0
+
+    async def wait(self, end_lsn: int) -> None:
+        """Wait until the log is synced up to ``end_lsn``."""
+        if end_lsn > self._synced_lsn:
+            reached: asyncio.Future[None] = self._loop.create_future()
+            self._waiters.append((end_lsn, reached))
+            await reached
+
+    def advance(self, end_lsn: int) -> None:
+        """Record that the log is synced up to ``end_lsn``. Call ``wake_waiters`` afterwards."""
+        self._synced_lsn, self._healthy_at_s = end_lsn, self._loop.time()
+
+    def wake_waiters(self) -> None:
+        """Resume the tasks whose position has been synced."""
+        if self._waiters:
+            waiters, self._waiters = self._waiters, []
+            for wanted, reached in waiters:
+                if wanted > self._synced_lsn:
+                    self._waiters.append((wanted, reached))
+                elif not reached.done():
+                    reached.set_result(None)
+
+    def check_stalled(self, head_lsn: int) -> bool:
+        """Return True if data below ``head_lsn`` has waited ``DISK_STUCK_S`` without any sync.
+
+        Call this every second. Data appended after an idle period counts as waiting since the
+        previous call.
+        """
+        now_s = self._loop.time()
+        if head_lsn <= self._synced_lsn or now_s - self._checked_at_s >= DISK_STUCK_S:
+            # A long gap between checks, as when the process was paused, is not a disk stall.
+            self._healthy_at_s = now_s
+        self._checked_at_s = now_s
+        return now_s - self._healthy_at_s >= DISK_STUCK_S
+
+
+def _single_step(action: Callable[[], None]) -> Iterator[None]:
+    action()
+    yield
+
+
+def _resolve(done: "asyncio.Future[None]") -> None:
+    if not done.done():
+        done.set_result(None)

@@ -98,13 +98,13 @@ def _meta_at(handle: int, at: int) -> Meta:
         later = struct.unpack_from("<II", data, _LATER_MAGIC_AT)
         if later[0] == MAGIC:
             raise InvalidDataFile(f"LMDB data format {later[1]}; this version reads {DATA_FORMAT}")
-        raise InvalidDataFile("it is not an LMDB file, or its meta page is damaged")
+        raise InvalidDataFile("it is not an LMDB file, or its meta page is corrupt")
     if version != DATA_FORMAT:
         raise InvalidDataFile(f"LMDB data format {version}; this version reads {DATA_FORMAT}")
     flags = _PAGE.unpack_from(data)[1]
     is_size = _PAGE_BYTES_MIN <= page_bytes <= _PAGE_BYTES_MAX and not page_bytes & page_bytes - 1
     if not flags & _IS_META or not is_size:
-        raise InvalidDataFile("its meta page is damaged")
+        raise InvalidDataFile("its meta page is corrupt")
     root = None if free_root == _NO_PAGE else free_root
     return Meta(page_bytes, last_page, transaction, root, free_depth)
 
@@ -119,19 +119,19 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
 
     def values(number: int, depth: int) -> Iterator[bytes]:
         if depth > _DEPTH_MAX:
-            raise InvalidDataFile("its free list is damaged")
+            raise InvalidDataFile("its free list is corrupt")
         page = read(number)
         _, flags, lower, _ = _PAGE.unpack_from(page)
         for place in range(16, min(lower, len(page)), 2):
             at = int.from_bytes(page[place : place + 2], "little")
             if at + _NODE.size > len(page):
-                raise InvalidDataFile("its free list is damaged")
+                raise InvalidDataFile("its free list is corrupt")
             low, high, node_flags, key_bytes = _NODE.unpack_from(page, at)
             if flags & _IS_BRANCH:
                 yield from values(low | high << 16 | node_flags << 32, depth + 1)
                 continue
             if not flags & _IS_LEAF:
-                raise InvalidDataFile("its free list is damaged")
+                raise InvalidDataFile("its free list is corrupt")
             start, length = at + _NODE.size + key_bytes, low | high << 16
             if not node_flags & _VALUE_IS_LONG:
                 yield page[start : start + length]
@@ -139,7 +139,7 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
             (first,) = _U64.unpack_from(page, start)
             head = read(first)
             if not _PAGE.unpack_from(head)[1] & _IS_LONG:
-                raise InvalidDataFile("its free list is damaged")
+                raise InvalidDataFile("its free list is corrupt")
             (pages,) = _LONG_PAGES.unpack_from(head, 12)
             yield read(first, pages)[16 : 16 + length]
 
@@ -148,5 +148,5 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
     for value in values(meta.free_root, 0):
         (count,) = _U64.unpack_from(value)
         if 8 * (count + 1) > len(value):
-            raise InvalidDataFile("its free list is damaged")
+            raise InvalidDataFile("its free list is corrupt")
         yield from (n for (n,) in _U64.iter_unpack(value[8 : 8 * (count + 1)]))

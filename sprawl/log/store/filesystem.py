@@ -10,22 +10,24 @@ from pathlib import Path
 from typing import Final
 
 from sprawl import portable
+from sprawl.errors import StartError
 
 # File system types that break the disk tier's guarantees, with the reason.
-_WEAK: Final = {
+_UNSAFE_TYPES: Final = {
     "tmpfs": "keeps files in memory: writes acknowledged with disk durability are lost on reboot",
     "ramfs": "keeps files in memory: writes acknowledged with disk durability are lost on reboot",
-    "nfs": "does not keep memory maps and locks coherent: the log can be damaged",
-    "nfs4": "does not keep memory maps and locks coherent: the log can be damaged",
-    "cifs": "does not keep memory maps and locks coherent: the log can be damaged",
-    "smb3": "does not keep memory maps and locks coherent: the log can be damaged",
-    "9p": "does not keep memory maps and locks coherent: the log can be damaged",
+    "nfs": "does not keep memory maps and locks coherent: the log can be corrupted",
+    "nfs4": "does not keep memory maps and locks coherent: the log can be corrupted",
+    "cifs": "does not keep memory maps and locks coherent: the log can be corrupted",
+    "smb3": "does not keep memory maps and locks coherent: the log can be corrupted",
+    "9p": "does not keep memory maps and locks coherent: the log can be corrupted",
     "fuse": "runs in user space: fsync may not reach the disk",
     "overlay": "is a container layer: the data is deleted with the container; mount a volume",
     "aufs": "is a container layer: the data is deleted with the container; mount a volume",
 }
 # Local file systems that are known to preserve synced data.
-_SOUND: Final = {"ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "jfs", "bcachefs"}
+_DURABLE_TYPES: Final = {"ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "jfs", "bcachefs"}
+NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _OCTAL: Final = re.compile(r"\\([0-7]{3})")
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 
@@ -48,7 +50,7 @@ def file_system_of(path: Path, mounts: Path = _MOUNTS) -> str:
             continue
         point = _OCTAL.sub(lambda m: chr(int(m[1], 8)), fields[4])
         # A later mount hides an earlier one at the same mount point.
-        if len(point) >= len(best) and _holds(point, resolved):
+        if len(point) >= len(best) and _contains(point, resolved):
             best, kind = point, right.split(" ", 1)[0]
     return kind
 
@@ -56,9 +58,9 @@ def file_system_of(path: Path, mounts: Path = _MOUNTS) -> str:
 def file_system_warning(path: Path, mounts: Path = _MOUNTS) -> str:
     """Return a warning if the file system of ``path`` may not be durable, else ""."""
     kind = file_system_of(path, mounts)
-    if not kind or kind in _SOUND:
+    if not kind or kind in _DURABLE_TYPES:
         return ""
-    why = _WEAK.get("fuse" if kind.startswith("fuse") else kind)
+    why = _UNSAFE_TYPES.get("fuse" if kind.startswith("fuse") else kind)
     return f"{path} is on {kind}, {f'which {why}' if why else 'whose durability is unknown'}"
 
 
@@ -89,7 +91,7 @@ def require_writable(path: Path) -> None:
     raise OSError(why, os.strerror(why), str(path))
 
 
-def _holds(point: str, path: str) -> bool:
+def _contains(point: str, path: str) -> bool:
     return point in ("/", path) or path.startswith(point + "/")
 
 
@@ -100,3 +102,8 @@ def sync_folder(path: Path) -> None:
         portable.fsync(handle)
     finally:
         os.close(handle)
+
+
+def unusable_path_error(path: Path, why: str) -> StartError:
+    """Build the startup error for a file or folder of the log that cannot be used."""
+    return StartError(f"cannot use {path}: {why}", code="directory_unreadable")

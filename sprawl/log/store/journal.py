@@ -18,34 +18,31 @@ The salt is random and secret for each boot, so neither client data nor records 
 can be mistaken for a record. Numbers are little-endian.
 """
 
-import errno
 import os
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
 from sprawl import portable
-from sprawl._native import CommitSignal, JournalFile, Slice, journal_begun, journal_read
-from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
+from sprawl._native import CommitSignal, Engine, JournalFile, Slice, journal_begun, journal_read
+from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError
 from sprawl.limits import JOURNAL_BYTES, JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX, MIB
-from sprawl.log.store.filesystem import sync_folder
+from sprawl.log.store.filesystem import NO_SPACE_ERRNOS, sync_folder, unusable_path_error
+from sprawl.log.store.payloads import Buffer
 
 JOURNAL_NAME: Final = "journal"
 _MAGIC: Final = 0x4A575053
 _VERSION: Final = 2
 _PAGE_BYTES: Final = 4_096
 _FILE: Final = struct.Struct("<IB3xQQQ")
-_SUM: Final = struct.Struct("<I")
+_CHECKSUM: Final = struct.Struct("<I")
 _RECORD_HEAD_BYTES: Final = 32
-_PLACE: Final = struct.Struct("<QI")
-_PLACE_AT: Final = 16
-_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-
-Buffer = bytes | memoryview | Slice
+_LSN_AND_LENGTH: Final = struct.Struct("<QI")
+_LSN_AND_LENGTH_AT: Final = 16
 
 
 class Record(Struct, frozen=True):
@@ -62,25 +59,6 @@ class Record(Struct, frozen=True):
 
 Unwritten = tuple[int, Sequence[Buffer], int, int]
 """A commit that is not yet written: first position, buffers, end position and commit mark."""
-
-
-class Engine(Protocol):
-    """The native engine, which can write its commits directly to the journal."""
-
-    def commit_into(
-        self,
-        journal: JournalFile,
-        signal: CommitSignal,
-        place: tuple[int, int, int],
-        bytes_max: int,
-        timeout_s: float,
-    ) -> tuple[int, int, Sequence[Slice], Unwritten | None, tuple[int, str] | None]:
-        """Write commits to the journal until interrupted; see ``Journal.follow``.
-
-        ``place`` is the journal's (write offset, end offset, salt). Return the next write offset,
-        the log position and buffers written, the commit left unwritten, and the errno and message
-        of any failure.
-        """
 
 
 class Followed(NamedTuple):
@@ -108,7 +86,7 @@ class Journal:
             self._file = JournalFile(path, is_volatile=is_volatile)
             self.start, self._salt, self._bytes = _read_head(path)
         except OSError as error:
-            raise _open_error(path, error.strerror or str(error)) from error
+            raise unusable_path_error(path, error.strerror or str(error)) from error
         self._at = _PAGE_BYTES
         # The log bytes appended since the last rewind.
         self._pending_bytes = 0
@@ -129,9 +107,9 @@ class Journal:
 
     def unverified_body(self, lsn: int, length: int) -> bytes | None:
         """Return the log bytes of a corrupt record whose head has this position and length."""
-        content, fields = self.path.read_bytes(), _PLACE.pack(lsn, length)
+        content, fields = self.path.read_bytes(), _LSN_AND_LENGTH.pack(lsn, length)
         for at in range(_PAGE_BYTES, len(content) - length - _RECORD_HEAD_BYTES, _PAGE_BYTES):
-            if content.startswith(fields, at + _PLACE_AT):
+            if content.startswith(fields, at + _LSN_AND_LENGTH_AT):
                 return content[at + _RECORD_HEAD_BYTES : at + _RECORD_HEAD_BYTES + length]
         return None
 
@@ -219,10 +197,10 @@ def make_journal(path: Path, start: int) -> None:
             os.close(handle)
         sync_folder(path.parent)
     except OSError as error:
-        raise _open_error(path, error.strerror or str(error)) from error
+        raise unusable_path_error(path, error.strerror or str(error)) from error
 
 
-def relevant(records: Iterator[Record], end_lsn: int, path: Path) -> list[Record]:
+def records_to_replay(records: Iterator[Record], end_lsn: int, path: Path) -> list[Record]:
     """Return the journal records to replay: those past the store's end, ``end_lsn``.
 
     A hole before a record indicates corruption, and an empty record is kept only to end such a
@@ -246,25 +224,25 @@ def _new_salt() -> int:
 def _read_head(path: Path) -> tuple[int, int, int]:
     """Return the journal's boot number, salt and size. Raise StartError if it is invalid."""
     with path.open("rb") as file:
-        head = file.read(_FILE.size + _SUM.size)
+        head = file.read(_FILE.size + _CHECKSUM.size)
     size = path.stat().st_size
-    if len(head) != _FILE.size + _SUM.size:
-        raise _open_error(path, f"it has {size} bytes")
+    if len(head) != _FILE.size + _CHECKSUM.size:
+        raise unusable_path_error(path, f"it has {size} bytes")
     magic, version, start, salt, own_bytes = _FILE.unpack_from(head)
     if magic != _MAGIC:
-        raise _open_error(path, "it is not a journal, or its header is damaged")
+        raise unusable_path_error(path, "it is not a journal, or its header is corrupt")
     if version != _VERSION:
-        raise _open_error(path, f"journal version {version}; this version reads {_VERSION}")
-    if _SUM.unpack_from(head, _FILE.size)[0] != zlib.crc32(head[: _FILE.size]):
-        raise _open_error(path, "its header is damaged")
+        raise unusable_path_error(path, f"journal version {version}; this version reads {_VERSION}")
+    if _CHECKSUM.unpack_from(head, _FILE.size)[0] != zlib.crc32(head[: _FILE.size]):
+        raise unusable_path_error(path, "its header is corrupt")
     if size != own_bytes:
-        raise _open_error(path, f"it has {size} bytes of {own_bytes}")
+        raise unusable_path_error(path, f"it has {size} bytes of {own_bytes}")
     return start, salt, own_bytes
 
 
 def _head(start: int, salt: int, size: int) -> bytes:
     head = _FILE.pack(_MAGIC, _VERSION, start, salt, size)
-    return head + _SUM.pack(zlib.crc32(head))
+    return head + _CHECKSUM.pack(zlib.crc32(head))
 
 
 def _pages(size: int) -> int:
@@ -272,11 +250,7 @@ def _pages(size: int) -> int:
     return -(-(_RECORD_HEAD_BYTES + size) // _PAGE_BYTES) * _PAGE_BYTES
 
 
-def _translate_error(error: OSError, doing: str) -> SprawlError:
-    if error.errno in _FULL:
-        return DiskFull(f"{doing}: no space left")
-    return DiskFailed(f"{doing}: {error.strerror or error}")
-
-
-def _open_error(path: Path, why: str) -> StartError:
-    return StartError(f"cannot use {path}: {why}", code="directory_unreadable")
+def _translate_error(error: OSError, action: str) -> SprawlError:
+    if error.errno in NO_SPACE_ERRNOS:
+        return DiskFull(f"{action}: no space left")
+    return DiskFailed(f"{action}: {error.strerror or error}")

@@ -6,33 +6,23 @@ reboots. The functions block, so do not call them on the event loop.
 
 import shutil
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from sprawl import portable
 from sprawl.clock import Clock
 from sprawl.errors import StartError
-from sprawl.log.store.boot_records import Starts
+from sprawl.log.store.boot_records import LogLocation, Starts
+from sprawl.log.store.environment import DATA_NAME, FOLDER_NAME
+from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 
 _FOLDER_NAME: Final = "memory"
 # This file holds the machine's boot id and the number of the last node start that used the log.
-_NOTE_NAME: Final = "machine"
-
-
-class VolatileLog(NamedTuple):
-    """The unsynced log of a cluster node without a disk tier, discarded when the machine reboots.
-
-    Use ``path`` instead of the data directory to open it.
-    """
-
-    path: Path
-    starts: Starts
-    is_lost: bool
-    """Whether the log is empty although it may have held replicated data."""
+_BOOT_FILE_NAME: Final = "machine"
 
 
 def find_volatile(
     directory: Path, start: int, *, was_clean: bool, had_company: bool
-) -> VolatileLog:
+) -> LogLocation:
     """Locate the unsynced log for node start ``start``, discarding it after a machine reboot.
 
     ``was_clean`` means that the previous shutdown was clean, and ``had_company`` that this node may
@@ -42,7 +32,8 @@ def find_volatile(
     try:
         last = _last_start(path)
         if last:
-            return VolatileLog(path, Starts(start, last, was_clean and last == start - 1), False)
+            starts = Starts(start, last, was_clean and last == start - 1)
+            return LogLocation(path, starts, is_volatile=True)
         shutil.rmtree(path, ignore_errors=True)
         path.mkdir(mode=0o700)
         had_company = had_company and last is None
@@ -50,7 +41,9 @@ def find_volatile(
         raise StartError(
             f"cannot use {path}: {error.strerror or error}", code="directory_unreadable"
         ) from error
-    return VolatileLog(path, Starts(start, 0, was_clean=True), had_company)
+    return LogLocation(
+        path, Starts(start, 0, was_clean=True), is_volatile=True, is_lost=had_company
+    )
 
 
 def begin_volatile(directory: Path) -> None:
@@ -63,18 +56,10 @@ def begin_volatile(directory: Path) -> None:
 def was_replica(directory: Path, clock: Clock) -> bool:
     """Return True if the directory holds an unsynced (memory-only) log that was replicated."""
     path = directory / _FOLDER_NAME
-    if not path.exists():
-        return False
-    # Imported lazily, because most nodes never get here.
-    from sprawl.log.store.log_store import DATA_NAME, FOLDER_NAME, REPLICA_STATE, LogStore
-
     if not (path / FOLDER_NAME / DATA_NAME).exists():
         return False
-    store = LogStore(path, disk_bytes_max=0, is_new=False, clock=clock, is_volatile=True)
-    try:
-        return store.state_get(REPLICA_STATE) is not None
-    finally:
-        store.close()
+    with LogStore(path, disk_bytes_max=0, is_new=False, clock=clock, is_volatile=True) as store:
+        return store.state.get(REPLICA_STATE) is not None
 
 
 def record_volatile_start(path: Path, start: int) -> None:
@@ -82,10 +67,10 @@ def record_volatile_start(path: Path, start: int) -> None:
 
     The next start uses them to detect a reboot. Raises OSError.
     """
-    fresh = path / f"{_NOTE_NAME}.new"
+    fresh = path / f"{_BOOT_FILE_NAME}.new"
     fresh.write_text(f"{portable.boot_id()} {start}\n")
     # The rename is atomic, so a crash leaves either the old or the new file.
-    fresh.replace(path / _NOTE_NAME)
+    fresh.replace(path / _BOOT_FILE_NAME)
 
 
 def has_volatile(directory: Path) -> bool:
@@ -99,7 +84,7 @@ def _last_start(path: Path) -> int | None:
     Return 0 for a new log, and None if unknown.
     """
     try:
-        run, _, start = (path / _NOTE_NAME).read_text().partition(" ")
+        run, _, start = (path / _BOOT_FILE_NAME).read_text().partition(" ")
     except FileNotFoundError:
         return None
     return int(start) if run == portable.boot_id() else None

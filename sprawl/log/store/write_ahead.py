@@ -12,37 +12,32 @@ written once. Everything except recovery runs on the committer thread.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-from sprawl._native import CommitSignal, cut_log
+from sprawl._native import CommitSignal, Engine
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.store.boot_records import Starts, clean_shutdown_lsn, last_boot_number
+from sprawl.log.store.committer import Commit
 from sprawl.log.store.journal import (
     JOURNAL_NAME,
-    Buffer,
-    Engine,
     Journal,
     Unwritten,
     make_journal,
-    relevant,
+    records_to_replay,
 )
-from sprawl.log.store.log_store import REPLICA_STATE, Item, LogStore
-from sprawl.log.store.overwrite import overwrite
+from sprawl.log.store.log_store import REPLICA_STATE, LogStore
+from sprawl.log.store.payloads import Buffer
 
 _log: Final = logging.getLogger("sprawl.log")
-
-Cut = Callable[[int, Sequence[Buffer]], Sequence[Item]]
-"""Splits log bytes that start at a given position into store fragments."""
 
 
 class WriteAhead:
     """The single writer of the log. Chooses between the journal and the store for each commit."""
 
-    def __init__(self, store: LogStore, journal: Journal, cut: Cut = cut_log) -> None:
+    def __init__(self, store: LogStore, journal: Journal) -> None:
         self._store = store
         self._journal = journal
-        self._cut = cut
         # Data that is in the journal but not yet in the store. The views keep its memory alive.
         self._first_lsn = 0
         self._parts: list[Buffer] = []
@@ -80,9 +75,33 @@ class WriteAhead:
             self._put_store(self._first_lsn, self._parts)
 
     def _put_store(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
-        self._store.put_commit(self._cut(first_lsn, parts))
+        self._store.payloads.append(first_lsn, parts)
         self._parts = []
         self._journal.rewind()
+
+
+class EngineSource:
+    """Supplies the committer with the engine's unwritten appends. Runs on its thread."""
+
+    def __init__(self, engine: Engine, write_ahead: WriteAhead) -> None:
+        self._engine = engine
+        self._write_ahead = write_ahead
+
+    def take_commit(self, bytes_max: int) -> Commit | None:
+        """Take about ``bytes_max`` of unwritten appends, or return None if there are none."""
+        taken = self._engine.take_commit(bytes_max)
+        if taken is None:
+            return None
+        return Commit(*taken)
+
+    def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
+        """Journal small commits in native code. Return the first one that does not fit.
+
+        Return None after ``timeout_s`` without a commit, or when ``signal.call`` interrupts the
+        wait.
+        """
+        left = self._write_ahead.follow(self._engine, signal, bytes_max, timeout_s)
+        return None if left is None else Commit(*left)
 
 
 def open_journal(store: LogStore, starts: Starts) -> Journal:
@@ -93,8 +112,8 @@ def open_journal(store: LogStore, starts: Starts) -> Journal:
     """
     path = store.path / JOURNAL_NAME
     if not store.has_journal():
-        make_journal(path, last_boot_number(store))
-        store.note_journal()
+        make_journal(path, last_boot_number(store.state))
+        store.record_journal()
     journal = Journal(path, is_volatile=store.is_volatile)
     _recover(store, journal, starts)
     return journal
@@ -102,20 +121,20 @@ def open_journal(store: LogStore, starts: Starts) -> Journal:
 
 def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
     """Replay the records that a crash left in the journal into the store."""
-    if journal.start < last_boot_number(store):
+    if journal.start < last_boot_number(store.state):
         raise StartError(
             f"cannot use {journal.path}: it is from start {journal.start}, "
-            f"the log is from start {last_boot_number(store)}; restore the newer copy",
+            f"the log is from start {last_boot_number(store.state)}; restore the newer copy",
             code="directory_unreadable",
         )
-    end_lsn = max(store.ends()[1], store.cut_lsn())
+    end_lsn = max(store.payloads.bounds()[1], store.start_lsn())
     clean_lsn = clean_shutdown_lsn(store, starts)
     if clean_lsn is not None and clean_lsn > end_lsn:
-        # The store lost its last fragments. The journal may hold some, but cannot account for all.
-        _log.error("damaged log: positions %d to %d are missing", end_lsn, clean_lsn)
-        store.put_hole(clean_lsn)
+        # The store lost its last bytes. The journal may hold some, but cannot account for all.
+        _log.error("corrupt log: positions %d to %d are missing", end_lsn, clean_lsn)
+        store.payloads.append_hole(clean_lsn)
         end_lsn = clean_lsn
-    records = relevant(journal.records(), end_lsn, journal.path)
+    records = records_to_replay(journal.records(), end_lsn, journal.path)
     if records and clean_lsn is not None:
         raise LogDamaged(
             f"{journal.path} has records after the clean shutdown at position {end_lsn}"
@@ -126,21 +145,21 @@ def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
     for record in records:
         if record.lsn > end_lsn:
             if parts:
-                store.put_commit(cut_log(first_lsn, parts))
+                store.payloads.append(first_lsn, parts)
                 parts = []
-            _log.error("damaged journal: positions %d to %d are missing", end_lsn, record.lsn)
-            store.put_hole(record.lsn)
-            if store.state_get(REPLICA_STATE) and (
+            _log.error("corrupt journal: positions %d to %d are missing", end_lsn, record.lsn)
+            store.payloads.append_hole(record.lsn)
+            if store.state.get(REPLICA_STATE) and (
                 body := journal.unverified_body(end_lsn, record.lsn - end_lsn)
             ):
                 # Each entry has its own checksum, and its header tells peers which one to send.
-                overwrite(store, end_lsn, body)
+                store.payloads.overwrite(end_lsn, body)
             first_lsn = record.lsn
         if record.data:
             parts.append(record.data)
         end_lsn = record.end_lsn
     if parts:
-        store.put_commit(cut_log(first_lsn, parts))
+        store.payloads.append(first_lsn, parts)
     if journal.is_begun(end_lsn):
         # No end mark follows the torn record, so it was never acknowledged.
         _log.warning("discarding a torn journal record at position %d", end_lsn)

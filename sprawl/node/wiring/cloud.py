@@ -29,7 +29,6 @@ def build_cloud_tier(
     from sprawl.cloud.plan.interfaces import LocalLog
     from sprawl.cloud.store.client import RemoteStore
     from sprawl.cloud.tier import CloudTier, Membership
-    from sprawl.log.final_compaction import run_final_pass
     from sprawl.log.tiering_source import TieringSource
 
     settings, view, directory = context.settings, context.view, context.directory
@@ -55,7 +54,10 @@ def build_cloud_tier(
         Membership(
             peers=peers,
             prepare_log=partial(
-                run_final_pass, disk, lambda: engine.has_all and Replicas(engine).has_all_metadata()
+                disk.compactor.run_final_disk_pass,
+                disk.window_rewriter,
+                disk.evict_memory,
+                lambda: engine.has_all and Replicas(engine).has_all_metadata(),
             ),
             has_metadata=Replicas(engine).has_all_metadata,
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.

@@ -70,9 +70,11 @@ def _open_log(
     context: NodeContext, new_engine: Callable[..., "Engine"], time: "NodeTime", clock: NodeClock
 ) -> Storage:
     from sprawl._native import SlotTable
+    from sprawl.log.recovery.restore import RecoveryHooks
     from sprawl.log.startup import open_tier
-    from sprawl.log.store.boot_records import Starts
-    from sprawl.log.store.volatile import VolatileLog, find_volatile, record_volatile_start
+    from sprawl.log.store.boot_records import LogLocation, Starts
+    from sprawl.log.store.volatile import find_volatile, record_volatile_start
+    from sprawl.log.tier import TierLimits
     from sprawl.node.replica_storage import replay
     from sprawl.upgrade.pruning.pruned_log import PrunedLog
 
@@ -81,7 +83,7 @@ def _open_log(
     identity = directory.identity
     number = identity.boot_counter
     if is_volatile:
-        place = find_volatile(
+        location = find_volatile(
             directory.path,
             number,
             was_clean=directory.was_clean,
@@ -90,7 +92,7 @@ def _open_log(
     else:
         was_clean = directory.was_clean and identity.log_start == number - 1
         starts = Starts(number, identity.log_start, was_clean)
-        place = VolatileLog(directory.path, starts, is_lost=False)
+        location = LogLocation(directory.path, starts)
 
     def new_disk_engine(end_lsn: int) -> "Engine":
         engine = new_engine(disk_lsn=end_lsn, is_volatile=is_volatile)
@@ -98,29 +100,30 @@ def _open_log(
             engine.set_slots(SlotTable.single(view.node_id, view.first_epoch))
         return engine
 
-    engine, disk = open_tier(
-        place.path,
-        new_disk_engine,
-        place.starts,
-        disk_bytes_max=settings.memory_max_size if is_volatile else settings.disk_bytes_bound,
-        memory_bytes_max=settings.memory_max_size,
-        memory_age_s=settings.memory_to_disk_age,
-        cloud_age_s=settings.disk_to_cloud_age if settings.has_cloud else None,
+    disk = open_tier(
+        location,
+        TierLimits(
+            memory_bytes_max=settings.memory_max_size,
+            memory_age_s=settings.memory_to_disk_age,
+            disk_bytes_max=settings.memory_max_size if is_volatile else settings.disk_bytes_bound,
+            cloud_age_s=settings.disk_to_cloud_age if settings.has_cloud else None,
+        ),
+        RecoveryHooks(new_engine=new_disk_engine, begin_time=clock.begin, replay=replay),
         clock=view.clock,
-        begin_time=clock.begin,
         now_ns=time.now_ns,
-        failed=context.tasks.fail,
+        on_failed=context.tasks.fail,
         new_pruning=PrunedLog,
-        replay=replay,
-        is_volatile=is_volatile,
-        is_lost=place.is_lost,
     )
+    engine = disk.engine
     if is_volatile:
-        record_volatile_start(place.path, number)
+        record_volatile_start(location.path, number)
     clock.use_log(
-        disk.add_downtime, engine.downtime, engine.newest_ns, lambda: disk.copied_downtime_end_ns
+        disk.checkpointer.add_downtime,
+        engine.downtime,
+        engine.newest_ns,
+        lambda: disk.copied_downtime_end_ns,
     )
-    return Storage(engine, disk, place.starts.was_clean)
+    return Storage(engine, disk, location.starts.was_clean)
 
 
 def _require_same_tier(directory: Directory, clock: Clock, *, has_disk: bool) -> None:

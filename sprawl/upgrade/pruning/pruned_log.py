@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine
 from sprawl.errors import Unavailable
-from sprawl.log.index.checkpoint import Changes
 from sprawl.log.index.slot_entries import Batch, Envelopes
 from sprawl.log.index.windows import Window
 from sprawl.log.pruning import PruningStats
 from sprawl.log.read.pages import ColdWant, Parts, Want
+from sprawl.log.store.state_store import StateChanges
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
 from sprawl.upgrade.pruning.state import PrunedWindows
@@ -81,7 +81,7 @@ class PrunedLog:
         """Stop tracking a window that was refilled and then cleaned."""
         self.windows.forget(lambda first_lsn: first_lsn == window.first_lsn)
 
-    def forget_slots(self, slots: Slots) -> Changes:
+    def forget_slots(self, slots: Slots) -> StateChanges:
         """Stop tracking dropped slots. Return the state records to write and to delete."""
         return self.windows.remove_slots(slots)
 

@@ -15,9 +15,9 @@ from typing import Final
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, SprawlError, Unavailable
 from sprawl.limits import REFILL_RETRY_S
-from sprawl.log.cleanup.sparse import plan_step, steps_of, write_step
+from sprawl.log.cleanup.reclaim import commit_rewrite
+from sprawl.log.index.builder import prune_state_key
 from sprawl.log.index.slot_entries import batches_of
-from sprawl.log.index.verification import prune_state_key
 from sprawl.log.index.windows import Window
 from sprawl.log.tier import DiskTier
 from sprawl.model import Slots, slots_of
@@ -45,9 +45,9 @@ class Refiller:
         self._store = disk.store
         self._windows = disk.windows
         self._committer = disk.committer
-        self._maintenance = disk.maintenance
-        self._lookup = disk.index_repair.run
         self._disk = disk
+        self._limit = disk.maintenance.limit
+        self._lookup = disk.index_repair.run
         self._now_ns = disk.now_ns
         self._pruned = pruned
         self._fetcher = fetcher
@@ -60,7 +60,7 @@ class Refiller:
         """Refill each window once. A later round retries failures."""
         await self._forget_gone()
         for window in self._windows.all if self._pruned.slots & stored_slots() else ():
-            if self._disk.is_backup_running() or self._maintenance.state == "refusing":
+            if self._disk.pins.is_backup_running() or self._limit.state == "refusing":
                 return
             if self._now_ns() < self._retry_at_ns.get(window.first_lsn, 0):
                 continue
@@ -76,10 +76,10 @@ class Refiller:
         windows = self._windows.all
         first_lsn = windows[0].first_lsn if windows else self._tail_lsn()
         # A backup in progress may still include the window.
-        if not self._disk.is_backup_running() and (
+        if not self._disk.pins.is_backup_running() and (
             names := self._pruned.forget(lambda lsn: lsn < first_lsn)
         ):
-            await self._maintenance.put_states({}, names)
+            await self._committer.put_states({}, names)
 
     async def refill(self, window: Window, slots: Slots) -> None:
         """Fetch a log window's pruned batches of ``slots`` from peers and store them again.
@@ -90,10 +90,12 @@ class Refiller:
         if not (wanted := before.slots & slots):
             return
         await self._lookup(partial(self._windows.verify_window_index, window))
-        batches = await self._lookup(partial(batches_of, self._store, window, wanted))
+        batches = await self._lookup(partial(batches_of, self._store.index, window, wanted))
         await self._save_state(window, before._replace(is_settled=False))
         pending, why = 0, ""
-        for step in await self._lookup(partial(steps_of, self._store, window)):
+        for step in await self._lookup(
+            partial(self._store.payloads.split, (window.first_lsn, window.end_lsn))
+        ):
             inside = batches[bisect_left(batches, step[:1]) : bisect_left(batches, step[1:])]
             got = await self._fetcher.fetch(
                 await self._lookup(partial(filter_pruned, self._store, inside))
@@ -103,7 +105,7 @@ class Refiller:
             if got.pending:
                 pending, why = pending | slots_of(batch.slot for batch in got.pending), got.why
         # Batches below the log start offset were skipped, so that offset must survive a crash.
-        await self._maintenance.save_start_offsets()
+        await self._disk.checkpointer.save_start_offsets()
         left = before.slots & ~wanted | pending
         is_settled = not left or (before.is_settled and not pending)
         await self._save_state(
@@ -126,27 +128,25 @@ class Refiller:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         async with self._rewriting(window):
-            planned = await self._lookup(partial(plan_step, self._store, step, (), fills))
+            planned = await self._lookup(partial(self._store.payloads.plan_refill, step, fills))
             if planned is None:
                 return
             rewrite, more_bytes = planned
             record = self._pruned.of(window)
             record = record._replace(shed_bytes=record.shed_bytes + more_bytes)
-            await write_step(
-                self._committer, self._windows, rewrite, prune_state_record(window, record)
-            )
+            await commit_rewrite(self._disk, rewrite, prune_state_record(window, record))
             self._pruned.put(window, record)
-        if self._maintenance.state == "ok":
+        if self._limit.state == "ok":
             await asyncio.sleep(loop.time() - began_s)
 
     async def _save_state(self, window: Window, record: PruneState) -> None:
         """Persist a window's pruning state, then apply it. A complete window has no record."""
         async with self._rewriting(window):
             if record.slots or record.shed_bytes:
-                await self._maintenance.put_states(prune_state_record(window, record))
+                await self._committer.put_states(prune_state_record(window, record))
                 self._pruned.put(window, record)
             else:
-                await self._maintenance.put_states({}, [prune_state_key(window.first_lsn)])
+                await self._committer.put_states({}, [prune_state_key(window.first_lsn)])
                 self._pruned.forget(lambda first_lsn: first_lsn == window.first_lsn)
 
     @asynccontextmanager
@@ -155,7 +155,7 @@ class Refiller:
         async with self._windows.rewriting:
             if window not in self._windows.all:
                 raise _Transient("it was dropped or cleaned meanwhile", retry_after_s=1)
-            if self._disk.is_backup_running():
+            if self._disk.pins.is_backup_running():
                 raise _Transient("a backup is in progress", retry_after_s=1)
             yield
 

@@ -24,13 +24,12 @@ from sprawl.limits import (
     RETIRE_BATCHES_MAX,
 )
 from sprawl.log.catalogue.locator import PartitionLocator
-from sprawl.log.index.checkpoint import cut_sequence
-from sprawl.log.index.retention_queries import Stored
+from sprawl.log.checkpoint.records import cut_sequence
+from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.slot_entries import Batch, Envelopes, read_stream
-from sprawl.log.index.windows import Located
+from sprawl.log.index.windows import BatchSummary, Located
 from sprawl.log.read.pages import ColdWant, Parts, Want
-from sprawl.log.stats import CorruptRange
-from sprawl.log.store.log_store import Absent, Cleaned, Pruned
+from sprawl.log.store.payloads import Absent, Cleaned, Pruned
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots, short_id
 
@@ -220,7 +219,7 @@ class RemoteFetcher:
 
     def _oldest(
         self, place: tuple[int, int], offset: int, end: int
-    ) -> tuple[list[Stored], Lifespans] | None:
+    ) -> tuple[list[BatchSummary], Lifespans] | None:
         """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
         below = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
         located = list(islice(below, RETIRE_BATCHES_MAX))
@@ -289,7 +288,7 @@ class RemoteFetcher:
         try:
             found = await self._lookup(read)
             if found is None:
-                if await self._lookup(partial(cut_sequence, self._store, slot)) >= first:
+                if await self._lookup(partial(cut_sequence, self._store.state, slot)) >= first:
                     return Absence.GONE
                 await self._seal()
                 found = await self._lookup(read)
@@ -308,7 +307,7 @@ class RemoteFetcher:
         ranges = [(one.lsn, one.length) for *_, base, one in named if one and one.base == base]
         if (size := sum(length for _, length in ranges)) > REMOTE_FETCH_BYTES_MAX:
             raise InvalidRequest(f"{size} bytes exceed borrow_bytes_max {REMOTE_FETCH_BYTES_MAX}")
-        parts = iter(self._store.read_ranges(ranges))
+        parts = iter(self._store.payloads.read_ranges(ranges))
         found: list[bytes | Absence] = []
         may_be_unsealed = False
         for topic_id, partition, base, batch in named:

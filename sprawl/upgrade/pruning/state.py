@@ -12,11 +12,12 @@ from typing import Final, NamedTuple
 
 from sprawl.errors import LogDamaged
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.index.checkpoint import Changes
+from sprawl.log.index.builder import PRUNED_STATE, prune_state_key
 from sprawl.log.index.slot_entries import Batch
-from sprawl.log.index.verification import PRUNED_STATE, prune_state_key
 from sprawl.log.index.windows import Window
-from sprawl.log.store.log_store import LogStore, Pruned
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import Pruned
+from sprawl.log.store.state_store import StateChanges
 from sprawl.model import Slots, slot_bits
 
 _VERSION: Final = 1
@@ -44,7 +45,7 @@ class PrunedWindows:
     def __init__(self, store: LogStore) -> None:
         self._states: Final = {
             int.from_bytes(name[len(PRUNED_STATE) :], "big"): _decode_state(value)
-            for name, value in store.state_iter(PRUNED_STATE)
+            for name, value in store.state.items(PRUNED_STATE)
         }
 
     def __bool__(self) -> bool:
@@ -68,7 +69,7 @@ class PrunedWindows:
         """Update a window's state in memory. Persist it with ``prune_state_record``."""
         self._states[window.first_lsn] = state
 
-    def remove_slots(self, slots: Slots) -> Changes:
+    def remove_slots(self, slots: Slots) -> StateChanges:
         """Stop tracking dropped slots. Return the state records to write and to delete."""
         deletes = self.forget(lambda first_lsn: not self._states[first_lsn].slots & ~slots)
         for first_lsn, state in self._states.items():
@@ -104,5 +105,5 @@ def _decode_state(value: bytes) -> PruneState:
 
 def filter_pruned(store: LogStore, batches: Sequence[Batch]) -> list[Batch]:
     """Return the batches whose bytes have been pruned from this log."""
-    parts = store.read_ranges([(batch.lsn, 1) for batch in batches])
+    parts = store.payloads.read_ranges([(batch.lsn, 1) for batch in batches])
     return [one for one, part in zip(batches, parts, strict=True) if isinstance(part, Pruned)]

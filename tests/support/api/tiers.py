@@ -10,8 +10,10 @@ from typing import Any
 import httpx
 import lmdb
 
-from sprawl.log.store.log_store import FORMAT_STATE, counter_of, first_states
+from sprawl.log.store.log_store import FORMAT_STATE
+from sprawl.log.store.state_store import decode_counter, first_states
 from tests.support.nodes.process import NodeProcess
+from tests.support.storage.payloads import flip_text
 
 START = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": "16777216", "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": "3600"}
 WAIT_S = 60
@@ -118,28 +120,22 @@ def tiers(node: NodeProcess) -> dict[str, Any]:
 
 
 def flip_in_indexes(node: NodeProcess, section: int) -> None:
-    """Flip the last bit of every index fragment in a section while the node is running."""
+    """Flip the last bit of every index value in a section while the node is running."""
     path = str(node.directory / "log")
     with lmdb.open(path, max_dbs=3, map_size=64 << 30, create=False) as environment:
         index = environment.open_db(b"index", create=False)
         with environment.begin(write=True) as txn:
-            fragments = [(k, v) for k, v in txn.cursor(index) if k[8] == section]
-            for key, value in fragments:
+            values = [(k, v) for k, v in txn.cursor(index) if k[8] == section]
+            for key, value in values:
                 txn.put(key, value[:-1] + bytes([value[-1] ^ 1]), db=index)
-    assert fragments
+    assert values
 
 
 def flip_in_log(node: NodeProcess, text: bytes) -> None:
     """Flip one bit of the given text in the log. The node may be running or stopped."""
-    path = str(node.directory / "log")
-    with lmdb.open(path, max_dbs=3, map_size=64 << 30, create=False) as environment:
-        log = environment.open_db(b"log", create=False)
-        with environment.begin(write=True) as txn:
-            ((key, value),) = [(k, v) for k, v in txn.cursor(log) if text in v]
-            at = value.index(text)
-            txn.put(key, value[:at] + bytes([value[at] ^ 1]) + value[at + 1 :], db=log)
+    flip_text(node.directory, text)
 
 
 def log_format(node):
     (state,) = first_states(node.directory, [FORMAT_STATE])
-    return state and counter_of(*state)
+    return state and decode_counter(*state)

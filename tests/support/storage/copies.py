@@ -1,14 +1,13 @@
 """Copy and replicate the log of one ``Storage`` to another."""
 
-import asyncio
 import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 from random import Random
 
 from sprawl._native import Replicas
-from sprawl.log.index.node_time import time_state
-from sprawl.log.recovery.scan import (
+from sprawl.log.checkpoint.node_time import time_state
+from sprawl.log.recovery.replica_status import (
     FORGOTTEN_STATE,
     INSTALL_STATE,
     LOG_ID_STATE,
@@ -16,11 +15,12 @@ from sprawl.log.recovery.scan import (
     UNVERIFIED_STATE,
 )
 from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
-from sprawl.log.store.log_store import FOLDER_NAME, REPLICA_STATE, LogStore
+from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 from tests.support.storage.local import SECOND, Storage
 
-TOPICS = ("busy", "quiet", "gone", "short", "shown")
+TOPICS = ("busy", "quiet", "gone", "short", "unsynced")
 
 
 async def lived(directory: Path, rng: Random) -> Storage:
@@ -32,7 +32,7 @@ async def lived(directory: Path, rng: Random) -> Storage:
         storage.engine.topic_put("busy", {"retention": {"count": 5}})
         storage.engine.topic_put("gone", {"retention": {"age_s": 100}})
         storage.engine.topic_put("short", {"ttl_s": 60})
-        storage.engine.topic_put("shown", {"durability": "memory"})
+        storage.engine.topic_put("unsynced", {"durability": "memory"})
         for _ in range(rng.randrange(2, 5)):
             for topic in rng.sample(TOPICS, 3):
                 await storage.publish(topic, rng.randrange(1, 60))
@@ -56,17 +56,17 @@ async def lived(directory: Path, rng: Random) -> Storage:
 
 async def copy_log(storage: Storage, directory: Path, start: int = 1) -> None:
     """Seal a running log, and copy it to ``directory`` as that of a cleanly stopped replica."""
-    tier, done = storage.tier, asyncio.Event()
+    tier = storage.tier
     end_lsn = await tier.sealer.seal_until_now()
     # Nothing is written while the committer's thread is copying.
-    tier.committer.do(lambda: shutil.copytree(tier.store.path, directory / FOLDER_NAME), done.set)
-    await done.wait()
+    await tier.committer.execute(lambda: shutil.copytree(tier.store.path, directory / FOLDER_NAME))
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=tier.clock) as store:
         (store.path / JOURNAL_NAME).unlink()
         make_journal(store.path / JOURNAL_NAME, start)
-        states = start_state(start, max(end_lsn, store.ends()[1])) | {REPLICA_STATE: SHARED_REPLICA}
-        store.put_commit(
-            (),
+        states = start_state(start, max(end_lsn, store.payloads.bounds()[1])) | {
+            REPLICA_STATE: SHARED_REPLICA
+        }
+        store.put_index(
             state=states | time_state(storage.now_ns, storage.engine.downtime()),
             state_deletes=[FORGOTTEN_STATE, UNVERIFIED_STATE, INSTALL_STATE, LOG_ID_STATE],
         )

@@ -1,4 +1,4 @@
-"""Corrupt stored values and index sections."""
+"""Corrupt window indexes."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -23,12 +23,10 @@ each_corruption = pytest.mark.parametrize("corrupt", CORRUPTORS.values(), ids=CO
 in_section = pytest.mark.parametrize("section", SECTIONS)
 
 
-def overwrite(
-    directory: Path, database: bytes, items: Sequence[tuple[bytes, bytes | None]]
-) -> None:
-    """Change or delete raw values in a closed log."""
+def overwrite_index(directory: Path, items: Sequence[tuple[bytes, bytes | None]]) -> None:
+    """Change or delete index values in a closed log."""
     with lmdb.open(str(directory / "log"), max_dbs=3, map_size=1 << 30) as environment:
-        opened = environment.open_db(database)
+        opened = environment.open_db(b"index")
         with environment.begin(write=True) as txn:
             for key, value in items:
                 if value is None:
@@ -41,7 +39,7 @@ def first_value(storage: Storage, section: int) -> tuple[bytes, bytes]:
     """Return the first value of an index section in the oldest window."""
     window = storage.tier.windows.all[0]
     return next(
-        storage.tier.store.index_iter(window.first_lsn.to_bytes(8, "big") + bytes([section]))
+        storage.tier.store.index.items(window.first_lsn.to_bytes(8, "big") + bytes([section]))
     )
 
 

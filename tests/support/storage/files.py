@@ -14,16 +14,14 @@ from typing import Final
 import lmdb
 import xxhash
 
-from tests.models import disk, envelope
+from tests.models import envelope
+from tests.support.storage.payloads import parse_stored_runs
 
 Ranges = list[tuple[int, int]]
 """Offsets ``[first, end)``, ascending."""
 
 _PAGE_BYTES: Final = 4_096
-_FRAGMENT: Final = struct.Struct("<IIQ")
 _RECORD: Final = struct.Struct("<QQQII")
-_LOG_BYTES: Final = 1
-_THIN: Final = 3
 _CLIENTS_BATCH: Final = 1
 _FLOOR: Final = b"floor:"
 _COUNTER: Final = struct.Struct("<8xQ")
@@ -48,8 +46,8 @@ def held_offsets(log: Path) -> dict[tuple[int, int], Ranges]:
     """Return the offsets of complete entries by partition, except those of dropped slots."""
     held: dict[tuple[int, int], Ranges] = defaultdict(list)
     rest, end_lsn, floors = b"", -1, _floors(log)
-    for lsn, first, data in _fragments(log):
-        # After a gap, a fragment may start in the middle of an entry.
+    for lsn, first, data in _log_runs(log):
+        # After a gap, a run may start in the middle of an entry.
         entries = rest + data if lsn == end_lsn else data[first:]
         end_lsn = lsn + len(data)
         rest = _take(entries, end_lsn - len(entries), floors, held)
@@ -90,21 +88,12 @@ def _take(
     return data[at:]
 
 
-def _fragments(log: Path) -> Iterator[tuple[int, int, bytes]]:
+def _log_runs(log: Path) -> Iterator[tuple[int, int, bytes]]:
     """Yield (position, first entry offset, bytes) from the store and then the journal."""
     end_lsn = 0
-    with (
-        lmdb.open(str(log), readonly=True, lock=False, create=False, max_dbs=1) as store,
-        store.begin(db=store.open_db(b"log", create=False)) as txn,
-    ):
-        for _, value in txn.cursor():
-            kind, length, lsn = _FRAGMENT.unpack_from(value)
-            end_lsn = lsn + length
-            if kind & 0xFF == _LOG_BYTES:
-                # Points past the end if no entry starts in this fragment.
-                yield lsn, kind >> 8, value[_FRAGMENT.size : _FRAGMENT.size + length]
-            elif kind & 0xFF == _THIN:
-                yield from ((begin, 0, run) for begin, run in disk.thin_runs(value))
+    for lsn, first, data in parse_stored_runs(log):
+        end_lsn = lsn + len(data)
+        yield lsn, first, data
     for lsn, data in _journal((log / "journal").read_bytes()):
         if lsn >= end_lsn:
             yield lsn, 0, data

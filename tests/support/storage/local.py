@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -14,11 +15,12 @@ from sprawl._native import Engine, Page, Replicas, decode_batches, topic_id_pars
 from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
 from sprawl.log.read.pages import ColdWant, Want, read_parts
+from sprawl.log.recovery.restore import RecoveryHooks
 from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.startup import open_tier
-from sprawl.log.store.boot_records import Starts
+from sprawl.log.store.boot_records import LogLocation, Starts
 from sprawl.log.store.log_store import LogStore
-from sprawl.log.tier import DiskTier
+from sprawl.log.tier import DiskTier, TierLimits
 from sprawl.log.tiering_source import TieringSource
 from sprawl.node.replica_storage import replay
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
@@ -45,6 +47,27 @@ def fail_on_disk_error(error: SprawlError) -> None:
     raise AssertionError(f"the disk failed: {error}")
 
 
+def open_store(directory: Path, **options: Any) -> LogStore:
+    """Open the log in ``directory`` without recovering it, creating it if there is none."""
+    defaults = {"disk_bytes_max": 0, "is_new": not (directory / "log").exists()}
+    return LogStore(directory, **(defaults | {"clock": SystemClock()} | options))
+
+
+def copy_after_each_transaction(store: LogStore, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
+    """Return a list that gains a copy of the data directory after each write, as after a crash."""
+    copies: list[Path] = []
+    directory, writing = store.path.parent, store.environment.writing
+
+    @contextmanager
+    def copying(*arguments: Any) -> Iterator[Any]:
+        with writing(*arguments) as txn:
+            yield txn
+        copies.append(shutil.copytree(directory, directory.with_name(f"crash-{len(copies)}")))
+
+    monkeypatch.setattr(store.environment, "writing", copying)
+    return copies
+
+
 @dataclass
 class Storage:
     """A real engine and disk tier without a node. ``number`` is the boot number."""
@@ -65,21 +88,25 @@ class Storage:
 
     def open(self) -> None:
         starts = Starts(self.number, self.number - 1, was_clean=False)
-        self.engine, self.tier = open_tier(
-            self.directory,
-            partial(new_engine, node_id=self.node_id),
-            starts,
-            disk_bytes_max=self.disk_bytes_max,
-            memory_bytes_max=1 << 22,
-            memory_age_s=3_600,
-            cloud_age_s=self.cloud_age_s,
+        self.tier = open_tier(
+            LogLocation(self.directory, starts),
+            TierLimits(
+                memory_bytes_max=1 << 22,
+                memory_age_s=3_600,
+                disk_bytes_max=self.disk_bytes_max,
+                cloud_age_s=self.cloud_age_s,
+            ),
+            RecoveryHooks(
+                new_engine=partial(new_engine, node_id=self.node_id),
+                begin_time=lambda known_ns: max(known_ns, self.now_ns),
+                replay=replay,
+            ),
             clock=SystemClock(),
             now_ns=lambda: self.now_ns,
-            begin_time=lambda known_ns: max(known_ns, self.now_ns),
-            failed=fail_on_disk_error,
+            on_failed=fail_on_disk_error,
             new_pruning=PrunedLog,
-            replay=replay,
         )
+        self.engine = self.tier.engine
         # No subscription holds back retention.
         Replicas(self.engine).mark_holds_loaded()
         self.tier.start(self)
@@ -132,12 +159,12 @@ class Storage:
         while at < end:
             want = (topic_id, 0, at, 0, end, 0)
             page = read_parts(
-                self.tier.store,
+                self.tier.store.payloads,
                 self.tier.windows,
                 want,
                 None,
                 1 << 20,
-                note=self.tier.corruption.note,
+                note=self.tier.corruption.record,
             )
             assert not isinstance(page, ColdWant)
             assert page.gaps == [] and page.sound == page.data
@@ -151,7 +178,7 @@ class Storage:
         """Assert that neither the recovery scan nor the scrubber finds corruption."""
         for window in self.tier.windows.all:
             found = await self.tier.pool.run(
-                lambda: corrupt_ranges(self.tier.store, window.first_lsn, window.end_lsn)  # noqa: B023
+                lambda: corrupt_ranges(self.tier.store.payloads, window.first_lsn, window.end_lsn)  # noqa: B023
             )
             assert found == []
         await self.tier.scrubber.round(1e12)

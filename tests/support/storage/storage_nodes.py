@@ -25,13 +25,14 @@ from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.cleanup.sparse import plan_step, steps_of
 from sprawl.log.index.slot_entries import Batch, Envelopes, batches_of
 from sprawl.model import ALL_SLOTS, Absence, Slots, slots_of
 from sprawl.node.replica_storage import ReplicaStorage
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from sprawl.upgrade.pruning.state import PruneState, prune_state_record
+from tests.support.storage.copies import feed
 from tests.support.storage.local import NOW, SECOND, Storage
+from tests.support.storage.payloads import use_small_rewrites
 
 NAMES: Final = "abcde"
 TOPICS: Final = tuple(f"t{number}" for number in range(12))
@@ -77,36 +78,6 @@ def state_of(
         feature_level=level,
         placement=placed,
     )
-
-
-async def feed(storage: Storage, twin: Storage) -> None:
-    """Replicate all missing entries to ``twin`` through the replication protocol."""
-    leader, follower = Replicas(storage.engine), Replicas(twin.engine)
-    while (have := follower.build_position_report(0)) is not None:
-        leader.handle_message(0, have, storage.now_ns)
-        while bodies := [body async for body in _leader_messages(storage)]:
-            for body in bodies:
-                _, _, _, faults = follower.handle_message(0, body, twin.now_ns)
-                assert faults == []
-    twin.engine.end_tick(twin.now_ns)
-    twin.tier.committer.wake()
-    await twin.tier.synced.wait(twin.engine.head_lsn())
-    if (took := follower.build_ack(0)) is not None:
-        leader.handle_message(0, took, storage.now_ns)
-    if (committed := leader.committed(0)) is not None:
-        follower.handle_message(0, committed, twin.now_ns)
-
-
-async def _leader_messages(storage: Storage) -> AsyncIterator[bytes]:
-    """Yield the leader's next replication messages, from memory and from disk."""
-    leader = Replicas(storage.engine)
-    if (body := leader.feed(0, 1 << 18)) is not None:
-        yield body
-    for want in leader.take_wants(0):
-        found = await storage.tier.lookups.read_stream(*want, 1 << 18)
-        assert found is not None, f"{want} has gone"
-        if (stored := leader.feed_stored(0, want, *found)) is not None:
-            yield stored
 
 
 async def make_logs(folder: Path) -> None:
@@ -158,7 +129,7 @@ class StorageNode(Storage):
 
     async def drop_surplus(self, slots, is_allowed) -> None:
         self.replicas.unassign([(slot, 1) for slot in slots], self.now_ns)
-        await self.tier.floors.drop(slots, is_allowed=is_allowed)
+        await self.tier.slot_dropper.drop(slots, is_allowed=is_allowed)
 
     def end_tick(self) -> None:
         self.engine.end_tick(self.now_ns)
@@ -178,36 +149,38 @@ class StorageNode(Storage):
     def prune(self) -> None:
         """Prune the unassigned slots as feature level 7 did."""
         for window in self.tier.windows.all:
-            batches = batches_of(self.tier.store, window, ALL_SLOTS & ~self.shares.stored())
+            batches = batches_of(self.tier.store.index, window, ALL_SLOTS & ~self.shares.stored())
             self.remove(batches)
             state = PruneState(slots_of(b.slot for b in batches), sum(b.length for b in batches))
             self.pruned.windows.put(window, state)
-            self.tier.store.state_put(prune_state_record(window, state))
+            self.tier.store.state.put(prune_state_record(window, state))
 
     def remove(self, batches: Iterable[Batch]) -> None:
         """Remove the bytes of batches, and leave the index unchanged."""
         store, ranges = self.tier.store, [(one.lsn, one.lsn + one.length) for one in batches]
         for window in self.tier.windows.all:
-            for step in steps_of(store, window):
-                if planned := plan_step(store, step, ranges, ()):
-                    store.rewrite(planned[0])
+            for step in store.payloads.split((window.first_lsn, window.end_lsn)):
+                if planned := store.payloads.plan_removal(step, ranges):
+                    store.rewrite(planned)
 
     def batches(self, slots: Slots = ALL_SLOTS) -> list[Batch]:
         """Return the indexed batches, including pruned ones."""
         windows = self.tier.windows.all
-        return [one for window in windows for one in batches_of(self.tier.store, window, slots)]
+        return [
+            one for window in windows for one in batches_of(self.tier.store.index, window, slots)
+        ]
 
     def stored(self) -> dict[tuple[int, int], bytes]:
         """Return the locally stored entries by topic id and offset."""
         batches = self.batches()
-        parts = self.tier.store.read_ranges([(one.lsn, one.length) for one in batches])
+        parts = self.tier.store.payloads.read_ranges([(one.lsn, one.length) for one in batches])
         found = zip(batches, parts, strict=True)
         return {(one.topic_id, one.base): part for one, part in found if isinstance(part, bytes)}
 
     def log(self) -> bytes:
         """Return all bytes of the sealed log. Fails if any are absent."""
         first, end = self.tier.windows.all[0].first_lsn, self.tier.windows.all[-1].end_lsn
-        return self.tier.store.read_log(first, end - first)
+        return self.tier.store.payloads.read(first, end - first)
 
     async def give_up(self, topic: str, end: int) -> None:
         """Advance a topic's log start offset to ``end`` and remove the data below it."""
@@ -275,7 +248,7 @@ class StorageCluster:
             has_booted=lambda: True,
             is_sound=lambda: holder.is_sound,
         )
-        holder.tier.floors.use(holder.replicas, holder.end_tick)
+        holder.tier.slot_dropper.use(holder.replicas, holder.end_tick)
         return holder
 
     async def restart(self, name: str, directory: Path | None = None) -> StorageNode:
@@ -332,7 +305,7 @@ async def holders(
     logs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[StorageCluster]:
     """A cluster in which a window takes several transactions and retries have no delay."""
-    monkeypatch.setattr("sprawl.log.cleanup.sparse.SPARSE_STEP_BYTES", 30_000)
+    use_small_rewrites(monkeypatch.setattr)
     monkeypatch.setattr("sprawl.upgrade.pruning.remote_fetch.REMOTE_FETCH_RETRY_S", 0)
     monkeypatch.setattr("sprawl.cluster.slot_copies.REMOTE_FETCH_RETRY_S", 0)
     made = StorageCluster(logs, tmp_path)

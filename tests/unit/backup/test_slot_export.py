@@ -15,7 +15,7 @@ from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import BackupRequest, Step
 from sprawl.backup.server import BackupServer
 from sprawl.errors import NotFound, Unavailable
-from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.boot_records import start_state
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
@@ -59,7 +59,7 @@ async def restored(
         with LogStore(directory, disk_bytes_max=0, is_new=True, clock=clock) as store:
             end_lsn = SlotDownload([client], store, Progress(len, clock), report).run(0)
             make_journal(store.path / JOURNAL_NAME, 1)
-            store.state_put(start_state(1, end_lsn))
+            store.state.put(start_state(1, end_lsn))
 
     await asyncio.to_thread(download)
     twin = Storage(directory, 2, source.now_ns)
@@ -94,7 +94,7 @@ def before_first_batch(action: Callable[[], Awaitable[object]]) -> Hook:
 async def delete_oldest_window(storage: Storage) -> None:
     """Delete a window regardless of the backup, as a log does at its size limit."""
     tier = storage.tier
-    await tier.maintenance._drop(tier.windows.all[0], storage.engine.discard_value)
+    await tier.maintenance.deleter.delete(tier.windows.all[0])
 
 
 def described(storage: Storage) -> dict[str, object]:
@@ -105,7 +105,7 @@ def described(storage: Storage) -> dict[str, object]:
         if info and (held := storage.held(topic))
     }
     keys = [storage.engine.message_by_key(f"key-{number}") for number in range(5)]
-    return {"topics": topics, "keys": keys, "records": load_subscriptions(storage.tier.store)}
+    return {"topics": topics, "keys": keys, "records": load_subscriptions(storage.tier.store.state)}
 
 
 @pytest.mark.parametrize("is_full", [False, True])
@@ -169,7 +169,7 @@ async def test_backup_fails_if_a_window_is_cleaned_ahead_of_the_export(source, t
     await source.tier.evict_memory()
 
     async def clean() -> None:
-        source.tier.is_backup_running = lambda: False
+        source.tier.pins.is_backup_running = lambda: False
         source.engine.topic_put("t", {"retention": {"count": 1}})
         await source.publish("t", 1)
         await source.tier.compact(60)

@@ -102,7 +102,7 @@ async def two(
         name = side.node.node_id
         side.state = ClusterState(name, members=members, table=table)
         known[name] = TieringRpc(name, side.node.links, partial(getattr, side, "state"), side.cloud)
-        side.storage.tier.maintenance._is_pinned = lambda: False
+        side.storage.tier.pins.is_pinned = lambda: False
         apply_table(side, table)
     try:
         yield one, other

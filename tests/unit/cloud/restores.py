@@ -34,10 +34,10 @@ def restored(made: FolderBucket, path: Path, *, skips: bool = False) -> tuple[Re
 
 def states(path: Path) -> dict[bytes, bytes]:
     with LogStore(path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        assert store.ends() == (0, 0)
-        number = last_boot_number(store)
+        assert store.payloads.bounds() == (0, 0)
+        number = last_boot_number(store.state)
         assert was_clean_shutdown(store, Starts(number + 1, number, was_clean=True), 0)
-        return dict(store.state_iter())
+        return dict(store.state.items())
 
 
 def named(found: dict[bytes, bytes], name: bytes) -> dict[bytes, bytes]:

@@ -18,9 +18,9 @@ from sprawl.cloud.upload.coordinator_client import Assignment
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.catalogue.segments import CLUSTER_STATE, HISTORY_STATE
-from sprawl.log.index.checkpoint import slot_states
+from sprawl.log.checkpoint.records import slot_states
 from sprawl.log.index.windows import newest_sequences
-from sprawl.log.recovery.scan import CORRUPTION_STATE, FLAWED_STATE, corruption_state
+from sprawl.log.recovery.lost_entries import CORRUPTION_STATE, FLAWED_STATE, corruption_state
 from sprawl.worker.host import Worker
 from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import new_cloud_tier, replica_storage_of
@@ -79,7 +79,7 @@ async def replica(remote: RemoteStore, worker: Worker, tmp_path: Path) -> AsyncI
     storage = Storage(tmp_path / "data", 1)
     storage.open()
     await storage.tier.replica.become_replica()
-    await storage.tier.maintenance.put_states({HISTORY_STATE: bytes.fromhex(HISTORY)})
+    await storage.tier.committer.put_states({HISTORY_STATE: bytes.fromhex(HISTORY)})
     storage.cloud_age_s = 3_600
     found = Replica(storage, worker, remote.place)
     await found.start()
@@ -103,7 +103,7 @@ async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -
 async def _start_without_its_bucket(replica: Replica, remote: RemoteStore) -> None:
     """Restart a replica that has activated a bucket and uploaded nothing, without its marker."""
     states = {CLUSTER_STATE: bytes.fromhex(CLUSTER), HISTORY_STATE: bytes.fromhex(HISTORY)}
-    await replica.storage.tier.maintenance.put_states(states)
+    await replica.storage.tier.committer.put_states(states)
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
 
@@ -182,10 +182,12 @@ async def test_cleaned_sequences_count_as_deleted_only_without_remaining_message
         await storage.publish("t", 2)
         await storage.tier.evict_memory()
     first, second, third = storage.tier.windows.all
-    lasts = [newest_sequences(storage.tier.store, one)[slot] for one in (first, second, third)]
+    lasts = [
+        newest_sequences(storage.tier.store.index, one)[slot] for one in (first, second, third)
+    ]
     assert indexes.fully_deleted({slot: lasts[0]}) == ({}, 0)
     # Simulate cleaning the second window.
-    await storage.tier.maintenance.put_states(slot_states(storage.tier.store, second))
+    await storage.tier.committer.put_states(slot_states(storage.tier.store, second))
     assert indexes.fully_deleted({slot: lasts[1]}) == ({}, first.end_lsn)
     storage.tier.windows.drop_oldest()
     assert indexes.fully_deleted({slot: lasts[1]}) == ({}, second.end_lsn)
@@ -203,7 +205,7 @@ async def test_leader_with_corruption_does_not_skip_missing_data(
 ) -> None:
     cloud, call = replica.cloud, AsyncMock(return_value=(1, {}))
     if state:
-        await replica.storage.tier.maintenance.put_states(
+        await replica.storage.tier.committer.put_states(
             {state: corruption_state([1])[CORRUPTION_STATE]}
         )
     monkeypatch.setattr("sprawl.cloud.plan.window_queries.cut_sequence", lambda *_: 7)

@@ -17,8 +17,9 @@ from sprawl.cloud.upload.window_tracker import local_window
 from sprawl.log.catalogue.segments import CLUSTER_STATE, COLD_STATE, COVER_STATE
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import ColdWant
-from sprawl.log.recovery.scan import corruption_state
-from sprawl.log.store.log_store import Cleaned, Corruption, counter
+from sprawl.log.recovery.lost_entries import corruption_state
+from sprawl.log.store.payloads import Cleaned, Corruption
+from sprawl.log.store.state_store import encode_counter
 from sprawl.worker.host import Worker
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.tiering import (
@@ -74,7 +75,7 @@ async def test_retained_window_is_checked_only_once(
     storage.open()
     async with running(storage, worker, place) as cloud:
         await storage.publish("a", EACH)
-        storage.tier.maintenance._is_pinned = lambda: True
+        storage.tier.pins.is_pinned = lambda: True
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     looked: list[Window] = []
     monkeypatch.setattr(storage.tier.windows, "verify_window_index", looked.append)
@@ -93,11 +94,11 @@ async def test_dropping_expired_data_keeps_older_live_data_in_the_bucket(
     async with running(storage, worker, place) as cloud:
         await storage.publish("a", EACH)
         # Keep the window on disk, as if a replica still needed it.
-        storage.tier.maintenance._is_pinned = lambda: True
+        storage.tier.pins.is_pinned = lambda: True
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
         await until(lambda: cloud.stats().waiting_windows == 0)
         assert len(storage.tier.windows.all) == 1
-    storage.tier.maintenance._is_pinned = lambda: False
+    storage.tier.pins.is_pinned = lambda: False
     storage.engine.topic_put("a", {"ttl_s": 60})
     await storage.publish("a", 3)
     await storage.tier.evict_memory()
@@ -139,14 +140,14 @@ async def test_retention_skips_data_deleted_from_the_bucket_before_the_disk(
         await storage.publish("a", 2)
         await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
         older = dict(cloud.catalogue.pieces())
-        storage.tier.maintenance._is_pinned = lambda: True
+        storage.tier.pins.is_pinned = lambda: True
         await storage.publish("a", EACH - 2)
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     # Simulate another coordinator deleting the segment.
     pieces = {name: one for name, one in cloud.catalogue.pieces() if name not in older}
-    await storage.tier.maintenance.put_states({}, list(pieces))
+    await storage.tier.committer.put_states({}, list(pieces))
     cloud.catalogue.remove(pieces, [manifest.key for manifest in pieces.values()])
-    storage.tier.maintenance._is_pinned = lambda: False
+    storage.tier.pins.is_pinned = lambda: False
     await drop_covered(storage)
     assert storage.tier.windows.all == ()
     # The older messages are still live.
@@ -164,7 +165,7 @@ async def test_log_start_offset_skips_a_deleted_first_segment(
 ) -> None:
     storage.open()
     async with running(storage, worker, place) as cloud:
-        storage.tier.maintenance._is_pinned = lambda: True
+        storage.tier.pins.is_pinned = lambda: True
         await storage.publish("a", 2)
         # Each day gets its own segment.
         storage.now_ns += 86_400 * SECOND
@@ -172,9 +173,9 @@ async def test_log_start_offset_skips_a_deleted_first_segment(
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     # Simulate another coordinator deleting the first segment.
     (name, manifest), _ = cloud.catalogue.pieces()
-    await storage.tier.maintenance.put_states({}, [name])
+    await storage.tier.committer.put_states({}, [name])
     cloud.catalogue.remove([name], [manifest.key])
-    storage.tier.maintenance._is_pinned = lambda: False
+    storage.tier.pins.is_pinned = lambda: False
     await drop_covered(storage)
     assert storage.tier.windows.all == ()
     assert storage.held("a")["low_offset"] == 2
@@ -189,10 +190,10 @@ async def test_log_start_offset_does_not_skip_corrupt_records(
     await storage.publish("a", EACH)
     await storage.tier.evict_memory()
     await corrupt_message(storage, b"1....")
-    storage.tier.maintenance._is_pinned = lambda: True
+    storage.tier.pins.is_pinned = lambda: True
     async with running(storage, worker, place) as cloud:
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
-    storage.tier.maintenance._is_pinned = lambda: False
+    storage.tier.pins.is_pinned = lambda: False
     await drop_covered(storage)
     assert storage.tier.windows.all == ()
     assert storage.held("a")["low_offset"] == 0
@@ -213,11 +214,11 @@ async def test_restart_skips_no_offsets_for_corruption_before_the_oldest_window(
     (window,) = storage.tier.windows.all
     pieces = {
         name: struct.pack("<Q", window.end_lsn) + value[8:]
-        for name, value in storage.tier.store.state_iter(COLD_STATE)
+        for name, value in storage.tier.store.state.items(COLD_STATE)
     }
-    await storage.tier.maintenance.put_states(pieces | corruption_state([window.first_lsn]))
+    await storage.tier.committer.put_states(pieces | corruption_state([window.first_lsn]))
     await storage.tier.replica.become_replica()
-    await storage.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
+    await storage.tier.committer.put_states({CLUSTER_STATE: bytes(16)})
     await storage.tier.stop()
     again = Storage(storage.directory, 2, storage.now_ns, cloud_age_s=3_600)
     again.open()
@@ -238,7 +239,7 @@ async def test_partition_keeps_its_end_offset_after_all_data_is_deleted(
     if is_covered:
         # Later entries advanced the watermark. The leader never uploaded these, or deleted them.
         slot = slot_of("a", 0).to_bytes(2, "big")
-        await storage.tier.maintenance.put_states({COVER_STATE + slot: counter(1_000)})
+        await storage.tier.committer.put_states({COVER_STATE + slot: encode_counter(1_000)})
     await drop_covered(storage)
     assert storage.tier.windows.all == ()
     # Simulate an immediate crash.
@@ -281,7 +282,7 @@ async def test_expired_batches_spanning_index_values_are_read_once(
     await storage.publish("a", count, 1)
     await storage.tier.evict_memory()
     windows = storage.tier.windows.all
-    assert sum(len(storage.tier.maintenance._cleaner.values(window)) for window in windows) > 2
+    assert sum(len([*storage.tier.windows.partition_values(window)]) for window in windows) > 2
     storage.now_ns += 3_600 * SECOND
     storage.engine.sweep(storage.now_ns)
     reads = watched_reads(storage, monkeypatch, 0)
@@ -295,14 +296,14 @@ async def test_expired_batches_spanning_index_values_are_read_once(
 def watched_reads(storage: Storage, monkeypatch: pytest.MonkeyPatch, each_ns: int) -> list[int]:
     """Record the LSNs of batch reads, advancing the clock by ``each_ns`` per call."""
     reads: list[int] = []
-    read_ranges = storage.tier.store.read_ranges
+    read_ranges = storage.tier.store.payloads.read_ranges
 
     def watched(ranges: Sequence[tuple[int, int]]) -> list[bytes | Corruption | Cleaned]:
         storage.now_ns += each_ns
         reads.extend(lsn for lsn, _ in ranges)
         return read_ranges(ranges)
 
-    monkeypatch.setattr(storage.tier.store, "read_ranges", watched)
+    monkeypatch.setattr(storage.tier.store.payloads, "read_ranges", watched)
     return reads
 
 
@@ -338,7 +339,7 @@ async def test_deposed_coordinator_removes_its_uncommitted_objects(
 ) -> None:
     storage.open()
     await new_cloud_tier(storage, worker, place).open()
-    await storage.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
+    await storage.tier.committer.put_states({CLUSTER_STATE: bytes(16)})
     await storage.tier.replica.become_replica()
     lead(storage, 1, [])
     put = Uploader._put

@@ -72,7 +72,7 @@ async def test_replica_can_disable_the_cloud_tier_only_before_binding(
     await storage.tier.stop()
     storage.number, storage.cloud_age_s = 2, 3_600
     storage.open()
-    await storage.tier.maintenance.put_states(state)
+    await storage.tier.committer.put_states(state)
     await storage.tier.stop()
     storage.number, storage.cloud_age_s = 3, None
     if state:
@@ -89,11 +89,11 @@ async def test_restart_clears_the_cluster_id_of_an_unreplicated_log(
 ) -> None:
     storage = Storage(tmp_path, 1, cloud_age_s=3_600)
     storage.open()
-    await storage.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
+    await storage.tier.committer.put_states({CLUSTER_STATE: bytes(16)})
     await storage.tier.stop()
     storage.number, storage.cloud_age_s = 2, cloud_age_s
     storage.open()
-    assert storage.tier.store.state_get(CLUSTER_STATE) is None
+    assert storage.tier.store.state.get(CLUSTER_STATE) is None
     await storage.tier.stop()
 
 
@@ -185,8 +185,8 @@ async def test_log_becomes_replicated_only_after_a_standalone_commit_ends(
         held = replica_storage_of(storage, cloud)
         noting = asyncio.ensure_future(held.become_replica(lambda: None))
         # Give the state change time to complete.
-        await storage.tier.maintenance.put_states({})
-        await storage.tier.maintenance.put_states({})
+        await storage.tier.committer.put_states({})
+        await storage.tier.committer.put_states({})
         assert not held.is_replica
         resume.set()
         await noting
@@ -230,7 +230,7 @@ async def test_next_leader_finishes_an_interrupted_upload(
     for topic in TOPICS:
         await first.publish(topic, EACH)
     await until(lambda: Replicas(first.engine).awaited_bytes == 0)
-    first.tier.maintenance._is_pinned = lambda: False
+    first.tier.pins.is_pinned = lambda: False
     await first.tier.evict_memory()
     is_dead = asyncio.Event()
     name = "commit_records" if dies == "half" else dies
@@ -259,7 +259,7 @@ async def test_next_leader_finishes_an_interrupted_upload(
 
     lead(second, 2, [])
     writing = asyncio.ensure_future(write(second))
-    second.tier.maintenance._is_pinned = lambda: False
+    second.tier.pins.is_pinned = lambda: False
     # The records are not sealed on this node yet, and no other leader can report them.
     other.lead(2 * SLOTS_COUNT)
     moving = asyncio.ensure_future(other.run())

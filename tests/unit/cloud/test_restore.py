@@ -16,7 +16,8 @@ from sprawl.errors import ObjectDamaged, ObjectNotFound, StartError
 from sprawl.limits import LOST_SEQUENCES, MANIFEST_PART_BYTES, SLOTS_COUNT
 from sprawl.log.catalogue.segments import HISTORY_STATE
 from sprawl.log.store.boot_records import START_STATE
-from sprawl.log.store.log_store import LogStore, counter_of
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import decode_counter
 from sprawl.model import start_of
 from sprawl.node.directory import open_directory
 from tests.models import ids, segment
@@ -25,7 +26,7 @@ from tests.unit.cloud.restores import ORDERS, SIZES, named, restored, states
 
 
 def number(name: bytes, value: bytes) -> int:
-    return counter_of(name, value)
+    return decode_counter(name, value)
 
 
 def test_restored_directory_can_be_opened(tmp_path: Path) -> None:

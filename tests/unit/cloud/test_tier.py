@@ -10,7 +10,7 @@ import pytest
 from sprawl._native import Engine, topic_id_parse
 from sprawl.cloud.commit.grace_periods import RELEASED_GRACE_S
 from sprawl.cloud.store.location import StoreLocation
-from sprawl.log.index.retention_queries import ColdSpan
+from sprawl.log.catalogue.segments import ColdSpan
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import ColdWant
 from sprawl.log.tiering_source import TieringSource
@@ -109,7 +109,7 @@ async def test_expiry_yields_to_the_event_loop_between_ranges(
     # Cleanup runs once an hour.
     storage.now_ns += 7_200 * SECOND
     storage.engine.sweep(storage.now_ns)
-    await _until(storage, lambda: any(storage.tier.store.state_iter(b"released:")))
+    await _until(storage, lambda: any(storage.tier.store.state.items(b"released:")))
     assert cloud.catalogue.segments_count == 1
     storage.now_ns += RELEASED_GRACE_S * SECOND
     await _until(storage, lambda: cloud.catalogue.segments_count == 0)

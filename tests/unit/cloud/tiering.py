@@ -104,7 +104,7 @@ def is_uploaded(storage: Storage, topic: str) -> bool:
 
 async def corrupt_message(storage: Storage, payload: bytes) -> None:
     """Corrupt a message on disk while the log is open."""
-    path, done = storage.directory / "log/data.mdb", asyncio.Event()
+    path = storage.directory / "log/data.mdb"
 
     def act() -> None:
         data = path.read_bytes()
@@ -116,8 +116,7 @@ async def corrupt_message(storage: Storage, payload: bytes) -> None:
                 file.write(b"x")
 
     # Run between commits, because each commit can relocate the page.
-    storage.tier.committer.do(act, done.set)
-    await done.wait()
+    await storage.tier.committer.execute(act)
 
 
 async def cancel_tasks(*tasks: "asyncio.Task[Any]") -> None:

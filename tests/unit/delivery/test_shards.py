@@ -25,7 +25,7 @@ from sprawl.delivery.subscriptions.live import PulledBatch
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import LinkBroken, Timeout, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S
-from sprawl.log.index.checkpoint import stale_progress
+from sprawl.log.checkpoint.records import stale_progress
 from sprawl.model import slot_bits, slots_of
 from tests.unit.delivery.shard_calls import (
     SLOTS,

@@ -18,9 +18,11 @@ from sprawl._native import (
     topic_id_parse,
 )
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
-from sprawl.log.index.retention_queries import Cleaner, ColdSpan
+from sprawl.log.catalogue.segments import ColdSpan
+from sprawl.log.cleanup.deletion import ObsoleteWindowScan
 from sprawl.log.index.windows import Window as LogWindow
 from sprawl.log.index.windows import Windows
+from sprawl.log.store.index_store import IndexStore
 from sprawl.log.store.log_store import LogStore
 from tests.models import envelope
 
@@ -209,26 +211,29 @@ def envelopes(log: bytes) -> list[envelope.Envelope]:
     return out
 
 
-class Store:
-    """Exposes a world's index and log bytes to the cleaner."""
+class Store(IndexStore):
+    """Exposes a world's index and log bytes as the parts of a ``LogStore``."""
 
     def __init__(self, world: World) -> None:
         self._world = world
+        self.index = self.payloads = self
 
-    def index_iter(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def items(self, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         items = ((k, bytes(v)) for w in self._world.windows for k, v in w.items)
         return (item for item in items if item[0].startswith(prefix))
 
-    def index_seek_ge(self, key: bytes, prefix: bytes) -> tuple[bytes, bytes] | None:
-        return next((item for item in self.index_iter(prefix) if item[0] >= key), None)
+    def seek_ge(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, bytes] | None:
+        return next((item for item in self.items(prefix) if item[0] >= key), None)
 
     def read_entries(self, ranges: list[tuple[int, int]]) -> list[bytes]:
         return [self._world.log[lsn : lsn + length] for lsn, length in ranges]
 
 
-def cleaner_of(world: World, *, keeps_corrupt: bool = False) -> Cleaner:
+def scan_of(world: World, *, keeps_corrupt: bool = False) -> ObsoleteWindowScan:
     store = cast("LogStore", Store(world))
-    windows = Windows(store)
+    windows = Windows(store.index)
     for window in world.windows:
         windows.append(LogWindow(window.first_lsn, window.end_lsn, 1, 1, NOW, NOW))
-    return Cleaner(store, windows, world.engine, lambda: world.now_ns, lambda: keeps_corrupt)
+    return ObsoleteWindowScan(
+        store, windows, world.engine, lambda: world.now_ns, lambda: keeps_corrupt
+    )

@@ -32,7 +32,7 @@ class Line:
         self._free_at = 0.0
 
     def make_room(self, *, ahead_bytes: int = 0) -> None:
-        assert (ahead_bytes > 0) == (self._storage.tier.maintenance.state == "ok")
+        assert (ahead_bytes > 0) == (self._storage.tier.maintenance.limit.state == "ok")
         self._is_asked = True
 
     async def work(self, minute: int) -> None:

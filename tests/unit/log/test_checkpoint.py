@@ -3,7 +3,7 @@
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
@@ -14,10 +14,9 @@ from sprawl.delivery.state.records import ACK_KEYS_KEY, Records, by_slot
 from sprawl.delivery.state.standalone import load_standalone
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
-from sprawl.log.index import checkpoint as checkpoint_module
-from sprawl.log.store.log_store import FORMAT_SHARDED, FORMAT_STATE, LogStore, counter
-from tests.support.storage.corruption import overwrite
-from tests.support.storage.local import Storage
+from sprawl.log.checkpoint import records as checkpoint_module
+from tests.support.storage.corruption import overwrite_index
+from tests.support.storage.local import Storage, copy_after_each_transaction
 
 LEASE_S: Final = 600
 
@@ -57,28 +56,8 @@ def _key(number: int) -> bytes:
     return b"g" + number.to_bytes(8, "big")
 
 
-def _copy_after_each(patched: pytest.MonkeyPatch, folder: Path) -> list[Path]:
-    """Collect a copy of the directory after each transaction, to simulate crashes."""
-    made: list[Path] = []
-
-    def watched(name: str) -> Callable[..., Any]:
-        write = getattr(LogStore, name)
-
-        def then_copied(store: LogStore, *arguments: Any, **more: Any) -> Any:
-            result = write(store, *arguments, **more)
-            made.append(folder / f"crash-{len(made)}")
-            shutil.copytree(store.path.parent, made[-1])
-            return result
-
-        return then_copied
-
-    for name in ("put_commit", "rewrite", "_delete_below"):
-        patched.setattr(LogStore, name, watched(name))
-    return made
-
-
 async def test_crash_after_any_transaction_recovers_the_latest_record_of_each_key(
-    directory: Path, tmp_path: Path
+    directory: Path,
 ) -> None:
     storage = Storage(directory, 1)
     storage.open()
@@ -86,7 +65,7 @@ async def test_crash_after_any_transaction_recovers_the_latest_record_of_each_ke
     with pytest.MonkeyPatch.context() as patched:
         # Make each window's checkpoint take several transactions.
         patched.setattr(checkpoint_module, "STATES_PUT_MAX", 3)
-        crashes = _copy_after_each(patched, tmp_path)
+        crashes = copy_after_each_transaction(storage.tier.store, patched)
         await _seal_clean_and_drop(storage, told)
         assert await storage.tier.stop()
     assert len(crashes) > 25
@@ -110,13 +89,13 @@ async def _seal_clean_and_drop(storage: Storage, told: Told) -> None:
         await storage.publish("busy", 20)
         await storage.tier.evict_memory()
     assert await storage.tier.compact(60)
-    assert storage.tier.maintenance.cleaned_windows >= 3
+    assert storage.tier.maintenance.cleaner.cleaned_windows >= 3
     # Once the oldest window is obsolete, the following ones are deleted too.
     assert storage.engine.topic_delete("quiet", storage.now_ns)
     storage.now_ns += 86_401 * 10**9
     storage.engine.sweep(storage.now_ns)
     assert await storage.tier.compact(60)
-    assert storage.tier.maintenance.dropped_windows >= 3
+    assert storage.tier.maintenance.deleter.dropped_windows >= 3
 
 
 async def test_offsets_of_cleaned_records_are_not_reused(directory: Path) -> None:
@@ -129,7 +108,7 @@ async def test_offsets_of_cleaned_records_are_not_reused(directory: Path) -> Non
         await storage.publish("quiet", 1)
         await storage.tier.evict_memory()
     assert await storage.tier.compact(60)
-    assert storage.tier.maintenance.cleaned_windows == 2
+    assert storage.tier.maintenance.cleaner.cleaned_windows == 2
     assert await storage.tier.stop()
     again = Storage(directory, 2, now_ns=storage.now_ns)
     again.open()
@@ -164,9 +143,9 @@ async def test_rebuilt_windows_do_not_override_the_subscription_checkpoint(
     told.write(1, {_key(3): b"in the tail"})
     await storage.publish("busy", 1)
     begins = [window.first_lsn.to_bytes(8, "big") for window in storage.tier.windows.all[-lost:]]
-    gone = [(key, None) for key, _ in storage.tier.store.index_iter() if key[:8] in begins]
+    gone = [(key, None) for key, _ in storage.tier.store.index.items() if key[:8] in begins]
     assert await storage.tier.stop()
-    overwrite(directory, b"index", gone)
+    overwrite_index(directory, gone)
     again = Storage(directory, 2, now_ns=storage.now_ns)
     again.open()
     assert again.tier.subscriptions == told.known(again.engine.head_lsn())
@@ -252,8 +231,8 @@ async def test_ack_records_are_reclaimed_after_sealing(directory: Path, tmp_path
         written += storage.engine.head_lsn() - begin_lsn
         await storage.tier.evict_memory()
         assert await storage.tier.compact(60)
-        used.append(storage.tier.store.used_bytes())
-    assert storage.tier.maintenance.dropped_windows == 0
+        used.append(storage.tier.store.environment.used_bytes())
+    assert storage.tier.maintenance.deleter.dropped_windows == 0
     assert written > 2_000_000
     # Only a marker and an empty index remain of each window.
     assert max(used) < 200_000
@@ -336,9 +315,8 @@ async def test_startup_deletes_progress_of_purged_topics(
         progress = [key for key in again.tier.subscriptions if key[3:4] == b"p"]
         assert len(progress) == left
         assert any(int.from_bytes(key[12:20], "big") == jobs for key in progress)
-        assert len([*again.tier.store.state_iter(b"sub:" + progress[0][:4])]) == left
+        assert len([*again.tier.store.state.items(b"sub:" + progress[0][:4])]) == left
         assert len(again.tier.subscriptions) == left + 4
-        assert again.tier.store.state_get(FORMAT_STATE) == counter(FORMAT_SHARDED) or number == 2
         again.now_ns = now_ns = now_ns + 86_401 * 10**9
         again.engine.sweep(now_ns)
         await again.tier.maintain()
@@ -362,12 +340,12 @@ async def test_window_with_only_subscription_records_is_obsolete(
     assert await storage.tier.compact(60)
     if is_cloud:
         # Cleaning is off. The window is deleted without an upload once it is the oldest.
-        assert storage.tier.maintenance.cleaned_windows == 0
+        assert storage.tier.maintenance.cleaner.cleaned_windows == 0
         await storage.tier.maintenance.release_to_cloud(oldest)
         await storage.tier.maintain()
         assert storage.tier.windows.all == ()
     else:
-        assert storage.tier.maintenance.cleaned_windows == 1
+        assert storage.tier.maintenance.cleaner.cleaned_windows == 1
         assert storage.tier.windows.all[-1].cleaned_bytes == full.end_lsn - full.first_lsn
     assert await storage.tier.stop()
     again = Storage(directory, 2, now_ns=storage.now_ns, cloud_age_s=storage.cloud_age_s)

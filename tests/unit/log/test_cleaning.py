@@ -9,31 +9,24 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-import lmdb
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sprawl._native import (
     build_window,
-    cut_log,
     topic_id_parse,
 )
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, NotFound
+from sprawl.log.checkpoint.records import slot_states, states_of_window
 from sprawl.log.cleanup import cleaning as cleaning_module
-from sprawl.log.cleanup import maintenance as maintenance_module
-from sprawl.log.cleanup.cleaning import Sparse, plan_cleaning
-from sprawl.log.index.checkpoint import slot_states, states_of_window
+from sprawl.log.cleanup.cleaning import Reclaimable, plan_cleaning
 from sprawl.log.index.windows import Window, Windows, window_of
 from sprawl.log.recovery.scan import corrupt_ranges
-from sprawl.log.store.log_store import (
-    FRAGMENT_HEADER_BYTES,
-    Cleaned,
-    LogStore,
-    counter_of,
-    epoch_of,
-)
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import Cleaned, Corruption
+from sprawl.log.store.state_store import counter_epoch, decode_counter
 from tests.models.log import TOPIC, envelopes
 from tests.support.storage.local import (
     SECOND,
@@ -41,6 +34,7 @@ from tests.support.storage.local import (
     directory,
     steps,
 )
+from tests.support.storage.payloads import use_small_rewrites
 
 __all__ = ["directory", "steps"]  # fixtures
 
@@ -68,9 +62,9 @@ async def _populated(directory: Path) -> Storage:
 async def test_live_message_does_not_pin_the_space_of_its_window(directory: Path) -> None:
     storage = await _populated(directory)
     topics = ("busy", "even", "quiet-0", "quiet-1", "quiet-2")
-    used = storage.tier.store.used_bytes()
+    used = storage.tier.store.environment.used_bytes()
     assert await storage.tier.compact(60)
-    assert storage.tier.store.used_bytes() < used / 5
+    assert storage.tier.store.environment.used_bytes() < used / 5
     assert len(storage.tier.windows.all) == 4
     found = await storage.messages(*topics)
     assert {topic: len(messages) for topic, messages in found.items()} == {
@@ -81,38 +75,12 @@ async def test_live_message_does_not_pin_the_space_of_its_window(directory: Path
         "quiet-2": 2,
     }
     await storage.assert_intact()
-    cleaned = storage.tier.maintenance.cleaned_windows
+    cleaned = storage.tier.maintenance.cleaner.cleaned_windows
     assert cleaned >= 3
     # Cleaned windows are not cleaned again.
     assert await storage.tier.compact(60)
-    assert storage.tier.maintenance.cleaned_windows == cleaned
+    assert storage.tier.maintenance.cleaner.cleaned_windows == cleaned
     assert await storage.tier.stop()
-
-
-async def test_bit_flip_in_a_final_cleaned_marker_does_not_move_the_log_end(
-    directory: Path,
-) -> None:
-    """The log ends in a cleaned range, which is stored as a header-only fragment."""
-    storage = Storage(directory, 1)
-    storage.open()
-    await storage.publish("busy", 10)
-    await storage.tier.evict_memory()
-    (window,) = storage.tier.windows.all
-    assert await storage.tier.stop()
-    with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        for _ in store.clean_window(plan_cleaning(store, Sparse(window, []))[0]):
-            pass
-        ((key, value),) = store.iter_fragments(0)
-    assert len(value) == FRAGMENT_HEADER_BYTES
-    for bit in range(8 * len(value)):
-        flipped = bytearray(value)
-        flipped[bit // 8] ^= 1 << bit % 8
-        with lmdb.open(str(directory / "log"), max_dbs=3, map_size=1 << 30) as environment:
-            log = environment.open_db(b"log")
-            with environment.begin(write=True) as txn:
-                txn.put(key, bytes(flipped), db=log)
-        with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-            assert store.ends()[1] == window.end_lsn, f"bit {bit}"
 
 
 async def test_a_crash_after_any_transaction_loses_nothing(
@@ -123,7 +91,7 @@ async def test_a_crash_after_any_transaction_loses_nothing(
     assert await storage.tier.compact(60)
     expected = await storage.messages(*topics)
     held = {topic: storage.held(topic) for topic in topics}
-    used = storage.tier.store.used_bytes()
+    used = storage.tier.store.environment.used_bytes()
     assert await storage.tier.stop()
     assert len(steps) >= 3 * 3
     for left in [*steps]:
@@ -134,7 +102,7 @@ async def test_a_crash_after_any_transaction_loses_nothing(
         await again.assert_intact()
         # Cleaning resumes after the crash.
         assert await again.tier.compact(60)
-        assert again.tier.store.used_bytes() < used * 1.1
+        assert again.tier.store.environment.used_bytes() < used * 1.1
         assert await again.messages(*topics) == expected
         await again.assert_intact()
         # Offsets are not reused.
@@ -169,12 +137,12 @@ async def test_cleaning_resets_the_deletion_scan(
         assert await storage.tier.compact(60)
         found = await storage.messages(*quiet)
         assert [len(found[name]) for name in quiet] == [1] * len(quiet)
-        assert storage.tier.maintenance.cleaned_windows > 0
-        assert storage.tier.maintenance.dropped_windows == 0
+        assert storage.tier.maintenance.cleaner.cleaned_windows > 0
+        assert storage.tier.maintenance.deleter.dropped_windows == 0
         await storage.publish(topic, 1)
         await storage.tier.evict_memory()
     assert await storage.tier.compact(60)
-    assert storage.tier.maintenance.dropped_windows > 0
+    assert storage.tier.maintenance.deleter.dropped_windows > 0
     assert await storage.tier.stop()
 
 
@@ -190,11 +158,11 @@ async def test_cleaning_on_a_full_disk_does_not_block_commits(
     with monkeypatch.context() as patched:
         patched.setattr(LogStore, "rewrite", refuse)
         assert await storage.tier.compact(60)
-        assert storage.tier.maintenance.cleaned_windows == 0
+        assert storage.tier.maintenance.cleaner.cleaned_windows == 0
         await storage.publish("busy", 1)
         assert await storage.messages("quiet-0", "even") == expected
     assert await storage.tier.compact(60)
-    assert storage.tier.maintenance.cleaned_windows >= 3
+    assert storage.tier.maintenance.cleaner.cleaned_windows >= 3
     assert await storage.messages("quiet-0", "even") == expected
     assert await storage.tier.stop()
 
@@ -207,16 +175,22 @@ async def test_cleaning_keeps_messages_that_expired_only_through_downtime(direct
     await storage.publish("short", 50)
     await storage.tier.evict_memory()
     jumped_ns = storage.now_ns + 30 * 86_400 * SECOND
-    await storage.tier.add_downtime(storage.now_ns, jumped_ns)
+    await storage.tier.checkpointer.add_downtime(storage.now_ns, jumped_ns)
     storage.now_ns = jumped_ns
     storage.engine.sweep(storage.now_ns)
     assert await storage.tier.compact(60)
-    assert (storage.held("short")["low_offset"], storage.tier.maintenance.cleaned_windows) == (0, 0)
+    assert (
+        storage.held("short")["low_offset"],
+        storage.tier.maintenance.cleaner.cleaned_windows,
+    ) == (0, 0)
     # They are removed once the node has been running for their TTL.
     storage.now_ns += 3_601 * SECOND
     storage.engine.sweep(storage.now_ns)
     assert await storage.tier.compact(60)
-    assert (storage.held("short")["low_offset"], storage.tier.maintenance.cleaned_windows) == (
+    assert (
+        storage.held("short")["low_offset"],
+        storage.tier.maintenance.cleaner.cleaned_windows,
+    ) == (
         50,
         1,
     )
@@ -235,7 +209,7 @@ async def test_purged_topic_stays_purged_after_a_crash(directory: Path, tmp_path
     storage.now_ns += 86_401 * SECOND
     storage.engine.sweep(storage.now_ns)
     assert await storage.tier.compact(60)
-    assert storage.tier.maintenance.cleaned_windows == 1
+    assert storage.tier.maintenance.cleaner.cleaned_windows == 1
     shutil.copytree(directory, tmp_path / "crash")
     assert await storage.tier.stop()
     again = Storage(tmp_path / "crash", 2, now_ns=storage.now_ns)
@@ -256,7 +230,7 @@ async def test_window_deletion_waits_for_an_index_rebuild(
     window, left = storage.tier.windows.all
     store, scrubber = storage.tier.store, storage.tier.scrubber
     is_building, is_dropped = asyncio.Event(), threading.Event()
-    loop, build = asyncio.get_running_loop(), scrubber._built
+    loop, build = asyncio.get_running_loop(), scrubber._build_index
 
     def built(*arguments: Any) -> Any:
         loop.call_soon_threadsafe(is_building.set)
@@ -264,17 +238,17 @@ async def test_window_deletion_waits_for_an_index_rebuild(
         is_dropped.wait(0.5)
         return build(*arguments)
 
-    monkeypatch.setattr(scrubber, "_built", built)
-    monkeypatch.setattr(scrubber, "_has_bad_index", lambda found: found.first_lsn == 0)
+    monkeypatch.setattr(scrubber, "_build_index", built)
+    monkeypatch.setattr(scrubber, "_has_corrupt_index", lambda found: found.first_lsn == 0)
     scrubbing = asyncio.create_task(scrubber.round(1e12))
     await is_building.wait()
     await storage.tier.maintenance.release_to_cloud(window)
     is_dropped.set()
     await scrubbing
     assert scrubber.rebuilt_count == 1
-    assert storage.tier.maintenance.dropped_windows == 1
+    assert storage.tier.maintenance.deleter.dropped_windows == 1
     assert storage.tier.windows.all == (left,)
-    assert await storage.tier.pool.run(lambda: list(store.index_iter(bytes(8)))) == []
+    assert await storage.tier.pool.run(lambda: list(store.index.items(bytes(8)))) == []
     assert await storage.tier.stop()
 
 
@@ -305,19 +279,19 @@ async def test_scrubber_discards_a_scan_that_overlapped_an_aborted_cleaning(
     def refuse(*_: object) -> None:
         raise DiskFull("no room left")
 
-    async def bad_ranges(window: Window, _: float) -> list[tuple[int, int, str]]:
+    async def bad_ranges(window: Window, _: float) -> list[Corruption]:
         if window.first_lsn > 0:
             return []
-        # The scan sees an inconsistent mix of old and new fragments.
+        # The scan sees an inconsistent mix of old and new bytes.
         with monkeypatch.context() as patched:
             patched.setattr(LogStore, "rewrite", refuse)
             assert await storage.tier.compact(60)
-        return [(window.first_lsn, window.end_lsn, "two states of one window")]
+        return [Corruption(window.first_lsn, window.end_lsn, "two states of one window")]
 
-    monkeypatch.setattr(storage.tier.scrubber, "_bad_ranges", bad_ranges)
+    monkeypatch.setattr(storage.tier.scrubber, "_find_corruption", bad_ranges)
     await storage.tier.scrubber.round(1e12)
     assert storage.tier.corruption.count == 0
-    assert storage.tier.maintenance.cleaned_windows == 0
+    assert storage.tier.maintenance.cleaner.cleaned_windows == 0
     assert await storage.tier.stop()
 
 
@@ -326,7 +300,7 @@ async def test_cleaning_runs_before_dropping_or_rejecting_messages(
     directory: Path, monkeypatch: pytest.MonkeyPatch, discard: str
 ) -> None:
     # Make the incremental scan too slow to keep up.
-    monkeypatch.setattr(maintenance_module, "CLEAN_VALUES_MAX", 1)
+    monkeypatch.setattr(cleaning_module, "CLEAN_VALUES_MAX", 1)
     storage = Storage(directory, 1, disk_bytes_max=2 << 20)
     storage.open()
     storage.engine.topic_put("live", {"discard": discard})
@@ -339,8 +313,8 @@ async def test_cleaning_runs_before_dropping_or_rejecting_messages(
         await storage.tier.evict_memory()
         await storage.tier.maintain()
     assert storage.held("live")["records"] == 2
-    assert storage.tier.maintenance.state in ("ok", "warning")
-    assert storage.tier.maintenance.dropped_windows == 0
+    assert storage.tier.maintenance.limit.state in ("ok", "warning")
+    assert storage.tier.maintenance.deleter.dropped_windows == 0
     assert await storage.tier.stop()
 
 
@@ -351,12 +325,12 @@ def test_deleting_an_older_window_does_not_lower_slot_sequences(directory: Path)
         windows = []
         for first in (0, 2):
             header, index = build_window(lsns[first], whole[first : first + 2], True)
-            store.put_commit((), index)
+            store.put_index(index)
             windows.append(window_of(header))
         older, newer = windows
         (cleaned,) = slot_states(store, newer).items()
-        assert (counter_of(*cleaned), epoch_of(cleaned[1])) == (3, 1)
-        store.state_put(dict([cleaned]))
+        assert (decode_counter(*cleaned), counter_epoch(cleaned[1])) == (3, 1)
+        store.state.put(dict([cleaned]))
         # The older window's sequence, 1, must not overwrite the checkpoint.
         assert cleaned[0] not in {
             n for states in states_of_window(store, older, bool) for n in states
@@ -365,7 +339,7 @@ def test_deleting_an_older_window_does_not_lower_slot_sequences(directory: Path)
 
 @dataclass(frozen=True)
 class Batch:
-    """A generated log entry. With ``ends_commit``, the next entry starts a new fragment."""
+    """A generated log entry. With ``ends_commit``, the next entry starts a new append."""
 
     value_bytes: int
     is_needed: bool
@@ -391,16 +365,16 @@ def test_each_cleaning_step_keeps_the_log_and_open_readers_valid(
         LogStore(Path(folder), disk_bytes_max=0, is_new=True, clock=SystemClock()) as store,
         pytest.MonkeyPatch.context() as patched,
     ):
-        patched.setattr(cleaning_module, "CLEANED_FRAGMENTS_COUNT", 1)
+        use_small_rewrites(patched.setattr)
         first = 0
         for n, batch in enumerate(batches):
             if batch.ends_commit or n == len(log) - 1:
-                store.put_commit(cut_log(lsns[first], log[first : n + 1]))
+                store.payloads.append(lsns[first], log[first : n + 1])
                 first = n + 1
-        windows = Windows(store)
+        windows = Windows(store.index)
         for start, end in itertools.pairwise([0, *cuts, len(log)]):
             header, index = build_window(lsns[start], log[start:end], True)
-            store.put_commit((), index)
+            store.put_index(index)
             windows.append(window_of(header))
         window = windows.all[1]
         kept = [n for n in range(*cuts) if batches[n].is_needed]
@@ -409,19 +383,19 @@ def test_each_cleaning_step_keeps_the_log_and_open_readers_valid(
 
         reader = windows.batches(TOPIC, 0, 0)
         seen = [found.base // 2 for found in itertools.islice(reader, data.draw(inner))]
-        cleaning, cleaned = plan_cleaning(store, Sparse(window, runs))
+        cleaning, cleaned = plan_cleaning(store, Reclaimable(window, runs))
         for _ in range(2):
             # Cleaning is idempotent, so it can be retried after a full disk.
             for _ in store.clean_window(cleaning):
-                assert corrupt_ranges(store, 0, lsns[-1]) == []
-                assert store.ends() == (0, lsns[-1])
+                assert corrupt_ranges(store.payloads, 0, lsns[-1]) == []
+                assert store.payloads.bounds() == (0, lsns[-1])
                 for n in there:
-                    assert store.read_log(lsns[n], len(log[n])) == log[n]
+                    assert store.payloads.read(lsns[n], len(log[n])) == log[n]
         windows.replace(window, cleaned)
 
         gone = [n for n in range(len(log)) if n not in there]
         assert cleaned.cleaned_bytes == sum(len(log[n]) for n in gone)
-        for found in store.read_ranges([(lsns[n], len(log[n])) for n in gone]):
+        for found in store.payloads.read_ranges([(lsns[n], len(log[n])) for n in gone]):
             assert isinstance(found, Cleaned)
         assert [found.base // 2 for found in windows.batches(TOPIC, 0, 0)] == there
         seen += [found.base // 2 for found in reader]

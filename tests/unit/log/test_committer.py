@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +14,10 @@ from sprawl.clock import SystemClock
 from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
 from sprawl.limits import LOG_DELETES_MAX, LOG_JOBS_MAX
 from sprawl.log.store.committer import Commit, Committer
-from sprawl.log.store.journal import Buffer
-from sprawl.log.store.log_store import Item, LogStore
-from tests.models.disk import piece
+from sprawl.log.store.index_store import Item
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import Buffer
+from tests.models.disk import fragment
 
 DEADLINE_S = 60
 
@@ -67,19 +68,15 @@ class HeldStore(LogStore):
         self.puts: list[tuple[int, int]] = []
         super().__init__(*arguments, **options)
 
-    def put_commit(
-        self,
-        log: Sequence[Item],
-        index: Iterable[Item] = (),
-        *,
-        deletes: Iterable[bytes] = (),
-        state: Mapping[bytes, bytes] | None = None,
-        state_deletes: Iterable[bytes] = (),
-    ) -> None:
+    def append(self, items: Sequence[Item]) -> None:
         self._begin_write()
-        index = list(index)
-        super().put_commit(log, index, deletes=deletes, state=state, state_deletes=state_deletes)
-        self.puts.append((len(log), len(index)))
+        self.payloads.append_fragments(items)
+        self.puts.append((len(items), 0))
+
+    def put_index(self, items: Sequence[Item] = (), **changes: Any) -> None:
+        self._begin_write()
+        super().put_index(items, **changes)
+        self.puts.append((0, len(items)))
 
     def drop_window(self, window: int, end_lsn: int) -> Iterator[None]:
         self._begin_write()
@@ -98,15 +95,15 @@ class HeldStore(LogStore):
 class PlainLog:
     """A log without a journal that stores each part as one fragment."""
 
-    def __init__(self, store: LogStore) -> None:
+    def __init__(self, store: HeldStore) -> None:
         self._store = store
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
         items = []
         for part in parts:
-            items.append(piece(first_lsn, bytes(part)))
+            items.append(fragment(first_lsn, bytes(part)))
             first_lsn += len(part)
-        self._store.put_commit(items)
+        self._store.append(items)
 
     def settle(self) -> None:
         pass
@@ -115,7 +112,7 @@ class PlainLog:
 class Storage:
     """A committer with its store, its source and a record of its callbacks."""
 
-    def __init__(self, directory: Path, **options: Any) -> None:
+    def __init__(self, directory: Path) -> None:
         self.store = HeldStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock())
         self.source = FakeSource()
         self.called: list[tuple[str, object]] = []
@@ -129,11 +126,10 @@ class Storage:
             on_durable=self._on_durable,
             on_full=lambda is_full: self.note("full", is_full),
             on_failed=lambda error: self.note("failed", error),
-            **options,
         )
 
     def _on_durable(self, end_lsn: int, tick: int) -> None:
-        assert self.store.ends()[1] >= end_lsn
+        assert self.store.payloads.bounds()[1] >= end_lsn
         self.note("durable", tick)
 
     def note(self, what: str, value: object = None) -> None:
@@ -161,8 +157,9 @@ class Storage:
 
 
 @pytest.fixture
-async def storage(tmp_path: Path) -> AsyncIterator[Storage]:
-    storage = Storage(tmp_path, retry_s=0.01)
+async def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Storage]:
+    monkeypatch.setattr("sprawl.log.store.committer.DISK_FULL_RETRY_S", 0.01)
+    storage = Storage(tmp_path)
     yield storage
     storage.store.may_go.set()
     await storage.committer.stop()
@@ -174,7 +171,7 @@ async def test_data_reported_durable_is_in_the_store(storage: Storage) -> None:
     for _ in range(20):
         tick = storage.publish()
         await storage.until_called("durable", tick)
-    assert storage.store.ends() == (0, 2_000)
+    assert storage.store.payloads.bounds() == (0, 2_000)
     assert storage.threads == {threading.get_ident()}
 
 
@@ -190,8 +187,11 @@ async def test_appends_during_a_commit_are_grouped_into_the_next(storage: Storag
     assert storage.store.puts[-2:] == [(1, 0), (50, 0)]
 
 
-async def test_commit_takes_whole_ticks_up_to_the_size_limit(tmp_path: Path) -> None:
-    storage = Storage(tmp_path, bytes_max=250)
+async def test_commit_takes_whole_ticks_up_to_the_size_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sprawl.log.store.committer.COMMIT_BYTES_MAX", 250)
+    storage = Storage(tmp_path)
     for _ in range(5):
         storage.source.publish(b"x" * 100)
     storage.source.publish(b"y" * 1_000)
@@ -208,7 +208,7 @@ async def test_wakeups_are_never_lost(storage: Storage) -> None:
         if turn % 3:
             await storage.until_called("durable", tick)
     await storage.until_called("durable", tick)
-    assert storage.store.ends() == (0, 300)
+    assert storage.store.payloads.bounds() == (0, 300)
 
 
 async def test_idle_committer_does_not_poll(storage: Storage) -> None:
@@ -237,7 +237,7 @@ async def test_stop_drains_pending_work_and_ends_the_thread(storage: Storage) ->
     assert await ended
     assert storage.called[-2:] == [("durable", tick), ("indexed", None)]
     assert not storage.committer._thread.is_alive()
-    assert storage.store.index_get(b"k") == b"v"
+    assert dict(storage.store.index.items())[b"k"] == b"v"
 
 
 # --- Jobs ---
@@ -251,8 +251,8 @@ async def test_index_writes_use_their_own_transaction(storage: Storage) -> None:
     await storage.until_called("indexed")
     storage.committer.submit([(b"c", b"3")], lambda: storage.note("again"), deletes=[b"a"])
     await storage.until_called("again")
-    assert list(storage.store.index_iter()) == [(b"b", b"2"), (b"c", b"3")]
-    assert storage.store.state_get(b"s") == b"t"
+    assert list(storage.store.index.items()) == [(b"b", b"2"), (b"c", b"3")]
+    assert storage.store.state.get(b"s") == b"t"
     assert storage.store.puts[-2:] == [(0, 2), (0, 1)]
 
 
@@ -263,13 +263,14 @@ async def test_commits_proceed_during_a_window_deletion(storage: Storage) -> Non
         storage.source.publish(b"x" * 10)
     await storage.until_called("durable", storage.publish(b"y"))
     storage.store.may_go.clear()
-    storage.committer.drop_window(0, 10 * count, lambda: storage.note("dropped"))
+    dropping = asyncio.create_task(storage.committer.drop_window(0, 10 * count))
+    dropping.add_done_callback(lambda _: storage.note("dropped"))
     await storage.until_waiting()
     tick = storage.publish(b"z")
     storage.store.may_go.set()
     await storage.until_called("dropped")
     assert storage.called[-2:] == [("durable", tick), ("dropped", None)]
-    assert storage.store.ends() == (10 * count, 10 * count + 2)
+    assert storage.store.payloads.bounds() == (10 * count, 10 * count + 2)
 
 
 async def test_a_large_commit_is_followed_by_several_job_steps(storage: Storage) -> None:
@@ -307,7 +308,7 @@ async def test_commit_is_retried_until_the_disk_has_space(storage: Storage) -> N
     async with asyncio.timeout(DEADLINE_S):
         while storage.committer.stats.full < tries + 3:
             await asyncio.sleep(0.01)
-    assert storage.store.read_log(0, 100) == b"x" * 100
+    assert storage.store.payloads.read(0, 100) == b"x" * 100
     storage.store.is_full = False
     await storage.until_called("durable", third)
     told = [what for what, _ in storage.called]
@@ -316,7 +317,7 @@ async def test_commit_is_retried_until_the_disk_has_space(storage: Storage) -> N
     assert told.count("full") == 2
     assert storage.called.index(("full", False)) < storage.called.index(("durable", third))
     assert ("durable", second) in storage.called
-    assert storage.store.ends() == (0, 300)
+    assert storage.store.payloads.bounds() == (0, 300)
 
 
 async def test_job_is_restarted_after_a_full_disk(storage: Storage) -> None:
@@ -325,7 +326,7 @@ async def test_job_is_restarted_after_a_full_disk(storage: Storage) -> None:
     storage.committer.submit([(b"k", b"v")], lambda: storage.note("indexed"))
     await storage.until_called("indexed")
     assert sorted(storage.called, key=str) == [("full", False), ("full", True), ("indexed", None)]
-    assert storage.store.index_get(b"k") == b"v"
+    assert dict(storage.store.index.items())[b"k"] == b"v"
 
 
 async def test_stop_on_a_full_disk_reports_unwritten_data(storage: Storage) -> None:
@@ -335,7 +336,7 @@ async def test_stop_on_a_full_disk_reports_unwritten_data(storage: Storage) -> N
     await storage.until_called("full", True)
     assert not await storage.committer.stop()
     assert storage.called == [("full", True)]
-    assert storage.store.ends() == (0, 0)
+    assert storage.store.payloads.bounds() == (0, 0)
 
 
 @pytest.mark.parametrize(
@@ -356,14 +357,14 @@ async def test_disk_failure_stops_the_committer_without_acknowledging(
     assert isinstance(told, SprawlError)
     assert told.code == "disk_failed"
     assert told is error or told.__cause__ is error
-    assert storage.store.ends() == (0, 100)
+    assert storage.store.payloads.bounds() == (0, 100)
 
 
 async def test_stop_before_start_runs_queued_jobs(storage: Storage) -> None:
     storage.committer.submit((), lambda: storage.note("done"), state={b"name": b"value"})
     assert await storage.committer.stop()
     assert storage.called == [("done", None)]
-    assert storage.store.state_get(b"name") == b"value"
+    assert storage.store.state.get(b"name") == b"value"
 
 
 async def test_commits_are_counted(storage: Storage) -> None:

@@ -5,17 +5,18 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import lmdb
 import pytest
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import find_message
 from sprawl.errors import DiskFull, NotFound
-from sprawl.log.cleanup import maintenance as maintenance_module
-from sprawl.log.index import publisher_ids as publisher_ids_module
+from sprawl.log.checkpoint import checkpointer
+from sprawl.log.checkpoint import publisher_ids as publisher_ids_module
+from sprawl.log.checkpoint.records import dedup_states
 from sprawl.log.index import windows as windows_module
-from sprawl.log.index.checkpoint import dedup_states
 from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import StateStore
+from tests.support.storage.corruption import CORRUPTORS, overwrite_index
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.log.publishing import put
 
@@ -76,7 +77,7 @@ async def in_a_window_that_was_cleaned(storage: Storage) -> None:
     storage.now_ns += QUIET
     storage.engine.sweep(storage.now_ns)
     await storage.tier.maintain()
-    assert storage.tier.maintenance.cleaned_windows == 1
+    assert storage.tier.maintenance.cleaner.cleaned_windows == 1
 
 
 lived = pytest.mark.parametrize(
@@ -124,10 +125,10 @@ async def test_expired_dedup_checkpoints_are_deleted(directory: Path) -> None:
     storage.engine.topic_put("short", {"retention": {"age_s": 60}})
     await put(storage, "short", "k")
     await in_a_window_that_is_gone(storage)
-    assert len(storage.tier.store.state_names(b"known:")) == 1
+    assert len(storage.tier.store.state.names(b"known:")) == 1
     storage.now_ns += WINDOW
     await storage.tier.maintain()
-    assert storage.tier.store.state_names(b"known:") == []
+    assert storage.tier.store.state.names(b"known:") == []
     assert await storage.tier.stop()
 
 
@@ -139,7 +140,7 @@ async def test_dedup_works_when_both_checkpoint_and_window_exist(
     await storage.tier.evict_memory()
     (window,) = storage.tier.windows.all
     for states in dedup_states(storage.tier.store, window):
-        await storage.tier.maintenance.put_states(states)
+        await storage.tier.committer.put_states(states)
     storage = await crashed(storage)
     assert (await put(storage, "a", "k"))["offset"] == first["offset"]
     assert not (await put(storage, "a", "other"))["duplicate"]
@@ -164,18 +165,18 @@ async def test_crash_while_deleting_a_cleaned_window_keeps_dedup_state(
     storage.now_ns += QUIET
     storage.engine.sweep(storage.now_ns)
     await storage.tier.maintain()
-    assert storage.tier.maintenance.cleaned_windows == 1
+    assert storage.tier.maintenance.cleaner.cleaned_windows == 1
     storage.engine.topic_put("kept", {"retention": {"age_s": 60}})
     with monkeypatch.context() as patched:
         patched.setattr(LogStore, "drop_window", copied)
         await storage.tier.maintain()
-    assert storage.tier.maintenance.dropped_windows == 1
+    assert storage.tier.maintenance.deleter.dropped_windows == 1
     assert await storage.tier.stop()
     # The second boot deletes the window, and the third still detects duplicates.
     for number in (2, 3):
         storage = opened(tmp_path / "crash", number, storage.now_ns)
         await storage.tier.maintain()
-        assert storage.tier.maintenance.dropped_windows == (1 if number == 2 else 0)
+        assert storage.tier.maintenance.deleter.dropped_windows == (1 if number == 2 else 0)
         for topic, key in (("short", "k"), ("kept", "own")):
             assert (await put(storage, topic, key))["duplicate"], (number, key)
         assert (await put(storage, "short", "k"))["offset"] == first["offset"]
@@ -185,13 +186,13 @@ async def test_crash_while_deleting_a_cleaned_window_keeps_dedup_state(
 async def test_full_disk_during_a_dedup_checkpoint_aborts_cleaning_without_blocking(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    put_commit = LogStore.put_commit
+    put_states = StateStore.put
 
-    def without_room(store: LogStore, *arguments: Any, **more: Any) -> None:
-        if any(name.startswith(b"known:") for name in more.get("state") or {}):
+    def without_room(store: StateStore, states: dict[bytes, bytes], *arguments: Any) -> None:
+        if any(name.startswith(b"known:") for name in states):
             patched.undo()
             raise DiskFull("no room left")
-        put_commit(store, *arguments, **more)
+        put_states(store, states, *arguments)
 
     storage = opened(directory, 1)
     storage.engine.topic_put("short", {"retention": {"age_s": 60}})
@@ -202,11 +203,14 @@ async def test_full_disk_during_a_dedup_checkpoint_aborts_cleaning_without_block
     storage.now_ns += QUIET
     storage.engine.sweep(storage.now_ns)
     with monkeypatch.context() as patched:
-        patched.setattr(LogStore, "put_commit", without_room)
+        patched.setattr(StateStore, "put", without_room)
         await storage.tier.maintain()
-    assert (storage.tier.maintenance.cleaned_windows, storage.tier.committer.stats.full) == (0, 0)
+    assert (
+        storage.tier.maintenance.cleaner.cleaned_windows,
+        storage.tier.committer.stats.full,
+    ) == (0, 0)
     assert await storage.tier.compact(60)
-    assert storage.tier.maintenance.cleaned_windows == 1
+    assert storage.tier.maintenance.cleaner.cleaned_windows == 1
     storage = await crashed(storage)
     assert (await put(storage, "short", "k"))["duplicate"]
     assert await storage.tier.stop()
@@ -234,12 +238,9 @@ async def test_corrupt_key_index_is_rebuilt_for_dedup(directory: Path) -> None:
     first = await put(storage, "a", "k")
     await storage.tier.evict_memory()
     section = storage.tier.windows.all[0].first_lsn.to_bytes(8, "big") + b"\6"
-    ((key, value),) = storage.tier.store.index_iter(section)
+    ((key, value),) = storage.tier.store.index.items(section)
     assert await storage.tier.stop()
-    with lmdb.open(str(directory / "log"), max_dbs=3, map_size=1 << 30) as environment:
-        index = environment.open_db(b"index")
-        with environment.begin(write=True) as txn:
-            txn.put(key, value[:-1] + bytes([value[-1] ^ 1]), db=index)
+    overwrite_index(directory, [(key, CORRUPTORS["flipped"](value))])
     storage = opened(directory, 2, storage.now_ns)
     assert (await put(storage, "a", "k"))["offset"] == first["offset"]
     assert await storage.tier.stop()
@@ -320,8 +321,8 @@ async def test_message_is_found_by_publisher_id_in_the_cloud(
     storage = await crashed(storage)
     assert [await offsets(key) for key in ("k0", "k")] == [[0], [5, 3, 1]]
     # Ids are deleted once the cloud has no data of their age.
-    await storage.tier.maintenance.put_states(
-        {}, publisher_ids_module.expired_publisher_id_keys(storage.tier.store, newest_ns[1])
+    await storage.tier.committer.put_states(
+        {}, publisher_ids_module.expired_publisher_id_keys(storage.tier.store.state, newest_ns[1])
     )
     assert [await offsets(key) for key in ("k0", "k1", "k")] == [[], [2], [5, 3]]
     assert await storage.tier.stop()
@@ -331,7 +332,7 @@ async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bound = 2 << 20
-    monkeypatch.setattr(maintenance_module, "PUBLISHER_IDS_SHARE", bound // 400)
+    monkeypatch.setattr(checkpointer, "PUBLISHER_IDS_SHARE", bound // 400)
     storage = Storage(directory, 1, disk_bytes_max=bound)
     storage.open()
     for number in range(6):
@@ -339,7 +340,7 @@ async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
         await storage.tier.evict_memory()
         await storage.tier.maintenance.release_to_cloud(storage.tier.windows.all[0])
         storage.now_ns += 2 * WINDOW
-    sizes = storage.tier.store.state_sizes(b"sent:")
+    sizes = storage.tier.store.state.sizes(b"sent:")
     assert 0 < sum(len(name) + size for name, size in sizes) <= 400
     found = [await storage.tier.lookups.find_key(f"k{number}", 1 << 62) for number in range(6)]
     are_told = [bool(one and one[0]) for one in found]

@@ -1,6 +1,6 @@
 """Data removal counts only the time during which a node was running."""
 
-from tests.unit.log.engine_world import SECOND, World, cleaner_of
+from tests.unit.log.engine_world import SECOND, World, scan_of
 
 DAY = 86_400 * SECOND
 
@@ -9,18 +9,18 @@ def test_downtime_postpones_window_deletion() -> None:
     world = World()
     world.publish("t", 1, ',"ttl_s":60')
     world.seal()
-    cleaner = cleaner_of(world)
+    scan = scan_of(world)
     world.now_ns += 30 * SECOND
-    assert cleaner.can_drop() is None
-    # Node time jumps after the cleaner has cached an expiry time.
+    assert scan.obsolete_window() is None
+    # Node time jumps after the scan has cached an expiry time.
     world.engine.add_downtime(world.now_ns, world.now_ns + DAY)
     world.now_ns += DAY + 29 * SECOND
     world.engine.sweep(world.now_ns)
     assert world.read("t", b"from=earliest") == [], "delivery goes by node time"
-    assert cleaner.can_drop() is None
-    assert cleaner_of(world).can_drop() is None
+    assert scan.obsolete_window() is None
+    assert scan_of(world).obsolete_window() is None
     world.now_ns += 2 * SECOND
-    assert cleaner.can_drop() is not None
+    assert scan.obsolete_window() is not None
 
 
 def test_retention_by_age_ignores_downtime() -> None:

@@ -20,9 +20,9 @@ from tests.unit.log.engine_world import (
     SECOND,
     SNAPSHOT,
     World,
-    cleaner_of,
     envelopes,
     fresh,
+    scan_of,
 )
 
 
@@ -197,10 +197,10 @@ def test_corrupt_batch_blocks_deletion_only_on_a_replica() -> None:
     world = World()
     world.publish("t", 1)
     world.seal()
-    assert cleaner_of(world).can_drop() is None
+    assert scan_of(world).obsolete_window() is None
     world.log = bytes(len(world.log))
-    assert cleaner_of(world, keeps_corrupt=True).can_drop() is None
-    assert cleaner_of(world).can_drop() is not None
+    assert scan_of(world, keeps_corrupt=True).obsolete_window() is None
+    assert scan_of(world).obsolete_window() is not None
 
 
 def test_expired_window_is_kept_while_older_messages_are_in_the_cloud() -> None:
@@ -214,16 +214,16 @@ def test_expired_window_is_kept_while_older_messages_are_in_the_cloud() -> None:
     assert info is not None
     topic_id = topic_id_parse(info["topic_id"])
     assert topic_id is not None
-    cleaner = cleaner_of(world)
-    assert cleaner.can_drop() is None
+    scan = scan_of(world)
+    assert scan.obsolete_window() is None
     world.now_ns += 60 * SECOND
     world.engine.sweep(world.now_ns)
-    assert cleaner.can_drop() is None
-    assert cleaner_of(world).can_drop() is None
+    assert scan.obsolete_window() is None
+    assert scan_of(world).obsolete_window() is None
     # Once the older data is gone, the log start offset can pass the window.
     world.engine.skip_cold_ranges(world.spans((topic_id, 0)))
-    for looked in (cleaner, cleaner_of(world)):
-        found = looked.can_drop()
+    for looked in (scan, scan_of(world)):
+        found = looked.obsolete_window()
         assert found is not None
         assert found.first_lsn == world.windows[0].first_lsn
 

@@ -2,14 +2,14 @@
 
 import pytest
 
-from sprawl._native import cut_log, encode_batch, encode_envelope
+from sprawl._native import encode_batch, encode_envelope
 from sprawl.clock import SystemClock
 from sprawl.log.repair import matching
+from sprawl.log.repair.entry_parser import scan_entries, splice
 from sprawl.log.repair.messages import Wanted
 from sprawl.log.repair.source import EntrySource
-from sprawl.log.store.entry_parser import scan_entries, splice
-from sprawl.log.store.log_store import LogStore, Rewrite
-from sprawl.log.store.overwrite import overwrite, restore_framing
+from sprawl.log.store.log_store import LogStore
+from tests.support.storage.payloads import corrupt_framing, lose_bytes
 
 
 def entry(slot, sequence, *, at=0, epoch=1, size=10):
@@ -45,7 +45,7 @@ def log_of(tmp_path):
             directory, disk_bytes_max=0, is_new=True, clock=SystemClock(), is_volatile=True
         )
         stores.append(store)
-        store.put_commit(cut_log(0, entries))
+        store.payloads.append(0, entries)
         return store
 
     yield create
@@ -54,7 +54,7 @@ def log_of(tmp_path):
 
 
 def scan(store):
-    return scan_entries(store, 0, store.ends()[1])
+    return scan_entries(store.payloads, 0, store.payloads.bounds()[1])
 
 
 def fetch(peer, wanted):
@@ -70,11 +70,11 @@ def fill(store, peer, *, may_infer):
 
 
 def with_hole(log_of, first, end):
-    """Return a log with one fragment per entry, which lacks the entries in a range."""
+    """Return a log with one append per entry, which lacks the entries in a range."""
     store = log_of(ENTRIES[:1])
     for at in range(1, len(ENTRIES)):
-        store.put_commit(cut_log(at * SIZE, [ENTRIES[at]]))
-    overwrite(store, first * SIZE, bytes((end - first) * SIZE))
+        store.payloads.append(at * SIZE, [ENTRIES[at]])
+    store.payloads.overwrite(first * SIZE, bytes((end - first) * SIZE))
     return store
 
 
@@ -82,7 +82,7 @@ def with_hole(log_of, first, end):
 def test_a_flip_in_any_byte_of_an_entry_is_repaired(log_of, number):
     store, peer = log_of(ENTRIES), log_of(ENTRIES)
     for at in range(0, SIZE, 3):
-        overwrite(store, number * SIZE, flipped(ENTRIES[number], at))
+        store.payloads.overwrite(number * SIZE, flipped(ENTRIES[number], at))
         corrupt = [one for one in scan(store) if one.is_corrupt]
         fills = matching.match_by_checksum(corrupt, fetch(peer, matching.wanted_by_header(corrupt)))
         data = fills.get(number * SIZE) or fill(store, peer, may_infer=False)
@@ -110,7 +110,7 @@ def test_a_peer_with_another_history_returns_nothing(log_of):
 def test_only_a_batch_with_an_intact_header_is_identified(log_of):
     for at, expected in ((SIZE - 2, True), (33, False)):
         store = log_of(ENTRIES)
-        overwrite(store, SIZE, flipped(ENTRIES[1], at))
+        store.payloads.overwrite(SIZE, flipped(ENTRIES[1], at))
         corrupt = scan(store)[1]
         found = fetch(store, matching.wanted_by_header([corrupt]))
         assert matching.is_identified(corrupt, found) == expected
@@ -123,15 +123,13 @@ def test_copies_that_are_corrupt_in_different_places_are_spliced():
 
 
 @pytest.mark.parametrize("is_missing", [False, True])
-def test_an_entry_that_spans_a_bad_fragment_is_restored(log_of, is_missing):
+def test_a_large_entry_with_an_unreadable_part_is_restored(log_of, is_missing):
     entries = [ENTRIES[0], entry(0, 1, size=200_000), ENTRIES[1]]
     store = log_of(entries)
-    key, value = list(store.iter_fragments(0))[1]
-    lsn = int.from_bytes(key)
-    store.rewrite(Rewrite(lsn, lsn + 1, [] if is_missing else [(key, flipped(value, 5))]))
+    (lose_bytes if is_missing else corrupt_framing)(store, 100_000)
     assert any(one.is_corrupt for one in scan(store))
     if is_missing:
-        overwrite(store, SIZE, entries[1])
+        store.payloads.overwrite(SIZE, entries[1])
     else:
-        restore_framing(store, 0, store.ends()[1])
+        store.payloads.restore_framing(0, store.payloads.bounds()[1])
     assert [(one.data, one.is_corrupt) for one in scan(store)] == [(one, False) for one in entries]

@@ -6,9 +6,10 @@ import pytest
 
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.errors import Unavailable
-from sprawl.log.index.checkpoint import load_subscriptions, subscription_states
-from sprawl.log.recovery.scan import corruption_state
-from tests.support.storage.local import NOW, SECOND
+from sprawl.log.checkpoint.records import load_subscriptions, subscription_states
+from sprawl.log.recovery.lost_entries import corruption_state
+from tests.support.storage.local import NOW, SECOND, copy_after_each_transaction
+from tests.support.storage.payloads import flip_byte, stored_bytes
 from tests.unit.log.publishing import put
 from tests.unit.log.replica import ALL, SLOT, Replica
 
@@ -72,17 +73,17 @@ async def test_slot_leaves_and_returns(pair, restarts):
 
 async def test_drop_is_atomic_at_every_crash_point(pair, monkeypatch):
     leader, follower = pair
-    crashes = follower.record_crashes(monkeypatch)
+    crashes = copy_after_each_transaction(follower.tier.store, monkeypatch)
     await follower.drop(states={b"installing-test": b"1"})
     await follower.tier.reclaimer.round()
     outcomes = []
     for directory in crashes[:]:
         await follower.restart(directory)
-        outcomes.append(follower.tier.store.state_get(b"installing-test") is not None)
+        outcomes.append(follower.tier.store.state.get(b"installing-test") is not None)
         await follower.tier.reclaimer.round()
         await follower.assert_intact()
         if outcomes[-1]:
-            assert follower.stored_bytes() < 40_000
+            assert stored_bytes(follower.tier.store) < 40_000
             assert follower.tier.stats().cleaned_bytes > 480_000
             await assert_dropped(*pair)
             await follower.catch_up(leader)
@@ -94,12 +95,12 @@ async def test_checkpoints_of_deleted_windows_are_dropped(pair):
     _, follower = pair
     maintenance, prefix = follower.tier.maintenance, b"/" + SLOT.to_bytes(2)
     config, progress = {prefix + b"s" + bytes(8): b"{}"}, {prefix + b"q" + bytes(18): b"x"}
-    await maintenance.put_states(subscription_states(config | progress))
-    await maintenance._drop(follower.tier.windows.all[0], follower.engine.discard_value)
-    assert follower.tier.store.state_names(b"known:")
+    await follower.tier.committer.put_states(subscription_states(config | progress))
+    await maintenance.deleter.delete(follower.tier.windows.all[0])
+    assert follower.tier.store.state.names(b"known:")
     await follower.drop()
     await follower.restart()
-    assert load_subscriptions(follower.tier.store) == config
+    assert load_subscriptions(follower.tier.store.state) == config
     assert follower.totals("kept")[:2] == (5, 15)
     follower.replicas.lead(ALL, [], follower.now_ns)
     receipt = await put(follower, "gone", "key-0")
@@ -114,7 +115,7 @@ async def test_rebuilt_indexes_honour_the_floor(pair, is_reclaimed):
         await follower.tier.reclaimer.round()
     await follower.catch_up(leader)
     store = follower.tier.store
-    store.put_commit((), deletes=[key for key, _ in store.index_iter()])
+    store.put_index(deletes=[key for key, _ in store.index.items()])
     await follower.restart()
     await assert_level(*pair)
     assert sum(window.batches for window in follower.tier.windows.all) < 100
@@ -126,7 +127,7 @@ async def test_uncommitted_entries_do_not_block_a_drop(pair):
     await leader.publish("kept", 1)
     await leader.publish("gone", 1)
     with pytest.raises(Unavailable, match="leads or follows"):
-        await leader.tier.floors.drop([SLOT])
+        await leader.tier.slot_dropper.drop([SLOT])
     await leader.drop()
     await leader.restart()
     assert leader.totals("gone") == (0, 0, 0, 0)
@@ -149,8 +150,7 @@ async def test_slot_fetches_nothing_until_its_drop_is_durable(pair):
 async def test_corruption_in_a_dropped_slot_is_forgotten(pair):
     _, follower = pair
     tier = follower.tier
-    key, value = next(tier.store.iter_fragments(80_000))
-    tier.store.put_entries("log", [(key, value.replace(b"....", b"!!!!", 1))])
+    flip_byte(tier.store, 80_000)
     await tier.scrubber.round(1e12)
     assert tier.corruption.count == 1
     await follower.drop()
@@ -186,7 +186,7 @@ async def test_time_seek_finds_old_entries_in_a_new_window(pair):
 async def test_corruption_below_the_floor_causes_no_offset_jump(pair):
     _, follower = pair
     # A restore from a bucket stores the same record.
-    await follower.tier.maintenance.put_states(corruption_state([1]))
+    await follower.tier.committer.put_states(corruption_state([1]))
     await follower.drop()
     await follower.restart()
     await assert_dropped(*pair)
@@ -194,7 +194,7 @@ async def test_corruption_below_the_floor_causes_no_offset_jump(pair):
 
 async def test_drop_does_not_revive_a_purged_topic(pair):
     leader, _ = pair
-    await leader.tier.maintenance._drop(leader.tier.windows.all[0], leader.engine.discard_value)
+    await leader.tier.maintenance.deleter.delete(leader.tier.windows.all[0])
     topic_id = topic_id_parse(leader.held("gone")["id"])
     leader.engine.topic_delete("gone", leader.now_ns)
     await leader.publish("kept", 1)

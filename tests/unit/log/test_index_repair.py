@@ -7,7 +7,7 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.log.recovery import index_repair
-from sprawl.log.store.log_store import counter
+from sprawl.log.store.state_store import encode_counter
 from tests.support.storage.corruption import (
     CORRUPTORS,
     Corruptor,
@@ -73,7 +73,7 @@ async def test_batches_hidden_by_a_corrupt_index_are_not_removed(
     storage.engine.sweep(storage.now_ns)
     for _ in range(3):
         await storage.tier.maintain()
-    assert storage.tier.maintenance.cleaned_windows == 1
+    assert storage.tier.maintenance.cleaner.cleaned_windows == 1
     assert await storage.messages("kept") == before
     assert await storage.tier.stop()
 
@@ -105,7 +105,7 @@ async def test_manifests_are_applied_after_an_older_index_is_rebuilt(
     await corrupt_running(storage, 2, CORRUPTORS["flipped"])
     slot = slot_of("t", 0)
     # The leader reports that the config record and four messages are uploaded.
-    cover = [(slot.to_bytes(2, "big"), counter(4))]
+    cover = [(slot.to_bytes(2, "big"), encode_counter(4))]
     storage.engine.record_manifests(slot, cover, storage.now_ns)
     await storage.publish("t", 1)
     async with asyncio.timeout(60):

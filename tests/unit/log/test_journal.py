@@ -12,7 +12,7 @@ import pytest
 
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
 from sprawl.limits import JOURNAL_BYTES, JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
-from sprawl.log.store.journal import Journal, Record, make_journal, relevant
+from sprawl.log.store.journal import Journal, Record, make_journal, records_to_replay
 from tests.models.disk import journal_record
 
 PAGE = 4_096
@@ -51,7 +51,7 @@ def reread(path: Path) -> list[Record]:
 
 def taken_up(path: Path, end_lsn: int = 0) -> list[Record]:
     """Return the records that recovery replays into a store that ends at ``end_lsn``."""
-    return relevant(Journal(path).records(), end_lsn, path)
+    return records_to_replay(Journal(path).records(), end_lsn, path)
 
 
 def change(path: Path, at: int, data: bytes) -> None:
@@ -194,9 +194,9 @@ def test_client_data_cannot_forge_a_record(path: Path, journal: Journal) -> None
 
 def test_out_of_order_records_are_corruption(path: Path) -> None:
     with pytest.raises(LogDamaged, match="begins before 30"):
-        relevant(iter([Record(20, b"x" * 10), Record(25, b"x" * 10)]), 20, path)
+        records_to_replay(iter([Record(20, b"x" * 10), Record(25, b"x" * 10)]), 20, path)
     with pytest.raises(LogDamaged, match="begins before 25"):
-        relevant(iter([Record(20, b"x" * 10)]), 25, path)
+        records_to_replay(iter([Record(20, b"x" * 10)]), 25, path)
 
 
 # --- Startup errors ---
@@ -221,8 +221,8 @@ def test_truncated_file_is_rejected(path: Path, size: int) -> None:
     [
         (0, "not a journal"),
         (4, "journal version"),
-        (8, "header is damaged"),
-        (31, "header is damaged"),
+        (8, "header is corrupt"),
+        (31, "header is corrupt"),
     ],
 )
 def test_corrupt_header_is_rejected(path: Path, at: int, why: str) -> None:

@@ -113,7 +113,7 @@ def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory
         # Recovery replays the old records too.
         for manifest in (old, new, old):
             [(slot, records)] = slot_records(manifest.covers, [manifest])
-            store.state_put(
+            store.state.put(
                 unapplied_states(records, catalogue, lambda places: dict.fromkeys(places, 0))
             )
             catalogue.add(slot, records)

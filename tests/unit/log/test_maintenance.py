@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl.log.cleanup import maintenance
+from sprawl.log.checkpoint import checkpointer
+from sprawl.log.cleanup import retention
 from tests.support.storage.local import SECOND, Storage
 
 
@@ -117,8 +118,8 @@ async def test_retention_removes_many_batches_per_index_lookup(tmp_path: Path, m
         await storage.publish("t", 10, size=100_000)
         await storage.tier.evict_memory()
     storage.engine.topic_put("t", {"retention": {"count": 2}})
-    lookups = Mock(wraps=maintenance.retention_candidates)
-    monkeypatch.setattr(maintenance, "retention_candidates", lookups)
+    lookups = Mock(wraps=retention.retention_candidates)
+    monkeypatch.setattr(retention, "retention_candidates", lookups)
     await storage.tier.maintenance.step()
     assert (storage.held("t")["low_offset"], lookups.call_count) == (58, 1)
     assert await storage.tier.stop()
@@ -149,7 +150,7 @@ async def test_retention_is_incremental_with_many_different_ttls(tmp_path: Path)
 async def test_windows_are_deleted_while_publishes_keep_trimming_a_partition(
     tmp_path: Path, monkeypatch, taken_max
 ) -> None:
-    monkeypatch.setattr(maintenance, "START_OFFSETS_TAKEN_MAX", taken_max)
+    monkeypatch.setattr(checkpointer, "START_OFFSETS_TAKEN_MAX", taken_max)
     storage = Storage(tmp_path, 1)
     storage.open()
     storage.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
@@ -175,12 +176,12 @@ async def test_windows_are_deleted_while_publishes_keep_trimming_a_partition(
     assert await storage.tier.stop()
 
 
-@pytest.mark.parametrize("work", ["_drop", "_clean_unless_changed"])
+@pytest.mark.parametrize("work", ["delete", "_clean_unless_changed"])
 async def test_a_round_ignores_windows_that_are_sealed_meanwhile(tmp_path, monkeypatch, work):
     storage = Storage(tmp_path, 1)
     storage.open()
     storage.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
-    if work != "_drop":
+    if work != "delete":
         await storage.publish("kept", 1)
 
     async def seal_dead_window():
@@ -189,7 +190,9 @@ async def test_a_round_ignores_windows_that_are_sealed_meanwhile(tmp_path, monke
         await storage.publish("t", 1)
 
     await seal_dead_window()
-    original, calls = getattr(storage.tier.maintenance, work), 0
+    maintenance = storage.tier.maintenance
+    job = maintenance.deleter if work == "delete" else maintenance.cleaner
+    original, calls = getattr(job, work), 0
 
     async def seal_first(*arguments):
         nonlocal calls
@@ -198,7 +201,7 @@ async def test_a_round_ignores_windows_that_are_sealed_meanwhile(tmp_path, monke
         await seal_dead_window()
         return await original(*arguments)
 
-    monkeypatch.setattr(storage.tier.maintenance, work, seal_first)
+    monkeypatch.setattr(job, work, seal_first)
     await storage.tier.maintenance.step()
     assert calls == 1
     assert await storage.tier.stop()

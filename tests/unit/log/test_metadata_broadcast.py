@@ -9,7 +9,7 @@ from sprawl._native import Replicas, slot_of, topic_id_parse
 from sprawl.client.routing import partition_of
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions
 from tests.support.storage.local import SECOND, Storage
 
 SLOT, DATA_SLOT = slot_of("orders", 0), slot_of("orders", 1)
@@ -25,7 +25,7 @@ class Node(Storage):
     def open(self):
         super().open()
         self.log = Replicas(self.engine)
-        self.tier.floors.use(self.log, self.end_tick)
+        self.tier.slot_dropper.use(self.log, self.end_tick)
 
     def end_tick(self):
         self.engine.end_tick(self.now_ns)
@@ -76,7 +76,9 @@ class Node(Storage):
 
     def state(self):
         topic = self.engine.topic_get("orders")
-        records = load_subscriptions(self.tier.store) | dict(self.log.unsealed_subscriptions())
+        records = load_subscriptions(self.tier.store.state) | dict(
+            self.log.unsealed_subscriptions()
+        )
         # Type `t` is a log start offset.
         live = {
             key: value for key, value in records.items() if value is not None and key[3:4] != b"t"
@@ -316,7 +318,7 @@ async def test_local_records_survive_cleaning_and_window_deletion(pair):
     assert node.tier.windows.all[0].cleaned_bytes > 0
     await node.crash()
     assert node.state() == (1, {CONFIG: b"1"})
-    await node.tier.maintenance._drop(node.tier.windows.all[0], node.engine.discard_value)
+    await node.tier.maintenance.deleter.delete(node.tier.windows.all[0])
     await node.crash()
     assert node.state() == (1, {CONFIG: b"1"})
 
@@ -360,7 +362,7 @@ async def test_metadata_converges_across_moves_and_crashes(pair, seed):
             node.store(*stored)
             disconnect(*pair)
             if step == "drop":
-                await node.tier.floors.drop([SLOT])
+                await node.tier.slot_dropper.drop([SLOT])
         assert (node.state()[0] or 0) >= newest
     # The slot's log alone must complete whatever the broadcast left.
     node.store(SLOT)

@@ -19,18 +19,10 @@ async def test_page_is_freed_without_a_garbage_collection(monkeypatch):
     submitted = threading.Event()
     asyncio.get_running_loop().call_soon(submitted.set)
     monkeypatch.setattr(page_reader, "read_page", lambda *_, **__: submitted.wait() and Page())
-    hooks = (
-        "find_cold",
-        "fetch_pruned",
-        "report_corruption",
-        "rebuild_index",
-        "is_unrepairable",
-        "batch_repair",
-    )
     gc.disable()
     try:
         with DiskPool() as pool:
-            reader = page_reader.PageReader(Mock(), Mock(), pool, **dict.fromkeys(hooks, Mock()))
+            reader = page_reader.PageReader(Mock(pool=pool), Mock(), Mock())
             page = weakref.ref(await reader.page((1, 0, 0, 0, 1, 0)))
         await asyncio.sleep(0)
         assert page() is None

@@ -5,9 +5,8 @@ from itertools import takewhile
 import pytest
 
 from sprawl._native import Replicas
-from sprawl.log import tiering_source
-from sprawl.log.floors import drop
-from sprawl.log.index import verification
+from sprawl.log import slot_drop, tiering_source
+from sprawl.log.index import builder
 from sprawl.log.index.windows import Windows
 from sprawl.log.recovery import scan
 from tests.unit.log import test_floors, test_metadata_broadcast
@@ -17,7 +16,7 @@ subscribers = test_metadata_broadcast.pair
 
 
 async def test_reads_below_the_floor_are_detected(replicas, monkeypatch):
-    monkeypatch.setattr(drop, "filter_index", lambda *_: None)
+    monkeypatch.setattr(slot_drop, "filter_index", lambda *_: None)
     with pytest.raises(AssertionError):
         await test_floors.test_slot_leaves_and_returns(replicas, restarts=False)
 
@@ -29,20 +28,20 @@ async def test_recovery_that_ignores_the_floor_is_detected(replicas, monkeypatch
 
 
 async def test_deduplication_against_a_dropped_slot_is_detected(replicas, monkeypatch):
-    changes = drop.checkpoint_changes
+    changes = slot_drop.checkpoint_changes
 
     def keep_keys(*arguments):
         states, deletes = changes(*arguments)
         kept = {name: value for name, value in states.items() if not name.startswith(b"known:")}
         return kept, [name for name in deletes if not name.startswith(b"known:")]
 
-    monkeypatch.setattr(drop, "checkpoint_changes", keep_keys)
+    monkeypatch.setattr(slot_drop, "checkpoint_changes", keep_keys)
     with pytest.raises(AssertionError):
         await test_floors.test_checkpoints_of_deleted_windows_are_dropped(replicas)
 
 
 async def test_index_rebuild_that_ignores_the_floor_is_detected(replicas, monkeypatch):
-    monkeypatch.setattr(verification, "dead_slots", lambda *_: 0)
+    monkeypatch.setattr(builder, "dead_slots", lambda *_: 0)
     with pytest.raises(AssertionError):
         await test_floors.test_rebuilt_indexes_honour_the_floor(replicas, is_reclaimed=False)
 

@@ -80,7 +80,7 @@ def test_table_falls_back_to_disk(
 
 def test_a_log_with_a_dangling_link_is_opened(tmp_path: Path) -> None:
     with LogStore(tmp_path, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
-        store.state_put({b"name": b"value"})
+        store.state.put({b"name": b"value"})
     (tmp_path / "log" / TABLE_NAME).symlink_to(tmp_path / "gone" / "table")
     with LogStore(tmp_path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        assert store.state_get(b"name") == b"value"
+        assert store.state.get(b"name") == b"value"

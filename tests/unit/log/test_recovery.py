@@ -10,8 +10,7 @@ import pytest
 from sprawl._native import topic_id_parse
 from sprawl.errors import LogDamaged
 from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
-from sprawl.log.index import verification as block_module
-from sprawl.log.store.log_store import FRAGMENT_HEADER_BYTES
+from sprawl.log.index import builder as block_module
 from tests.support.storage.corruption import (
     LOST_OFFSETS,
     Corruptor,
@@ -19,9 +18,10 @@ from tests.support.storage.corruption import (
     each_corruption,
     first_value,
     in_section,
-    overwrite,
+    overwrite_index,
 )
-from tests.support.storage.local import Storage
+from tests.support.storage.local import Storage, open_store
+from tests.support.storage.payloads import corrupt_framing, flip_byte, lose_bytes
 
 TOPICS = ("all", "new-0", "new-1", "new-2")
 
@@ -64,17 +64,17 @@ async def test_recovery_rebuilds_a_corrupt_index(
 ) -> None:
     storage = await populated(directory)
     windows = list(map(astuple, storage.tier.windows.all))
-    index = dict(storage.tier.store.index_iter())
+    index = dict(storage.tier.store.index.items())
     before = await storage.messages(*TOPICS)
     key, value = first_value(storage, section)
     assert await storage.tier.stop()
-    overwrite(directory, b"index", [(key, corrupt(value))])
+    overwrite_index(directory, [(key, corrupt(value))])
     for lines in (1, 0):
         caplog.clear()
         storage = await started(storage)
         assert len(list(rebuilt(caplog))) == lines
         assert list(map(astuple, storage.tier.windows.all)) == windows
-        assert dict(storage.tier.store.index_iter()) == index
+        assert dict(storage.tier.store.index.items()) == index
         assert await storage.messages(*TOPICS) == before
         await storage.assert_intact()
         assert await storage.tier.stop()
@@ -92,12 +92,12 @@ async def test_adjacent_windows_without_headers_are_merged(
     begins = [storage.tier.windows.all[number].first_lsn.to_bytes(8, "big") for number in lost]
     gone = [
         (key, None)
-        for key, _ in storage.tier.store.index_iter()
+        for key, _ in storage.tier.store.index.items()
         if key[:8] in begins and (is_whole_block or key[8] == 0)
     ]
     end_lsn = storage.tier.windows.all[-1].end_lsn
     assert await storage.tier.stop()
-    overwrite(directory, b"index", gone)
+    overwrite_index(directory, gone)
     storage = await started(storage)
     assert len(storage.tier.windows.all) == left
     assert storage.tier.windows.all[-1].end_lsn == end_lsn
@@ -108,16 +108,14 @@ async def test_adjacent_windows_without_headers_are_merged(
     assert await storage.tier.stop()
 
 
-async def damage_newest(storage: Storage, topic: str) -> Storage:
+async def corrupt_newest(storage: Storage, topic: str) -> Storage:
     """Stop a tier, flip a bit in the fifth message of a topic, and restart."""
     topic_id = topic_id_parse(storage.held(topic)["id"])
     assert topic_id is not None
     (newest,) = storage.tier.windows.batches(topic_id, 0, 4)
-    key, value = next(storage.tier.store.iter_fragments(newest.lsn))
     assert await storage.tier.stop()
-    last = FRAGMENT_HEADER_BYTES + newest.lsn + newest.length - 1 - int.from_bytes(key, "big")
-    flipped = value[:last] + bytes([value[last] ^ 1]) + value[last + 1 :]
-    overwrite(storage.directory, b"log", [(key, flipped)])
+    with open_store(storage.directory) as store:
+        flip_byte(store, newest.lsn + newest.length - 1)
     return await started(storage)
 
 
@@ -125,7 +123,7 @@ async def damage_newest(storage: Storage, topic: str) -> Storage:
 async def test_offsets_of_unindexed_corrupt_batches_are_not_reused(
     directory: Path, *, is_running: bool
 ) -> None:
-    storage = await damage_newest(await populated(directory), "new-0")
+    storage = await corrupt_newest(await populated(directory), "new-0")
     # While the batch is indexed, the end offset of its partition is known.
     assert storage.held("new-0")["high_offset"] == 5
     key, _ = first_value(storage, 1)
@@ -135,7 +133,7 @@ async def test_offsets_of_unindexed_corrupt_batches_are_not_reused(
         assert storage.tier.scrubber.rebuilt_count == 1
     assert await storage.tier.stop()
     if not is_running:
-        overwrite(directory, b"index", [(key, None)])
+        overwrite_index(directory, [(key, None)])
     for _ in range(2):
         storage = await started(storage)
         assert storage.held("new-0")["high_offset"] == 4 + LOST_OFFSETS
@@ -143,15 +141,10 @@ async def test_offsets_of_unindexed_corrupt_batches_are_not_reused(
         assert await storage.tier.stop()
 
 
-def flip_length(value: bytes) -> bytes:
-    """Flip one bit of the length in a fragment header."""
-    return value[:5] + bytes([value[5] ^ 2]) + value[6:]
-
-
-@pytest.mark.parametrize("corrupt", [flip_length, lambda _: None], ids=["length", "gone"])
+@pytest.mark.parametrize("corrupt", [corrupt_framing, lose_bytes])
 @pytest.mark.parametrize("is_clean", [True, False], ids=["clean", "killed"])
-async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
-    directory: Path, corrupt: Corruptor, *, is_clean: bool, caplog: pytest.LogCaptureFixture
+async def test_corrupt_end_of_the_store_is_isolated_and_the_rest_is_served(
+    directory: Path, corrupt, *, is_clean: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     storage = await populated(directory)
     before = await storage.messages(*TOPICS)
@@ -159,7 +152,7 @@ async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
     await storage.publish("new-0", 1, JOURNAL_RECORD_BYTES_MAX)
     if not is_clean:
         await storage.publish("new-1", 1)
-    key, value = [*storage.tier.store.iter_fragments(storage.tier.windows.all[-1].end_lsn)][-1]
+    last_lsn = storage.tier.store.payloads.bounds()[1] - 1
     left = directory
     if is_clean:
         assert await storage.tier.stop()
@@ -167,10 +160,11 @@ async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
         left = directory.with_name("killed")
         shutil.copytree(directory, left)
         assert await storage.tier.stop()
-    overwrite(left, b"log", [(key, corrupt(value))])
+    with open_store(left) as store:
+        corrupt(store, last_lsn)
     after = Storage(left, 2, now_ns=storage.now_ns)
     after.open()
-    assert "damaged log: positions" in caplog.text
+    assert "corrupt log: positions" in caplog.text
     assert await after.messages("all", "new-2") == {name: before[name] for name in ("all", "new-2")}
     assert after.held("new-0")["high_offset"] == 5 + LOST_OFFSETS
     # The log continues after the corruption and recovers normally next time.
@@ -188,7 +182,7 @@ async def test_unrepairable_index_fails_startup_without_changes(
     before = await storage.messages(*TOPICS)
     header = first_value(storage, 0)[0]
     assert await storage.tier.stop()
-    overwrite(directory, b"index", [(header, None)])
+    overwrite_index(directory, [(header, None)])
     content = (directory / "log" / "data.mdb").read_bytes()
     with monkeypatch.context() as patched:
         patched.setattr(block_module, "WINDOW_BYTES_MAX", 1_000)

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-import lmdb
 import pytest
 
 from sprawl._native import CommitSignal, all_entries, build_window
@@ -15,10 +14,12 @@ from sprawl.log.index.corruption import CorruptionRegistry
 from sprawl.log.index.windows import Window, Windows, window_of
 from sprawl.log.recovery.scrub import Scrubber
 from sprawl.log.store.committer import Commit, Committer
-from sprawl.log.store.journal import Buffer
 from sprawl.log.store.log_store import LogStore
-from tests.models.disk import piece
+from sprawl.log.store.payloads import Buffer
 from tests.models.log import TOPIC, envelopes
+from tests.support.storage.corruption import overwrite_index
+from tests.support.storage.local import open_store
+from tests.support.storage.payloads import flip_byte, lose_bytes
 
 T = TypeVar("T")
 FAST = 1e12
@@ -46,26 +47,15 @@ def _fail(error: SprawlError) -> None:
 
 
 def _made(directory: Path, whole: list[bytes]) -> Window:
-    """Create a log of one window, with one entry per fragment."""
+    """Create a log of one window, with one entry per append."""
     with LogStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
         lsn = 0
         for data in whole:
-            store.put_commit([piece(lsn, data)])
+            store.payloads.append(lsn, [data])
             lsn += len(data)
         header, items = build_window(0, whole, True)
-        store.put_commit((), items)
+        store.put_index(items)
     return window_of(header)
-
-
-def _overwrite(directory: Path, db: bytes, key: bytes, value: bytes | None) -> None:
-    """Replace a raw value, or delete it if ``value`` is None."""
-    with lmdb.open(str(directory / "log"), max_dbs=3, map_size=1 << 30) as environment:
-        opened = environment.open_db(db)
-        with environment.begin(write=True) as txn:
-            if value is None:
-                assert txn.delete(key, db=opened)
-            else:
-                txn.put(key, value, db=opened)
 
 
 async def _scrubbed(
@@ -79,7 +69,7 @@ async def _scrubbed(
         return loop.run_in_executor(None, work)
 
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        windows = Windows(store)
+        windows = Windows(store.index)
         windows.append(window)
         source = NoSource()
         committer = Committer(
@@ -107,7 +97,7 @@ async def test_intact_log_is_fully_scanned_without_reports(tmp_path: Path) -> No
 
     async def look(scrubber: Scrubber, _: LogStore, corruption: CorruptionRegistry) -> None:
         await scrubber.round(FAST)
-        assert scrubber.bytes >= sum(map(len, whole))
+        assert scrubber.scanned_bytes >= sum(map(len, whole))
         assert (corruption.listed, corruption.count, scrubber.rebuilt_count) == ((), 0, 0)
 
     await _scrubbed(tmp_path, window, look)
@@ -118,10 +108,8 @@ async def test_a_flipped_bit_is_reported_once_with_its_offsets(
 ) -> None:
     whole = envelopes(20)
     window = _made(tmp_path, whole)
-    bad = bytearray(whole[7])
-    bad[-5] ^= 0x10
-    key, value = piece(sum(map(len, whole[:7])), bytes(bad))
-    _overwrite(tmp_path, b"log", key, value)
+    with open_store(tmp_path) as store:
+        flip_byte(store, sum(map(len, whole[:8])) - 5)
 
     async def look(scrubber: Scrubber, _: LogStore, corruption: CorruptionRegistry) -> None:
         for _round in range(2):
@@ -140,14 +128,14 @@ async def test_corrupt_index_is_rebuilt_from_the_log(tmp_path: Path, section: in
     window = _made(tmp_path, envelopes(20))
     prefix = (0).to_bytes(8, "big") + bytes([section])
     with LogStore(tmp_path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        before = dict(store.index_iter())
-        key, value = next(store.index_iter(prefix))
-    _overwrite(tmp_path, b"index", key, value[:-1] + bytes([value[-1] ^ 1]))
+        before = dict(store.index.items())
+        key, value = next(store.index.items(prefix))
+    overwrite_index(tmp_path, [(key, value[:-1] + bytes([value[-1] ^ 1]))])
 
     async def look(scrubber: Scrubber, store: LogStore, corruption: CorruptionRegistry) -> None:
         await scrubber.round(FAST)
         assert (scrubber.rebuilt_count, corruption.count) == (1, 0)
-        assert dict(store.index_iter()) == before
+        assert dict(store.index.items()) == before
         (entries,) = [all_entries(v) for k, v in before.items() if k[8] == 1]
         assert len(entries) == 20
         await scrubber.round(FAST)
@@ -156,13 +144,14 @@ async def test_corrupt_index_is_rebuilt_from_the_log(tmp_path: Path, section: in
     await _scrubbed(tmp_path, window, look)
 
 
-async def test_index_is_rebuilt_when_the_last_fragment_is_missing(tmp_path: Path) -> None:
+async def test_index_is_rebuilt_when_the_last_entry_is_missing(tmp_path: Path) -> None:
     whole = envelopes(20)
     window = _made(tmp_path, whole)
     with LogStore(tmp_path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        key, value = next(store.index_iter((0).to_bytes(8, "big") + b"\3"))
-    _overwrite(tmp_path, b"index", key, value[:-1] + bytes([value[-1] ^ 1]))
-    _overwrite(tmp_path, b"log", piece(sum(map(len, whole[:19])), whole[19])[0], None)
+        key, value = next(store.index.items((0).to_bytes(8, "big") + b"\3"))
+    overwrite_index(tmp_path, [(key, value[:-1] + bytes([value[-1] ^ 1]))])
+    with open_store(tmp_path) as store:
+        lose_bytes(store, sum(map(len, whole[:19])))
 
     async def look(scrubber: Scrubber, store: LogStore, corruption: CorruptionRegistry) -> None:
         for _round in range(2):
@@ -170,7 +159,7 @@ async def test_index_is_rebuilt_when_the_last_fragment_is_missing(tmp_path: Path
             (found,) = corruption.listed
             assert (found.first, found.end) == (38, 40)
             assert (corruption.count, scrubber.rebuilt_count) == (1, 1)
-        (entries,) = [all_entries(v) for k, v in store.index_iter() if k[8] == 1]
+        (entries,) = [all_entries(v) for k, v in store.index.items() if k[8] == 1]
         assert len(entries) == 19
 
     await _scrubbed(tmp_path, window, look)

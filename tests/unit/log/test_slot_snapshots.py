@@ -8,7 +8,7 @@ from sprawl._native import slot_of
 from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.errors import InvalidRequest
 from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.index.checkpoint import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.snapshot.messages import Page, Request
 from sprawl.log.snapshot.storage import DiskSnapshots
 from tests.support.storage.copies import TOPICS, lived
@@ -130,7 +130,9 @@ async def test_receiver_follows_and_can_lead(nodes):
     await receiver.catch_up(source)
     await receiver.restart()
     receiver.lead()
-    assert load_subscriptions(receiver.tier.store, [b"/" + SLOT.to_bytes(2) + b"o"]) == progress
+    assert (
+        load_subscriptions(receiver.tier.store.state, [b"/" + SLOT.to_bytes(2) + b"o"]) == progress
+    )
     retried = await put(receiver, "t", "retired")
     assert (retried["duplicate"], retried["offset"]) == (True, first["offset"])
     assert (await put(receiver, "t", "new"))["offset"] == 8

@@ -7,10 +7,10 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged, StartError
-from sprawl.log.recovery.scan import UNCLEAN_STATE, find_log
+from sprawl.log.recovery.scan import UNCLEAN_STATE, scan_log
 from sprawl.log.store.boot_records import START_STATE, Starts, start_state, was_clean_shutdown
 from sprawl.log.store.log_store import LogStore
-from tests.models.disk import piece
+from tests.support.storage.payloads import append_unchecked
 
 
 def opened(path: Path) -> LogStore:
@@ -39,7 +39,7 @@ def test_clean_shutdown_detection(
 ) -> None:
     with opened(tmp_path) as store:
         if note is not None:
-            store.state_put(start_state(*note))
+            store.state.put(start_state(*note))
         assert was_clean_shutdown(store, starts, 50) is is_in_order
 
 
@@ -57,7 +57,7 @@ def test_stale_log_or_node_file_is_rejected(
 ) -> None:
     with opened(tmp_path) as store:
         if note is not None:
-            store.state_put(start_state(*note))
+            store.state.put(start_state(*note))
         with pytest.raises(StartError, match=why) as caught:
             was_clean_shutdown(store, starts, 50)
     assert caught.value.code == "directory_unreadable"
@@ -67,7 +67,7 @@ def test_stale_log_or_node_file_is_rejected(
 @pytest.mark.parametrize("end_lsn", [0, 49, 51])
 def test_log_end_must_match_the_clean_shutdown_record(tmp_path: Path, end_lsn: int) -> None:
     with opened(tmp_path) as store:
-        store.state_put(start_state(2, 50))
+        store.state.put(start_state(2, 50))
         with pytest.raises(
             LogDamaged, match=f"ends at {end_lsn}, but the clean shutdown recorded 50"
         ):
@@ -76,25 +76,25 @@ def test_log_end_must_match_the_clean_shutdown_record(tmp_path: Path, end_lsn: i
 
 def test_boot_record_of_an_unknown_version_is_corruption(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
-        store.state_put({START_STATE: b"\2" + start_state(1)[START_STATE][1:]})
+        store.state.put({START_STATE: b"\2" + start_state(1)[START_STATE][1:]})
         with pytest.raises(LogDamaged, match="state start"):
             was_clean_shutdown(store, Starts(2, 1, was_clean=False), 0)
 
 
 def test_key_far_beyond_the_file_size_is_rejected(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
-        store.put_commit([piece(0, b"x")])
+        append_unchecked(store, 0, b"x")
     with opened(tmp_path) as store:
-        store.put_commit([piece(1 << 60, b"x")])
+        append_unchecked(store, 1 << 60, b"x")
         with pytest.raises(LogDamaged, match="than its file of"):
-            find_log(store, Starts(1, 0, was_clean=False))
+            scan_log(store, Starts(1, 0, was_clean=False))
 
 
 def test_repeated_crashes_at_one_position_are_all_counted(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
-        store.put_commit([piece(0, b"not an envelope")])
-        first = find_log(store, Starts(1, 0, was_clean=False))
+        append_unchecked(store, 0, b"not an envelope")
+        first = scan_log(store, Starts(1, 0, was_clean=False))
         assert (first.unclean, first.corrupt_lsns) == (((15, 1),), (15,))
-        store.state_put({UNCLEAN_STATE: struct.pack("<QQQQ", 7, 1, 15, 2)})
-        again = find_log(store, Starts(2, 0, was_clean=False))
+        store.state.put({UNCLEAN_STATE: struct.pack("<QQQQ", 7, 1, 15, 2)})
+        again = scan_log(store, Starts(2, 0, was_clean=False))
         assert again.unclean == ((7, 1), (15, 3))

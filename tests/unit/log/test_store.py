@@ -17,30 +17,21 @@ from typing import Any
 import lmdb
 import pytest
 
-from sprawl.clock import ManualClock, SystemClock
+from sprawl._native import build_window
+from sprawl.clock import ManualClock
 from sprawl.errors import Closed, DiskFailed, DiskFull, LogDamaged, StartError
 from sprawl.limits import DISK_VALUE_BYTES_MAX, GIB, LOG_DELETES_MAX, LOG_STRETCH_BYTES, MIB
-from sprawl.log.store.log_store import (
-    FRAGMENT_HEADER_BYTES,
-    Cleaned,
-    Corruption,
-    Item,
-    LogBytes,
-    LogStore,
-    cleaned_item,
-    counter,
-)
-from tests.models.disk import piece
+from sprawl.log.store.fragments.encoding import FRAGMENT_HEADER_BYTES, cleaned_item
+from sprawl.log.store.index_store import Item
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import Cleaned, Corruption, LogBytes
+from sprawl.log.store.state_store import encode_counter
+from tests.models.disk import fragment
+from tests.models.log import envelopes
+from tests.support.storage.local import open_store
 
 ROOT = Path(__file__).resolve().parents[3]
-FULL_PIECE = DISK_VALUE_BYTES_MAX - 16
-
-
-def opened(directory: Path, *, is_new: bool | None = None, **options: Any) -> LogStore:
-    if is_new is None:
-        is_new = not (directory / "log").exists()
-    options = {"disk_bytes_max": 0, "clock": SystemClock()} | options
-    return LogStore(directory, is_new=is_new, **options)
+FULL_BYTES = DISK_VALUE_BYTES_MAX - 16
 
 
 def log_bytes(lsn: int, end_lsn: int) -> bytes:
@@ -50,18 +41,26 @@ def log_bytes(lsn: int, end_lsn: int) -> bytes:
     return whole[lsn - 4 * first : end_lsn - 4 * first]
 
 
-def pieces(lsn: int, *lengths: int) -> list[tuple[bytes, bytes]]:
+def fragments(lsn: int, *lengths: int) -> list[tuple[bytes, bytes]]:
     items = []
     for length in lengths:
-        items.append(piece(lsn, log_bytes(lsn, lsn + length)))
+        items.append(fragment(lsn, log_bytes(lsn, lsn + length)))
         lsn += length
     return items
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[LogStore]:
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
         yield store
+
+
+def append(store: LogStore, items: list[Item]) -> None:
+    store.payloads.append_fragments(items)
+
+
+def index_value(store: LogStore, key: bytes) -> bytes | None:
+    return dict(store.index.items(key)).get(key)
 
 
 def raw(directory: Path, changes: dict[bytes, bytes | None], db: bytes = b"log") -> None:
@@ -80,65 +79,67 @@ def raw(directory: Path, changes: dict[bytes, bytes | None], db: bytes = b"log")
 
 
 def test_commit_survives_reopening(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 100, 50), [(b"k", b"v")], state={b"s": b"t"})
-        store.put_commit(pieces(150, FULL_PIECE))
-    with opened(tmp_path) as store:
-        assert store.ends() == (0, 150 + FULL_PIECE)
-        assert store.read_log(0, 150 + FULL_PIECE) == log_bytes(0, 150 + FULL_PIECE)
-        assert store.index_get(b"k") == b"v"
-        assert store.state_get(b"s") == b"t"
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 100, 50))
+        store.put_index([(b"k", b"v")], state={b"s": b"t"})
+        append(store, fragments(150, FULL_BYTES))
+    with open_store(tmp_path) as store:
+        assert store.payloads.bounds() == (0, 150 + FULL_BYTES)
+        assert store.payloads.read(0, 150 + FULL_BYTES) == log_bytes(0, 150 + FULL_BYTES)
+        assert index_value(store, b"k") == b"v"
+        assert store.state.get(b"s") == b"t"
 
 
 def test_values_may_be_memory_views(tmp_path: Path) -> None:
-    views: list[Item] = [(key, memoryview(value)) for key, value in pieces(0, 100, 50)]
+    views: list[Item] = [(key, memoryview(value)) for key, value in fragments(0, 100, 50)]
     for _ in range(2):
-        with opened(tmp_path) as store:
-            store.put_commit(views, [(b"k", memoryview(b"v"))], state={b"s": b"t"})
-            assert store.read_log(0, 150) == log_bytes(0, 150)
-            assert store.index_get(b"k") == b"v"
+        with open_store(tmp_path) as store:
+            append(store, views)
+            store.put_index([(b"k", memoryview(b"v"))], state={b"s": b"t"})
+            assert store.payloads.read(0, 150) == log_bytes(0, 150)
+            assert index_value(store, b"k") == b"v"
 
 
 def test_appends_continue_after_reopening(tmp_path: Path) -> None:
     for start in range(0, 500, 100):
-        with opened(tmp_path) as store:
-            store.put_commit(pieces(start, 60, 40))
-    with opened(tmp_path) as store:
-        assert store.read_log(0, 500) == log_bytes(0, 500)
+        with open_store(tmp_path) as store:
+            append(store, fragments(start, 60, 40))
+    with open_store(tmp_path) as store:
+        assert store.payloads.read(0, 500) == log_bytes(0, 500)
 
 
 def test_reads_work_across_any_fragment_boundaries(store: LogStore) -> None:
     chance = random.Random(7)
     lsn = 1_000
     while lsn < 300_000:
-        items = pieces(lsn, *(chance.choice([1, 7, 300, FULL_PIECE]) for _ in range(5)))
-        store.put_commit(items)
+        items = fragments(lsn, *(chance.choice([1, 7, 300, FULL_BYTES]) for _ in range(5)))
+        append(store, items)
         lsn += sum(len(value) - 16 for _, value in items)
     ranges = []
     for _ in range(300):
         start, end = sorted(chance.randrange(1_000, lsn + 1) for _ in range(2))
         ranges.append((start, end - start))
-    for (start, length), found in zip(ranges, store.read_ranges(ranges), strict=True):
+    for (start, length), found in zip(ranges, store.payloads.read_ranges(ranges), strict=True):
         assert found == log_bytes(start, start + length)
 
 
 def test_an_empty_log_has_nothing_to_read(store: LogStore) -> None:
-    assert store.ends() == (0, 0)
-    assert list(store.iter_log(0)) == []
-    assert store.index_seek_le(b"x") is None
-    assert store.index_seek_ge(b"x") is None
-    assert list(store.index_iter()) == []
-    assert store.read_log(5, 0) == b""
+    assert store.payloads.bounds() == (0, 0)
+    assert list(store.payloads.iter_range(0)) == []
+    assert store.index.seek_le(b"x") is None
+    assert store.index.seek_ge(b"x") is None
+    assert list(store.index.items()) == []
+    assert store.payloads.read(5, 0) == b""
     with pytest.raises(LogDamaged):
-        store.read_log(0, 1)
+        store.payloads.read(0, 1)
 
 
 def test_full_scan_is_chunked(store: LogStore) -> None:
-    count = 2 * LOG_STRETCH_BYTES // FULL_PIECE + 3
-    store.put_commit(pieces(0, *[FULL_PIECE] * count))
-    end = count * FULL_PIECE
+    count = 2 * LOG_STRETCH_BYTES // FULL_BYTES + 3
+    append(store, fragments(0, *[FULL_BYTES] * count))
+    end = count * FULL_BYTES
     at = 5
-    stretches = list(store.iter_log(at))
+    stretches = list(store.payloads.iter_range(at))
     assert len(stretches) == 3
     for stretch in stretches:
         assert isinstance(stretch, LogBytes)
@@ -149,80 +150,81 @@ def test_full_scan_is_chunked(store: LogStore) -> None:
 
 
 def test_raw_fragments_start_at_the_one_covering_the_position(tmp_path: Path) -> None:
-    lengths = [FULL_PIECE] * (LOG_STRETCH_BYTES // FULL_PIECE + 5)
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, *lengths))
-    raw(tmp_path, {struct.pack(">Q", 2 * FULL_PIECE): b"short"})
-    wanted = [piece(n * FULL_PIECE, log_bytes(n * FULL_PIECE, (n + 1) * FULL_PIECE)) for n in (1,)]
-    with opened(tmp_path) as store:
-        found = list(store.iter_fragments(FULL_PIECE + 9))
-        assert found[:2] == [*wanted, (struct.pack(">Q", 2 * FULL_PIECE), b"short")]
+    lengths = [FULL_BYTES] * (LOG_STRETCH_BYTES // FULL_BYTES + 5)
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, *lengths))
+    raw(tmp_path, {struct.pack(">Q", 2 * FULL_BYTES): b"short"})
+    wanted = [
+        fragment(n * FULL_BYTES, log_bytes(n * FULL_BYTES, (n + 1) * FULL_BYTES)) for n in (1,)
+    ]
+    with open_store(tmp_path) as store:
+        found = list(store.payloads.iter_fragments(FULL_BYTES + 9, 2**63))
+        assert found[:2] == [*wanted, (struct.pack(">Q", 2 * FULL_BYTES), b"short")]
         assert [key for key, _ in found] == [
-            struct.pack(">Q", n * FULL_PIECE) for n in range(1, len(lengths))
+            struct.pack(">Q", n * FULL_BYTES) for n in range(1, len(lengths))
         ]
-        assert list(store.iter_fragments(2**40)) == found[-1:]
-        assert len(list(store.iter_fragments(0))) == len(lengths)
+        assert list(store.payloads.iter_fragments(2**40, 2**63)) == found[-1:]
+        assert len(list(store.payloads.iter_fragments(0, 2**63))) == len(lengths)
 
 
 def test_iterators_hold_no_transaction_between_chunks(store: LogStore) -> None:
-    store.put_commit(pieces(0, *[FULL_PIECE] * (LOG_STRETCH_BYTES // FULL_PIECE + 9)))
-    reading = store.iter_log(0)
+    append(store, fragments(0, *[FULL_BYTES] * (LOG_STRETCH_BYTES // FULL_BYTES + 9)))
+    reading = store.payloads.iter_range(0)
     next(reading)
-    assert store.oldest_reader_age_ns() == 0
-    entries = store.index_iter()
-    store.put_commit((), [(b"a", b""), (b"b", b"")])
+    assert store.environment.oldest_reader_age_ns() == 0
+    entries = store.index.items()
+    store.put_index([(b"a", b""), (b"b", b"")])
     next(entries)
-    assert store.oldest_reader_age_ns() == 0
+    assert store.environment.oldest_reader_age_ns() == 0
 
 
 def test_identical_existing_fragment_is_skipped(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 10, 10))
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 10, 10, 10))
-        assert store.read_log(0, 30) == log_bytes(0, 30)
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 10, 10))
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 10, 10, 10))
+        assert store.payloads.read(0, 30) == log_bytes(0, 30)
 
 
 def test_existing_bytes_are_never_overwritten(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 10, 10))
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 10, 10))
+    with open_store(tmp_path) as store:
         with pytest.raises(LogDamaged, match="log position 10 is below the end"):
-            store.put_commit([piece(10, b"x" * 10)], [(b"k", b"v")])
-        assert store.read_log(0, 20) == log_bytes(0, 20)
-        assert store.index_get(b"k") is None
+            append(store, [fragment(10, b"x" * 10)])
+        assert store.payloads.read(0, 20) == log_bytes(0, 20)
 
 
 def test_commit_with_a_hole_is_rejected(store: LogStore) -> None:
-    store.put_commit(pieces(0, 10))
+    append(store, fragments(0, 10))
     with pytest.raises(AssertionError, match="fragment at 11, the log ends at 10"):
-        store.put_commit(pieces(11, 10))
+        append(store, fragments(11, 10))
     with pytest.raises(AssertionError, match="fragment at 30, the log ends at 20"):
-        store.put_commit([*pieces(10, 10), *pieces(30, 10)])
-    assert store.ends() == (0, 10)
+        append(store, [*fragments(10, 10), *fragments(30, 10)])
+    assert store.payloads.bounds() == (0, 10)
 
 
 # --- Index ---
 
 
 def test_index_seeks_in_both_directions(store: LogStore) -> None:
-    store.put_commit((), [(key, key.upper()) for key in (b"a1", b"a3", b"b2")])
-    assert store.index_seek_le(b"a3") == (b"a3", b"A3")
-    assert store.index_seek_le(b"a4") == (b"a3", b"A3")
-    assert store.index_seek_le(b"zz") == (b"b2", b"B2")
-    assert store.index_seek_le(b"a0") is None
-    assert store.index_seek_le(b"b1", prefix=b"b") is None
-    assert store.index_seek_ge(b"a2") == (b"a3", b"A3")
-    assert store.index_seek_ge(b"a4", prefix=b"a") is None
-    assert [key for key, _ in store.index_iter(b"a")] == [b"a1", b"a3"]
+    store.put_index([(key, key.upper()) for key in (b"a1", b"a3", b"b2")])
+    assert store.index.seek_le(b"a3") == (b"a3", b"A3")
+    assert store.index.seek_le(b"a4") == (b"a3", b"A3")
+    assert store.index.seek_le(b"zz") == (b"b2", b"B2")
+    assert store.index.seek_le(b"a0") is None
+    assert store.index.seek_le(b"b1", prefix=b"b") is None
+    assert store.index.seek_ge(b"a2") == (b"a3", b"A3")
+    assert store.index.seek_ge(b"a4", prefix=b"a") is None
+    assert [key for key, _ in store.index.items(b"a")] == [b"a1", b"a3"]
 
 
 def test_large_index_is_iterated_in_order(store: LogStore) -> None:
     keys = [b"p" + struct.pack(">H", n) for n in range(1_000)]
-    store.put_commit((), [(key, b"") for key in reversed(keys)] + [(b"o", b""), (b"q", b"")])
-    assert [key for key, _ in store.index_iter(b"p")] == keys
-    store.put_commit((), deletes=keys[1:])
-    assert [key for key, _ in store.index_iter()] == [b"o", keys[0], b"q"]
+    store.put_index([(key, b"") for key in reversed(keys)] + [(b"o", b""), (b"q", b"")])
+    assert [key for key, _ in store.index.items(b"p")] == keys
+    store.put_index(deletes=keys[1:])
+    assert [key for key, _ in store.index.items()] == [b"o", keys[0], b"q"]
 
 
 # --- Windows ---
@@ -234,60 +236,58 @@ def window_entry(window: int, number: int) -> Item:
 
 def test_deleting_a_window_keeps_the_others(store: LogStore) -> None:
     count = LOG_DELETES_MAX + 10
-    store.put_commit(
-        pieces(0, *[100] * (2 * count)),
-        [window_entry(window, n) for window in (0, 100 * count) for n in range(count)],
-    )
+    append(store, fragments(0, *[100] * (2 * count)))
+    store.put_index([window_entry(window, n) for window in (0, 100 * count) for n in range(count)])
     steps = list(store.drop_window(0, 100 * count))
     assert len(steps) == 3
-    assert store.cut_lsn() == 100 * count
-    assert store.ends() == (100 * count, 200 * count)
-    assert store.read_log(100 * count, 100) == log_bytes(100 * count, 100 * count + 100)
-    assert len(list(store.index_iter())) == count
+    assert store.start_lsn() == 100 * count
+    assert store.payloads.bounds() == (100 * count, 200 * count)
+    assert store.payloads.read(100 * count, 100) == log_bytes(100 * count, 100 * count + 100)
+    assert len(list(store.index.items())) == count
     assert list(store.drop_window(0, 100 * count)) == []
 
 
 def test_fragment_that_crosses_into_the_next_window_is_kept(store: LogStore) -> None:
-    store.put_commit(pieces(0, 100, 100, 100))
+    append(store, fragments(0, 100, 100, 100))
     list(store.drop_window(0, 150))
-    assert store.cut_lsn() == 150
-    assert store.ends() == (100, 300)
-    assert store.read_log(150, 150) == log_bytes(150, 300)
+    assert store.start_lsn() == 150
+    assert store.payloads.bounds() == (100, 300)
+    assert store.payloads.read(150, 150) == log_bytes(150, 300)
 
 
 def test_interrupted_deletion_is_completed_by_the_next(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, *[10] * 600), [window_entry(0, 1)])
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, *[10] * 600))
+        store.put_index([window_entry(0, 1)])
         next(store.drop_window(0, 5_000))
-        assert store.cut_lsn() == 5_000
-        assert 0 < store.ends()[0] < 5_000
-    with opened(tmp_path) as store:
+        assert store.start_lsn() == 5_000
+        assert 0 < store.payloads.bounds()[0] < 5_000
+    with open_store(tmp_path) as store:
         list(store.drop_window(0, 5_000))
-        assert store.ends() == (5_000, 6_000)
-        assert list(store.index_iter()) == []
+        assert store.payloads.bounds() == (5_000, 6_000)
+        assert list(store.index.items()) == []
 
 
 def test_pages_of_deleted_windows_are_reused(store: LogStore) -> None:
     lsn, sizes = 0, []
     for turn in range(24):
-        store.put_commit(pieces(lsn, *[FULL_PIECE] * 32))
-        lsn += 32 * FULL_PIECE
+        append(store, fragments(lsn, *[FULL_BYTES] * 32))
+        lsn += 32 * FULL_BYTES
         if turn >= 4:
-            list(store.drop_window(0, lsn - 4 * 32 * FULL_PIECE))
-            sizes.append(store.file_bytes())
-    assert store.used_bytes() < 5 * 32 * 65_536
+            list(store.drop_window(0, lsn - 4 * 32 * FULL_BYTES))
+            sizes.append(store.environment.file_bytes())
+    assert store.environment.used_bytes() < 5 * 32 * 65_536
     assert sizes[-1] == sizes[4]
-    assert store.used_bytes() < store.file_bytes()
+    assert store.environment.used_bytes() < store.environment.file_bytes()
 
 
-def test_fill_ratio_counts_pages_in_use(tmp_path: Path) -> None:
-    with opened(tmp_path, disk_bytes_max=64 * MIB) as store:
-        before = store.fill_ratio()
-        assert before < 0.001
-        store.put_commit(pieces(0, *[FULL_PIECE] * 64))
-        assert store.fill_ratio() == pytest.approx(4 / 64, abs=0.002)
-        list(store.drop_window(0, 64 * FULL_PIECE))
-        assert store.fill_ratio() < before + 0.001
+def test_used_bytes_counts_pages_in_use(store: LogStore) -> None:
+    before = store.environment.used_bytes()
+    assert before < 65_536
+    append(store, fragments(0, *[FULL_BYTES] * 64))
+    assert store.environment.used_bytes() == pytest.approx(4 * MIB, rel=0.03)
+    list(store.drop_window(0, 64 * FULL_BYTES))
+    assert store.environment.used_bytes() < before + 65_536
 
 
 # --- Corruption ---
@@ -310,54 +310,73 @@ def key(lsn: int) -> bytes:
 def test_corrupt_fragment_is_reported_and_the_rest_is_readable(
     tmp_path: Path, value: bytes | None, why: str
 ) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 200, 100, 200))
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 200, 100, 200))
     raw(tmp_path, {key(200): value})
-    with opened(tmp_path) as store:
-        assert list(store.iter_log(0)) == [
+    with open_store(tmp_path) as store:
+        assert list(store.payloads.iter_range(0)) == [
             LogBytes(0, log_bytes(0, 200)),
             Corruption(200, 300, why),
             LogBytes(300, log_bytes(300, 500)),
         ]
-        assert store.read_log(150, 50) == log_bytes(150, 200)
-        assert store.read_log(300, 200) == log_bytes(300, 500)
+        assert store.payloads.read(150, 50) == log_bytes(150, 200)
+        assert store.payloads.read(300, 200) == log_bytes(300, 500)
         with pytest.raises(LogDamaged, match=f"log positions 200 to 260: {why}") as caught:
-            store.read_log(190, 70)
+            store.payloads.read(190, 70)
         assert caught.value.members == {"lsn": 200, "end_lsn": 260}
-        found = store.read_ranges([(250, 10), (310, 10), (199, 2)])
+        found = store.payloads.read_ranges([(250, 10), (310, 10), (199, 2)])
         assert found == [Corruption(250, 260, why), log_bytes(310, 320), Corruption(200, 201, why)]
 
 
 def test_bit_flip_in_the_last_fragment_header_does_not_move_the_log_end(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 200, 100))
-    last, value = piece(200, bytes(100))
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 200, 100))
+    last, value = fragment(200, bytes(100))
     for bit in range(8 * FRAGMENT_HEADER_BYTES):
         flipped = bytearray(value)
         flipped[bit // 8] ^= 1 << bit % 8
         raw(tmp_path, {last: bytes(flipped)})
-        with opened(tmp_path) as store:
-            assert store.ends() == (0, 300), f"bit {bit}"
+        with open_store(tmp_path) as store:
+            assert store.payloads.bounds() == (0, 300), f"bit {bit}"
 
 
 def test_truncated_last_fragment_ends_with_its_bytes(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 200, 100))
-    raw(tmp_path, {key(200): piece(200, bytes(100))[1][:40]})
-    with opened(tmp_path) as store:
-        assert store.ends() == (0, 224)
-        assert list(store.iter_log(210)) == [
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 200, 100))
+    raw(tmp_path, {key(200): fragment(200, bytes(100))[1][:40]})
+    with open_store(tmp_path) as store:
+        assert store.payloads.bounds() == (0, 224)
+        assert list(store.payloads.iter_range(210)) == [
             Corruption(210, 224, "its fragment has 24 of 100 bytes")
         ]
 
 
+def test_bit_flip_in_a_final_cleaned_marker_does_not_move_the_log_end(tmp_path: Path) -> None:
+    """The log ends in a cleaned range, which is stored as a header-only fragment."""
+    entries = envelopes(10)
+    header, index = build_window(0, entries, True)
+    with open_store(tmp_path) as store:
+        store.payloads.append(0, entries)
+        store.put_index(index)
+        (rewrite,) = store.payloads.plan_cleaning((0, header["end_lsn"]), [], {})[1]
+        store.rewrite(rewrite)
+        ((last, value),) = store.payloads.iter_fragments(0, header["end_lsn"])
+    assert len(value) == FRAGMENT_HEADER_BYTES
+    for bit in range(8 * len(value)):
+        flipped = bytearray(value)
+        flipped[bit // 8] ^= 1 << bit % 8
+        raw(tmp_path, {last: bytes(flipped)})
+        with open_store(tmp_path) as store:
+            assert store.payloads.bounds()[1] == header["end_lsn"], f"bit {bit}"
+
+
 def test_corrupt_cleaned_marker_does_not_hide_the_next_fragment(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 100, 100, 100))
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 100, 100, 100))
     # Add 128 to the length of the marker for positions 100 to 200.
     raw(tmp_path, dict([cleaned_item(100, 200 + 128)]))  # type: ignore[arg-type]
-    with opened(tmp_path) as store:
-        assert list(store.iter_log(0)) == [
+    with open_store(tmp_path) as store:
+        assert list(store.payloads.iter_range(0)) == [
             LogBytes(0, log_bytes(0, 100)),
             Cleaned(100, 200),
             LogBytes(200, log_bytes(200, 300)),
@@ -365,8 +384,8 @@ def test_corrupt_cleaned_marker_does_not_hide_the_next_fragment(tmp_path: Path) 
 
 
 def test_positions_outside_the_fragments_are_corruption(store: LogStore) -> None:
-    store.put_commit(pieces(1_000, 100))
-    assert store.read_ranges([(900, 150), (1_000, 150)]) == [
+    append(store, fragments(1_000, 100))
+    assert store.payloads.read_ranges([(900, 150), (1_000, 150)]) == [
         Corruption(900, 1_000, "no log fragment covers it"),
         Corruption(1_100, 1_150, "no log fragment covers it"),
     ]
@@ -377,7 +396,7 @@ def test_positions_outside_the_fragments_are_corruption(store: LogStore) -> None
 
 def refusal(directory: Path, **options: Any) -> str:
     with pytest.raises(StartError) as caught:
-        opened(directory, **options)
+        open_store(directory, **options)
     assert caught.value.code == "directory_unreadable"
     assert "\n" not in caught.value.detail
     return caught.value.detail
@@ -385,8 +404,8 @@ def refusal(directory: Path, **options: Any) -> str:
 
 @pytest.mark.parametrize("what", ["folder", "file", "bytes"])
 def test_missing_log_is_detected(tmp_path: Path, what: str) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 100))
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 100))
     data = tmp_path / "log/data.mdb"
     if what == "bytes":
         os.truncate(data, 0)
@@ -401,14 +420,14 @@ def test_missing_log_is_detected(tmp_path: Path, what: str) -> None:
 def test_interrupted_first_boot_can_create_the_log(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log/data.mdb").touch()
-    with opened(tmp_path, is_new=True) as store:
-        store.put_commit(pieces(0, 10))
+    with open_store(tmp_path, is_new=True) as store:
+        append(store, fragments(0, 10))
 
 
 def test_truncated_file_is_rejected_before_it_is_mapped(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, *[FULL_PIECE] * 20))
-        length = store.file_bytes()
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, *[FULL_BYTES] * 20))
+        length = store.environment.file_bytes()
     data = tmp_path / "log/data.mdb"
     for size in (length - 1, length - 4_096, length // 2, 8_192, 8_191, 5_000, 100, 1):
         os.truncate(data, size)
@@ -419,31 +438,33 @@ def test_truncated_file_is_rejected_before_it_is_mapped(tmp_path: Path) -> None:
 
 
 def test_trailing_free_pages_may_be_missing(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 100))
-        store.put_commit((), [(b"x%05d" % n, bytes(65_520)) for n in range(700)])
-        store.put_commit((), deletes=[b"x%05d" % n for n in range(700)])
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 100))
+        store.put_index([(b"x%05d" % n, bytes(65_520)) for n in range(700)])
+        store.put_index(deletes=[b"x%05d" % n for n in range(700)])
         # Further transactions move the remaining live pages away from the end of the file.
         for n in range(8):
-            store.put_commit((), [(b"y", b"%d" % n)])
-        length = store.file_bytes()
+            store.put_index([(b"y", b"%d" % n)])
+        length = store.environment.file_bytes()
     data = tmp_path / "log/data.mdb"
     os.truncate(data, length - 400 * 65_536)
-    with opened(tmp_path) as store:
-        assert store.read_log(0, 100) == log_bytes(0, 100)
-        store.put_commit(pieces(100, *[FULL_PIECE] * 600))
-        assert store.read_log(0, 100 + 600 * FULL_PIECE) == log_bytes(0, 100 + 600 * FULL_PIECE)
+    with open_store(tmp_path) as store:
+        assert store.payloads.read(0, 100) == log_bytes(0, 100)
+        append(store, fragments(100, *[FULL_BYTES] * 600))
+        assert store.payloads.read(0, 100 + 600 * FULL_BYTES) == log_bytes(
+            0, 100 + 600 * FULL_BYTES
+        )
 
 
 @pytest.mark.parametrize("at", [16, 20, 4_096 + 16])
 def test_corrupt_meta_page_is_rejected(tmp_path: Path, at: int) -> None:
-    opened(tmp_path).close()
+    open_store(tmp_path).close()
     data = tmp_path / "log/data.mdb"
     content = bytearray(data.read_bytes())
     content[at] ^= 0x40
     data.write_bytes(content)
     detail = refusal(tmp_path)
-    assert "meta page is damaged" in detail or "LMDB data format 65" in detail
+    assert "meta page is corrupt" in detail or "LMDB data format 65" in detail
     assert data.read_bytes() == content
 
 
@@ -464,8 +485,8 @@ def test_newer_lmdb_format_is_rejected(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("number", [0, 8])
 def test_unsupported_log_format_is_rejected(tmp_path: Path, number: int) -> None:
-    with opened(tmp_path) as store:
-        store.state_put({b"format": counter(number)})
+    with open_store(tmp_path) as store:
+        store.state.put({b"format": encode_counter(number)})
     before = (tmp_path / "log/data.mdb").read_bytes()
     assert f"log format {number}; this version reads 1 to 7" in refusal(tmp_path)
     assert (tmp_path / "log/data.mdb").read_bytes() == before
@@ -473,27 +494,27 @@ def test_unsupported_log_format_is_rejected(tmp_path: Path, number: int) -> None
 
 @pytest.mark.parametrize("key", [b"a", b"nine bytes"])
 def test_malformed_fragment_key_is_corruption(tmp_path: Path, key: bytes) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, 10))
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 10))
     raw(tmp_path, {key: b"value"}, db=b"log")
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
         with pytest.raises(LogDamaged, match="a key of the log has"):
-            store.ends()
+            store.payloads.bounds()
         with pytest.raises(LogDamaged, match="a key of the log has"):
-            list(store.iter_log(0, 1 << 60))
+            list(store.payloads.iter_range(0, 1 << 60))
 
 
-@pytest.mark.parametrize("value", [b"", b"abc", counter(7), counter(7) + bytes(4)])
+@pytest.mark.parametrize("value", [b"", b"abc", encode_counter(7), encode_counter(7) + bytes(4)])
 def test_state_checksum_mismatch_is_corruption(tmp_path: Path, value: bytes) -> None:
-    with opened(tmp_path) as store:
-        store.state_put({b"good": b""})
+    with open_store(tmp_path) as store:
+        store.state.put({b"good": b""})
     raw(tmp_path, {b"bad": value}, db=b"state")
-    with opened(tmp_path) as store:
-        assert store.state_get(b"good") == b""
+    with open_store(tmp_path) as store:
+        assert store.state.get(b"good") == b""
         with pytest.raises(LogDamaged, match="state bad of the log has a checksum mismatch"):
-            store.state_get(b"bad")
+            store.state.get(b"bad")
         with pytest.raises(LogDamaged):
-            list(store.state_iter())
+            list(store.state.items())
 
 
 def test_rocksdb_database_is_identified(tmp_path: Path) -> None:
@@ -507,37 +528,37 @@ def test_rocksdb_database_is_identified(tmp_path: Path) -> None:
 def test_log_cannot_be_opened_twice_through_a_symlink(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "alias").symlink_to("real")
-    with opened(tmp_path / "real") as store:
+    with open_store(tmp_path / "real") as store:
         assert "this process has it open already" in refusal(tmp_path / "alias")
-        store.put_commit(pieces(0, 10))
-    with opened(tmp_path / "alias") as store:
-        assert store.ends() == (0, 10)
+        append(store, fragments(0, 10))
+    with open_store(tmp_path / "alias") as store:
+        assert store.payloads.bounds() == (0, 10)
 
 
 def test_rejected_log_can_be_opened_after_repair(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, FULL_PIECE))
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, FULL_BYTES))
     data = tmp_path / "log/data.mdb"
     content = data.read_bytes()
     os.truncate(data, 8_192)
     refusal(tmp_path)
     data.write_bytes(content)
-    with opened(tmp_path) as store:
-        assert store.ends() == (0, FULL_PIECE)
+    with open_store(tmp_path) as store:
+        assert store.payloads.bounds() == (0, FULL_BYTES)
 
 
 def test_closed_log_raises_closed(tmp_path: Path) -> None:
-    store = opened(tmp_path)
+    store = open_store(tmp_path)
     store.close()
     store.close()
     with pytest.raises(Closed):
-        store.ends()
+        store.payloads.bounds()
 
 
 def test_data_file_is_not_preallocated(tmp_path: Path) -> None:
-    with opened(tmp_path, disk_bytes_max=100 * GIB) as store:
-        assert store.file_bytes() < MIB
-        assert store._environment.info()["map_size"] == 200 * GIB
+    with open_store(tmp_path, disk_bytes_max=100 * GIB) as store:
+        assert store.environment.file_bytes() < MIB
+        assert store.environment._lmdb.info()["map_size"] == 200 * GIB
     assert (tmp_path / "log/data.mdb").stat().st_mode & 0o077 == 0
 
 
@@ -546,52 +567,53 @@ def test_data_file_is_not_preallocated(tmp_path: Path) -> None:
 
 def test_oldest_read_age_is_reported(tmp_path: Path) -> None:
     clock = ManualClock()
-    with opened(tmp_path, clock=clock) as store:
-        assert store.oldest_reader_age_ns() == 0
-        with store._reading():
+    with open_store(tmp_path, clock=clock) as store:
+        assert store.environment.oldest_reader_age_ns() == 0
+        with store.environment.reading():
             clock.advance(700)
-            assert store.oldest_reader_age_ns() == 700
-        assert store.oldest_reader_age_ns() == 0
+            assert store.environment.oldest_reader_age_ns() == 700
+        assert store.environment.oldest_reader_age_ns() == 0
 
 
 @pytest.mark.parametrize(
     "read",
     [
-        lambda store: store.state_get(b"s"),
-        lambda store: store.index_get(b"k"),
-        lambda store: dict(store.state_iter(b"s"))[b"s"],
+        lambda store: store.state.get(b"s"),
+        lambda store: index_value(store, b"k"),
+        lambda store: dict(store.state.items(b"s"))[b"s"],
     ],
 )
 def test_read_racing_a_reopen_uses_the_new_environment(
     store: LogStore, monkeypatch: pytest.MonkeyPatch, read: Callable[[LogStore], bytes]
 ) -> None:
-    store.put_commit(pieces(0, 100), [(b"k", b"v")], state={b"s": b"v"})
-    begin = store._begin_read
+    append(store, fragments(0, 100))
+    store.put_index([(b"k", b"v")], state={b"s": b"v"})
+    begin = store.environment._begin_read
 
     def begin_late(token: int) -> Any:
-        store.reopen()
+        store.environment.reopen()
         return begin(token)
 
-    monkeypatch.setattr(store, "_begin_read", begin_late)
+    monkeypatch.setattr(store.environment, "_begin_read", begin_late)
     assert read(store) == b"v"
 
 
 def test_reopening_waits_for_reads_and_reads_wait_for_it(store: LogStore) -> None:
-    store.put_commit(pieces(0, *[FULL_PIECE] * 16))
-    wanted = log_bytes(0, 16 * FULL_PIECE)
+    append(store, fragments(0, *[FULL_BYTES] * 16))
+    wanted = log_bytes(0, 16 * FULL_BYTES)
     is_over = threading.Event()
     failures: list[str] = []
 
     def read() -> None:
         while not is_over.is_set():
-            if store.read_log(0, 16 * FULL_PIECE) != wanted:
+            if store.payloads.read(0, 16 * FULL_BYTES) != wanted:
                 failures.append("other bytes")
 
     threads = [threading.Thread(target=read) for _ in range(3)]
     for thread in threads:
         thread.start()
     for _ in range(30):
-        store.reopen()
+        store.environment.reopen()
     is_over.set()
     for thread in threads:
         thread.join()
@@ -599,7 +621,7 @@ def test_reopening_waits_for_reads_and_reads_wait_for_it(store: LogStore) -> Non
 
 
 def test_entry_of_a_killed_reader_is_released(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
         code = (
             "import lmdb, os, signal, sys\n"
             "environment = lmdb.open(sys.argv[1], max_dbs=3)\n"
@@ -608,8 +630,8 @@ def test_entry_of_a_killed_reader_is_released(tmp_path: Path) -> None:
         )
         killed = subprocess.run([sys.executable, "-c", code, str(store.path)], check=False)
         assert killed.returncode == -signal.SIGKILL
-        assert store.reader_check() == 1
-        assert store.reader_check() == 0
+        assert store.environment.release_dead_readers() == 1
+        assert store.environment.release_dead_readers() == 0
 
 
 # --- Failures ---
@@ -672,50 +694,58 @@ class FailingEnvironment:
     ],
 )
 def test_commit_errors_are_classified(
-    tmp_path: Path, error: Exception, kind: type[Exception]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception, kind: type[Exception]
 ) -> None:
     errors: list[Exception] = []
-    with opened(
-        tmp_path, environments=lambda *a, **o: FailingEnvironment(lmdb.open(*a, **o), errors)
-    ) as store:
-        store.put_commit(pieces(0, 100))
+    original_open = lmdb.open
+    monkeypatch.setattr(
+        lmdb, "open", lambda *a, **o: FailingEnvironment(original_open(*a, **o), errors)
+    )
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, 100))
         errors.append(error)
         with pytest.raises(kind) as caught:
-            store.put_commit(pieces(100, 100), [(b"k", b"v")])
+            append(store, fragments(100, 100))
         assert type(caught.value) is kind
         assert caught.value.__cause__ is error
-        assert store.ends() == (0, 100)
-        assert store.index_get(b"k") is None
+        errors.append(error)
+        with pytest.raises(kind):
+            store.put_index([(b"k", b"v")], state={b"s": b"t"})
+        assert store.state.get(b"s") is None
+        assert store.payloads.bounds() == (0, 100)
+        assert index_value(store, b"k") is None
 
 
 def fill(store: LogStore, lsn: int, count: int) -> int:
     """Commit ``count`` fragments at a time until the disk is full. Return the log's end."""
     for _ in range(1_000):
         try:
-            store.put_commit(pieces(lsn, *[FULL_PIECE] * count))
+            append(store, fragments(lsn, *[FULL_BYTES] * count))
         except DiskFull:
             return lsn
-        lsn += count * FULL_PIECE
+        lsn += count * FULL_BYTES
     raise AssertionError("the disk never filled")
 
 
 def test_commit_succeeds_after_the_file_size_limit_is_raised(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
-        store.put_commit(pieces(0, *[FULL_PIECE] * 4))
+    with open_store(tmp_path) as store:
+        append(store, fragments(0, *[FULL_BYTES] * 4))
         soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-        resource.setrlimit(resource.RLIMIT_FSIZE, (store.file_bytes() + 3 * MIB + 100, hard))
+        resource.setrlimit(
+            resource.RLIMIT_FSIZE, (store.environment.file_bytes() + 3 * MIB + 100, hard)
+        )
         try:
-            lsn = 4 * FULL_PIECE
+            lsn = 4 * FULL_BYTES
             lsn = fill(store, lsn, 7)
-            assert lsn > 4 * FULL_PIECE
-            assert store.read_log(0, lsn) == log_bytes(0, lsn)
+            assert lsn > 4 * FULL_BYTES
+            assert store.payloads.read(0, lsn) == log_bytes(0, lsn)
             with pytest.raises(DiskFull):
-                store.put_commit(pieces(lsn, *[FULL_PIECE] * 7))
-            assert store.ends() == (0, lsn)
+                append(store, fragments(lsn, *[FULL_BYTES] * 7))
+            assert store.payloads.bounds() == (0, lsn)
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-        store.put_commit(pieces(lsn, *[FULL_PIECE] * 7))
-        assert store.read_log(0, lsn + 7 * FULL_PIECE) == log_bytes(0, lsn + 7 * FULL_PIECE)
+        append(store, fragments(lsn, *[FULL_BYTES] * 7))
+        assert store.payloads.read(0, lsn + 7 * FULL_BYTES) == log_bytes(0, lsn + 7 * FULL_BYTES)
 
 
 @pytest.mark.needs("small-mount")
@@ -723,15 +753,17 @@ def test_full_file_system_rejects_writes_serves_reads_and_recovers(tmp_path: Pat
     mount = ["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", str(tmp_path)]
     subprocess.run(mount, check=True)
     try:
-        with opened(tmp_path) as store:
-            store.put_commit(pieces(0, 100))
+        with open_store(tmp_path) as store:
+            append(store, fragments(0, 100))
             filler = tmp_path / "filler"
             filler.write_bytes(bytes(4 * MIB + 1_000))
             lsn = fill(store, 100, 5)
-            assert store.read_log(0, lsn) == log_bytes(0, lsn)
+            assert store.payloads.read(0, lsn) == log_bytes(0, lsn)
             filler.unlink()
-            store.put_commit(pieces(lsn, *[FULL_PIECE] * 5))
-            assert store.read_log(0, lsn + 5 * FULL_PIECE) == log_bytes(0, lsn + 5 * FULL_PIECE)
+            append(store, fragments(lsn, *[FULL_BYTES] * 5))
+            assert store.payloads.read(0, lsn + 5 * FULL_BYTES) == log_bytes(
+                0, lsn + 5 * FULL_BYTES
+            )
     finally:
         subprocess.run(["umount", "-l", str(tmp_path)], check=True)
 
@@ -743,18 +775,18 @@ sys.path.insert(0, sys.argv[2])
 from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
 from sprawl.log.store.log_store import LogStore
-from tests.models.disk import piece
+from tests.models.disk import fragment
 store = LogStore(Path(sys.argv[1]), disk_bytes_max=0, is_new=True, clock=SystemClock())
 lsn = 0
 for _ in range(12):
     try:
-        store.put_commit([piece(lsn, bytes(60_000))])
+        store.payloads.append_fragments([fragment(lsn, bytes(60_000))])
         lsn += 60_000
     except SprawlError as error:
-        print(type(error).__name__, store.ends() == (0, lsn), flush=True)
+        print(type(error).__name__, store.payloads.bounds() == (0, lsn), flush=True)
         if type(error).__name__ == "DiskFailed":
             break
-print(store.ends()[1] == lsn, len(store.read_log(0, lsn)) == lsn)
+print(store.payloads.bounds()[1] == lsn, len(store.payloads.read(0, lsn)) == lsn)
 """
 
 
@@ -786,16 +818,17 @@ import sys
 from pathlib import Path
 sys.path.insert(0, sys.argv[3])
 from sprawl.clock import SystemClock
-from sprawl.log.store.log_store import LogStore, counter
-from tests.models.disk import piece
+from sprawl.log.store.log_store import LogStore
+from tests.models.disk import fragment
 store = LogStore(Path(sys.argv[1]), disk_bytes_max=0, is_new=sys.argv[2] == "0", clock=SystemClock())
-lsn = store.ends()[1]
+lsn = store.payloads.bounds()[1]
 while True:
-    items, first = [], lsn
+    items = []
     for length in (1, 5_000, 65_504, 65_504, 77):
-        items.append(piece(lsn, bytes([lsn % 251]) * length))
+        items.append(fragment(lsn, bytes([lsn % 251]) * length))
         lsn += length
-    store.put_commit(items, [(b"%020d" % first, b"")], state={b"end": counter(lsn)})
+    store.payloads.append_fragments(items)
+    store.put_index([(b"%020d" % lsn, b"")], state={b"end": b"%020d" % lsn})
     os.write(1, b"%d\\n" % lsn)
 """
 
@@ -816,21 +849,23 @@ def test_commits_are_durable_and_atomic_under_sigkill(
             for line in writer.stdout:
                 if line.endswith(b"\n"):
                     told = int(line)
-        with opened(tmp_path) as store:
-            first, end = store.ends()
+        with open_store(tmp_path) as store:
+            first, end = store.payloads.bounds()
             assert first == 0
             assert told <= end
             assert end % commit_bytes == 0
             assert end - told in (0, commit_bytes)
-            assert store.state_get(b"end") == counter(end)
-            assert len(list(store.index_iter())) == end // commit_bytes
-            assert all(isinstance(part, LogBytes) for part in store.iter_log(0))
+            # The index and the state record are one transaction, which follows the append.
+            indexed = [key for key, _ in store.index.items()]
+            assert store.state.get(b"end") == indexed[-1]
+            assert told <= int(indexed[-1]) <= end
+            assert all(isinstance(part, LogBytes) for part in store.payloads.iter_range(0))
 
 
 def test_map_growth_does_not_disturb_readers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.log.store.log_store.LOG_MAP_BYTES_MIN", MIB)
+    monkeypatch.setattr("sprawl.log.store.environment.LOG_MAP_BYTES_MIN", MIB)
     reads: list[int] = []
     wrong: list[object] = []
     stop = threading.Event()
@@ -839,43 +874,45 @@ def test_map_growth_does_not_disturb_readers(
         draw, count = random.Random(seed), 0
         # Yield the GIL to the writer, which reacquires it for every page.
         while not stop.wait(0.002):
-            _, end = store.ends()
+            _, end = store.payloads.bounds()
             lsn = draw.randrange(end)
-            length = min(end - lsn, draw.randrange(1, 4 * FULL_PIECE))
+            length = min(end - lsn, draw.randrange(1, 4 * FULL_BYTES))
             try:
-                if store.read_log(lsn, length) != log_bytes(lsn, lsn + length):
+                if store.payloads.read(lsn, length) != log_bytes(lsn, lsn + length):
                     wrong.append((lsn, length))
             except Exception as error:  # noqa: BLE001 - reported by the main thread
                 wrong.append(error)
             count += 1
         reads.append(count)
 
-    with opened(tmp_path) as store:
-        assert store.map_bytes == MIB
-        store.put_commit(pieces(0, FULL_PIECE))
+    with open_store(tmp_path) as store:
+        assert store.environment.map_bytes == MIB
+        append(store, fragments(0, FULL_BYTES))
         readers = [threading.Thread(target=read, args=(store, seed)) for seed in range(2)]
         for reader in readers:
             reader.start()
-        lsn, refused = FULL_PIECE, 0
-        while store.map_bytes < 16 * MIB:
+        lsn, refused = FULL_BYTES, 0
+        while store.environment.map_bytes < 16 * MIB:
             try:
-                store.put_commit(pieces(lsn, *[FULL_PIECE] * 5))
-                lsn += 5 * FULL_PIECE
+                append(store, fragments(lsn, *[FULL_BYTES] * 5))
+                lsn += 5 * FULL_BYTES
             except DiskFull:
                 refused += 1
-                store.grow_map()
+                store.environment.grow_map()
         stop.set()
         for reader in readers:
             reader.join(60)
         assert not wrong, wrong[:3]
         assert refused == 4 and len(reads) == 2 and min(reads) > 10
         assert lsn > 5 * MIB
-        while 100 * lsn < 90 * store.map_bytes:
-            store.put_commit(pieces(lsn, FULL_PIECE))
-            lsn += FULL_PIECE
-    with opened(tmp_path) as store:
+        while 100 * lsn < 90 * store.environment.map_bytes:
+            append(store, fragments(lsn, FULL_BYTES))
+            lsn += FULL_BYTES
+    with open_store(tmp_path) as store:
         # Write immediately after opening, as journal replay does.
-        store.put_commit(pieces(lsn, *[FULL_PIECE] * 5))
-        lsn += 5 * FULL_PIECE
-        found = b"".join(part.data for part in store.iter_log(0) if isinstance(part, LogBytes))
+        append(store, fragments(lsn, *[FULL_BYTES] * 5))
+        lsn += 5 * FULL_BYTES
+        found = b"".join(
+            part.data for part in store.payloads.iter_range(0) if isinstance(part, LogBytes)
+        )
         assert found == log_bytes(0, lsn)

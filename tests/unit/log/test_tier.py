@@ -13,11 +13,11 @@ import pytest
 
 from sprawl._native import seal_window, topic_id_parse
 from sprawl.log.catalogue.segments import ColdRange
-from sprawl.log.index.node_time import load_time
+from sprawl.log.checkpoint.node_time import load_time
 from sprawl.log.index.windows import Located, Window, Windows
 from sprawl.log.read.pages import ColdWant, Parts, read_parts
 from sprawl.log.seal import sealer
-from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.environment import Environment
 from tests.support.storage.local import NOW, SECOND, Storage
 
 _BOUND = 1 << 24
@@ -26,7 +26,7 @@ _BOUND = 1 << 24
 @pytest.fixture
 async def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
     """A tier at 85% of its size limit, with a cloud tier that uploads nothing."""
-    monkeypatch.setattr(LogStore, "used_bytes", lambda _: _BOUND * 85 // 100)
+    monkeypatch.setattr(Environment, "used_bytes", lambda _: _BOUND * 85 // 100)
     directory = tmp_path / "data"
     directory.mkdir()
     storage = Storage(directory, 1, disk_bytes_max=_BOUND)
@@ -95,7 +95,7 @@ async def test_sealing_persists_downtime_intervals(storage: Storage) -> None:
     storage.engine.add_downtime(*interval)
     await storage.publish("a", 1)
     await storage.tier.evict_memory()
-    assert interval in load_time(storage.tier.store, storage.tier.windows.all)[1]
+    assert interval in load_time(storage.tier.store.state, storage.tier.windows.all)[1]
     await storage.tier.stop()
 
 
@@ -136,12 +136,12 @@ class Later:
 async def test_time_seek_picks_the_tier_with_the_first_match(storage: Storage, second: int) -> None:
     segment = ColdRange("key", b"", 0, 99, 100, 1, NOW, NOW + 99 * SECOND)
     found = read_parts(
-        storage.tier.store,
+        storage.tier.store.payloads,
         cast(Windows, Later()),
         (1, 0, 0, NOW + second * SECOND, 150, 0),
         lambda *_: segment,
         1 << 20,
-        note=storage.tier.corruption.note,
+        note=storage.tier.corruption.record,
     )
     if second < 50:
         assert isinstance(found, ColdWant)
@@ -164,12 +164,12 @@ async def test_data_in_both_tiers_is_read_from_disk(
     segment = ColdRange("key", b"", 0, 7, 8, 1, NOW + SECOND, NOW + 8 * SECOND)
     found = await storage.tier.pool.run(
         lambda: read_parts(
-            storage.tier.store,
+            storage.tier.store.payloads,
             storage.tier.windows,
             (topic_id, 0, offset, since_ns, 8, 0),
             lambda *_: segment,
             1 << 20,
-            note=storage.tier.corruption.note,
+            note=storage.tier.corruption.record,
         )
     )
     assert not isinstance(found, ColdWant)

@@ -11,12 +11,14 @@ from sprawl._native import build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
 from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
-from sprawl.log.recovery.scan import corrupt_ranges, find_log
+from sprawl.log.recovery.scan import corrupt_ranges, scan_log
 from sprawl.log.store.boot_records import Starts, start_state
 from sprawl.log.store.journal import JOURNAL_NAME, Journal
-from sprawl.log.store.log_store import Item, LogStore, counter
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import encode_counter
 from sprawl.log.store.write_ahead import WriteAhead, open_journal
 from tests.models.log import envelopes
+from tests.support.storage.payloads import PAYLOAD_STORE
 
 CRASHED = Starts(2, 1, was_clean=False)
 PAGE = 4_096
@@ -30,7 +32,7 @@ class Storage:
         self.store = LogStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock())
         self.journal = open_journal(self.store, Starts(1, 0, was_clean=False))
         self.journal.begin(1)
-        self.store.state_put(start_state(1))
+        self.store.state.put(start_state(1))
         self.ahead = WriteAhead(self.store, self.journal)
         self.log = b""
         self.count = 0
@@ -69,14 +71,14 @@ def recovered(directory: Path, starts: Starts = CRASHED) -> bytes:
     """Recover a log, assert that it is intact and return its bytes."""
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, starts)
-        found = find_log(store, starts)
+        found = scan_log(store, starts)
         assert not found.is_corrupt
-        return store.read_log(0, found.end_lsn)
+        return store.payloads.read(0, found.end_lsn)
 
 
 def store_end(directory: Path) -> int:
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        return store.ends()[1]
+        return store.payloads.bounds()[1]
 
 
 def change(path: Path, at: int, data: bytes) -> None:
@@ -92,9 +94,9 @@ def flip(path: Path, at: int) -> None:
 def test_small_commits_stay_in_the_journal_until_settled(storage: Storage) -> None:
     for _ in range(10):
         storage.put()
-    assert storage.store.ends() == (0, 0)
+    assert storage.store.payloads.bounds() == (0, 0)
     storage.ahead.settle()
-    assert storage.store.read_log(0, len(storage.log)) == storage.log
+    assert storage.store.payloads.read(0, len(storage.log)) == storage.log
     before = storage.path.read_bytes()
     storage.ahead.settle()
     assert storage.path.read_bytes() == before
@@ -103,17 +105,17 @@ def test_small_commits_stay_in_the_journal_until_settled(storage: Storage) -> No
 def test_large_commit_goes_to_the_store_with_earlier_journaled_data(storage: Storage) -> None:
     storage.put()
     storage.put(value=bytes(JOURNAL_RECORD_BYTES_MAX))
-    assert storage.store.read_log(0, len(storage.log)) == storage.log
+    assert storage.store.payloads.read(0, len(storage.log)) == storage.log
     assert recovered(storage.crash()) == storage.log
 
 
 def test_full_journal_is_flushed_to_the_store(storage: Storage) -> None:
-    while storage.store.ends() == (0, 0):
+    while storage.store.payloads.bounds() == (0, 0):
         storage.put(value=bytes(30_000))
-    assert storage.store.ends() == (0, len(storage.log))
+    assert storage.store.payloads.bounds() == (0, len(storage.log))
     assert abs(len(storage.log) - JOURNAL_PENDING_BYTES_MAX) < 31_000
     storage.put()
-    assert storage.store.ends()[1] < len(storage.log)
+    assert storage.store.payloads.bounds()[1] < len(storage.log)
     assert recovered(storage.crash()) == storage.log
 
 
@@ -145,13 +147,13 @@ def test_recovery_replays_the_journal_in_one_transaction(
         storage.put()
     left = storage.crash()
     puts: list[int] = []
-    put_commit = LogStore.put_commit
+    append = PAYLOAD_STORE.append
 
-    def counted(store: LogStore, log: Sequence[Item], *args: Any, **more: Any) -> None:
-        puts.append(len(log))
-        put_commit(store, log, *args, **more)
+    def counted(store: Any, lsn: int, parts: Sequence[bytes]) -> None:
+        puts.append(len(parts))
+        append(store, lsn, parts)
 
-    monkeypatch.setattr(LogStore, "put_commit", counted)
+    monkeypatch.setattr(PAYLOAD_STORE, "append", counted)
     assert recovered(left) == storage.log
     assert len(puts) == 1
 
@@ -179,15 +181,15 @@ def test_corrupt_record_is_isolated_and_reported(
     change(left / "log" / JOURNAL_NAME, 2 * PAGE + 60, b"\xff")
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, CRASHED)
-        found = find_log(store, CRASHED)
+        found = scan_log(store, CRASHED)
         assert found.is_corrupt
         assert found.end_lsn == len(storage.log)
         assert found.corrupt_lsns == (second,)
-        assert store.read_log(0, first) == storage.log[:first]
-        assert store.read_log(second, len(storage.log) - second) == storage.log[second:]
+        assert store.payloads.read(0, first) == storage.log[:first]
+        assert store.payloads.read(second, len(storage.log) - second) == storage.log[second:]
         with pytest.raises(LogDamaged):
-            store.read_log(first, 1)
-    assert f"damaged journal: positions {first} to {second} are missing" in caplog.text
+            store.payloads.read(first, 1)
+    assert f"corrupt journal: positions {first} to {second} are missing" in caplog.text
 
 
 @pytest.mark.parametrize("at", [0, 8, 16, 24, 28, 60])
@@ -202,19 +204,19 @@ def test_log_continues_after_a_corrupt_last_record(
     flip(left / "log" / JOURNAL_NAME, 2 * PAGE + at)
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         journal = open_journal(store, CRASHED)
-        assert f"damaged journal: positions {first} to {end} are missing" in caplog.text
+        assert f"corrupt journal: positions {first} to {end} are missing" in caplog.text
         assert "torn journal record" not in caplog.text
-        found = find_log(store, CRASHED)
+        found = scan_log(store, CRASHED)
         assert (found.end_lsn, found.corrupt_lsns) == (end, (end,))
-        assert store.read_log(0, first) == storage.log[:first]
+        assert store.payloads.read(0, first) == storage.log[:first]
         journal.begin(2)
         ahead = WriteAhead(store, journal)
         more = envelopes(3, storage.count)
         ahead.put(end, more)
         ahead.settle()
         # If the node crashes before sealing the tail, recovery finds the same corruption.
-        assert find_log(store, CRASHED).corrupt_lsns == (end,)
-        assert store.read_log(end, sum(map(len, more))) == b"".join(more)
+        assert scan_log(store, CRASHED).corrupt_lsns == (end,)
+        assert store.payloads.read(end, sum(map(len, more))) == b"".join(more)
 
 
 @pytest.mark.parametrize("count", [1, 2])
@@ -228,7 +230,7 @@ def test_corrupt_first_record_is_isolated(storage: Storage, count: int) -> None:
     flip(left / "log" / JOURNAL_NAME, PAGE + 60)
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, CRASHED)
-        found = find_log(store, CRASHED)
+        found = scan_log(store, CRASHED)
         assert (found.end_lsn, found.corrupt_lsns) == (len(storage.log), (first,))
         assert found.windows[0].first_lsn == 0
 
@@ -240,7 +242,7 @@ def test_full_store_loses_no_data(storage: Storage, monkeypatch: pytest.MonkeyPa
         raise DiskFull("no room")
 
     with monkeypatch.context() as patched:
-        patched.setattr(storage.store, "put_commit", full)
+        patched.setattr(storage.store.payloads, "append", full)
         with pytest.raises(DiskFull):
             storage.ahead.settle()
         # Small commits succeed while the journal has space.
@@ -250,20 +252,22 @@ def test_full_store_loses_no_data(storage: Storage, monkeypatch: pytest.MonkeyPa
             storage.ahead.put(len(storage.log), large)
         assert recovered(storage.crash()) == storage.log
     storage.ahead.put(len(storage.log), large)
-    assert storage.store.read_log(0, len(storage.log) + len(large[0])) == storage.log + large[0]
+    assert (
+        storage.store.payloads.read(0, len(storage.log) + len(large[0])) == storage.log + large[0]
+    )
 
 
 def test_log_without_a_journal_is_upgraded(storage: Storage) -> None:
     storage.put()
     storage.ahead.settle()
-    storage.store.state_put({b"format": counter(1)})
+    storage.store.state.put({b"format": encode_counter(1)})
     left = storage.crash()
     (left / "log" / JOURNAL_NAME).unlink()
     assert recovered(left) == storage.log
     journal = Journal(left / "log" / JOURNAL_NAME)
     assert (journal.start, list(journal.records())) == (1, [])
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        assert store.state_get(b"format") == counter(2)
+        assert store.state.get(b"format") == encode_counter(2)
 
 
 def test_window_may_end_inside_a_fragment(storage: Storage) -> None:
@@ -274,10 +278,10 @@ def test_window_may_end_inside_a_fragment(storage: Storage) -> None:
     storage.ahead.settle()
     header, items = build_window(0, [window], True)
     assert header["end_lsn"] == first
-    storage.store.put_commit((), items)
+    storage.store.put_index(items)
     assert recovered(storage.crash()) == storage.log
-    assert corrupt_ranges(storage.store, 0, first) == []
-    assert corrupt_ranges(storage.store, first, len(storage.log)) == []
+    assert corrupt_ranges(storage.store.payloads, 0, first) == []
+    assert corrupt_ranges(storage.store.payloads, first, len(storage.log)) == []
 
 
 # --- Startup errors ---
@@ -305,7 +309,7 @@ def test_stale_journal_is_rejected(storage: Storage) -> None:
     older = storage.crash("older") / "log" / JOURNAL_NAME
     storage.ahead.settle()
     storage.journal.begin(2)
-    storage.store.state_put(start_state(2))
+    storage.store.state.put(start_state(2))
     storage.put()
     left = storage.crash()
     older.replace(left / "log" / JOURNAL_NAME)
@@ -319,7 +323,7 @@ def test_stale_store_is_rejected_without_replaying_the_journal(storage: Storage)
     storage.ahead.settle()
     older = storage.crash("older") / "log" / "data.mdb"
     storage.journal.begin(2)
-    storage.store.state_put(start_state(2))
+    storage.store.state.put(start_state(2))
     storage.put()
     left = storage.crash()
     older.replace(left / "log" / "data.mdb")
@@ -329,7 +333,7 @@ def test_stale_store_is_rejected_without_replaying_the_journal(storage: Storage)
 def test_journal_records_after_a_clean_shutdown_are_rejected(storage: Storage) -> None:
     storage.put()
     storage.ahead.settle()
-    storage.store.state_put(start_state(1, len(storage.log)))
+    storage.store.state.put(start_state(1, len(storage.log)))
     storage.put()
     assert "has records after the clean shutdown" in refusal(
         storage.crash(), Starts(2, 1, was_clean=True)

@@ -9,12 +9,16 @@ import pytest
 from sprawl._native import slot_of
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.log.cleanup.maintenance import LogMaintenance
-from sprawl.log.index.retention_queries import indexed_expiry
-from sprawl.log.store.log_store import Pruned
+from sprawl.log.cleanup.disk_limit import DiskLimit
+from sprawl.log.cleanup.retention import indexed_expiry
+from sprawl.log.index.slot_entries import Batch
+from sprawl.log.index.windows import Window
+from sprawl.log.store.payloads import Pruned
 from sprawl.model import slots_of
-from sprawl.upgrade.pruning.state import PrunedWindows, PruneState
-from tests.support.storage.local import SECOND
+from sprawl.upgrade.pruning.state import PrunedWindows, PruneState, prune_state_record
+from tests.support.storage.corruption import CORRUPTORS
+from tests.support.storage.local import SECOND, copy_after_each_transaction, open_store
+from tests.support.storage.payloads import corrupt_framing, flip_byte, use_small_scan_steps
 from tests.support.storage.storage_nodes import (
     COUNT,
     KEPT,
@@ -31,7 +35,7 @@ PRUNED_SLOTS = slots_of(slot_of(topic, 0) for topic in PRUNED)
 
 def pruned_ranges(holder: StorageNode) -> list[Pruned]:
     """Return the pruned ranges of a node's log."""
-    return [part for part in holder.tier.store.iter_log(0) if isinstance(part, Pruned)]
+    return [part for part in holder.tier.store.payloads.iter_range(0) if isinstance(part, Pruned)]
 
 
 def require_counted(holder: StorageNode) -> None:
@@ -41,25 +45,6 @@ def require_counted(holder: StorageNode) -> None:
     size = sum(part.end_lsn - part.lsn for part in pruned_ranges(holder))
     for lacks in (holder.pruned.windows, PrunedWindows(holder.tier.store)):
         assert (missing & ~lacks.slots, lacks.shed_bytes) == (0, size)
-
-
-def crashes_of(holder: StorageNode, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
-    """Collect a copy of the directory after each transaction, to simulate crashes."""
-    made: list[Path] = []
-
-    def watch(name: str) -> None:
-        write = getattr(holder.tier.store, name)
-
-        def watched(*arguments: Any, **more: Any) -> None:
-            write(*arguments, **more)
-            made.append(holder.directory.with_name(f"crash-{len(made)}"))
-            shutil.copytree(holder.directory, made[-1])
-
-        monkeypatch.setattr(holder.tier.store, name, watched)
-
-    watch("put_commit")
-    watch("rewrite")
-    return made
 
 
 def keep_newest(holder: StorageNode, but: tuple[str, ...]) -> None:
@@ -75,10 +60,10 @@ async def test_refill_restores_the_same_bytes(
     holders: StorageCluster,
 ) -> None:
     before = {name: holders[name].log() for name in NAMES}
-    used = holders["a"].tier.store.used_bytes()
+    used = holders["a"].tier.store.environment.used_bytes()
     holders.prune()
     assert holders.copies() == {3}
-    assert holders["a"].tier.store.used_bytes() < used * (len(KEPT) + 2) / len(TOPICS)
+    assert holders["a"].tier.store.environment.used_bytes() < used * (len(KEPT) + 2) / len(TOPICS)
     for name in NAMES:
         require_counted(holders[name])
         assert await holders[name].reads_all()
@@ -89,7 +74,7 @@ async def test_refill_restores_the_same_bytes(
     for name in "abc":
         await holders[name].round()
         assert holders[name].log() == before[name]
-        assert list(holders[name].tier.store.state_iter(b"shed:")) == []
+        assert list(holders[name].tier.store.state.items(b"shed:")) == []
         assert holders[name].tier.stats().lacking_slots == 0
         await holders[name].assert_intact()
 
@@ -100,7 +85,7 @@ async def test_crash_at_any_transaction_allows_the_refill_to_finish(
     before = holders["a"].log()
     holders["a"].prune()
     holders.agree("abc")
-    crashes = crashes_of(holders["a"], monkeypatch)
+    crashes = copy_after_each_transaction(holders["a"].tier.store, monkeypatch)
     await holders["a"].round()
     assert len(crashes) >= 9
     for directory in crashes[:]:
@@ -118,7 +103,7 @@ async def test_nearly_full_disk_is_not_refilled(
     a = holders["a"]
     a.prune()
     holders.agree("abc")
-    monkeypatch.setattr(LogMaintenance, "state", "refusing")
+    monkeypatch.setattr(DiskLimit, "state", "refusing")
     await a.round()
     assert (a.tier.stats().lacking_slots, len(a.stored())) == (len(PRUNED), COUNT * len(KEPT))
 
@@ -175,23 +160,19 @@ async def test_slots_are_refilled_for_an_upload(
 # --- Corruption ---
 
 
-def overwrite(holder: StorageNode, database: Any, key: bytes, value: bytes, byte: int) -> None:
-    flipped = bytearray(value)
-    flipped[byte] ^= 0x10
-    holder.tier.store.put_entries(database, [(key, bytes(flipped))])
+def kept_batch(holder: StorageNode) -> Batch:
+    """Return a stored batch of the second window that lies between pruned ones."""
+    window, stored = holder.tier.windows.all[1], holder.stored()
+    inside = [one for one in holder.batches() if window.first_lsn <= one.lsn < window.end_lsn]
+    return next(one for one in inside[len(TOPICS) :] if (one.topic_id, one.base) in stored)
 
 
-def thin_piece(holder: StorageNode) -> tuple[bytes, bytes]:
-    pieces = holder.tier.store.iter_fragments(holder.tier.windows.all[1].first_lsn)
-    return next((key, value) for key, value in pieces if value[0] == 3 and len(value) > 2_000)
-
-
-async def test_corruption_in_a_sparse_fragment_affects_only_one_batch(
+async def test_corruption_in_a_pruned_window_affects_only_one_batch(
     holders: StorageCluster,
 ) -> None:
     a = holders["a"]
     a.prune()
-    overwrite(a, "log", *thin_piece(a), -100)
+    flip_byte(a.tier.store, kept_batch(a).lsn + 200)
     await a.tier.scrubber.round(1e12)
     (found,) = a.tier.corruption.listed
     assert (found.end - found.first, a.tier.corruption.own_count) == (1, 1)
@@ -199,12 +180,12 @@ async def test_corruption_in_a_sparse_fragment_affects_only_one_batch(
     assert gaps == [(found.first, found.end, "damaged")]
 
 
-async def test_corrupt_run_table_is_not_mistaken_for_pruning(
+async def test_corrupt_framing_is_not_mistaken_for_pruning(
     holders: StorageCluster,
 ) -> None:
     a = holders["a"]
     a.prune()
-    overwrite(a, "log", *thin_piece(a), 24)
+    corrupt_framing(a.tier.store, kept_batch(a).lsn)
     await a.tier.scrubber.round(1e12)
     listed = a.tier.corruption.listed
     reads = [await a.read(topic) for topic in TOPICS]
@@ -221,7 +202,8 @@ async def test_index_of_a_pruned_window_is_not_rebuilt(
     a = holders["a"]
     a.prune()
     window = a.tier.windows.all[1]
-    overwrite(a, "index", *next(a.tier.store.index_iter(window.first_lsn.to_bytes(8) + b"\1")), -1)
+    key, value = next(a.tier.store.index.items(window.first_lsn.to_bytes(8) + b"\1"))
+    a.tier.store.put_index([(key, CORRUPTORS["flipped"](value))])
     await a.tier.scrubber.round(1e12)
     assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.own_count) == (0, 1)
     # A gap would make readers skip data that other nodes still have.
@@ -238,7 +220,8 @@ async def test_index_is_rebuilt_if_slots_are_marked_but_no_bytes_are_pruned(
     a = holders["a"]
     a.pruned.windows.put(a.tier.windows.all[0], PruneState(PRUNED_SLOTS))
     assert a.pruned_slots == PRUNED_SLOTS
-    overwrite(a, "index", *next(a.tier.store.index_iter(bytes(8) + b"\1")), -1)
+    key, value = next(a.tier.store.index.items(bytes(8) + b"\1"))
+    a.tier.store.put_index([(key, CORRUPTORS["flipped"](value))])
     await a.tier.scrubber.round(1e12)
     assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.count) == (1, 0)
 
@@ -247,8 +230,7 @@ async def test_reclaiming_during_a_scrub_is_not_reported_as_corruption(
     holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
-    monkeypatch.setattr("sprawl.log.store.log_store.LOG_STRETCH_BYTES", 1)
-    monkeypatch.setattr("sprawl.log.recovery.scrub._PART_PIECES", 1)
+    use_small_scan_steps(monkeypatch.setattr)
     await SurplusSlots(a.shares, a).round()
     run = a.tier.scrubber._run
 
@@ -274,9 +256,9 @@ async def test_retention_deletes_pruned_windows_without_contacting_peers(
     for topic in TOPICS:
         a.engine.topic_put(topic, {"retention": {"count": COUNT // 3}})
     await a.tier.maintenance.step()
-    assert (a.tier.maintenance.dropped_windows, holders.asked_count) == (2, asked_count)
+    assert (a.tier.maintenance.deleter.dropped_windows, holders.asked_count) == (2, asked_count)
     await a.round()
-    assert len(list(a.tier.store.state_iter(b"shed:"))) == 1
+    assert len(list(a.tier.store.state.items(b"shed:"))) == 1
     first = COUNT - COUNT // 3
     assert await a.read(PRUNED[0]) == ([*range(first, COUNT)], [])
 
@@ -296,7 +278,9 @@ async def test_indexed_expiry_matches_entry_expiry(holders: StorageCluster) -> N
     named = a.batches(slots_of([slot_of("short", 0)]))
     place = named[0].topic_id, 0
     batches = list(a.tier.windows.batches(*place, 0))
-    told = [a.engine.last_expiry(a.tier.store.read_log(one.lsn, one.length)) for one in batches]
+    told = [
+        a.engine.last_expiry(a.tier.store.payloads.read(one.lsn, one.length)) for one in batches
+    ]
     assert [indexed_expiry(a.tier.windows, a.engine, place, one) for one in batches] == told
     assert None in told and len(set(told)) > 10
 
@@ -330,9 +314,9 @@ async def test_refill_and_cleaning_combine_across_crashes(
     a.prune()
     keep_newest(a, but=quiet)
     await a.tier.evict_memory()
-    crashes = crashes_of(a, monkeypatch)
+    crashes = copy_after_each_transaction(a.tier.store, monkeypatch)
     assert await a.tier.compact(60)
-    assert a.tier.maintenance.cleaned_windows == 2
+    assert a.tier.maintenance.cleaner.cleaned_windows == 2
     for directory in crashes[:]:
         a = await holders.restart("a", directory)
         assert await a.reads_all(quiet)
@@ -352,10 +336,13 @@ async def test_cleaning_waits_until_live_batches_can_be_fetched(
     keep_newest(a, but=PRUNED[:1])
     holders.silent = set(NAMES)
     assert await a.tier.compact(60)
-    assert (a.tier.maintenance.cleaned_windows, a.tier.maintenance.dropped_windows) == (0, 0)
+    assert (
+        a.tier.maintenance.cleaner.cleaned_windows,
+        a.tier.maintenance.deleter.dropped_windows,
+    ) == (0, 0)
     holders.silent = set()
     assert await a.tier.compact(60)
-    assert a.tier.maintenance.cleaned_windows == 2
+    assert a.tier.maintenance.cleaner.cleaned_windows == 2
     assert await a.reads_all(PRUNED[:1])
 
 
@@ -368,5 +355,17 @@ async def test_cleaning_succeeds_when_refill_advances_the_start_offset(
     for name in retaining_nodes(PRUNED[0]):
         await holders[name].give_up(PRUNED[0], COUNT - 1)
     assert await a.tier.compact(60)
-    assert a.tier.maintenance.cleaned_windows == 2
+    assert a.tier.maintenance.cleaner.cleaned_windows == 2
     assert await a.reads_all(KEPT[:1])
+
+
+def test_prune_state_round_trips_and_an_unknown_version_is_rejected(
+    tmp_path: Path,
+) -> None:
+    window, lack = Window(7, 9, 0, 0, 0, 0), PruneState(slots_of([0, 4_095]), 2, is_settled=False)
+    with open_store(tmp_path) as store:
+        store.state.put(state := prune_state_record(window, lack))
+        assert PrunedWindows(store).of(window) == lack
+        store.state.put({name: b"\2" + value[1:] for name, value in state.items()})
+        with pytest.raises(LogDamaged, match="malformed, expected version 1"):
+            PrunedWindows(store)

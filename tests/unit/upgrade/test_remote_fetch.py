@@ -14,6 +14,7 @@ from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.segments import ColdRange
 from sprawl.log.read.pages import ColdWant
 from sprawl.model import Absence
+from tests.support.storage.copies import feed
 from tests.support.storage.storage_nodes import (
     COUNT,
     KEPT,
@@ -21,7 +22,6 @@ from tests.support.storage.storage_nodes import (
     PRUNED,
     StorageCluster,
     StorageNode,
-    feed,
     retaining_nodes,
 )
 
@@ -315,5 +315,5 @@ async def test_peer_distinguishes_deleted_unreceived_and_unsealed_entries(
     found = await c.serve_entries(SLOT, END, END + 1)
     assert not isinstance(found, Absence)
     assert found[1] == END + 1
-    await c.tier.maintenance._drop(c.tier.windows.all[0], c.engine.discard_value)
+    await c.tier.maintenance.deleter.delete(c.tier.windows.all[0])
     assert await c.serve_entries(SLOT, END - 1, END + 1) is Absence.GONE

@@ -8,7 +8,7 @@ import pytest
 
 from sprawl import _native
 from sprawl.log.index.windows import Window
-from sprawl.log.store.log_store import cleaned_item
+from sprawl.log.store.fragments.encoding import cleaned_item
 from sprawl.model import slot_bits, slots_of
 from sprawl.upgrade.pruning.state import PruneState, prune_state_record
 from tests.golden import make

@@ -15,9 +15,9 @@ from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.plan import mover
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload import window_tracker
-from sprawl.log.cleanup import cleaning
 from sprawl.log.compaction import compactor, disk
-from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.environment import Environment
+from tests.support.storage.payloads import use_small_rewrites
 
 
 def _install_crash(trigger):
@@ -44,8 +44,7 @@ def _install_crash(trigger):
 
     compactor.Compactor.compact = armed
     for owner, name in [
-        (LogStore, "rewrite"),
-        (LogStore, "put_commit"),
+        (Environment, "writing"),
         (Prefix, "put"),
         (Prefix, "delete"),
         (ManifestLog, "commit"),
@@ -56,7 +55,7 @@ def _install_crash(trigger):
 if __name__ == "__main__":
     compactor.COMPACTION_KEYS_MAX = 50
     compactor.COMPACTION_INTERVAL_S = float(os.environ.get("COMPACTION_INTERVAL_S", "3600"))
-    cleaning.CLEANED_FRAGMENTS_COUNT = 1
+    use_small_rewrites(setattr)
     window_tracker.COVERED_KEPT_S = disk.COMPACTION_REPLICA_AGE_S = 0
     if "NO_GRACE" in os.environ:
         mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1

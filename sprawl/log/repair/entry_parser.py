@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
 from typing import Final, NamedTuple
 
-from sprawl._native import LogScan, SlotSnapshots
+from sprawl._native import SlotSnapshots
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.store.log_store import Absent, Corruption, LogBytes, LogStore
+from sprawl.log.store.payloads import Corruption, LogBytes, PayloadStore
 
 KIND_BATCH: Final = 1
 KIND_TRUNCATION: Final = 5
@@ -25,11 +25,6 @@ _DIFFERENCES_MAX: Final = 16_384
 _SPLICES_MAX: Final = 4
 
 is_intact: Final = SlotSnapshots.is_intact
-
-
-def is_corrupt(data: bytes | Absent) -> bool:
-    """Return whether the result of reading an indexed entry shows corruption."""
-    return not is_intact(data) if isinstance(data, bytes) else isinstance(data, Corruption)
 
 
 class Header(NamedTuple):
@@ -58,7 +53,7 @@ def header_of(data: bytes, at: int = 0) -> Header:
     return Header(*_ENVELOPE.unpack_from(data, at), *_BATCH.unpack_from(data, at + ENVELOPE_BYTES))
 
 
-class Stored(NamedTuple):
+class ParsedEntry(NamedTuple):
     """An entry in a log, or a corrupt range that could not be split into entries (no ``header``)."""
 
     lsn: int
@@ -72,18 +67,19 @@ class Stored(NamedTuple):
         return self.lsn + len(self.data)
 
 
-def read_unverified(store: LogStore, lsn: int, end_lsn: int) -> bytes:
+def read_unverified(store: PayloadStore, lsn: int, end_lsn: int) -> bytes:
     """Read a log range, with zeros in place of absent bytes."""
     return b"".join(
         part.data if isinstance(part, LogBytes) else bytes(part.end_lsn - part.lsn)
-        for part in store.iter_log(lsn, end_lsn)
+        for part in store.iter_range(lsn, end_lsn)
     )
 
 
-def scan_entries(store: LogStore, lsn: int, end_lsn: int) -> list[Stored]:
+def scan_entries(store: PayloadStore, lsn: int, end_lsn: int) -> list[ParsedEntry]:
     """List the entries and corrupt ranges of ``[lsn, end_lsn)``, which starts at an entry."""
-    found: list[Stored] = []
-    for start, end in _corrupt_ranges(store, lsn, end_lsn):
+    found: list[ParsedEntry] = []
+    for corrupt in [one for step in store.scan(lsn, end_lsn) for one in step.corrupt]:
+        start, end = corrupt.lsn, corrupt.end_lsn
         found += _intact_entries(store, lsn, start)
         for one in _split(start, read_unverified(store, start, end)):
             if (
@@ -99,27 +95,11 @@ def scan_entries(store: LogStore, lsn: int, end_lsn: int) -> list[Stored]:
     return [*found, *_intact_entries(store, lsn, end_lsn)]
 
 
-def _corrupt_ranges(store: LogStore, lsn: int, end_lsn: int) -> list[tuple[int, int]]:
-    scan, events = LogScan(lsn), []
-    for key, value in store.iter_fragments(lsn):
-        if int.from_bytes(key, "big") >= end_lsn:
-            break
-        events += scan.feed(key, value)
-    events += scan.finish()
-    ranges = [
-        (start, min(end, end_lsn))
-        for kind, start, end, *_ in events
-        if kind in ("damaged", "torn") and start < end_lsn
-    ]
-    scanned_lsn = max((end for _, _, end, *_ in events), default=lsn)
-    return [*ranges, (scanned_lsn, end_lsn)] if scanned_lsn < end_lsn else ranges
-
-
-def _intact_entries(store: LogStore, lsn: int, end_lsn: int) -> Iterator[Stored]:
+def _intact_entries(store: PayloadStore, lsn: int, end_lsn: int) -> Iterator[ParsedEntry]:
     """Yield the entries of a range that passed the scan. It may have cleaned or dropped parts."""
     runs: list[tuple[int, list[bytes]]] = []
     run_end = -1
-    for part in store.iter_log(lsn, end_lsn):
+    for part in store.iter_range(lsn, end_lsn):
         if isinstance(part, LogBytes):
             if part.lsn != run_end:
                 runs.append((part.lsn, []))
@@ -132,7 +112,7 @@ def _intact_entries(store: LogStore, lsn: int, end_lsn: int) -> Iterator[Stored]
         yield from _split(start, b"".join(parts))
 
 
-def _split(lsn: int, data: bytes) -> Iterator[Stored]:
+def _split(lsn: int, data: bytes) -> Iterator[ParsedEntry]:
     """Split bytes that start at an entry, for as long as the entries' lengths can be trusted."""
     at = 0
     while at + HEADER_BYTES <= len(data):
@@ -144,10 +124,10 @@ def _split(lsn: int, data: bytes) -> Iterator[Stored]:
         if len(lengths) != 1 or not HEADER_BYTES < (length := lengths.pop()) <= len(data) - at:
             break
         entry = data[at : at + length]
-        yield Stored(lsn + at, entry, header, not is_intact(entry))
+        yield ParsedEntry(lsn + at, entry, header, not is_intact(entry))
         at += length
     if at < len(data):
-        yield Stored(lsn + at, data[at:], None, is_corrupt=True)
+        yield ParsedEntry(lsn + at, data[at:], None, is_corrupt=True)
 
 
 def _is_boundary(data: bytes, at: int) -> bool:

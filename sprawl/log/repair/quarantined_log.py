@@ -13,19 +13,19 @@ from typing import Final, TypeVar
 
 from sprawl._native import last_sequences
 from sprawl.errors import LogDamaged, StartError
-from sprawl.log.index.checkpoint import cut_sequences
-from sprawl.log.index.lost_entries import Loss, load_losses, loss_state, seal_state
-from sprawl.log.index.snapshot_base import extended_end_states, snapshot_positions
-from sprawl.log.recovery.scan import (
-    REPAIRABLE,
-    REPAIRING_STATE,
-    UNVERIFIED_STATE,
-    Layout,
+from sprawl.log.checkpoint.records import cut_sequences
+from sprawl.log.checkpoint.slot_ends import extended_end_states, snapshot_positions
+from sprawl.log.open_log import OpenLog
+from sprawl.log.recovery.lost_entries import (
+    Loss,
     corruption_state,
-    find_log,
     known_corruption,
-    read_layout,
+    load_losses,
+    loss_state,
+    seal_state,
 )
+from sprawl.log.recovery.replica_status import REPAIRABLE, REPAIRING_STATE, UNVERIFIED_STATE
+from sprawl.log.recovery.scan import Layout, read_layout, scan_log
 from sprawl.log.recovery.staged_log import (
     delete_quarantined_log,
     has_quarantined_log,
@@ -34,31 +34,29 @@ from sprawl.log.recovery.staged_log import (
     stage_quarantined_log,
 )
 from sprawl.log.repair import matching
+from sprawl.log.repair.entry_parser import HEADER_BYTES, ParsedEntry, scan_entries
 from sprawl.log.repair.messages import Entries, Outcome, Peers, Wanted
 from sprawl.log.repair.source import EntrySource
 from sprawl.log.store.boot_records import Starts, clean_shutdown_lsn, last_boot_number, start_state
-from sprawl.log.store.entry_parser import HEADER_BYTES, Stored, scan_entries
+from sprawl.log.store.index_store import Section
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
-from sprawl.log.store.overwrite import overwrite, restore_framing
-from sprawl.log.tier import DiskTier
 
 _log: Final = logging.getLogger("sprawl.log")
-_SLOTS_SECTION: Final = b"\2"
 T = TypeVar("T")
 
 
 class QuarantinedLog:
-    """The quarantined log of ``disk``, if there is one. It is open only during an operation."""
+    """The quarantined predecessor of ``log``, if there is one. It is open only during an operation."""
 
-    def __init__(self, disk: DiskTier) -> None:
-        self._disk: Final = disk
-        self._directory: Final = disk.store.path.parent
-        self._boot: Final = last_boot_number(disk.store)
+    def __init__(self, log: OpenLog) -> None:
+        self._log: Final = log
+        self._directory: Final = log.store.path.parent
+        self._boot: Final = last_boot_number(log.store.state)
         self._lock: Final = asyncio.Lock()
         self._layout: Layout | None = None
-        self._unindexed: list[Stored] | None = None
-        state = disk.store.state_get(REPAIRING_STATE)
+        self._unindexed: list[ParsedEntry] | None = None
+        state = log.store.state.get(REPAIRING_STATE)
         self.is_repairing = state is not None and has_quarantined_log(self._directory)
         """Whether the log may still be reinstated, so that the node must not replicate."""
         self._is_repairable = state == REPAIRABLE
@@ -72,7 +70,7 @@ class QuarantinedLog:
             return EntrySource(store, layout.windows, lambda: unindexed).read(wanted)
 
         found = Entries()
-        if self._disk.replica.is_lost and not self._is_staged:
+        if self._log.replica.is_lost and not self._is_staged:
             with suppress(LogDamaged, StartError):
                 found = await self._use(read)
         found.is_repairing = self.is_repairing
@@ -120,7 +118,7 @@ class QuarantinedLog:
         return Outcome.STAGED
 
     async def _fill(
-        self, peers: Peers, tail: Sequence[Stored], at: int, *, may_infer: bool
+        self, peers: Peers, tail: Sequence[ParsedEntry], at: int, *, may_infer: bool
     ) -> dict[int, bytes]:
         """Fetch the entries of a range whose header did not identify it."""
         sealed = await self._use(self._sealed_positions)
@@ -130,7 +128,7 @@ class QuarantinedLog:
         data = matching.fill_range(tail[at], candidates, found, may_infer=may_infer)
         return {} if data is None else {tail[at].lsn: data}
 
-    async def _reinstate(self, lost: Sequence[Stored], unknown: Sequence[Stored]) -> None:
+    async def _reinstate(self, lost: Sequence[ParsedEntry], unknown: Sequence[ParsedEntry]) -> None:
         await self._use(lambda store: self._finish(store, lost, unknown))
         async with self._lock:
             stage_quarantined_log(self._directory)
@@ -138,7 +136,7 @@ class QuarantinedLog:
 
     async def abandon(self, *, keeps_log: bool) -> None:
         """Give up the repair. With ``keeps_log``, leave the log for the operator to delete."""
-        await self._disk.maintenance.put_states({}, [REPAIRING_STATE])
+        await self._log.committer.put_states({}, [REPAIRING_STATE])
         self.is_repairing = False
         if keeps_log:
             await self.keep()
@@ -158,39 +156,41 @@ class QuarantinedLog:
         """Delete the log, because snapshots have replaced it."""
         async with self._lock:
             self._layout = self._unindexed = None
-            await self._disk.pool.run(lambda: delete_quarantined_log(self._directory))
+            await self._log.pool.run(lambda: delete_quarantined_log(self._directory))
 
     async def _use(self, work: Callable[[LogStore], T]) -> T:
         def run() -> T:
-            with open_quarantined_log(self._directory, self._disk.clock) as store:
+            with open_quarantined_log(self._directory, self._log.clock) as store:
                 return work(store)
 
         async def locked() -> T:
             async with self._lock:
-                return await self._disk.pool.run(run)
+                return await self._log.pool.run(run)
 
         # The lock must outlast the thread, even if a peer's request is cancelled.
         return await asyncio.shield(locked())
 
     # --- On a pool thread ---
 
-    def _scan(self, store: LogStore) -> tuple[Layout, list[Stored]]:
+    def _scan(self, store: LogStore) -> tuple[Layout, list[ParsedEntry]]:
         if self._layout is None:
             self._layout = read_layout(store)
         if self._unindexed is None:
             for bounds in self._layout.unindexed:
-                restore_framing(store, *bounds)
+                store.payloads.restore_framing(*bounds)
             self._unindexed = [
-                one for bounds in self._layout.unindexed for one in scan_entries(store, *bounds)
+                one
+                for bounds in self._layout.unindexed
+                for one in scan_entries(store.payloads, *bounds)
             ]
         return self._layout, self._unindexed
 
     def _sealed_positions(self, store: LogStore) -> dict[int, matching.Position]:
         """Return the last entry of each slot in the sealed log."""
         layout, unindexed = self._scan(store)
-        found = [*cut_sequences(store), *snapshot_positions(store)]
+        found = [*cut_sequences(store.state), *snapshot_positions(store.state)]
         for window in layout.windows:
-            for _, value in store.index_iter(window.first_lsn.to_bytes(8) + _SLOTS_SECTION):
+            for value in store.index.values(window.first_lsn, Section.SLOTS):
                 found += last_sequences(value)
         found += [
             (one.header.slot, one.header.sequence, one.header.epoch)
@@ -202,32 +202,38 @@ class QuarantinedLog:
     def _overwrite(self, store: LogStore, fills: dict[int, bytes]) -> None:
         self._unindexed = None
         for lsn, data in sorted(fills.items()):
-            overwrite(store, lsn, data)
+            store.payloads.overwrite(lsn, data)
             _log.warning("Repaired log positions %d to %d from peers", lsn, lsn + len(data))
 
-    def _finish(self, store: LogStore, lost: Sequence[Stored], unknown: Sequence[Stored]) -> None:
+    def _finish(
+        self, store: LogStore, lost: Sequence[ParsedEntry], unknown: Sequence[ParsedEntry]
+    ) -> None:
         """Record the ``lost`` ranges, of which ``unknown`` have no header, and verify the log."""
         end_lsn = self._scan(store)[0].end_lsn
         states = start_state(self._boot, end_lsn)
         if clean_shutdown_lsn(store, Starts(self._boot, 0, was_clean=False)) is None:
             states[UNVERIFIED_STATE] = b"1"
         if lost:
-            losses = {one.lsn: one for one in load_losses(store)}
+            losses = {one.lsn: one for one in load_losses(store.state)}
             losses |= {one.lsn: _loss_of(one, is_known=one not in unknown) for one in lost}
             headers = [one.header for one in lost if one.header and one not in unknown]
             states |= loss_state(losses.values()) | seal_state(end_lsn)
-            states |= extended_end_states(store, [(h.slot, h.sequence, h.epoch) for h in headers])
+            states |= extended_end_states(
+                store.state, [(h.slot, h.sequence, h.epoch) for h in headers]
+            )
         if unknown:
             # Any partition without a later batch may have lost offsets, which it must skip.
-            states |= corruption_state(known_corruption(store, [one.end_lsn for one in unknown]))
+            states |= corruption_state(
+                known_corruption(store.state, [one.end_lsn for one in unknown])
+            )
         make_journal(store.path / JOURNAL_NAME, self._boot)
-        store.state_put(states)
-        find_log(store, Starts(self._boot + 1, self._boot, was_clean=True))
+        store.state.put(states)
+        scan_log(store, Starts(self._boot + 1, self._boot, was_clean=True))
         for one in lost:
             _log.error("No replica has log positions %d to %d intact", one.lsn, one.end_lsn)
 
 
-def _loss_of(lost: Stored, *, is_known: bool) -> Loss:
+def _loss_of(lost: ParsedEntry, *, is_known: bool) -> Loss:
     if (header := lost.header) is None or not is_known:
         return Loss(lost.lsn, lost.end_lsn)
     return Loss(

@@ -10,7 +10,7 @@ from typing import Final
 
 from sprawl.errors import LogDamaged
 from sprawl.log.index.windows import Window
-from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import StateStore
 
 TIME_STATE: Final = b"time"
 """State key: the latest saved node time, followed by the downtime intervals."""
@@ -29,19 +29,19 @@ def time_state(newest_ns: int, downtime: Iterable[Downtime] = ()) -> dict[bytes,
     return {TIME_STATE: value + b"".join(_INTERVAL.pack(*interval) for interval in downtime)}
 
 
-def load_time(store: LogStore, windows: Sequence[Window]) -> tuple[int, list[Downtime]]:
+def load_time(store: StateStore, windows: Sequence[Window]) -> tuple[int, list[Downtime]]:
     """Return the latest node time in the log (0 if none) and the stored downtime intervals.
 
     Raises LogDamaged if the state record is malformed.
     """
     newest_ns = max((window.newest_ns for window in windows), default=0)
-    value = store.state_get(TIME_STATE)
+    value = store.get(TIME_STATE)
     if value is None:
         return newest_ns, []
     rest = len(value) - _NEWEST.size
     if rest < 0 or rest % _INTERVAL.size or value[0] != _VERSION:
         raise LogDamaged("state time of the log is malformed, expected version 1")
-    noted_ns: int = _NEWEST.unpack_from(value)[1]
+    saved_ns: int = _NEWEST.unpack_from(value)[1]
     downtime: list[Downtime] = list(_INTERVAL.iter_unpack(value[_NEWEST.size :]))
     # If the node crashed after recording a clock jump but before applying it, apply it now.
-    return max(newest_ns, noted_ns, *(end_ns for _, end_ns in downtime)), downtime
+    return max(newest_ns, saved_ns, *(end_ns for _, end_ns in downtime)), downtime

@@ -1,47 +1,69 @@
-"""Drop slots from a running node's log.
+"""Drop slots from a running node's log, when they move away or a snapshot replaces them.
 
 One transaction commits a drop: it stores the floors and deletes the slots' state records. The
 indexes are filtered afterwards, and recovery finishes that after a crash. Maintenance is suspended
-meanwhile, because the engine no longer agrees with the old indexes.
+meanwhile, because the engine no longer agrees with the old indexes. ``cleanup.reclaim`` frees
+the space later.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
-from sprawl._native import Replicas
+from sprawl._native import Replicas, dedup_without_partitions
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import DISK_FULL_RETRY_S, STATES_PUT_MAX
-from sprawl.log.floors.checkpoints import checkpoint_changes
-from sprawl.log.floors.interfaces import Disk
-from sprawl.log.index.checkpoint import topic_states
-from sprawl.log.index.floor_filter import filter_index
-from sprawl.log.index.floors import DROPPING_STATE, dead_bytes_key, floor_states, load_floors
-from sprawl.log.index.windows import IndexCorrupted
+from sprawl.log.catalogue.segments import COLD_STATE, COVER_STATE
+from sprawl.log.checkpoint.records import (
+    DEDUP_STATE,
+    sequence_states,
+    start_offset_states,
+    subscription_states,
+    topic_states,
+)
+from sprawl.log.checkpoint.slot_ends import BASE_STATE
+from sprawl.log.cleanup.maintenance import LogMaintenance
+from sprawl.log.compaction.compactor import Compactor
+from sprawl.log.compaction.horizons import horizon_changes, load_horizons
+from sprawl.log.index.floors import (
+    DROPPING_STATE,
+    dead_bytes_key,
+    filter_index,
+    floor_states,
+    load_floors,
+)
+from sprawl.log.index.windows import INTERNAL_ID_MAX, IndexCorrupted
+from sprawl.log.open_log import OpenLog
+from sprawl.log.pruning import Pruning
+from sprawl.log.seal.sealer import WindowSealer
 from sprawl.log.store.log_store import FORMAT
+from sprawl.log.store.state_store import StateChanges, StateStore
 from sprawl.model import Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
+# The types of subscription records that only a slot's replicas have: progress, leases, group
+# members, committed offsets and log start offsets.
+_UNSHARED_TYPES: Final = b"pqlcoidet"
 
 
-class Engine(Protocol):
-    """The engine operation that preserves the topics of dropped slots."""
-
-    def topic_states(self, ids: Sequence[int]) -> Sequence[tuple[bytes, bytes]]:
-        """Return the current ``$sys.topics`` records of the known topics among ``ids``."""
-
-
-class SlotFloors:
+class SlotDropper:
     """Drops slots from a disk tier, one call at a time. Call ``use`` first."""
 
     def __init__(
-        self, disk: Disk, engine: Engine, on_failed: Callable[[SprawlError], None]
+        self,
+        log: OpenLog,
+        sealer: WindowSealer,
+        maintenance: LogMaintenance,
+        compactor: Compactor,
+        pruning: Pruning,
     ) -> None:
-        self._disk: Final = disk
-        self._engine: Final = engine
-        self._on_failed: Final = on_failed
+        self._log: Final = log
+        self._sealer: Final = sealer
+        self._maintenance: Final = maintenance
+        self._compactor: Final = compactor
+        self._pruning: Final = pruning
         self._tasks: Final[set[asyncio.Task[None]]] = set()
 
     def use(self, replicas: Replicas, on_changed: Callable[[], None]) -> None:
@@ -80,18 +102,18 @@ class SlotFloors:
     async def _drop(
         self, slots: Sequence[int], states: Mapping[bytes, bytes], is_allowed: Callable[[], bool]
     ) -> None:
-        disk, bitmap = self._disk, slots_of(slots)
+        log, bitmap = self._log, slots_of(slots)
         async with (
-            disk.compactor.forgetting(bitmap),
-            disk.maintenance.suspended(),
-            disk.windows.entries_lock,
+            self._compactor.forgetting(bitmap),
+            self._maintenance.suspended(),
+            log.windows.entries_lock,
         ):
             if not is_allowed():
                 raise Unavailable("the slots are in use again", retry_after_s=1)
             self._replicas.prepare_drop(slots)
             self._on_changed()
             ends = self._ends(slots)
-            floor_lsn = await disk.sealer.seal_until_now(self.unblock_sealing)
+            floor_lsn = await self._sealer.seal_until_now(self.unblock_sealing)
             if self._ends(slots) != ends or not is_allowed():
                 raise Unavailable("the slots are in use again", retry_after_s=1)
             partitions = set(self._replicas.drop_slots(slots))
@@ -99,14 +121,14 @@ class SlotFloors:
             self._on_changed()
             try:
                 await self._commit(slots, partitions, {**states, **floor_states(slots, floor_lsn)})
-                for at, window in enumerate(disk.windows.all):
+                for at, window in enumerate(log.windows.all):
                     if window.first_lsn < floor_lsn:
                         await self._filter_window(at, bitmap)
                 await self._put({}, [DROPPING_STATE])
                 await self._forget_corruption(partitions, floor_lsn)
             except SprawlError as error:
                 # Memory and disk disagree, which only recovery can resolve.
-                self._on_failed(error)
+                log.on_failed(error)
                 raise
             self._replicas.set_dropping([])
 
@@ -123,52 +145,85 @@ class SlotFloors:
         self, slots: Sequence[int], partitions: set[tuple[int, int]], floors: dict[bytes, bytes]
     ) -> None:
         """Checkpoint the slots' topics, then store ``floors`` and delete the slots' state."""
-        disk, run = self._disk, self._disk.pool.run
+        log, run = self._log, self._log.pool.run
         # This also waits for the queued writes, which may include state of these slots.
-        await self._put(await run(partial(disk.store.raised_format, FORMAT)))
+        await self._put(await run(partial(log.store.raised_format, FORMAT)))
         ids = [topic_id for topic_id, number in partitions if number == 0]
         for at in range(0, len(ids), STATES_PUT_MAX):
-            records = self._engine.topic_states(ids[at : at + STATES_PUT_MAX])
+            records = log.engine.topic_states(ids[at : at + STATES_PUT_MAX])
             await self._put(topic_states(dict(records)))
         # The drop removes deletion records, so an older checkpoint would revive a purged topic.
-        await disk.maintenance.delete_purged_topics()
-        states, deletes = await run(partial(checkpoint_changes, disk.store, slots, partitions))
-        pruned, complete = disk.pruning.forget_slots(slots_of(slots))
+        await log.checkpointer.delete_purged_topics()
+        states, deletes = await run(partial(checkpoint_changes, log.store.state, slots, partitions))
+        pruned, complete = self._pruning.forget_slots(slots_of(slots))
         deletes = [name for name in (*deletes, *complete) if name not in floors]
         await self._put(states | pruned | floors, deletes)
-        if disk.catalogue is not None:
-            await run(disk.catalogue.reload)
+        if log.catalogue is not None:
+            await run(log.catalogue.reload)
 
     async def _filter_window(self, number: int, slots: Slots) -> None:
         """Remove ``slots`` from the index of the window at position ``number`` in the list."""
-        disk = self._disk
+        log = self._log
         try:
-            async with disk.windows.rewriting:
-                window = disk.windows.all[number]
-                if index := await disk.pool.run(partial(filter_index, disk.store, window, slots)):
-                    await self._write(partial(index.write, disk.store))
-                    disk.windows.replace(window, index.window)
+            async with log.windows.rewriting:
+                window = log.windows.all[number]
+                if index := await log.pool.run(
+                    partial(filter_index, log.store.index, window, slots)
+                ):
+                    await self._write(partial(index.write, log.store))
+                    log.windows.replace(window, index.window)
         except IndexCorrupted as error:
             # A rebuilt index omits dead entries.
             _log.warning("rebuilding the index of window %d", error.window.first_lsn)
             await self._put({dead_bytes_key(error.window.first_lsn): b"1"})
-            await disk.index_repair.rebuild(error.window)
+            await log.index_repair.rebuild(error.window)
 
     async def _forget_corruption(self, partitions: set[tuple[int, int]], floor_lsn: int) -> None:
-        floors = await self._disk.pool.run(partial(load_floors, self._disk.store))
+        floors = await self._log.pool.run(partial(load_floors, self._log.store.state))
         live = [floors.get(slot, 0) for slot, end in self._ends(None).items() if end]
-        self._disk.corruption.forget(partitions, min(live, default=floor_lsn))
+        self._log.corruption.forget(partitions, min(live, default=floor_lsn))
 
     async def _put(self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()) -> None:
-        store = self._disk.store
-        await self._write(partial(store.put_commit, (), state=states, state_deletes=deletes))
+        await self._write(partial(self._log.store.state.put, states, deletes))
 
     async def _write(self, transaction: Callable[[], None]) -> None:
         """Run ``transaction`` on the committer thread, waiting while its queue is full."""
-        done = asyncio.Event()
-        while not done.is_set():
+        while True:
             try:
-                self._disk.committer.do(transaction, done.set)
-                await done.wait()
+                return await self._log.committer.execute(transaction)
             except Unavailable:
                 await asyncio.sleep(DISK_FULL_RETRY_S)
+
+
+def checkpoint_changes(
+    store: StateStore, slots: Collection[int], partitions: Collection[tuple[int, int]]
+) -> StateChanges:
+    """Return the writes and deletes that remove ``slots`` and their ``partitions``. Blocks.
+
+    Topics and broadcast metadata are kept.
+    """
+    internal = [(topic_id, slot) for topic_id in range(1, INTERNAL_ID_MAX + 1) for slot in slots]
+    horizons = {key: value for key, value in load_horizons(store).items() if key in partitions}
+    deletes = [
+        *start_offset_states((*partition, 0) for partition in (*internal, *partitions)),
+        *sequence_states((slot, 0, 0) for slot in slots),
+        *horizon_changes(horizons, {})[1],
+        *(name for slot in slots for name in _keys_of_slot(store, slot)),
+    ]
+    dedup, states = dict(store.items(DEDUP_STATE)), {}
+    filtered = dedup_without_partitions(list(dedup.values()), list(partitions))
+    for (name, old), new in zip(dedup.items(), filtered, strict=True):
+        if new is None:
+            deletes.append(name)
+        elif new != old:
+            states[name] = new
+    return states, deletes
+
+
+def _keys_of_slot(store: StateStore, slot: int) -> Iterator[bytes]:
+    number = slot.to_bytes(2, "big")
+    yield COVER_STATE + number
+    yield from store.names(COLD_STATE + number)
+    yield from store.names(BASE_STATE + number)
+    (prefix,) = subscription_states({b"/" + number: b""})
+    yield from (name for name in store.names(prefix) if name[len(prefix)] in _UNSHARED_TYPES)

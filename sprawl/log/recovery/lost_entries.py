@@ -1,5 +1,6 @@
-"""The state records of entries that no node has intact."""
+"""The state records of corrupt log ranges, and of the entries that no node has intact."""
 
+import struct
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -7,9 +8,21 @@ from typing import Final
 from msgspec import Struct, msgpack
 
 from sprawl._native import SlotSnapshots, decode_envelopes
+from sprawl.errors import LogDamaged
+from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.floors import load_floors
-from sprawl.log.stats import CorruptRange
-from sprawl.log.store.log_store import LogStore, counter, counter_of
+from sprawl.log.store.state_store import StateStore, encode_counter
+
+FLAWED_STATE: Final = b"flawed"
+"""State key: a corrupt but live batch was deleted with its window. Other nodes may have it."""
+
+
+CORRUPTION_STATE: Final = b"damaged"
+"""State key: the end positions of known corrupt ranges, each with a count of 1."""
+
+
+_COUNTED: Final = struct.Struct("<QQ")
+
 
 _LOST_STATE: Final = b"lost"
 _SEAL_STATE: Final = b"seal"
@@ -41,9 +54,9 @@ class Loss(Struct, array_like=True, frozen=True):
         return CorruptRange(self.topic_id, self.partition, self.first, self.end, why)
 
 
-def load_losses(store: LogStore) -> list[Loss]:
+def load_losses(store: StateStore) -> list[Loss]:
     """Return the recorded losses in log order. Raises LogDamaged."""
-    value = store.state_get(_LOST_STATE)
+    value = store.get(_LOST_STATE)
     return [] if value is None else msgpack.decode(value, type=list[Loss])
 
 
@@ -54,17 +67,16 @@ def loss_state(losses: Iterable[Loss]) -> dict[bytes, bytes]:
 
 def seal_state(end_lsn: int) -> dict[bytes, bytes]:
     """Make recovery seal a replica's log up to ``end_lsn``, because it cannot replay a loss."""
-    return {_SEAL_STATE: counter(end_lsn)}
+    return {_SEAL_STATE: encode_counter(end_lsn)}
 
 
-def forced_seal_lsn(store: LogStore) -> int:
+def forced_seal_lsn(store: StateStore) -> int:
     """Return the position that ``seal_state`` recorded, or 0."""
-    value = store.state_get(_SEAL_STATE)
-    return 0 if value is None else counter_of(_SEAL_STATE, value)
+    return store.get_counter(_SEAL_STATE)
 
 
 @contextmanager
-def skipping_lost_offsets(log: SlotSnapshots, store: LogStore, tail: bytes) -> Iterator[None]:
+def skipping_lost_offsets(log: SlotSnapshots, store: StateStore, tail: bytes) -> Iterator[None]:
     """Make partitions resume after their unindexed losses, around the replay of ``tail``."""
     losses = [one for one in load_losses(store) if one.topic_id and not one.is_indexed]
     floors = load_floors(store) if losses else {}
@@ -78,3 +90,30 @@ def skipping_lost_offsets(log: SlotSnapshots, store: LogStore, tail: bytes) -> I
     yield
     for one in losses:
         log.resume_partition(one.topic_id, one.partition, one.end)
+
+
+def known_corruption(store: StateStore, lsns: Iterable[int]) -> tuple[int, ...]:
+    """Return the stored end positions of corrupt ranges, merged with ``lsns``.
+
+    Once a corrupt batch is no longer indexed, only this list prevents the reuse of its offsets.
+    """
+    known = (lsn for lsn, _ in load_position_counts(store, CORRUPTION_STATE))
+    return tuple(dict.fromkeys([*known, *lsns]))
+
+
+def corruption_state(lsns: Iterable[int]) -> dict[bytes, bytes]:
+    """Encode the end positions of corrupt ranges as a state record."""
+    return {CORRUPTION_STATE: encode_position_counts((lsn, 1) for lsn in lsns)}
+
+
+def load_position_counts(store: StateStore, name: bytes) -> Iterator[tuple[int, int]]:
+    """Yield the (position, count) pairs in the state record ``name``. Raises LogDamaged."""
+    value = store.get(name) or b""
+    if len(value) % _COUNTED.size:
+        raise LogDamaged(f"state {name.decode()} of the log is not a list of positions")
+    yield from _COUNTED.iter_unpack(value)
+
+
+def encode_position_counts(counted: Iterable[tuple[int, int]]) -> bytes:
+    """Encode (position, count) pairs as a state value."""
+    return b"".join(_COUNTED.pack(*one) for one in counted)

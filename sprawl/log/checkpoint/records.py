@@ -19,30 +19,33 @@ replaces an earlier one, and counters never decrease. Keys end in fixed-size big
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Final, Protocol
+from typing import Final
 
-from sprawl._native import last_entries, last_sequences, snapshot_entries
+from sprawl._native import Engine, last_entries, last_sequences, snapshot_entries
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, STATES_PUT_MAX
-from sprawl.log.index.windows import Window
-from sprawl.log.store.log_store import LogStore, counter, counter_of, epoch_of
+from sprawl.log.index.windows import INTERNAL_ID_MAX, Window
+from sprawl.log.store.index_store import DEDUP_SECTIONS, Section
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.state_store import (
+    StateChanges,
+    StateStore,
+    counter_epoch,
+    decode_counter,
+    encode_counter,
+)
 
 TOPIC_STATE: Final = b"topic:"
-_LOW: Final = b"low:"
+_START_OFFSET: Final = b"low:"
 _SLOT: Final = b"slot:"
 _SUBSCRIPTION: Final = b"sub:"
 _METADATA_VERSION: Final = b"sub:w"
 _SUBSCRIPTIONS_END: Final = b"subscriptions"
 _CLEANED: Final = b"cleaned:"
 DEDUP_STATE: Final = b"known:"
-_KNOWN_PLACE: Final = struct.Struct(">QqBI")
+_DEDUP_KEY: Final = struct.Struct(">QqBI")
 _ID: Final = struct.Struct(">Q")
-_PLACE: Final = struct.Struct(">QH")
+_PARTITION_KEY: Final = struct.Struct(">QH")
 _NUMBER: Final = struct.Struct(">H")
-_SECTION: Final = struct.Struct(">QB")
-_PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT = range(1, 5)
-_KEYS, _PRODUCERS = 6, 7
-# The highest internal topic id: $sys.topics is 1, $sys.manifest 2 and $sys.subscriptions 3.
-INTERNAL_ID_MAX: Final = 3
 # Key lengths in $sys.subscriptions. The other internal topics use different lengths.
 _SUBSCRIPTION_KEYS: Final = (3, 9, 17, 19, 6, 12, 20, 22)
 # Marks a key that starts with its slot.
@@ -54,64 +57,44 @@ _PROGRESS: Final = struct.Struct(">cQQH")
 # Shard progress and log start offsets are in their partition's slot, without a config beside them.
 _PARTITION_TYPES: Final = (b"q", b"t")
 
-Changes = tuple[dict[bytes, bytes], list[bytes]]
-"""State records to write, and state keys to delete."""
 
-
-class Engine(Protocol):
-    """The engine operations that load a checkpoint."""
-
-    def restore_metadata(self, key: bytes, value: bytes) -> None:
-        """Restore a checkpointed ``$sys.subscriptions`` record for the metadata broadcast."""
-
-    def restore_topic(self, key: bytes, state: bytes) -> None:
-        """Restore a topic from its ``$sys.topics`` record."""
-
-    def restore_start_offset(self, topic_id: int, partition: int, low: int) -> None:
-        """Restore the log start offset of a partition."""
-
-    def restore_sequence(self, slot: int, sequence: int, epoch: int) -> None:
-        """Restore the sequence and leader epoch (0 if unknown) of a slot's last deleted entry."""
-
-
-def restore_topics(engine: Engine, store: LogStore) -> None:
+def restore_topics(engine: Engine, store: StateStore) -> None:
     """Load the checkpointed topics. Call before loading windows, which may hold newer records."""
-    for name, value in store.state_iter(TOPIC_STATE):
+    for name, value in store.items(TOPIC_STATE):
         engine.restore_topic(name[len(TOPIC_STATE) :], value)
 
 
-def restore_metadata(engine: Engine, store: LogStore) -> None:
+def restore_metadata(engine: Engine, store: StateStore) -> None:
     """Load the subscription records that all nodes share, and each slot's metadata version."""
-    for name, value in store.state_iter(_SUBSCRIPTION):
+    for name, value in store.items(_SUBSCRIPTION):
         engine.restore_metadata(name[len(_SUBSCRIPTION) :], value)
 
 
-def restore_ends(engine: Engine, store: LogStore) -> None:
+def restore_ends(engine: Engine, store: StateStore) -> None:
     """Load log start offsets and slot sequences. Call after all topics are restored."""
-    for name, value in store.state_iter(_LOW):
-        topic_id, partition = _PLACE.unpack(name[len(_LOW) :])
-        engine.restore_start_offset(topic_id, partition, counter_of(name, value))
+    for name, value in store.items(_START_OFFSET):
+        topic_id, partition = _PARTITION_KEY.unpack(name[len(_START_OFFSET) :])
+        engine.restore_start_offset(topic_id, partition, decode_counter(name, value))
     for last in cut_sequences(store):
         engine.restore_sequence(*last)
 
 
-def subscriptions_end(store: LogStore) -> int:
+def subscriptions_end(store: StateStore) -> int:
     """Return the log position up to which ``$sys.subscriptions`` is checkpointed."""
-    value = store.state_get(_SUBSCRIPTIONS_END)
-    return 0 if value is None else counter_of(_SUBSCRIPTIONS_END, value)
+    return store.get_counter(_SUBSCRIPTIONS_END)
 
 
 def subscriptions_state(end_lsn: int) -> dict[bytes, bytes]:
     """Encode the record stating that subscriptions are checkpointed up to ``end_lsn``."""
-    return {_SUBSCRIPTIONS_END: counter(end_lsn)}
+    return {_SUBSCRIPTIONS_END: encode_counter(end_lsn)}
 
 
-def load_subscriptions(store: LogStore, prefixes: Iterable[bytes] = (b"",)) -> dict[bytes, bytes]:
+def load_subscriptions(store: StateStore, prefixes: Iterable[bytes] = (b"",)) -> dict[bytes, bytes]:
     """Return the checkpointed ``$sys.subscriptions`` records whose keys have one of ``prefixes``."""
     return {
         name[len(_SUBSCRIPTION) :]: value
         for prefix in prefixes
-        for name, value in store.state_iter(_SUBSCRIPTION + prefix)
+        for name, value in store.items(_SUBSCRIPTION + prefix)
         if not name.startswith(_METADATA_VERSION)
     }
 
@@ -124,7 +107,7 @@ def subscription_states(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
 def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
     """Return the latest ``$sys.subscriptions`` record per key, or None for a deleted key.
 
-    ``values`` are a log window index's snapshot section, which holds internal topic records.
+    ``values`` are a log window index's state section, which holds internal topic records.
     """
     return {
         key: record
@@ -134,7 +117,7 @@ def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
     }
 
 
-def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) -> list[Changes]:
+def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) -> list[StateChanges]:
     """Split a log window's subscription records into one or more checkpoint transactions.
 
     A None record deletes its key. Each transaction is (state records to write, keys to delete). The
@@ -162,20 +145,20 @@ def stale_progress(
         at = _IN_SLOT_BYTES if key.startswith(_IN_SLOT) else 0
         if len(key) == at + _PROGRESS.size:
             kind, subscription_id, topic_id, _ = _PROGRESS.unpack_from(key, at)
-            is_there = (
+            has_config = (
                 kind in _PARTITION_TYPES
                 or key[:at] + _CONFIG.pack(b"s", subscription_id) in records
             )
-            if not (is_there and is_known(topic_id)):
+            if not (has_config and is_known(topic_id)):
                 stale[key] = _SUBSCRIPTION + key
     return stale
 
 
-def start_offset_states(lows: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
+def start_offset_states(offsets: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
     """Encode (topic id, partition, log start offset) tuples as state records."""
     return {
-        _LOW + _PLACE.pack(topic_id, partition): counter(low)
-        for topic_id, partition, low in lows
+        _START_OFFSET + _PARTITION_KEY.pack(topic_id, partition): encode_counter(offset)
+        for topic_id, partition, offset in offsets
         if topic_id
     }
 
@@ -188,33 +171,36 @@ def topic_states(topics: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
 def sequence_states(sequences: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
     """Encode (slot, last deleted sequence, epoch or 0) tuples as state records."""
     return {
-        _SLOT + _NUMBER.pack(slot): counter(sequence, epoch) for slot, sequence, epoch in sequences
+        _SLOT + _NUMBER.pack(slot): encode_counter(sequence, epoch)
+        for slot, sequence, epoch in sequences
     }
 
 
-def cut_sequence(store: LogStore, slot: int) -> int:
+def cut_sequence(store: StateStore, slot: int) -> int:
     """Return a slot's last sequence in the deleted or cleaned log windows, or -1 if none."""
-    name = _SLOT + _NUMBER.pack(slot)
-    value = store.state_get(name)
-    return -1 if value is None else counter_of(name, value)
+    return store.get_counter(_SLOT + _NUMBER.pack(slot), -1)
 
 
-def cut_sequences(store: LogStore) -> Iterator[tuple[int, int, int]]:
+def cut_sequences(store: StateStore) -> Iterator[tuple[int, int, int]]:
     """Yield (slot, sequence, epoch) of each slot's last entry in deleted or cleaned windows."""
-    for name, value in store.state_iter(_SLOT):
-        yield _NUMBER.unpack(name[len(_SLOT) :])[0], counter_of(name, value), epoch_of(value)
+    for name, value in store.items(_SLOT):
+        yield (
+            _NUMBER.unpack(name[len(_SLOT) :])[0],
+            decode_counter(name, value),
+            counter_epoch(value),
+        )
 
 
 def cleaned_state(first_lsn: int, cleaned_bytes: int) -> dict[bytes, bytes]:
     """Encode how many obsolete bytes were removed from the log window at ``first_lsn``."""
-    return {_CLEANED + _ID.pack(first_lsn): counter(cleaned_bytes)}
+    return {_CLEANED + _ID.pack(first_lsn): encode_counter(cleaned_bytes)}
 
 
-def cleaned_windows(store: LogStore) -> dict[int, int]:
+def cleaned_windows(store: StateStore) -> dict[int, int]:
     """Map the start of each cleaned log window to the number of obsolete bytes removed."""
     return {
-        _ID.unpack(name[len(_CLEANED) :])[0]: counter_of(name, value)
-        for name, value in store.state_iter(_CLEANED)
+        _ID.unpack(name[len(_CLEANED) :])[0]: decode_counter(name, value)
+        for name, value in store.items(_CLEANED)
     }
 
 
@@ -228,37 +214,35 @@ def dedup_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]
     """
     if window.cleaned_bytes:
         return
-    there = set(store.state_names(DEDUP_STATE + _ID.pack(window.first_lsn)))
-    for section in (_KEYS, _PRODUCERS):
-        place = window.first_lsn, window.newest_ns, section
+    saved = set(store.state.names(DEDUP_STATE + _ID.pack(window.first_lsn)))
+    for section in DEDUP_SECTIONS:
+        key_fields = window.first_lsn, window.newest_ns, section
         named = (
-            (DEDUP_STATE + _KNOWN_PLACE.pack(*place, number), value)
-            for number, (_, value) in enumerate(
-                store.index_iter(_SECTION.pack(window.first_lsn, section))
-            )
+            (DEDUP_STATE + _DEDUP_KEY.pack(*key_fields, number), value)
+            for number, value in enumerate(store.index.values(window.first_lsn, section))
         )
-        missing = ((name, value) for name, value in named if name not in there)
+        missing = ((name, value) for name, value in named if name not in saved)
         while some := dict(islice(missing, DEDUP_VALUES_PUT_MAX)):
             yield some
 
 
-def load_dedup_states(store: LogStore, since_ns: int) -> dict[int, list[tuple[int, bytes]]]:
+def load_dedup_states(store: StateStore, since_ns: int) -> dict[int, list[tuple[int, bytes]]]:
     """Return the deduplication checkpoints of windows with appends at or after ``since_ns``.
 
     The result maps each window's first position to its (section, index value) pairs.
     """
     found: dict[int, list[tuple[int, bytes]]] = {}
-    for name, value in store.state_iter(DEDUP_STATE):
-        first_lsn, newest_ns, section, _ = _KNOWN_PLACE.unpack(name[len(DEDUP_STATE) :])
+    for name, value in store.items(DEDUP_STATE):
+        first_lsn, newest_ns, section, _ = _DEDUP_KEY.unpack(name[len(DEDUP_STATE) :])
         if newest_ns >= since_ns:
             found.setdefault(first_lsn, []).append((section, value))
     return found
 
 
-def dedup_state_names(store: LogStore, since_ns: int) -> Iterator[tuple[int, bytes]]:
+def dedup_state_names(store: StateStore, since_ns: int) -> Iterator[tuple[int, bytes]]:
     """Yield the window and key of each deduplication checkpoint from ``since_ns`` onwards."""
-    for name in store.state_names(DEDUP_STATE):
-        first_lsn, newest_ns, _, _ = _KNOWN_PLACE.unpack(name[len(DEDUP_STATE) :])
+    for name in store.names(DEDUP_STATE):
+        first_lsn, newest_ns, _, _ = _DEDUP_KEY.unpack(name[len(DEDUP_STATE) :])
         if newest_ns >= since_ns:
             yield first_lsn, name
 
@@ -266,24 +250,24 @@ def dedup_state_names(store: LogStore, since_ns: int) -> Iterator[tuple[int, byt
 def imported_dedup_states(values: Iterable[bytes], now_ns: int) -> dict[bytes, bytes]:
     """Encode a snapshot's values of sections 6 and 7 as checkpoints that precede all windows."""
     return {
-        DEDUP_STATE + _KNOWN_PLACE.pack(0, now_ns, value[1], number): value
+        DEDUP_STATE + _DEDUP_KEY.pack(0, now_ns, value[1], number): value
         for number, value in enumerate(values)
     }
 
 
-def expired_dedup_keys(store: LogStore, since_ns: int) -> list[bytes]:
+def expired_dedup_keys(store: StateStore, since_ns: int) -> list[bytes]:
     """Return the keys of the deduplication checkpoints that are older than ``since_ns``."""
     return [
         name
-        for name in store.state_names(DEDUP_STATE)
-        if _KNOWN_PLACE.unpack(name[len(DEDUP_STATE) :])[1] < since_ns
+        for name in store.names(DEDUP_STATE)
+        if _DEDUP_KEY.unpack(name[len(DEDUP_STATE) :])[1] < since_ns
     ]
 
 
-def states_of_topic(store: LogStore, topic_id: int) -> list[bytes]:
+def states_of_topic(store: StateStore, topic_id: int) -> list[bytes]:
     """Return the state keys to delete when a topic is purged."""
     key = _ID.pack(topic_id)
-    return [TOPIC_STATE + key, *(name for name, _ in store.state_iter(_LOW + key))]
+    return [TOPIC_STATE + key, *(name for name, _ in store.items(_START_OFFSET + key))]
 
 
 def states_of_window(
@@ -296,41 +280,41 @@ def states_of_window(
     were purged and are omitted. Raises LogDamaged.
     """
     states: dict[bytes, bytes] = {}
-    for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _SNAPSHOT)):
+    for value in store.index.values(window.first_lsn, Section.STATE):
         states.update(_topics(value, is_known))
         if len(states) >= STATES_PUT_MAX:
             yield states
             states = {}
-    for more in (states, end_states(store, window), slot_states(store, window)):
+    for more in (states, internal_offset_states(store, window), slot_states(store, window)):
         if more:
             yield more
 
 
-def end_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
+def internal_offset_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
     """Return state records that advance the internal topics' start offsets past a log window.
 
     Higher stored offsets are kept: a later window may have been cleaned before this one is deleted.
     """
     # Ids are big-endian, so internal topic ids differ only in their last byte.
-    own = _LOW + bytes(_ID.size - 1)
-    newest = {name: counter_of(name, value) for name, value in store.state_iter(own)}
+    prefix = _START_OFFSET + bytes(_ID.size - 1)
+    newest = {name: decode_counter(name, value) for name, value in store.state.items(prefix)}
     states: dict[bytes, bytes] = {}
-    for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _PARTITIONS)):
+    for value in store.index.values(window.first_lsn, Section.PARTITIONS):
         for topic_id, partition, _slot, base, records, _at in last_entries(value):
-            name = _LOW + _PLACE.pack(topic_id, partition)
+            name = _START_OFFSET + _PARTITION_KEY.pack(topic_id, partition)
             if topic_id <= INTERNAL_ID_MAX and base + records > newest.get(name, 0):
                 newest[name] = base + records
-                states[name] = counter(base + records)
+                states[name] = encode_counter(base + records)
     return states
 
 
 def slot_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
     """Return state records for a window's last slot sequences, unless higher ones are stored."""
-    newest = {name: counter_of(name, value) for name, value in store.state_iter(_SLOT)}
+    newest = {name: decode_counter(name, value) for name, value in store.state.items(_SLOT)}
     states: dict[bytes, bytes] = {}
-    for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _SLOTS)):
+    for value in store.index.values(window.first_lsn, Section.SLOTS):
         found = sequence_states(last_sequences(value))
-        states |= {n: v for n, v in found.items() if counter_of(n, v) > newest.get(n, -1)}
+        states |= {n: v for n, v in found.items() if decode_counter(n, v) > newest.get(n, -1)}
     return states
 
 

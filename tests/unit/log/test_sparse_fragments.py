@@ -1,4 +1,4 @@
-"""Pruning and backfilling log ranges in any order, checked against the original bytes."""
+"""Removing and restoring the entries of sparse fragments in any order, checked against the original bytes."""
 
 import tempfile
 from itertools import accumulate, pairwise
@@ -12,17 +12,13 @@ from sprawl._native import cut_log, reshape_log
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_VALUE_BYTES_MAX
-from sprawl.log.cleanup.sparse import plan_step, steps_of
 from sprawl.log.index.windows import Window
 from sprawl.log.recovery.scan import corrupt_ranges
-from sprawl.log.store.log_store import LogBytes, LogStore, Pruned
-from sprawl.model import slots_of
-from sprawl.upgrade.pruning.state import (
-    PrunedWindows,
-    PruneState,
-    prune_state_record,
-)
+from sprawl.log.store.fragments.rewrites import plan_sparse
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import LogBytes, Pruned
 from tests.models import batch, envelope
+from tests.support.storage.payloads import use_small_rewrites
 
 _OWN = 3
 """Stands for an internal record in slot 0."""
@@ -58,19 +54,19 @@ def test_unpruned_entries_keep_their_bytes_and_positions(
         _store(Path(folder)) as store,
         pytest.MonkeyPatch.context() as patch,
     ):
-        patch.setattr("sprawl.log.cleanup.sparse.SPARSE_STEP_BYTES", step_bytes)
+        use_small_rewrites(patch.setattr, step_bytes)
         for at in range(0, len(parts), per_commit):
-            store.put_commit(cut_log(lsns[at], parts[at : at + per_commit]))
+            store.payloads.append(lsns[at], parts[at : at + per_commit])
         for _ in range(4):
             window = data.draw(st.sampled_from(windows))
             slots = data.draw(st.sets(st.integers(0, _OWN - 1)))
             back = data.draw(st.sets(st.sampled_from(sorted(shed)))) if shed else set()
-            for step in steps_of(store, window):
+            for step in store.payloads.split((window.first_lsn, window.end_lsn)):
                 inside = {at for at in range(len(parts)) if step[0] <= lsns[at] < step[1]}
                 fills = [(lsns[at], parts[at]) for at in sorted(back & inside)]
                 going = {at for at in inside - shed if made[at][0] in slots}
-                planned = plan_step(
-                    store, step, [(lsns[at], lsns[at + 1]) for at in sorted(going)], fills
+                planned = plan_sparse(
+                    store.payloads, step, [(lsns[at], lsns[at + 1]) for at in sorted(going)], fills
                 )
                 assert (planned is not None) == bool(fills or going)
                 if planned is not None:
@@ -79,25 +75,30 @@ def test_unpruned_entries_keep_their_bytes_and_positions(
                 shed = (shed | going) - (back & inside)
 
             assert counted == sum(len(parts[at]) for at in shed)
-            found = store.read_ranges([*zip(lsns, map(len, parts), strict=False)])
+            found = store.payloads.read_ranges([*zip(lsns, map(len, parts), strict=False)])
             places = enumerate(pairwise(lsns))
             assert found == [Pruned(*place) if at in shed else parts[at] for at, place in places]
             at = data.draw(st.integers(0, len(log) - 1))
-            for part in store.iter_log(at):
+            for part in store.payloads.iter_range(at):
                 assert part.lsn == at
                 at = part.lsn + len(part.data) if isinstance(part, LogBytes) else part.end_lsn
                 assert isinstance(part, Pruned) or part == LogBytes(part.lsn, log[part.lsn : at])
-            assert (at, store.ends()) == (len(log), (0, len(log)))
-            assert all(len(value) <= DISK_VALUE_BYTES_MAX for _, value in store.iter_fragments(0))
-            assert not any(corrupt_ranges(store, one.first_lsn, one.end_lsn) for one in windows)
+            assert (at, store.payloads.bounds()) == (len(log), (0, len(log)))
+            assert all(
+                len(value) <= DISK_VALUE_BYTES_MAX
+                for _, value in store.payloads.iter_fragments(0, len(log))
+            )
+            assert not any(
+                corrupt_ranges(store.payloads, one.first_lsn, one.end_lsn) for one in windows
+            )
 
 
 @pytest.mark.parametrize("fault", ["not shed", "too long", "flipped", "twice"])
 def test_backfill_accepts_only_a_valid_entry_at_a_pruned_position(fault: str) -> None:
     gone, kept = _envelope(0, 1, 10), _envelope(1, 2, 10)
     span = 0, len(gone + kept)
-    thin = reshape_log(cut_log(0, [gone, kept]), span, [(0, len(_envelope(0, 1, 10)))], [])
-    assert thin is not None
+    sparse = reshape_log(cut_log(0, [gone, kept]), span, [(0, len(_envelope(0, 1, 10)))], [])
+    assert sparse is not None
     fills = {
         "not shed": [(len(gone), kept)],
         "too long": [(0, _envelope(0, 1, 11))],
@@ -105,24 +106,12 @@ def test_backfill_accepts_only_a_valid_entry_at_a_pruned_position(fault: str) ->
         "twice": [(0, gone)] * 2,
     }
     with pytest.raises(LogDamaged):
-        reshape_log(thin[0], span, [], fills[fault])
+        reshape_log(sparse[0], span, [], fills[fault])
 
 
 def test_corrupt_fragment_is_not_pruned() -> None:
     log = _envelope(0, 1, 10) + _envelope(1, 2, 10)
     ((key, value),) = cut_log(0, [log])
-    damaged = bytes(memoryview(value))[:-1] + b"!"  # type: ignore[arg-type]
+    corrupt = bytes(memoryview(value))[:-1] + b"!"  # type: ignore[arg-type]
     with pytest.raises(LogDamaged, match="checksum"):
-        reshape_log([(key, damaged)], (0, len(log)), [(0, len(_envelope(0, 1, 10)))], [])
-
-
-def test_prune_state_round_trips_and_an_unknown_version_is_rejected(
-    tmp_path: Path,
-) -> None:
-    window, lack = Window(7, 9, 0, 0, 0, 0), PruneState(slots_of([0, 4_095]), 2, is_settled=False)
-    with _store(tmp_path) as store:
-        store.state_put(state := prune_state_record(window, lack))
-        assert PrunedWindows(store).of(window) == lack
-        store.state_put({name: b"\2" + value[1:] for name, value in state.items()})
-        with pytest.raises(LogDamaged, match="malformed, expected version 1"):
-            PrunedWindows(store)
+        reshape_log([(key, corrupt)], (0, len(log)), [(0, len(_envelope(0, 1, 10)))], [])

@@ -17,14 +17,13 @@ from typing import Final
 
 from sprawl._native import find_key_entries, key_hash
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, KEY_WINDOWS_COUNT
-from sprawl.log.index.windows import Found, Window, places_of_key
-from sprawl.log.store.log_store import LogStore
+from sprawl.log.index.windows import KeyMatches, Window, find_key_in_window
+from sprawl.log.store.index_store import IndexStore, Section, section_key
+from sprawl.log.store.state_store import StateStore
 
 PUBLISHER_ID_STATE: Final = b"sent:"
 _WINDOW: Final = struct.Struct(">Qq")
 _BEGIN: Final = struct.Struct(">Q")
-_SECTION: Final = struct.Struct(">QB")
-_KEYS: Final = 6
 _PREFIX_BYTES: Final = len(PUBLISHER_ID_STATE) + _WINDOW.size
 IMPORTED_WINDOW: Final = (1 << 64) - 1
 # The key hashes of the first and the last entry in a value.
@@ -33,18 +32,19 @@ _HASH_BYTES: Final = 16
 _END_OF_SEARCH: Final = -1
 
 
-def publisher_id_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
+def publisher_id_states(store: IndexStore, window: Window) -> Iterator[dict[bytes, bytes]]:
     """Yield a window's idempotency key index as batches of state records."""
     prefix = PUBLISHER_ID_STATE + _WINDOW.pack(window.first_lsn, window.newest_ns)
-    values = store.index_iter(_SECTION.pack(window.first_lsn, _KEYS))
+    section = section_key(window.first_lsn, Section.KEYS)
+    values = store.items(section)
     while some := list(islice(values, DEDUP_VALUES_PUT_MAX)):
-        yield {prefix + key[_SECTION.size :]: value for key, value in some}
+        yield {prefix + key[len(section) :]: value for key, value in some}
 
 
-def saved_publisher_ids(store: LogStore, first: bytes) -> Iterator[tuple[bytes, int, bytes]]:
+def saved_publisher_ids(store: StateStore, first: bytes) -> Iterator[tuple[bytes, int, bytes]]:
     """Yield the state key, last append time and value of each saved index from key ``first``."""
-    for name in store.state_names(PUBLISHER_ID_STATE):
-        if name >= first and (value := store.state_get(name)):
+    for name in store.names(PUBLISHER_ID_STATE):
+        if name >= first and (value := store.get(name)):
             yield name, _newest_ns(name), value
 
 
@@ -59,7 +59,7 @@ def imported_publisher_id_states(values: Iterable[tuple[int, bytes]]) -> dict[by
     }
 
 
-def find_publisher_id(store: LogStore, key: str, below_lsn: int) -> Found | None:
+def find_publisher_id(store: StateStore, key: str, below_lsn: int) -> KeyMatches | None:
     """Search the next few uploaded log windows below ``below_lsn`` for an idempotency key.
 
     Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if
@@ -68,41 +68,41 @@ def find_publisher_id(store: LogStore, key: str, below_lsn: int) -> Found | None
     if below_lsn == _END_OF_SEARCH:
         return None
     hashed = key_hash(key)
-    with store.state_view() as states:
+    with store.view() as states:
         for _ in range(KEY_WINDOWS_COUNT):
             newest = states.seek_le(PUBLISHER_ID_STATE + _BEGIN.pack(below_lsn), PUBLISHER_ID_STATE)
             if newest is None:
                 break
             prefix = newest[0][:_PREFIX_BYTES]
             (below_lsn, _) = _WINDOW.unpack(prefix[len(PUBLISHER_ID_STATE) :])
-            if places := places_of_key(states, prefix, hashed):
-                return places[::-1], below_lsn
+            if matches := find_key_in_window(states, prefix, hashed):
+                return matches[::-1], below_lsn
         else:
             return (), below_lsn
     return _find_imported(store, hashed)
 
 
-def _find_imported(store: LogStore, hashed: bytes) -> Found | None:
-    places: list[tuple[int, int, int]] = []
-    for name in store.state_names(PUBLISHER_ID_STATE + _BEGIN.pack(IMPORTED_WINDOW)):
+def _find_imported(store: StateStore, hashed: bytes) -> KeyMatches | None:
+    matches: list[tuple[int, int, int]] = []
+    for name in store.names(PUBLISHER_ID_STATE + _BEGIN.pack(IMPORTED_WINDOW)):
         first, last = name[_PREFIX_BYTES:-_HASH_BYTES], name[-_HASH_BYTES:]
-        if first <= hashed <= last and (value := store.state_get(name)):
-            places += find_key_entries(value, hashed)[0]
-    return (places[::-1], _END_OF_SEARCH) if places else None
+        if first <= hashed <= last and (value := store.get(name)):
+            matches += find_key_entries(value, hashed)[0]
+    return (matches[::-1], _END_OF_SEARCH) if matches else None
 
 
 def _newest_ns(name: bytes) -> int:
     return int(_WINDOW.unpack_from(name, len(PUBLISHER_ID_STATE))[1])
 
 
-def expired_publisher_id_keys(store: LogStore, oldest_ns: int) -> list[bytes]:
+def expired_publisher_id_keys(store: StateStore, oldest_ns: int) -> list[bytes]:
     """Return the state keys of the saved idempotency key indexes older than ``oldest_ns``."""
-    return [name for name in store.state_names(PUBLISHER_ID_STATE) if _newest_ns(name) < oldest_ns]
+    return [name for name in store.names(PUBLISHER_ID_STATE) if _newest_ns(name) < oldest_ns]
 
 
-def excess_publisher_id_keys(store: LogStore, bytes_max: int) -> list[bytes]:
+def excess_publisher_id_keys(store: StateStore, bytes_max: int) -> list[bytes]:
     """Return the oldest state keys to delete so idempotency key indexes fit in ``bytes_max``."""
-    found = sorted(store.state_sizes(PUBLISHER_ID_STATE), key=lambda item: _newest_ns(item[0]))
+    found = sorted(store.sizes(PUBLISHER_ID_STATE), key=lambda item: _newest_ns(item[0]))
     over = sum(len(name) + size for name, size in found) - bytes_max
     names: list[bytes] = []
     for name, size in found:

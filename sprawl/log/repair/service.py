@@ -1,34 +1,35 @@
 """The disk tier's repair operations, gathered for replication."""
 
-import asyncio
 from collections.abc import Sequence
 from typing import Final
 
 from sprawl._native import Replicas
-from sprawl.log.quarantined_log import QuarantinedLog
+from sprawl.log.open_log import OpenLog
+from sprawl.log.repair.batches import BatchRepair
+from sprawl.log.repair.entry_parser import header_of, scan_entries
 from sprawl.log.repair.messages import Entries, Peers, Wanted
+from sprawl.log.repair.quarantined_log import QuarantinedLog
 from sprawl.log.repair.source import EntrySource
-from sprawl.log.store.entry_parser import header_of, scan_entries
-from sprawl.log.tier import DiskTier
 
 
 class DiskRepairs:
     """Repairs the local log and its ``quarantined`` predecessor, and serves their entries."""
 
-    def __init__(self, replicas: Replicas, disk: DiskTier) -> None:
-        self._replicas: Final = replicas
-        self._disk: Final = disk
-        self.quarantined: Final = QuarantinedLog(disk)
-        self.repair_batches: Final = disk.batch_repair.round
+    def __init__(self, log: OpenLog, batch_repair: BatchRepair) -> None:
+        self._replicas: Final = Replicas(log.engine)
+        self._log: Final = log
+        self._batch_repair: Final = batch_repair
+        self.quarantined: Final = QuarantinedLog(log)
+        self.repair_batches: Final = batch_repair.round
 
     def connect(self, peers: Peers) -> None:
         """Set the nodes from which corrupt batches are fetched."""
-        self._disk.batch_repair.peers = peers
+        self._batch_repair.peers = peers
 
     async def read(self, wanted: Sequence[Wanted]) -> Entries:
         """Return the wanted entries for a peer, whether or not they are committed."""
-        disk = self._disk
-        if not disk.replica.is_replica:
+        log = self._log
+        if not log.replica.is_replica:
             return Entries()
         found = await self.quarantined.read(wanted)
         if found.intact or found.is_partial:
@@ -41,10 +42,8 @@ class DiskRepairs:
         stored = [one for one in wanted if one.first < ends.get(one.slot, (0, 0))[0]]
         if not stored:
             return found
-        settled = asyncio.Event()
-        disk.committer.do(disk.settle_journal, settled.set)
-        await settled.wait()
-        own = await disk.index_repair.run(lambda: self._source().read(stored))
+        await log.committer.settle_journal()
+        own = await log.index_repair.run(lambda: self._source().read(stored))
         own.corrupt += found.corrupt
         present = {(one.slot, one.sequence) for one in map(header_of, own.intact)}
         own.removed = [
@@ -55,6 +54,10 @@ class DiskRepairs:
         return own
 
     def _source(self) -> EntrySource:
-        store, windows = self._disk.store, self._disk.windows.all
-        sealed_lsn = windows[-1].end_lsn if windows else store.cut_lsn()
-        return EntrySource(store, windows, lambda: scan_entries(store, sealed_lsn, store.ends()[1]))
+        store, windows = self._log.store, self._log.windows.all
+        sealed_lsn = windows[-1].end_lsn if windows else store.start_lsn()
+        return EntrySource(
+            store,
+            windows,
+            lambda: scan_entries(store.payloads, sealed_lsn, store.payloads.bounds()[1]),
+        )

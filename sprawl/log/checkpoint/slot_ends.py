@@ -14,9 +14,9 @@ from msgspec import msgpack
 
 from sprawl._native import SlotSnapshots
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.index.checkpoint import sequence_states
-from sprawl.log.snapshot.messages import SlotEnd
-from sprawl.log.store.log_store import LogStore, counter, counter_of
+from sprawl.log.checkpoint.records import sequence_states
+from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
+from sprawl.log.wire_types import SlotEnd
 
 BASE_STATE: Final = b"base:"
 _SLOT: Final = struct.Struct(">5sH")
@@ -30,16 +30,16 @@ def end_states(ends: Iterable[SlotEnd]) -> dict[bytes, bytes]:
 
 def resume_state(slot: int, topic_id: int, partition: int, offset: int) -> dict[bytes, bytes]:
     """Encode that a partition skips to ``offset``, as the snapshot's source did after a crash."""
-    return {_PARTITION.pack(BASE_STATE, slot, topic_id, partition): counter(offset)}
+    return {_PARTITION.pack(BASE_STATE, slot, topic_id, partition): encode_counter(offset)}
 
 
-def snapshot_end(store: LogStore, slot: int) -> int:
+def snapshot_end(store: StateStore, slot: int) -> int:
     """Return the sequence at which a slot continued after its snapshot, or 0 if it had none."""
-    value = store.state_get(_SLOT.pack(BASE_STATE, slot))
+    value = store.get(_SLOT.pack(BASE_STATE, slot))
     return 0 if value is None else msgpack.decode(value, type=SlotEnd)[1]
 
 
-def snapshot_positions(store: LogStore) -> list[tuple[int, int, int]]:
+def snapshot_positions(store: StateStore) -> list[tuple[int, int, int]]:
     """Return (slot, sequence, epoch) of the last entry that each slot's snapshot covered."""
     return [
         (slot, end - 1, max(epochs, default=(0, 0))[0])
@@ -49,7 +49,7 @@ def snapshot_positions(store: LogStore) -> list[tuple[int, int, int]]:
 
 
 def extended_end_states(
-    store: LogStore, entries: Iterable[tuple[int, int, int]]
+    store: StateStore, entries: Iterable[tuple[int, int, int]]
 ) -> dict[bytes, bytes]:
     """Encode that slots continue after lost entries, given as (slot, sequence, epoch)."""
     known, changed = _slot_ends(store), dict[int, SlotEnd]()
@@ -59,26 +59,26 @@ def extended_end_states(
     return end_states(changed.values())
 
 
-def _slot_ends(store: LogStore) -> dict[int, SlotEnd]:
-    values = (value for name, value in store.state_iter(BASE_STATE) if len(name) == _SLOT.size)
+def _slot_ends(store: StateStore) -> dict[int, SlotEnd]:
+    values = (value for name, value in store.items(BASE_STATE) if len(name) == _SLOT.size)
     return {end[0]: end for end in (msgpack.decode(value, type=SlotEnd) for value in values)}
 
 
-def restore_slot_ends(log: SlotSnapshots, store: LogStore) -> None:
+def restore_slot_ends(log: SlotSnapshots, store: StateStore) -> None:
     """Load the ends of installed snapshots. Call before the log tail is replayed."""
     for end in _slot_ends(store).values():
         log.install_end(end)
 
 
-def restore_skipped_offsets(log: SlotSnapshots, store: LogStore) -> None:
+def restore_skipped_offsets(log: SlotSnapshots, store: StateStore) -> None:
     """Load the offsets that snapshots skipped. Call after the log tail is replayed."""
-    for name, value in store.state_iter(BASE_STATE):
+    for name, value in store.items(BASE_STATE):
         if len(name) == _PARTITION.size:
             *_, topic_id, partition = _PARTITION.unpack(name)
-            log.resume_partition(topic_id, partition, counter_of(name, value))
+            log.resume_partition(topic_id, partition, decode_counter(name, value))
 
 
-def reserve_sequences(log: SlotSnapshots, store: LogStore, record_keys: Iterable[bytes]) -> None:
+def reserve_sequences(log: SlotSnapshots, store: StateStore, record_keys: Iterable[bytes]) -> None:
     """Make future replicas fetch a snapshot of the slots that have state but no entries.
 
     A restore from a bucket and an offset jump after a crash both leave such slots. ``record_keys``
@@ -88,4 +88,4 @@ def reserve_sequences(log: SlotSnapshots, store: LogStore, record_keys: Iterable
         int.from_bytes(key[1:3]) % SLOTS_COUNT if key[:1] == b"/" else 0 for key in record_keys
     }
     if reserved := log.reserve_sequences(sorted(slots)):
-        store.state_put(sequence_states((slot, 0, 0) for slot in reserved))
+        store.put(sequence_states((slot, 0, 0) for slot in reserved))

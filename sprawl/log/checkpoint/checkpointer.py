@@ -1,0 +1,163 @@
+"""Write the engine's changing state to state records while the node runs."""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from sprawl._native import Engine
+from sprawl.limits import PUBLISHER_IDS_SHARE, START_OFFSET_WRITES_MAX, START_OFFSETS_TAKEN_MAX
+from sprawl.log.checkpoint.node_time import time_state
+from sprawl.log.checkpoint.publisher_ids import excess_publisher_id_keys, publisher_id_states
+from sprawl.log.checkpoint.records import (
+    dedup_states,
+    expired_dedup_keys,
+    start_offset_states,
+    states_of_topic,
+    states_of_window,
+)
+from sprawl.log.index.windows import Window
+from sprawl.log.store.committer import Committer
+from sprawl.log.store.log_store import FORMAT_EXTRA_HEADERS, FORMAT_QUEUES, LogStore
+from sprawl.log.store.read_pool import Run
+
+
+class Checkpointer:
+    """Persists log start offsets, node time, the log format and deduplication state."""
+
+    def __init__(
+        self,
+        store: LogStore,
+        engine: Engine,
+        committer: Committer,
+        run: Run,
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._store: Final = store
+        self._engine: Final = engine
+        self._committer: Final = committer
+        self._run: Final = run
+        self._now_ns: Final = now_ns
+        self._purged_topic_ids: list[int] = []
+        self._time_write: asyncio.Future[None] | None = None
+
+    # --- Node time ---
+
+    def time_state(self) -> dict[bytes, bytes]:
+        """Return the current node time and downtime intervals as a state record."""
+        return time_state(self._now_ns(), self._engine.downtime())
+
+    def submit_time(self) -> bool:
+        """Queue a write of the node time. Return False if the previous one is still queued."""
+        # The disk may stay full for days.
+        if self._time_write is not None and not self._time_write.done():
+            return False
+        self._time_write = self._committer.submit_states(self.time_state())
+        return True
+
+    async def add_downtime(self, start_ns: int, end_ns: int) -> None:
+        """Persist a downtime interval that must not count towards message retention.
+
+        Call this before the node's clock jumps from ``start_ns`` to ``end_ns``.
+        """
+        self._engine.add_downtime(start_ns, end_ns)
+        await self._committer.put_states(time_state(end_ns, self._engine.downtime()))
+
+    # --- Log format ---
+
+    def required_format(self) -> int:
+        """Return the lowest log format that describes the stored messages, or 0 for any."""
+        if self._engine.needs_header_format():
+            return FORMAT_EXTRA_HEADERS
+        return FORMAT_QUEUES if self._engine.needs_queue_format() else 0
+
+    async def raise_format(self, number: int) -> None:
+        """Persist the log format ``number``, unless the stored one is at least that."""
+        if number and (raised := await self._run(partial(self._store.raised_format, number))):
+            await self._committer.put_states(raised)
+
+    # --- Log start offsets and purged topics ---
+
+    async def save_start_offsets(self) -> None:
+        """Persist the log start offsets and, if topics were purged, the node time.
+
+        The time makes recovery purge those topics again. Otherwise a topic could be undeleted after
+        its data was removed.
+        """
+        if purged := self._engine.take_forgotten():
+            self._purged_topic_ids += purged
+            await self._committer.put_states(self.time_state())
+        # Under load, offsets change during every write. Stop at the first partial batch, and leave
+        # later changes to the next call.
+        writes: list[asyncio.Future[None]] = []
+        has_more = True
+        while has_more:
+            offsets = self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX)
+            has_more = len(offsets) == START_OFFSETS_TAKEN_MAX
+            if states := start_offset_states(offsets):
+                writes.append(self._committer.submit_states(states))
+            if len(writes) == START_OFFSET_WRITES_MAX:
+                await writes.pop(0)
+            elif has_more:
+                await asyncio.sleep(0)
+        if writes:
+            # Jobs complete in order.
+            await writes[-1]
+
+    def submit_start_offsets(self) -> None:
+        """Queue all changed log start offsets without waiting, at shutdown."""
+        while offsets := self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
+            self._committer.submit_states(start_offset_states(offsets))
+
+    async def delete_purged_topics(self) -> None:
+        """Persist the log start offsets, then delete the checkpoints of purged topics."""
+        await self.save_start_offsets()
+        purged, self._purged_topic_ids = self._purged_topic_ids, []
+        for topic_id in purged:
+            names = await self._run(partial(states_of_topic, self._store.state, topic_id))
+            await self._committer.put_states({}, names)
+
+    # --- Windows that are about to lose data ---
+
+    async def save_window(self, window: Window) -> None:
+        """Persist everything that must outlive the deletion of ``window``."""
+        await self.save_start_offsets()
+        pages = await self._run(
+            lambda: list(states_of_window(self._store, window, self._engine.is_known))
+        )
+        for states in (*await self.dedup_checkpoint(window), *pages):
+            await self._committer.put_states(states)
+
+    async def dedup_checkpoint(self, window: Window) -> Sequence[Mapping[bytes, bytes]]:
+        """Return a window's idempotency keys and producer sequences as state records.
+
+        The result is empty if the window is older than the deduplication period.
+        """
+        if window.newest_ns < self._dedup_since_ns():
+            return ()
+        return await self._run(lambda: list(dedup_states(self._store, window)))
+
+    async def expire_dedup_states(self) -> None:
+        """Delete expired deduplication checkpoints."""
+        names = await self._run(
+            partial(expired_dedup_keys, self._store.state, self._dedup_since_ns())
+        )
+        if names:
+            await self._committer.put_states({}, names)
+
+    async def save_publisher_ids(self, window: Window, disk_bytes_max: int) -> None:
+        """Save a window's idempotency key index, so that lookups work after its upload.
+
+        The oldest saved records are deleted if they exceed their fraction of the size limit.
+        """
+        for states in await self._run(lambda: list(publisher_id_states(self._store.index, window))):
+            await self._committer.put_states(states)
+        # These records need their own budget, because uploading never frees them.
+        bytes_max = disk_bytes_max // PUBLISHER_IDS_SHARE
+        if names := await self._run(
+            partial(excess_publisher_id_keys, self._store.state, bytes_max)
+        ):
+            await self._committer.put_states({}, names)
+
+    def _dedup_since_ns(self) -> int:
+        return self._engine.remembered_since(self._now_ns())

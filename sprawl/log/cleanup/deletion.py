@@ -1,0 +1,258 @@
+"""Delete the oldest window: because it is obsolete, it was uploaded, or the disk is full.
+
+A window is deleted only after its checkpoint is synced. Live messages are dropped for space only if
+their topics discard the oldest, and such drops are counted.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+
+from sprawl._native import Engine
+from sprawl.errors import LogDamaged
+from sprawl.limits import CLEAN_CHECKS_MAX, RETIRE_RANGES_MAX
+from sprawl.log.catalogue.segments import ColdSpan
+from sprawl.log.checkpoint.records import cleaned_state
+from sprawl.log.cleanup.disk_limit import DiskLimit
+from sprawl.log.cleanup.retention import indexed_expiry
+from sprawl.log.index.windows import IndexCorrupted, Window, Windows, blaming_index
+from sprawl.log.open_log import OpenLog
+from sprawl.log.recovery.lost_entries import FLAWED_STATE
+from sprawl.log.store.index_store import Section, section_key
+from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import Corruption, Pruned
+
+_log: Final = logging.getLogger("sprawl.log")
+
+FindLostSpans = Callable[[Window], Sequence[ColdSpan]]
+"""Returns the unreadable spans that no tier will have once an uploaded window is deleted."""
+
+
+class WindowDeleter:
+    """Deletes windows from the start of the log. ``LogMaintenance`` serializes the calls."""
+
+    def __init__(self, log: OpenLog, limit: DiskLimit) -> None:
+        self.dropped_windows = 0
+        self._log: Final = log
+        self._windows: Final = log.windows
+        self._limit: Final = limit
+        self._scan: Final = ObsoleteWindowScan(
+            log.store, log.windows, log.engine, log.now_ns, lambda: log.replica.is_replica
+        )
+
+    async def delete_obsolete(self) -> None:
+        """Delete leading windows without live batches. Newly sealed ones wait for the next call."""
+        for _ in self._windows.all:
+            if self._limit.are_windows_frozen():
+                return
+            async with self._windows.rewriting:
+                window = await self._log.pool.run(self._scan.obsolete_window)
+            if window is None:
+                return
+            if self._scan.has_passed_corruption:
+                await self._log.committer.put_states({FLAWED_STATE: b"1"})
+            await self.delete(window)
+
+    async def delete_uploaded(self, window: Window, find_lost: FindLostSpans | None) -> None:
+        """Delete an uploaded window, unless it is already gone.
+
+        If its index is corrupt, the index is rebuilt, the window is kept and IndexCorrupted is raised.
+        """
+        log = self._log
+        # Compare by position, because an index rebuild replaces the Window object.
+        for oldest in self._windows.all[:1]:
+            if oldest.first_lsn == window.first_lsn:
+                try:
+                    await log.pool.run(partial(self._windows.verify_window_index, oldest))
+                except IndexCorrupted:
+                    await log.index_repair.rebuild(oldest)
+                    raise
+                await log.checkpointer.save_publisher_ids(oldest, self._limit.bytes_max)
+                await self.delete(oldest, is_uploaded=True, find_lost=find_lost)
+
+    async def discard_oldest(self) -> bool:
+        """Delete the oldest window with its live messages if all its topics allow that.
+
+        Return True if it was deleted.
+        """
+        if not self._windows.all:
+            return False
+        log, window = self._log, self._windows.all[0]
+        async with log.index_repair.rebuilding():
+            if not await log.pool.run(partial(self._may_discard, window)):
+                return False
+            # Being full is normal for a memory-only log.
+            _log.log(
+                logging.DEBUG if log.store.is_volatile else logging.WARNING,
+                "the %s tier is full: the oldest %d messages are dropped",
+                self._limit.tier_name,
+                window.records,
+                extra={"lsn": window.first_lsn, "bytes": window.end_lsn - window.first_lsn},
+            )
+            await self.delete(window)
+            return True
+        return False
+
+    def _may_discard(self, window: Window) -> bool:
+        with blaming_index(window):
+            self._windows.verify_window_index(window)
+            return all(map(self._log.engine.may_discard, self._windows.partition_values(window)))
+
+    async def delete(
+        self, window: Window, *, is_uploaded: bool = False, find_lost: FindLostSpans | None = None
+    ) -> None:
+        """Checkpoint and delete the oldest window. The caller must have verified its index."""
+        log = self._log
+        async with self._windows.rewriting:
+            oldest = self._windows.all[0]
+            assert oldest.first_lsn == window.first_lsn, f"{window} is not the oldest"
+            await self._remove_from_totals(oldest, is_uploaded=is_uploaded)
+            if find_lost is not None:
+                # Do this before deleting: the log start offset may be the only record of a
+                # partition's end.
+                spans = await log.pool.run(partial(find_lost, oldest))
+                for at in range(0, len(spans), RETIRE_RANGES_MAX):
+                    log.engine.skip_cold_ranges(spans[at : at + RETIRE_RANGES_MAX])
+                    await asyncio.sleep(0)
+            await log.checkpointer.save_window(oldest)
+            if oldest.cleaned_bytes:
+                await log.committer.put_states({}, list(cleaned_state(oldest.first_lsn, 0)))
+            self._windows.drop_oldest()
+            await log.committer.drop_window(oldest.first_lsn, oldest.end_lsn)
+            self.dropped_windows += 1
+            _log.debug("window dropped", extra={"lsn": oldest.first_lsn, "end_lsn": oldest.end_lsn})
+
+    async def _remove_from_totals(self, window: Window, *, is_uploaded: bool) -> None:
+        """Count the oldest window's batches as moved to the cloud, or as removed."""
+        log, later = self._log, self._windows.all[1:]
+        count = log.engine.cold_value if is_uploaded else log.engine.discard_value
+        # A window may be empty, or hold old entries from a snapshot.
+        oldest_ns = min((w.oldest_ns for w in later if w.batches), default=window.newest_ns)
+        ttls = await log.pool.run(partial(self._windows.lifespans, window))
+        for value in await log.pool.run(lambda: list(self._windows.partition_values(window))):
+            start: int | None = 0
+            while start is not None:
+                start = count(value, ttls, oldest_ns, start)
+                # Let publishes run between steps.
+                await asyncio.sleep(0)
+
+
+class _ScanPosition(Struct):
+    """A position in a window's index, with the batch that blocks deletion and its expiry time.
+
+    ``blocker`` is a (topic id, partition, end offset), and ``expiry_ns`` is None for never.
+    ``batch_number`` is valid only for this ``Window`` object, which cleaning replaces.
+    """
+
+    window: Window
+    key: bytes
+    batch_number: int = 0
+    blocker: tuple[int, int, int] | None = None
+    expiry_ns: int | None = None
+
+
+class ObsoleteWindowScan:
+    """Checks, in bounded steps on pool threads, whether the oldest window has any live batch.
+
+    An obsolete batch never becomes live again, so each step resumes where the last one stopped.
+    ``keeps_corrupt`` returns whether a corrupt batch blocks deletion. It must on a replica: other
+    nodes may have the batch, and would delete their copy once later data is uploaded.
+    """
+
+    def __init__(
+        self,
+        store: LogStore,
+        windows: Windows,
+        engine: Engine,
+        now_ns: Callable[[], int],
+        keeps_corrupt: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self.has_passed_corruption = False
+        """Whether a live batch was treated as obsolete because it is corrupt."""
+        self._store: Final = store
+        self._windows: Final = windows
+        self._engine: Final = engine
+        self._now_ns: Final = now_ns
+        self._keeps_corrupt: Final = keeps_corrupt
+        self._position: _ScanPosition | None = None
+
+    def obsolete_window(self) -> Window | None:
+        """Return the oldest window if it has no live batches, else None. Raises IndexCorrupted."""
+        if not self._windows.all:
+            return None
+        window = self._windows.all[0]
+        if self._position is None or self._position.window != window:
+            self._position = _ScanPosition(
+                window, section_key(window.first_lsn, Section.PARTITIONS)
+            )
+        try:
+            if not self._is_obsolete(window, self._position):
+                return None
+            # Batches that are missing from a corrupt index would look obsolete.
+            self._windows.verify_window_index(window)
+        except LogDamaged as error:
+            # Rescan from the beginning once the index is rebuilt.
+            self._position = None
+            raise IndexCorrupted(window, error.detail) from error
+        return window
+
+    def _is_obsolete(self, window: Window, position: _ScanPosition) -> bool:
+        now_ns = self._now_ns()
+        is_blocked = position.blocker is not None and self._engine.is_needed(*position.blocker)
+        if is_blocked and self._blocks_deletion(position, now_ns):
+            return False
+        section = section_key(window.first_lsn, Section.PARTITIONS)
+        checked = 0
+        while (found := self._store.index.seek_ge(position.key, section)) is not None:
+            position.key, value = found
+            while (live := self._engine.first_needed(value, position.batch_number)) is not None:
+                position.batch_number, position.blocker, lsn, length = live
+                position.expiry_ns = self._expiry_ns(
+                    window, position.blocker, window.first_lsn + lsn, length
+                )
+                checked += 1
+                if self._blocks_deletion(position, now_ns) or checked > CLEAN_CHECKS_MAX:
+                    return False
+                position.batch_number += 1
+            position.key, position.batch_number = position.key + b"\0", 0
+        return True
+
+    def _blocks_deletion(self, position: _ScanPosition, now_ns: int) -> bool:
+        """Return True if the batch at ``position`` is unexpired or must be uploaded, not deleted.
+
+        The log start offset cannot pass data in the cloud, so deleting a later batch would leave a
+        hole that looks like corruption.
+        """
+        if position.expiry_ns is None or now_ns <= position.expiry_ns:
+            return True
+        return position.blocker is not None and self._engine.is_cold(*position.blocker[:2])
+
+    def _expiry_ns(
+        self, window: Window, blocker: tuple[int, int, int], lsn: int, length: int
+    ) -> int | None:
+        """Return the expiry time of the batch at ``lsn``, or None if it never expires.
+
+        An unreadable batch returns 0, unless it is corrupt and must be kept because other nodes
+        may have it.
+        """
+        (data,) = self._store.payloads.read_entries([(lsn, length)])
+        if isinstance(data, Pruned):
+            topic_id, partition, end = blocker
+            batch = next(self._windows.batches_in(window, topic_id, partition, end - 1), None)
+            if batch is None:
+                raise LogDamaged(f"the index has no batch that ends at offset {end}")
+            return indexed_expiry(self._windows, self._engine, (topic_id, partition), batch)
+        try:
+            if isinstance(data, bytes):
+                return self._engine.last_expiry(data)
+        except LogDamaged as error:
+            data = Corruption(lsn, lsn + length, error.detail)
+        if isinstance(data, Corruption):
+            if self._keeps_corrupt():
+                return None
+            self.has_passed_corruption = True
+        return 0

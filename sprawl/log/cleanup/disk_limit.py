@@ -1,0 +1,134 @@
+"""Measure disk usage, and tell the engine at which log position to reject publishes."""
+
+import logging
+import sys
+from typing import Final
+
+from sprawl.limits import (
+    DISK_AHEAD_PERCENT,
+    DISK_CLEAN_PERCENT,
+    DISK_DROP_PERCENT,
+    DISK_REJECT_PERCENT,
+    DISK_WARN_PERCENT,
+    MAP_GROW_PERCENT,
+)
+from sprawl.log.open_log import OpenLog
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class DiskLimit:
+    """The usage of one log relative to ``configured_bytes``, or to its file system if that is 0.
+
+    Between measurements, usage is estimated from the growth of the log.
+    """
+
+    def __init__(self, log: OpenLog, configured_bytes: int) -> None:
+        self.is_out_of_space = False
+        """Whether all publishes are rejected because the file system is nearly full.
+
+        Reaching a configured limit does not count, since other nodes have the same limit.
+        """
+        self.tier_name: Final = "memory" if log.store.is_volatile else "disk"
+        self._log: Final = log
+        self._engine: Final = log.engine
+        self._configured_bytes: Final = configured_bytes
+        self._logged_state = "ok"
+        # The file system capacity available to the log at the last measurement.
+        self._capacity_bytes = 1
+        # The used bytes and the end of the stored log at the last measurement.
+        self.used_bytes, self._stored_lsn = self._measure()
+        self._set_thresholds(*self._thresholds())
+
+    @property
+    def bytes_max(self) -> int:
+        """The configured size limit or, without one, the available file system capacity."""
+        return self._configured_bytes or self._capacity_bytes
+
+    @property
+    def state(self) -> str:
+        """Disk usage relative to the size limit: ``ok``, ``warning`` or ``refusing``."""
+        head_lsn = self._engine.head_lsn()
+        if head_lsn >= self._reject_lsn:
+            return "refusing"
+        return "warning" if head_lsn >= self._lsn_at(DISK_WARN_PERCENT) else "ok"
+
+    def are_windows_frozen(self) -> bool:
+        """Return True if windows must not change: they are pinned, and space is sufficient."""
+        return self._log.pins.is_pinned() and self.state == "ok"
+
+    def shortfall_bytes(self, forecast_bytes: float) -> int:
+        """Return by how much ``forecast_bytes`` more data would exceed the warning threshold.
+
+        The result is negative if it fits. The forecast is capped at a fraction of the size limit.
+        """
+        forecast = min(int(forecast_bytes), self._configured_bytes * DISK_AHEAD_PERCENT // 100)
+        return self._engine.head_lsn() + forecast - self._lsn_at(DISK_WARN_PERCENT)
+
+    async def measure_percent(self) -> float:
+        """Measure usage as a percentage of the size limit, including data not yet written."""
+        self.used_bytes, self._stored_lsn = await self._log.pool.run(self._measure)
+        unwritten_bytes = max(0, self._engine.head_lsn() - self._stored_lsn)
+        return 100 * (self.used_bytes + unwritten_bytes) / self.bytes_max
+
+    async def grow_map_if_needed(self) -> None:
+        """Enlarge LMDB's memory map if the last measurement nearly filled it."""
+        environment = self._log.store.environment
+        if 100 * self.used_bytes >= MAP_GROW_PERCENT * environment.map_bytes:
+            await self._log.committer.execute(environment.grow_map)
+
+    def apply(self, percent: float, *, can_discard: bool) -> None:
+        """Accept or reject publishes, given the usage that is left after freeing space.
+
+        ``can_discard`` means that windows could be dropped, so ``discard=old`` topics may continue.
+        """
+        reject_lsn, reject_all_lsn = self._thresholds()
+        is_rejecting = percent >= DISK_REJECT_PERCENT
+        self.is_out_of_space = is_rejecting and not can_discard and not self._configured_bytes
+        if is_rejecting:
+            self._set_thresholds(0, reject_all_lsn if can_discard else 0)
+            self._log_usage("refusing", percent)
+        else:
+            self._set_thresholds(reject_lsn, reject_all_lsn)
+            self._log_usage("warning" if percent >= DISK_WARN_PERCENT else "ok", percent)
+
+    def _thresholds(self) -> tuple[int, int]:
+        """Return the positions at which ``discard=new`` topics and all topics reject publishes."""
+        reject_lsn = self._lsn_at(DISK_REJECT_PERCENT)
+        # With a cloud tier, data is never dropped to free space.
+        return reject_lsn, reject_lsn if self._log.has_cloud else self._lsn_at(DISK_DROP_PERCENT)
+
+    def _set_thresholds(self, reject_lsn: int, reject_all_lsn: int) -> None:
+        self._reject_lsn = reject_lsn
+        self._engine.set_room(reject_lsn, reject_all_lsn)
+        head_lsn = self._engine.head_lsn()
+        checks = (*map(self._lsn_at, (DISK_WARN_PERCENT, DISK_CLEAN_PERCENT)), reject_lsn)
+        self.next_check_lsn = min((lsn for lsn in checks if lsn > head_lsn), default=sys.maxsize)
+        """The position at which usage crosses its next threshold."""
+
+    def _lsn_at(self, percent: int) -> int:
+        """Return the log position at which usage reaches ``percent`` of the size limit."""
+        return max(0, self._stored_lsn + self.bytes_max * percent // 100 - self.used_bytes)
+
+    def _measure(self) -> tuple[int, int]:
+        # Read the end first, so that a concurrent write is counted twice rather than missed.
+        end_lsn, environment = self._log.stored_lsn(), self._log.store.environment
+        self._capacity_bytes = max(1, environment.capacity_bytes())
+        return environment.used_bytes(), end_lsn
+
+    def _log_usage(self, state: str, percent: float) -> None:
+        if state == self._logged_state:
+            return
+        previous, self._logged_state = self._logged_state, state
+        if state == "refusing":
+            _log.error(
+                "the %s tier is at %.0f %% of %d bytes: publishes are rejected with 507, "
+                "reads continue",
+                self.tier_name,
+                percent,
+                self.bytes_max,
+            )
+        elif previous == "refusing":
+            _log.warning("the %s tier has space again: accepting publishes", self.tier_name)
+        elif state == "warning" and not self._log.store.is_volatile:
+            _log.warning("the disk tier is at %.0f %% of %d bytes", percent, self.bytes_max)

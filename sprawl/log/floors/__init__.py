@@ -1,1 +1,0 @@
-"""Drop the local copy of slots and reclaim their space. See docs/design/storage.md."""

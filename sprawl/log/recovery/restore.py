@@ -1,0 +1,321 @@
+"""Load a stored log into a new engine: topics, offsets, sequences, deduplication and time."""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+
+from sprawl._native import Engine, Lifespans, SegmentManifest
+from sprawl.errors import LogDamaged, StartError
+from sprawl.log.catalogue.segments import (
+    BINDING_STATE,
+    CLUSTER_STATE,
+    COLD_STATE,
+    HISTORY_STATE,
+    Catalogue,
+    Place,
+    Record,
+    cloud_is_off,
+    manifest_records,
+    new_history,
+    revision_states,
+    unapplied_states,
+    window_ends,
+)
+from sprawl.log.checkpoint.node_time import load_time, time_state
+from sprawl.log.checkpoint.records import (
+    cleaned_state,
+    cut_sequence,
+    load_dedup_states,
+    load_subscriptions,
+    restore_ends,
+    restore_metadata,
+    restore_topics,
+    stale_progress,
+    subscription_changes,
+    subscription_records,
+    subscriptions_end,
+)
+from sprawl.log.checkpoint.slot_ends import (
+    reserve_sequences,
+    restore_skipped_offsets,
+    restore_slot_ends,
+)
+from sprawl.log.index.floors import dead_bytes_key, dead_slots, load_floors
+from sprawl.log.index.windows import Window, newest_in
+from sprawl.log.recovery.lost_entries import (
+    corruption_state,
+    encode_position_counts,
+    skipping_lost_offsets,
+)
+from sprawl.log.recovery.quarantine import dispose_of_quarantined_log
+from sprawl.log.recovery.replica_status import FORGOTTEN_STATE, LOST_REPLICA, UNVERIFIED_STATE
+from sprawl.log.recovery.scan import UNCLEAN_STATE, ScannedLog, scan_log
+from sprawl.log.store.boot_records import LogLocation, start_state
+from sprawl.log.store.index_store import DEDUP_SECTIONS, IndexStore, Section, section_values
+from sprawl.log.store.journal import Journal
+from sprawl.log.store.log_store import REPLICA_STATE, LogStore
+from sprawl.log.store.payloads import Corruption, LogBytes, PayloadStore
+from sprawl.log.store.state_store import StateStore, decode_counter
+from sprawl.log.store.write_ahead import open_journal
+
+RESTORED_STATE: Final = b"restored"
+"""State: creation time of the newest topic that was restored from a bucket."""
+
+
+class RecoveryHooks(Struct, frozen=True, kw_only=True):
+    """The steps of recovery that the node supplies.
+
+    Attributes:
+        new_engine: Creates an engine that appends at the given position.
+        begin_time: Maps the latest node time in the log (0 if none) to the starting node time.
+        replay: Loads a replica's unsealed tail. It receives the engine, the tail, the starting
+            time, and whether the log is known to be complete.
+    """
+
+    new_engine: Callable[[int], Engine]
+    begin_time: Callable[[int], int]
+    replay: Callable[[Engine, bytes, int, bool], None]
+
+
+class RecoveredLog(Struct, frozen=True, kw_only=True):
+    """An open log and the engine that was restored from it.
+
+    ``subscriptions`` holds the records of ``$sys.subscriptions`` by key, and ``corrupt`` the ranges
+    that this recovery found. ``catalogue`` is None without a cloud tier.
+    """
+
+    store: LogStore
+    journal: Journal
+    engine: Engine
+    boot_number: int
+    windows: Sequence[Window]
+    catalogue: Catalogue | None
+    subscriptions: Mapping[bytes, bytes]
+    corrupt: Sequence[Corruption]
+
+
+def recover_log(
+    store: LogStore, location: LogLocation, hooks: RecoveryHooks, *, has_cloud: bool
+) -> RecoveredLog:
+    """Replay the journal, verify the log and load it into a new engine.
+
+    Raises StartError if the log is stale or needs a cloud tier, and LogDamaged if it is corrupt.
+    """
+    boot_number = location.starts.number
+    journal = open_journal(store, location.starts)
+    found = scan_log(store, location.starts)
+    dispose_of_quarantined_log(store, boot_number)
+    if location.is_lost:
+        store.state.put({REPLICA_STATE: b"1", FORGOTTEN_STATE: b"1"})
+    newest_ns, downtime = load_time(store.state, found.windows)
+    if not has_cloud:
+        _require_no_cloud_data(store)
+    catalogue = Catalogue(store) if has_cloud else None
+    engine = hooks.new_engine(found.end_lsn)
+    # The journal records this boot before the store does, so a journal that lags is stale.
+    journal.begin(boot_number)
+    subscriptions = _restore_windows(engine, store, found, boot_number, catalogue)
+
+    began_ns = hooks.begin_time(newest_ns)
+    if newest_ns:
+        downtime.append((newest_ns, began_ns))
+    for interval in downtime:
+        engine.add_downtime(*interval)
+    _restore_dedup(engine, store, found.windows, began_ns)
+    # Save before any append, or a crash would make this downtime count towards retention.
+    store.state.put(time_state(began_ns, engine.downtime()))
+
+    snapshots, is_replica = engine.snapshots, store.state.get(REPLICA_STATE) is not None
+    restore_slot_ends(snapshots, store.state)
+    if is_replica:
+        tail = _read_tail(store.payloads, found)
+        # A volatile log acknowledges after writing, and writes survive a process crash.
+        if not (found.was_clean or location.is_volatile):
+            store.state.put({UNVERIFIED_STATE: b"1"})
+        is_complete = not any(map(store.state.get, (FORGOTTEN_STATE, UNVERIFIED_STATE)))
+        with skipping_lost_offsets(snapshots, store.state, tail):
+            hooks.replay(engine, tail, began_ns, is_complete)
+    else:
+        reserve_sequences(snapshots, store.state, subscriptions)
+    restore_skipped_offsets(snapshots, store.state)
+
+    # Purge deleted topics after everything that refers to them is loaded, and before serving.
+    while engine.sweep(began_ns):
+        pass
+    # On a replica, an unknown topic may simply not have been replicated yet.
+    stale = {} if is_replica else stale_progress(subscriptions, engine.is_known)
+    # Withdraw a bucket offer that no replica accepted, because the cloud tier may now be off.
+    offered = [] if is_replica else [CLUSTER_STATE]
+    store.state.put({}, [*stale.values(), *offered])
+    return RecoveredLog(
+        store=store,
+        journal=journal,
+        engine=engine,
+        boot_number=boot_number,
+        windows=found.windows,
+        catalogue=catalogue,
+        subscriptions={key: subscriptions[key] for key in subscriptions.keys() - stale},
+        corrupt=found.lost,
+    )
+
+
+def _require_no_cloud_data(store: LogStore) -> None:
+    """Raise StartError if this log or its other replicas use a cloud tier."""
+    if next(store.state.items(COLD_STATE), None) is not None:
+        raise cloud_is_off(store.path)
+    if store.state.get(REPLICA_STATE) in {None, LOST_REPLICA}:
+        return
+    if any(map(store.state.get, (CLUSTER_STATE, BINDING_STATE))):
+        raise StartError(
+            f"the other replicas of the log in {store.path} use a cloud tier, which is off here: "
+            "set SPRAWL_STORAGE_CLOUD_ENABLED=true with its endpoint and keys",
+            location="SPRAWL_STORAGE_CLOUD_ENABLED",
+        )
+
+
+def _read_tail(store: PayloadStore, found: ScannedLog) -> bytes:
+    """Read a replica's unsealed tail, which fits in memory. Raises LogDamaged."""
+    parts = []
+    for part in store.iter_range(found.end_lsn, found.open_lsn):
+        if not isinstance(part, LogBytes):
+            raise LogDamaged(f"log positions {part.lsn} to {part.end_lsn} cannot be read")
+        parts.append(part.data)
+    return b"".join(parts)
+
+
+def _restore_windows(
+    engine: Engine,
+    store: LogStore,
+    found: ScannedLog,
+    boot_number: int,
+    catalogue: Catalogue | None,
+) -> dict[bytes, bytes]:
+    """Load the stored log into the engine, then persist the results of the scan ``found``.
+
+    Return the ``$sys.subscriptions`` records by key. Raises
+    LogDamaged if a topic has messages but its config record is corrupt.
+    """
+    restore_topics(engine, store.state)
+    subscriptions, settled_lsn = load_subscriptions(store.state), subscriptions_end(store.state)
+    later: dict[bytes, bytes | None] = {}
+    for window in found.windows:
+        values = list(_values(store.index, found, window, Section.STATE))
+        for value in values:
+            engine.restore_topics(value)
+        if window.first_lsn >= settled_lsn:
+            later |= subscription_records(values)
+    restore_ends(engine, store.state)
+    unapplied: dict[bytes, bytes] = {}
+    if catalogue is not None:
+        engine.set_cold(True)
+        unapplied = unapplied_manifest_states(store, found, catalogue)
+        if revised := revision_states(unapplied):
+            store.state.put(revised)
+        catalogue.count(unapplied)
+        _restore_cold(engine, store.state, found, catalogue)
+    for window in found.windows:
+        lifespans = Lifespans(list(_values(store.index, found, window, Section.EXPIRIES)))
+        for value in _values(store.index, found, window, Section.PARTITIONS):
+            engine.restore_batches(window.first_lsn, value, lifespans)
+        for value in _values(store.index, found, window, Section.SLOTS):
+            engine.restore_sequences(value)
+    if (restored := store.state.get(RESTORED_STATE)) is not None:
+        engine.exempt_from_restore_jump(decode_counter(RESTORED_STATE, restored))
+    floors = load_floors(store.state)
+    engine.restore_floors(list(floors.items()))
+    unconfigured_id = engine.finish_restore(found.unclean, found.corrupt_lsns)
+    if unconfigured_id is not None and found.is_corrupt:
+        raise LogDamaged(
+            f"the log holds messages of topic id {unconfigured_id:x}, but not the topic's config record"
+        )
+    state = start_state(boot_number) | unapplied
+    deletes: list[bytes] = []
+    for states, names in subscription_changes(later, found.sealed_lsn):
+        state |= states
+        deletes += names
+    if catalogue is not None and not catalogue.history():
+        state[HISTORY_STATE] = new_history()
+    if found.unclean:
+        state[UNCLEAN_STATE] = encode_position_counts(found.unclean)
+    if found.corrupt_lsns:
+        state |= corruption_state(found.corrupt_lsns)
+    for window in found.windows:
+        if window.first_lsn in found.built and window.cleaned_bytes:
+            state |= cleaned_state(window.first_lsn, window.cleaned_bytes)
+    state |= {dead_bytes_key(lsn): b"1" for lsn in found.built if dead_slots(floors, lsn)}
+    items = [item for index in found.built.values() for item in index]
+    store.put_index(items, deletes=found.stale, state=state, state_deletes=deletes)
+    restore_metadata(engine, store.state)
+    return {key: record for key, record in (subscriptions | later).items() if record is not None}
+
+
+def _restore_dedup(engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int) -> None:
+    """Restore the idempotency keys and producer sequences used for deduplication.
+
+    Call this after adding all downtime intervals, which do not count towards the deduplication
+    period, and before the first publish.
+    """
+    since_ns = engine.remembered_since(now_ns)
+    known = load_dedup_states(store.state, since_ns)
+    recent = {window.first_lsn for window in windows if window.newest_ns >= since_ns}
+    # A cleaned window has both a checkpoint and an index. Each batch counts once, in log order.
+    for first_lsn in sorted(known.keys() | recent):
+        values = known.get(first_lsn, [])
+        if first_lsn in recent:
+            for section in DEDUP_SECTIONS:
+                values += [(section, value) for value in store.index.values(first_lsn, section)]
+        for number, value in values:
+            if number == Section.KEYS:
+                engine.restore_keys(value, now_ns)
+            else:
+                engine.restore_producers(first_lsn, value)
+
+
+def _restore_cold(
+    engine: Engine, store: StateStore, found: ScannedLog, catalogue: Catalogue
+) -> None:
+    """Restore the ranges that exist only in the cloud. Local windows are restored separately.
+
+    A replica's window boundaries differ from the uploader's. If the start of a manifest piece has
+    been deleted locally, the whole piece is counted in the cloud and none of it on disk.
+    """
+    local_lsn = found.windows[0].first_lsn if found.windows else found.end_lsn
+    is_replica = store.get(REPLICA_STATE) is not None
+    for end_lsn, piece in catalogue.load():
+        if end_lsn <= local_lsn:
+            engine.restore_cold(piece, end_lsn)
+        elif is_replica:
+            ((slot, _, first, _),) = SegmentManifest(piece).covers
+            if cut_sequence(store, slot) >= first:
+                # Local windows describe their own part of the piece. The rest precedes them.
+                engine.restore_cold(piece, local_lsn)
+
+
+def unapplied_manifest_states(
+    store: LogStore, found: ScannedLog, catalogue: Catalogue
+) -> dict[bytes, bytes]:
+    """Return state records for manifests that were logged but not applied before a crash."""
+    records: list[Record] = []
+    for window in found.windows:
+        for value in _values(store.index, found, window, Section.STATE):
+            records += manifest_records(value)
+
+    def ends(places: Collection[Place]) -> dict[Place, int]:
+        windows = (
+            (window.end_lsn, newest_in(_values(store.index, found, window, Section.SLOTS)))
+            for window in found.windows
+        )
+        return window_ends(places, partial(cut_sequence, store.state), windows)
+
+    return unapplied_states(records, catalogue, ends)
+
+
+def _values(
+    store: IndexStore, found: ScannedLog, window: Window, section: Section
+) -> Iterator[bytes]:
+    """Yield the values of an index section, from the rebuilt index if the scan made one."""
+    if (rebuilt := found.built.get(window.first_lsn)) is not None:
+        return section_values(rebuilt, section)
+    return store.values(window.first_lsn, section)

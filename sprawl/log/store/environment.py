@@ -1,0 +1,448 @@
+"""The LMDB environment of a log: opening, transactions, the memory map and error translation.
+
+Opening raises ``StartError``. ``DiskFull`` means that nothing was stored, reads still work and the
+write can be retried. ``DiskFailed`` means that the node must stop. ``LogDamaged`` reports corrupt
+data.
+
+A write transaction is synced when it ends. A process opens each data file at most once. lmdb
+releases the GIL whenever it touches a page. Readahead is enabled because payload values are
+contiguous 64 KiB runs, which would otherwise fault once per 4 KiB.
+"""
+
+import contextlib
+import errno
+import os
+import resource
+import shutil
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final, Literal, TypeAlias, TypeVar, get_args
+
+import lmdb
+
+from sprawl import portable
+from sprawl.clock import Clock
+from sprawl.errors import (
+    Closed,
+    DiskFailed,
+    DiskFull,
+    LogDamaged,
+    SprawlError,
+    StartError,
+    Unavailable,
+)
+from sprawl.limits import (
+    INDEX_STRETCH_COUNT,
+    LOG_MAP_BYTES_MIN,
+    LOG_READERS_MAX,
+    LOG_REOPEN_TIMEOUT_S,
+    MAP_GROW_PERCENT,
+    MIB,
+)
+from sprawl.log.store import datafile
+from sprawl.log.store.filesystem import (
+    NO_SPACE_ERRNOS,
+    is_rocksdb,
+    sync_folder,
+    unusable_path_error,
+)
+from sprawl.log.store.reader_table import ReaderTable
+
+T = TypeVar("T")
+
+Database = Literal["log", "index", "state"]
+"""The name of an LMDB database: payloads, window indexes or state records."""
+
+Transaction: TypeAlias = "lmdb.Transaction[memoryview]"
+Cursor: TypeAlias = "lmdb.Cursor[memoryview]"
+
+FOLDER_NAME: Final = "log"
+DATA_NAME: Final = "data.mdb"
+_META_PAGES: Final = 2
+_CORRUPT: Final = (
+    lmdb.CorruptedError,
+    lmdb.PageNotFoundError,
+    lmdb.InvalidError,
+    lmdb.VersionMismatchError,
+)
+_PROBE_NAME: Final = "probe"
+
+_open_files: Final[set[tuple[int, int]]] = set()
+_open_files_lock: Final = threading.Lock()
+
+
+class Environment:
+    """The open LMDB environment in the folder ``path``.
+
+    ``disk_bytes_max`` is the tier's size limit (0 for none). The files are created only if
+    ``is_new``. With ``is_volatile``, transactions are not synced.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        *,
+        disk_bytes_max: int,
+        is_new: bool,
+        clock: Clock,
+        is_volatile: bool,
+    ) -> None:
+        self.path: Final = path
+        self.is_volatile: Final = is_volatile
+        self.map_bytes = max(LOG_MAP_BYTES_MIN, 2 * disk_bytes_max)
+        """The current size of the memory map."""
+        self.databases: dict[Database, lmdb._Database] = {}
+        """The database handles. Look one up inside a transaction: reopening replaces them."""
+        self._clock = clock
+        self._gate = threading.Condition()
+        self._reading_since_ns: dict[int, int] = {}
+        # True while LMDB is closed, which includes the time of a reopen.
+        self._is_offline = True
+        self._is_closed = False
+        _check_directory(self.path, is_new=is_new)
+        try:
+            is_created = not self.path.exists()
+            self.path.mkdir(exist_ok=True)
+            folder = self.path.stat()
+            self._file = (folder.st_dev, folder.st_ino)
+            self._readers = ReaderTable(self.path)
+            with _open_files_lock:
+                if self._file in _open_files:
+                    raise unusable_path_error(self.path, "this process has it open already")
+                _open_files.add(self._file)
+        except OSError as error:
+            raise unusable_path_error(self.path, error.strerror or str(error)) from error
+        try:
+            # The log may have outgrown the initial map size, and crash recovery needs to write.
+            while self._is_map_nearly_full():
+                self.map_bytes *= 2
+            self._readers.place()
+            self._open()
+            if is_created or is_new:
+                # LMDB syncs its data file but not the directory entries.
+                sync_folder(self.path)
+                sync_folder(path.parent)
+            self.release_dead_readers()
+        except BaseException as error:
+            self.close()
+            if isinstance(error, lmdb.Error):
+                raise unusable_path_error(self.path, str(error)) from error
+            if isinstance(error, OSError):
+                raise unusable_path_error(self.path, error.strerror or str(error)) from error
+            raise
+
+    # --- Lifecycle ---
+
+    def close(self) -> None:
+        """Wait for active reads and close the files. Closing twice has no effect."""
+        with self._gate:
+            if self._is_closed:
+                return
+            self._is_closed = True
+        self._go_offline()
+        self._readers.remove()
+        with _open_files_lock:
+            _open_files.discard(self._file)
+
+    def reopen(self) -> None:
+        """Close and reopen the environment. A write that raises DiskFull does this itself.
+
+        Waits for active reads and blocks new ones. Raises DiskFull if there is no space to reopen,
+        and DiskFailed if the files are missing or invalid.
+        """
+        self._go_offline()
+        try:
+            self._open()
+        except (lmdb.Error, OSError, StartError) as error:
+            raise self._translate_error(error, "reopening the log") from error
+
+    def grow_map(self) -> None:
+        """Double the size of the memory map by reopening. Call on the writer thread."""
+        self.map_bytes *= 2
+        self.reopen()
+
+    def grow_map_if_needed(self) -> None:
+        """Double the memory map if it is nearly full. Call on the writer thread."""
+        if self._is_map_nearly_full():
+            self.grow_map()
+
+    def _is_map_nearly_full(self) -> bool:
+        data = self.path / DATA_NAME
+        size = data.stat().st_size if data.exists() else 0
+        return 100 * size >= MAP_GROW_PERCENT * self.map_bytes
+
+    # --- Transactions ---
+
+    @contextlib.contextmanager
+    def writing(self, action: str, size_bytes: int = 0) -> Iterator[Transaction]:
+        """Open a write transaction, which is synced at the end of the ``with`` block.
+
+        ``action`` names the operation in errors, and ``size_bytes`` estimates the data written.
+        Only one thread may write at a time.
+        """
+        if self._is_offline and not self._is_closed:
+            # An earlier attempt to reopen failed.
+            self.reopen()
+        try:
+            with self._lmdb.begin(write=True, buffers=True) as txn:
+                yield txn
+            if sys.platform == "darwin" and not self.is_volatile:
+                # LMDB 0.9 writes the meta page with O_DSYNC, which leaves it in the drive's cache.
+                self._lmdb.sync(True)
+        except (lmdb.Error, OSError) as error:
+            failure = self._translate_error(error, action, size_bytes)
+            if isinstance(failure, DiskFull):
+                # Until it is reopened, LMDB fails all writes, and all reads too if a meta page
+                # write failed. If reopening fails, the next write retries and reads wait for that.
+                with contextlib.suppress(DiskFull):
+                    self.reopen()
+            raise failure from error
+
+    @contextlib.contextmanager
+    def reading(self) -> Iterator[Transaction]:
+        """Open a read transaction for the ``with`` block, waiting if the store is reopening."""
+        token = threading.get_ident()
+        try:
+            with self._begin_read(token) as txn:
+                yield txn
+        except (lmdb.Error, OSError) as error:
+            raise self._translate_error(error, "reading the log") from error
+        finally:
+            with self._gate:
+                self._reading_since_ns.pop(token, None)
+                self._gate.notify_all()
+
+    def items(self, database: Database, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the raw pairs whose keys start with ``prefix``, in key order.
+
+        Uses one transaction per ``INDEX_STRETCH_COUNT`` pairs. None is open while the caller runs.
+        """
+        start = prefix
+        while True:
+            found: list[tuple[bytes, bytes]] = []
+            with self.reading() as txn, txn.cursor(self.databases[database]) as cursor:
+                has_item = cursor.set_range(start) if start else cursor.first()
+                while has_item and len(found) < INDEX_STRETCH_COUNT:
+                    key = bytes(cursor.key())
+                    if not key.startswith(prefix):
+                        break
+                    found.append((key, bytes(cursor.value())))
+                    has_item = cursor.next()
+            yield from found
+            if len(found) < INDEX_STRETCH_COUNT:
+                return
+            start = found[-1][0] + b"\0"
+
+    # --- Statistics ---
+
+    def used_bytes(self) -> int:
+        """Return the size of the pages in use. LMDB reuses the file's other pages."""
+        with self.reading() as txn:
+            stats = [txn.stat(db) for db in (self._main, *self.databases.values())]
+        pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
+        return (_META_PAGES + pages) * stats[0]["psize"]
+
+    def file_bytes(self) -> int:
+        """Return the size of the data file."""
+        return (self.path / DATA_NAME).stat().st_size
+
+    def capacity_bytes(self) -> int:
+        """Return the size that the data file can reach before its file system is full."""
+        return self.file_bytes() + shutil.disk_usage(self.path).free
+
+    def release_dead_readers(self) -> int:
+        """Release the reader table entries of dead processes and return their number."""
+        return self._lmdb.reader_check()
+
+    def oldest_reader_age_ns(self) -> int:
+        """Return the age of the oldest active read transaction, or 0 if there is none."""
+        with self._gate:
+            if not self._reading_since_ns:
+                return 0
+            return self._clock.monotonic_ns() - min(self._reading_since_ns.values())
+
+    # --- Internals ---
+
+    def _open(self) -> None:
+        data = self.path / DATA_NAME
+        if data.exists() and data.stat().st_size:
+            try:
+                datafile.validate_data_file(data)
+            except datafile.InvalidDataFile as error:
+                raise unusable_path_error(data, str(error)) from error
+        environment = lmdb.open(
+            str(self.path),
+            map_size=self.map_bytes,
+            subdir=True,
+            readonly=False,
+            metasync=True,
+            sync=not self.is_volatile,
+            map_async=False,
+            mode=0o700,
+            create=False,
+            readahead=True,
+            writemap=False,
+            meminit=True,
+            max_readers=LOG_READERS_MAX,
+            max_dbs=3,
+            max_spare_txns=0,
+            lock=True,
+            lib_version=0,
+        )
+        try:
+            self._main = environment.open_db(None)
+            self.databases = {
+                name: environment.open_db(name.encode()) for name in get_args(Database)
+            }
+        except BaseException:
+            environment.close()
+            raise
+        with self._gate:
+            self._lmdb = environment
+            self._is_offline = False
+            self._gate.notify_all()
+
+    def _go_offline(self) -> None:
+        with self._gate:
+            self._gate.notify_all()
+            if self._is_offline:
+                return
+            self._is_offline = True
+            # Each read takes at most a second, and no new read can start.
+            self._gate.wait_for(lambda: not self._reading_since_ns)
+            self._lmdb.close()
+
+    def _begin_read(self, token: int) -> Transaction:
+        failed: lmdb.Environment | None = None
+        while True:
+            with self._gate:
+                assert token not in self._reading_since_ns, "one read transaction per thread"
+                environment = self._wait_until_open(failed)
+                self._reading_since_ns[token] = self._clock.monotonic_ns()
+            try:
+                return environment.begin(buffers=True)
+            except lmdb.PanicError:
+                # A meta page write failed. The writer is about to reopen the store.
+                failed = environment
+                with self._gate:
+                    del self._reading_since_ns[token]
+                    self._gate.notify_all()
+
+    def _wait_until_open(self, failed: lmdb.Environment | None) -> lmdb.Environment:
+        """Wait for an open environment other than ``failed``. The caller holds ``_gate``."""
+
+        def is_ready() -> bool:
+            return self._is_closed or not (self._is_offline or self._lmdb is failed)
+
+        # Reopening takes milliseconds. On a full disk it is retried every second.
+        if not self._gate.wait_for(is_ready, LOG_REOPEN_TIMEOUT_S):
+            raise Unavailable(f"the log under {self.path} is being reopened")
+        if self._is_closed:
+            raise Closed(f"the log under {self.path} is closed")
+        return self._lmdb
+
+    def _translate_error(self, error: Exception, action: str, written: int = 0) -> SprawlError:
+        """Map an LMDB or OS error to DiskFull, LogDamaged or DiskFailed.
+
+        ``action`` names the operation in the message, and ``written`` is the attempted write's size.
+        """
+        number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
+        if isinstance(error, lmdb.MapFullError):
+            return DiskFull(f"{action}: the map of {self.map_bytes} bytes is full")
+        # LMDB reports a short write as EIO, and the write that fills a disk is short.
+        if number in NO_SPACE_ERRNOS or (number == errno.EIO and self._is_out_of_space(written)):
+            return DiskFull(f"{action}: no space left under {self.path}")
+        if isinstance(error, _CORRUPT):
+            return LogDamaged(f"{action}: {error}")
+        return DiskFailed(f"{action}: {error}")
+
+    def _is_out_of_space(self, written: int) -> bool:
+        """Return True if a probe shows that the data file cannot grow by ``written`` bytes."""
+        probe = self.path / _PROBE_NAME
+        try:
+            at = self.file_bytes()
+            soft, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+            if soft != resource.RLIM_INFINITY and at + written + MIB > soft:
+                return True
+            handle = os.open(probe, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            try:
+                portable.preallocate(handle, written + MIB)
+            finally:
+                os.close(handle)
+                probe.unlink()
+        except OSError as error:
+            return error.errno in NO_SPACE_ERRNOS
+        return False
+
+
+class View:
+    """A consistent view of one database. Its values are valid only inside the transaction."""
+
+    def __init__(self, cursor: Cursor) -> None:
+        self._cursor = cursor
+
+    def get(self, key: bytes) -> memoryview | None:
+        """Return the value for ``key``, or None."""
+        return self._cursor.value() if self._cursor.set_key(key) else None
+
+    def seek_le(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, memoryview] | None:
+        """Return the entry with the greatest key <= ``key``, if it has ``prefix``."""
+        cursor = self._cursor
+        if cursor.set_range(key):
+            is_found = bytes(cursor.key()) == key or cursor.prev()
+        else:
+            is_found = cursor.last()
+        return self._found(is_found, prefix)
+
+    def seek_ge(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, memoryview] | None:
+        """Return the entry with the least key >= ``key``, if it has ``prefix``."""
+        return self._found(self._cursor.set_range(key), prefix)
+
+    def _found(self, is_found: bool, prefix: bytes) -> tuple[bytes, memoryview] | None:
+        if not is_found or bytes(self._cursor.key()[: len(prefix)]) != prefix:
+            return None
+        return bytes(self._cursor.key()), self._cursor.value()
+
+
+def read_closed(path: Path, database: Database, read: Callable[[Cursor], T]) -> T | None:
+    """Run ``read`` on a closed log without modifying it. Return None if LMDB cannot read it."""
+    try:
+        datafile.validate_data_file(path / DATA_NAME)
+        with lmdb.open(
+            str(path), readonly=True, lock=False, create=False, max_dbs=3, max_spare_txns=0
+        ) as environment:
+            handle = environment.open_db(database.encode(), create=False)
+            with environment.begin(buffers=True) as txn, txn.cursor(handle) as cursor:
+                return read(cursor)
+    except (OSError, datafile.InvalidDataFile, lmdb.Error):
+        return None
+
+
+def delete_keys(cursor: Cursor, end: bytes, count_max: int) -> int:
+    """Delete up to ``count_max`` keys below ``end`` without reading their values; count them."""
+    count = 0
+    has_item = cursor.first()
+    while has_item and count < count_max and bytes(cursor.key()) < end:
+        cursor.delete()
+        count += 1
+        has_item = bool(cursor.key())
+    return count
+
+
+def _check_directory(path: Path, *, is_new: bool) -> None:
+    """Raise StartError if ``path`` holds a RocksDB database or an expected log is missing."""
+    if is_rocksdb(path):
+        raise unusable_path_error(
+            path, "it is a RocksDB database, which this version does not read"
+        )
+    data = path / DATA_NAME
+    try:
+        size = data.stat().st_size
+    except FileNotFoundError:
+        size = 0
+    except OSError as error:
+        raise unusable_path_error(data, error.strerror or str(error)) from error
+    if size == 0 and not is_new:
+        raise unusable_path_error(data, "it is missing or empty, but there was a log")
