@@ -54,7 +54,8 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
         for name in ("by-new", "by-old"):
             restored = restore_and_start(make_node(nodes, f"from-{name}"), tmp_path / name)
             for topic in _TOPICS:
-                store(restored, topic, topic, headers={"Idempotency-Key": topic})
+                path, key = f"/v1/topics/{topic}/messages", {"Idempotency-Key": topic}
+                assert call(restored, "POST", path, content=topic, headers=key)["duplicate"]
                 assert payloads(restored, topic) == [topic]
             pending = {message["payload"] for message in pull(restored, len(_TOPICS) - 1)}
             assert pending == set(_TOPICS) - {acked["payload"]}
