@@ -35,8 +35,9 @@ from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.rpc.messages import CursorEntry, Inspect, MessageState, RejectedLetter
-from sprawl.delivery.subscriptions.live import LiveSubscription, Watcher
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 from sprawl.predictor.predictor import Predictor
 from sprawl.security.authenticator import RuleAuthenticator

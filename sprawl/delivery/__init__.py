@@ -4,6 +4,7 @@ A message is *settled* once it needs no further delivery. A subscription's *owne
 the slot that its name hashes to, and serves its consumers. In a cluster, each partition leader runs
 a *shard* that tracks progress for its own partitions.
 
-Start with ``config``, ``live`` and ``subscriptions``. ``ownership`` handles leader changes. The
-per-message state machine is in ``native/core/src/delivery``. See docs/design/delivery.md.
+Start with ``subscriptions``. ``ownership`` handles leader changes, and ``record_feed`` keeps the
+``registry`` of all subscriptions current. The per-message state machine is in
+``native/core/src/delivery``. See docs/design/delivery.md.
 """

@@ -21,8 +21,8 @@ from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.shards.service import Leaders, LocalShards
 from sprawl.delivery.state.reader import ReadSealed, RecordReader
 from sprawl.delivery.state.records import Records, SlotRecords
-from sprawl.delivery.subscriptions.live import Watcher
 from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.limits import UNKNOWN_TOPIC_GRACE_S
 from sprawl.model import COORDINATOR_SLOT

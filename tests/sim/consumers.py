@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from sprawl.delivery.rpc.messages import Verb
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import slot_of_subscription
-from sprawl.delivery.subscriptions.live import LiveSubscription, Outlet, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import NotFound
 from sprawl.model import COORDINATOR_SLOT
 from tests.sim import slots

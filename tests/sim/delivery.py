@@ -24,7 +24,8 @@ from sprawl.delivery.state import ack_keys
 from sprawl.delivery.state.records import Records, slot_of_subscription
 from sprawl.delivery.state.standalone import load_standalone
 from sprawl.delivery.subscriptions import manager
-from sprawl.delivery.subscriptions.live import LiveSubscription, not_leader_error
+from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.log.read.pages import Want
 from sprawl.upgrade.subscription_records import UnprefixedRecords

@@ -442,7 +442,7 @@ def _leases_unwritten() -> None:
 def _order_not_restored() -> None:
     """A reloaded subscription loses key ordering."""
     consumers.every = 1
-    new_native = factory.new_native  # type: ignore[attr-defined]
+    new_native = factory.new_native
     made: set[int] = set()
 
     def unordered(engine: Any, seal: Any, number: int, slot: Any, config: Any, *more: Any) -> Any:
@@ -451,7 +451,7 @@ def _order_not_restored() -> None:
         made.add(number)
         return new_native(engine, seal, number, slot, config, *more)
 
-    factory.new_native = unordered  # type: ignore[attr-defined,assignment]
+    factory.new_native = unordered  # type: ignore[assignment]
 
 
 def _starts_win() -> None:

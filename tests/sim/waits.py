@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl._native import PartitionStats
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.subscriptions.live import LiveSubscription, PullOptions
+from sprawl.delivery.subscriptions.consumer import PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from tests.sim.delivery import Delivery
 from tests.sim.ledger import Account, Ledger
 

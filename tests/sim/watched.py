@@ -12,8 +12,9 @@ from sprawl.delivery.rpc.messages import Verb
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.subscriptions import manager
 from sprawl.delivery.subscriptions.acks import AckHandler
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
-from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from sprawl.delivery.subscriptions.manager import Subscriptions
 

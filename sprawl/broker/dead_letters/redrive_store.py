@@ -19,7 +19,8 @@ from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.client.message import Message
 from sprawl.delivery.state.redrive_topics import redrive_topics
-from sprawl.delivery.subscriptions.live import LiveSubscription, not_leader_error
+from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InternalError, error_for
 

@@ -23,7 +23,7 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import ensure_topic
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import RejectedLetter
-from sprawl.delivery.subscriptions.ack_id import Place
+from sprawl.delivery.subscriptions.consumer import Place
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import (

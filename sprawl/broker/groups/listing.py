@@ -13,7 +13,7 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Groups
-from sprawl.delivery.subscriptions.live import not_leader_error
+from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest
 from sprawl.security.principal import Principal

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.delivery.subscriptions.live import changed_error
+from sprawl.delivery.subscriptions.consumer import changed_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.positions import Offsets
 from sprawl.errors import Conflict, SprawlError

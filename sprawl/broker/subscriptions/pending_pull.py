@@ -11,7 +11,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol, Self
 
 from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import SprawlError
 
 _TIMEOUT_BUCKETS_PER_S: Final = 100

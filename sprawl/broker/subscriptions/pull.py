@@ -4,7 +4,8 @@ from collections.abc import Callable
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.delivery.rpc.messages import Form
-from sprawl.delivery.subscriptions.live import LiveSubscription, Outlet, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
 

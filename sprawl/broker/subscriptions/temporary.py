@@ -11,7 +11,7 @@ from sprawl.broker.subscriptions.legacy import IDLE_EXPIRY_S, LoggedSubscription
 from sprawl.delivery.groups.offsets import Groups, is_shared
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
-from sprawl.delivery.subscriptions.live import not_leader_error
+from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX

@@ -19,7 +19,6 @@ from typing import Any, Final, TypeVar
 from sprawl.clock import Clock
 from sprawl.cluster.control.commands import KEY_BYTES, Command, CreateCluster, encode_request
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus, Output
-from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.errors import Closed, DiskFailed, SprawlError, Timeout, Unavailable
@@ -65,7 +64,6 @@ class Control:
         on_failed: Callable[[SprawlError], None],
         founding: Callable[[], Awaitable[CreateCluster]] | None = None,
         voters: Sequence[str] = (),
-        timing: Timing | None = None,
     ) -> None:
         assert founding is None or not voters, "a node either bootstraps or joins a cluster"
         self.state = ClusterState(node_id)
@@ -79,7 +77,6 @@ class Control:
         self._on_failed = on_failed
         self._founding = founding
         self._voters = (node_id,) if founding is not None else tuple(voters)
-        self._timing = timing
         self._inbox: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
         self._proposals: dict[bytes, asyncio.Future[Outcome]] = {}
         self._watchers: list[tuple[Callable[[ClusterState], bool], asyncio.Future[None]]] = []
@@ -322,7 +319,6 @@ class Control:
             self._voters,
             rng=self._jitter,
             now_ns=now_ns(),
-            timing=self._timing,
         )
         try:
             is_open, is_more = False, True

@@ -10,7 +10,7 @@ import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.addresses import parse_address
@@ -29,6 +29,7 @@ from sprawl.cluster.gossip.seal import (
 )
 from sprawl.cluster.gossip.swim import Effects, Swim
 from sprawl.cluster.gossip.timing import LAN, LOCAL, GossipTiming
+from sprawl.cluster.links import Channel, Identity, PeerTrust
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
@@ -38,14 +39,25 @@ from sprawl.limits import (
     GOSSIP_REPORT_BYTES_MAX,
     GOSSIP_SEEDS_MAX,
 )
-from sprawl.security import KeyRing, LocalAddresses
+from sprawl.security import KeyRing
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], object]
-Call = Callable[[str, bytes], Awaitable[bytes]]
-"""Sends our full state over a link and returns the peer's; raises SprawlError without a link."""
 
+_EXCHANGE_TIMEOUT_S: Final = 2.0
 _RESOLVE_ALONE_S: Final = 1.0
 _RESOLVE_S: Final = 30.0
+
+
+class PeerLinks(Protocol):
+    """The part of ``Links`` that gossip uses."""
+
+    def call(
+        self, node_id: str, channel: Channel, body: bytes, timeout_s: float, /
+    ) -> Awaitable[bytes]:
+        """Send a request to a peer. Raises SprawlError without a link."""
+
+    def boot(self, node_id: str, /) -> int | None:
+        """Return a connected peer's boot counter, or None."""
 
 
 class Gossip:
@@ -53,60 +65,46 @@ class Gossip:
 
     Args:
         sockets: Bound, non-blocking UDP sockets. The caller keeps ownership.
-        advertise: The IP address and port announced to peers.
+        identity: The node id, boot counter and address announced to peers, and the cluster id.
         on_change: Receives each member whose state, address or metadata changed.
-        on_cluster_id: Receives the first cluster id seen, if ``cluster_id`` was empty.
+        links: Exchanges full state with peers. Without it, the exchange uses datagrams.
         timing: Defaults to ``LOCAL`` while all members are on this host, and ``LAN`` otherwise.
-        call: Exchanges full state over a link. Without it, the exchange uses datagrams.
-        linked_boot: Returns the boot counter of a connected peer.
     """
 
     def __init__(
         self,
         sockets: Sequence[socket.socket],
+        identity: Identity,
+        trust: PeerTrust,
         *,
-        node_id: str,
-        advertise: Address,
-        boot_counter: int,
-        keys: KeyRing,
         clock: Clock,
         rng: Random,
         spawn: Spawn,
         on_change: Callable[[Member], None],
-        on_cluster_id: Callable[[str], None] = lambda _: None,
-        seeds: Sequence[str] = (),
-        cluster_id: str = "",
-        meta: bytes = b"",
+        links: PeerLinks | None = None,
         timing: GossipTiming | None = None,
-        is_insecure: bool = False,
-        here: LocalAddresses | None = None,
-        call: Call | None = None,
-        linked_boot: Callable[[str], int | None] = lambda _: None,
     ) -> None:
+        node_id, advertise, keys = identity.node_id, identity.address, trust.ring
         if not is_host(advertise[0]):
             raise ValueError(f"{advertise[0]!r} is not the IP address of a host")
-        if len(seeds) > GOSSIP_SEEDS_MAX:
-            raise ValueError(f"{len(seeds)} seeds exceed gossip_seeds_max {GOSSIP_SEEDS_MAX}")
-        _check_meta(meta)
         self.counts: Final[Counter[str]] = Counter()
         """Counts of datagrams sent, received, unsent and dropped (by cause)."""
         self._sockets: Final = {sock.family: sock for sock in sockets}
         self._clock: Final = clock
         self._spawn: Final = spawn
         self._on_change: Final = on_change
-        self._on_cluster_id: Final = on_cluster_id
-        self._call: Final = call
-        self._seeds: Final = tuple(seeds)
-        self._is_insecure: Final = is_insecure
+        self._links: Final = links
+        self._seeds: tuple[str, ...] = ()
+        self._is_insecure: Final = trust.is_insecure
         self._keys = keys
-        self._here: Final = here or LocalAddresses()
+        self._here: Final = trust.local_addresses
         self._rejection_log: Final = RejectionLog()
-        boot = Boot(boot_counter, clock.now_ns())
+        boot = Boot(identity.boot, clock.now_ns())
         self._sealer: Final = Sealer(keys, node_id, boot)
-        self._opener: Final = Opener(keys, linked_boot)
+        self._opener: Final = Opener(keys, (lambda _: None) if links is None else links.boot)
         self._swim: Final = Swim(
-            Member(node_id, 0, "alive", advertise, meta),
-            cluster_id=cluster_id,
+            Member(node_id, 0, "alive", advertise, b""),
+            cluster_id=identity.cluster_id,
             timing=timing or LAN,
             rng=rng,
             now_ns=clock.monotonic_ns(),
@@ -142,8 +140,11 @@ class Gossip:
         counted = self.counts + self._swim.counts
         return {**counted, "health_score": self._swim.health_score}
 
-    def start(self) -> None:
-        """Start reading the sockets and resolving the seeds."""
+    def start(self, seeds: Sequence[str] = ()) -> None:
+        """Start reading the sockets and resolving the ``seeds``."""
+        if len(seeds) > GOSSIP_SEEDS_MAX:
+            raise ValueError(f"{len(seeds)} seeds exceed gossip_seeds_max {GOSSIP_SEEDS_MAX}")
+        self._seeds = tuple(seeds)
         self._is_running = True
         loop = asyncio.get_running_loop()
         for sock in self._sockets.values():
@@ -316,8 +317,6 @@ class Gossip:
             self._choose_timing(now_ns)
         # Set the timer first, so that gossip continues even if a callback raises.
         self._arm()
-        if effects.cluster_id:
-            self._on_cluster_id(effects.cluster_id)
         for member in effects.changes:
             self._on_change(member)
 
@@ -352,15 +351,17 @@ class Gossip:
     # --- Full-state exchange and seeds ---
 
     def _exchange(self, member: Member, now_ns: int) -> None:
-        if self._call is None:
+        if self._links is None:
             self._swim.pull(member.address, now_ns)
         else:
-            self._spawn("gossip.exchange", self._exchange_by_link(self._call, member))
+            self._spawn("gossip.exchange", self._exchange_by_link(self._links, member))
 
-    async def _exchange_by_link(self, call: Call, member: Member) -> None:
+    async def _exchange_by_link(self, links: PeerLinks, member: Member) -> None:
         state = encoded_state(self._swim.cluster_id, self._swim.updates())
         try:
-            response = await call(member.node_id, state)
+            response = await links.call(
+                member.node_id, Channel.PUSH_PULL, state, _EXCHANGE_TIMEOUT_S
+            )
         except SprawlError:
             self.counts["exchanges_without_link"] += 1
             self._swim.pull(member.address, self._clock.monotonic_ns())

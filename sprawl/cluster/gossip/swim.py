@@ -51,14 +51,12 @@ class Effects:
     """Actions for the driver, which sends the datagrams before it reports the changes.
 
     Attributes:
-        cluster_id: The cluster id that this node has just adopted, or "".
         foreign: Addresses of nodes from another cluster, to be logged.
         duplicate_ids: Addresses of nodes that use this node's id, to be logged.
         changes: The new records of members that changed.
         exchanges: Members to exchange full state with, over a link or else by ``Swim.pull``.
     """
 
-    cluster_id: str = ""
     datagrams: list[tuple[Address, Datagram]] = field(default_factory=list)
     foreign: list[Address] = field(default_factory=list)
     duplicate_ids: list[Address] = field(default_factory=list)
@@ -276,7 +274,7 @@ class Swim:
     def is_ours(self, cluster_id: str) -> bool:
         """Return True if ``cluster_id`` is ours or empty. Adopt it if this node has none yet."""
         if cluster_id and not self.cluster_id:
-            self.cluster_id = self._effects.cluster_id = cluster_id
+            self.cluster_id = cluster_id
         return not cluster_id or cluster_id == self.cluster_id
 
     def _dispatch(self, datagram: Datagram, source: Address, now_ns: int) -> None:

@@ -7,6 +7,7 @@ is rejected at its first message. See docs/design/protocols.md.
 
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.hello import Identity
-from sprawl.cluster.links.links import Links
+from sprawl.cluster.links.links import LinkEvents, Links
+from sprawl.cluster.links.trust import PeerTrust
 
-__all__ = ["Channel", "Identity", "Links"]
+__all__ = ["Channel", "Identity", "LinkEvents", "Links", "PeerTrust"]

@@ -11,6 +11,7 @@ import random
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ from sprawl.cluster.links.connection import Connection, Stage
 from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, KeyMaterial, rejection_error
 from sprawl.cluster.links.hello import NONCE_BYTES, Hello, Identity, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
+from sprawl.cluster.links.trust import PeerTrust
 from sprawl.errors import (
     Closed,
     ConnectionFailed,
@@ -43,7 +45,7 @@ from sprawl.limits import (
     MEMBERS_COUNT_MAX,
 )
 from sprawl.model import short_id
-from sprawl.security import Certificates, KeyRing, LocalAddresses
+from sprawl.security import KeyRing
 
 _log: Final = logging.getLogger("sprawl.links")
 
@@ -55,13 +57,11 @@ RequestHandler = Callable[[str, bytes], bytes | Awaitable[bytes]]
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 
 
-class Links:
-    """A node's links to its peers. Create it on the event loop.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LinkEvents:
+    """The callbacks through which ``Links`` reports to its owner.
 
-    Args:
-        entropy: Returns random bytes for keys.
-        is_insecure: Accept nodes on other hosts even if ``ring`` has no secret.
-        is_removed: Returns True for a former member, whose links are rejected.
+    Attributes:
         on_up: Called when a link opens. It alternates with ``on_down`` for each node.
         on_credit: Called when a ``send`` that lacked credit may be retried.
         on_not_listening: Called when a node is added to ``not_listening``.
@@ -71,45 +71,44 @@ class Links:
         on_unresponsive: Called when ``unresponsive`` changes.
     """
 
+    on_up: Callable[[Identity], None] = lambda _: None
+    on_down: Callable[[str], None] = lambda _: None
+    on_credit: Callable[[str], None] = lambda _: None
+    on_not_listening: Callable[[str], None] = lambda _: None
+    on_id_conflict: Callable[[str, float], None] = lambda *_: None
+    on_foreign_dial: Callable[[Address], None] = lambda _: None
+    on_unresponsive: Callable[[], None] = lambda: None
+
+
+class Links:
+    """A node's links to its peers. Create it on the event loop.
+
+    ``is_removed`` returns True for a former member, whose links are rejected.
+    """
+
     def __init__(
         self,
         identity: Identity,
-        ring: KeyRing,
+        trust: PeerTrust,
+        events: LinkEvents,
         *,
-        certificates: Certificates | None = None,
         spawn: Spawn,
         rng: random.Random,
-        entropy: Callable[[int], bytes] = os.urandom,
-        is_insecure: bool = False,
         is_removed: Callable[[str], bool] = lambda _: False,
-        on_up: Callable[[Identity], None] = lambda _: None,
-        on_down: Callable[[str], None] = lambda _: None,
-        on_credit: Callable[[str], None] = lambda _: None,
-        on_not_listening: Callable[[str], None] = lambda _: None,
-        on_id_conflict: Callable[[str, float], None] = lambda *_: None,
-        on_foreign_dial: Callable[[Address], None] = lambda _: None,
-        on_unresponsive: Callable[[], None] = lambda: None,
     ) -> None:
         self.traffic_bytes = 0
         self._heartbeat_due: Final = asyncio.Event()
         # Set while this node may be partitioned; silent peers then time out sooner.
         self.is_leaderless = False
         self._identity = identity
-        self._certificates: Final = certificates
-        self._keys = ring.derive(PURPOSE)
-        self._is_open_to_all = ring.is_secret or is_insecure
-        self._here: Final = LocalAddresses()
+        self._certificates: Final = trust.certificates
+        self._keys = trust.ring.derive(PURPOSE)
+        self._is_open_to_all = trust.ring.is_secret or trust.is_insecure
+        self._here: Final = trust.local_addresses
         self._spawn = spawn
         self._rng = rng
-        self._entropy = entropy
         self._is_removed = is_removed
-        self._on_up = on_up
-        self._on_down = on_down
-        self._on_credit = on_credit
-        self._on_not_listening = on_not_listening
-        self._on_id_conflict = on_id_conflict
-        self._on_foreign_dial = on_foreign_dial
-        self._on_unresponsive = on_unresponsive
+        self._events: Final = events
         self._unresponsive: frozenset[str] = frozenset()
         self._loop = asyncio.get_running_loop()
         self._messages: dict[int, MessageHandler] = {}
@@ -206,7 +205,7 @@ class Links:
             connection.heartbeat(is_leaderless=self.is_leaderless)
         if (unresponsive := self.unresponsive) != self._unresponsive:
             self._unresponsive = unresponsive
-            self._on_unresponsive()
+            self._events.on_unresponsive()
 
     def join(self, cluster_id: str) -> None:
         """Set this node's cluster id, and close links to nodes of other clusters."""
@@ -314,7 +313,7 @@ class Links:
 
     def key_material(self) -> KeyMaterial:
         """Generate the nonce and private key for one handshake."""
-        return KeyMaterial(self._entropy(NONCE_BYTES), self._entropy(PRIVATE_BYTES))
+        return KeyMaterial(os.urandom(NONCE_BYTES), os.urandom(PRIVATE_BYTES))
 
     def register(self, connection: Connection) -> None:
         """Track a new socket, evicting the oldest pending one at the limit.
@@ -354,7 +353,7 @@ class Links:
             return
         if remote.cluster_id != own.cluster_id:
             if remote.cluster_id and not connection.is_dialer:
-                self._on_foreign_dial(remote.address)
+                self._events.on_foreign_dial(remote.address)
             is_known = remote.cluster_id and own.cluster_id
             raise rejection_error(Rejection.WRONG_CLUSTER if is_known else Rejection.NO_CLUSTER_YET)
         link = self._links.get(remote.node_id)
@@ -406,7 +405,7 @@ class Links:
             wanted.up_s, wanted.is_port_closed, wanted.conflict_s = self._loop.time(), False, None
             wanted.hello_s, wanted.rejection = None, ""
         _log.info("Link to node %s is up", short_id(node_id), extra={"host": connection.host})
-        self._on_up(connection.peer)
+        self._events.on_up(connection.peer)
 
     def ended(self, connection: Connection, error: SprawlError) -> None:
         """Forget a closed connection. If it was a link, report it down and trigger a redial."""
@@ -425,12 +424,12 @@ class Links:
             if peer := self._peers.get(node_id):
                 peer.missed_heartbeats = connection.missed_heartbeats
                 peer.is_down.set()
-            self._on_down(node_id)
+            self._events.on_down(node_id)
 
     def credited(self, connection: Connection) -> None:
         """Call ``on_credit``: a send that was blocked by flow control may be retried."""
         if connection.peer and not connection.is_one_shot:
-            self._on_credit(connection.peer.node_id)
+            self._events.on_credit(connection.peer.node_id)
 
     def message(self, connection: Connection, channel: int, body: bytes) -> None:
         """Pass a message to its channel's handler."""
@@ -531,11 +530,11 @@ class Links:
             peer.rejection = error.detail if isinstance(error, LinkRefused) else ""
             peer.is_port_closed = isinstance(error.__cause__, ConnectionRefusedError)
             if peer.is_port_closed and not was_port_closed:
-                self._on_not_listening(peer.node_id)
+                self._events.on_not_listening(peer.node_id)
             if error.members.get("reason") == "id_in_use":
                 now_s = self._loop.time()
                 peer.conflict_s = now_s if peer.conflict_s is None else peer.conflict_s
-                self._on_id_conflict(peer.node_id, now_s - peer.conflict_s)
+                self._events.on_id_conflict(peer.node_id, now_s - peer.conflict_s)
         finally:
             if peer.dial and peer.dial.stage is not Stage.UP:
                 peer.dial.close(Closed("the dial was abandoned"))

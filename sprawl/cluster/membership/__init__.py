@@ -14,6 +14,7 @@ See docs/design/cluster.md.
 """
 
 from sprawl.cluster.membership.cluster import Cluster
+from sprawl.cluster.membership.interfaces import LocalData, NodeRuntime
 from sprawl.cluster.membership.local_node import LocalNode
 
-__all__ = ["Cluster", "LocalNode"]
+__all__ = ["Cluster", "LocalData", "LocalNode", "NodeRuntime"]

@@ -1,17 +1,17 @@
 """Cluster-wide operations of the admin API, and the peer requests that they use."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from sprawl.cluster.balance import Balancing, Plan
-from sprawl.cluster.control.commands import Decommission, Member
+from sprawl.cluster.control.commands import Decommission
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.drain import DRAIN_TIMEOUT_S, Drainer
-from sprawl.cluster.membership.interfaces import Log
+from sprawl.cluster.membership.interfaces import LocalData
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.quorum_recovery import is_recovery_request
 from sprawl.cluster.membership.raft_group import RaftGroup
@@ -43,41 +43,33 @@ class _TopicList(msgspec.Struct, array_like=True):
 
 
 class Admin:
-    """Runs operator requests.
-
-    ``list_topics()`` returns the local topic count and some names.
-    """
+    """Runs operator requests."""
 
     def __init__(
         self,
-        me: Member,
         links: Links,
         raft: RaftGroup,
-        log: Log | None,
+        data: LocalData,
         *,
         monitor: PeerMonitor,
         copies: SlotCopies,
         drainer: Drainer,
         balancing: Balancing | None,
-        list_topics: Callable[[], tuple[int, list[str]]],
         remover: Remover,
     ) -> None:
-        self._me: Final = me
+        self._node_id: Final = raft.state.node_id
         self._links: Final = links
         self._raft: Final = raft
-        self._log: Final = log
+        self._log: Final = data.log
         self._monitor: Final = monitor
         self._copies: Final = copies
         self._drainer: Final = drainer
         self._balancing: Final = balancing
-        self._list_topics: Final = list_topics
+        self._list_topics: Final = data.list_topics
         self.remover: Final = remover
 
     def handle(self, _: str, request: bytes) -> bytes | Awaitable[bytes]:
-        """Serve a peer's request for history, load, topics, a drain or a memory-tier eviction.
-
-        An unknown request lists the topics.
-        """
+        """Serve a peer's request for history, load, topics, a drain or a memory-tier eviction."""
         if is_copies_request(request):
             return self._copies.handle(request)
         if is_recovery_request(request):
@@ -103,8 +95,8 @@ class Admin:
         """
         state = self._raft.state
         coordinator = state.table.leader_id(0) if state.table else None
-        is_storage_node = self._me.node_id in state.storage_nodes
-        if coordinator == self._me.node_id:
+        is_storage_node = self._node_id in state.storage_nodes
+        if coordinator == self._node_id:
             return self._list_topics()
         if coordinator not in self._links.node_ids and is_storage_node:
             return self._list_topics()
@@ -147,7 +139,7 @@ class Admin:
                 if leader == index and len(replicas) == 1:
                     detail = f"{node_id} leads slots that have no other replica"
                     raise Conflict(detail, code="last_replica")
-        if node_id == self._me.node_id:
+        if node_id == self._node_id:
             await self._drainer.drain()
         elif await self._links.call(node_id, Channel.TABLE, _DRAIN, 2 * DRAIN_TIMEOUT_S):
             raise NotAvailable(f"the version of {node_id} cannot drain: stop it instead")

@@ -11,7 +11,6 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
-from sprawl.clock import Clock
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.alone import mark_alone
 from sprawl.cluster.backup_rpc import BackupRpc
@@ -21,14 +20,14 @@ from sprawl.cluster.control.commands import Member
 from sprawl.cluster.forward import Forwarding
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
-from sprawl.cluster.links import Channel, Identity, Links
-from sprawl.cluster.load import Load, Reports
+from sprawl.cluster.links import Channel, Identity, LinkEvents, Links, PeerTrust
+from sprawl.cluster.load import Reports
 from sprawl.cluster.membership.admin import Admin
 from sprawl.cluster.membership.cert_reload import watch_certificates
 from sprawl.cluster.membership.discovery import CALLER_NAME, Discovery
 from sprawl.cluster.membership.drain import Drainer
 from sprawl.cluster.membership.duplicate_id import DuplicateIdGuard
-from sprawl.cluster.membership.interfaces import Listener, Log, Routing, Spawn
+from sprawl.cluster.membership.interfaces import Listener, LocalData, NodeRuntime
 from sprawl.cluster.membership.join_handler import JoinHandler
 from sprawl.cluster.membership.local_node import Lifecycle, LocalNode
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
@@ -48,68 +47,43 @@ from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication import Replication
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
-from sprawl.cluster.tiering_rpc import Cloud, TieringRpc
+from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.cluster.view import ClusterView
-from sprawl.errors import NotAvailable, SprawlError
+from sprawl.errors import NotAvailable
 from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.model import short_id
-from sprawl.security import Certificates, KeyRing
+from sprawl.security import KeyRing
 
 # How often peers are polled for their load and clock. It adds to the time to detect a hung disk.
 _POLL_INTERVAL_S: Final = 1.0
-_GOSSIP_EXCHANGE_TIMEOUT_S: Final = 2.0
 _GOSSIP_LEAVE_TIMEOUT_S: Final = 0.3
 
 
 class Cluster:
     """This node's participation in a cluster. Create it on the event loop; start and stop it once.
 
-    Args:
-        sockets: The bound TCP and UDP sockets of the cluster port.
-        describe_data: Describes the user data on this node, or returns "" if there is none.
-        list_topics: Returns the local topic count and some topic names.
-        load: Returns this node's current load.
-        on_view: Receives each new view of the cluster.
-        on_fatal: Receives an error after which the node must exit.
-        log: The log to replicate; None on a memory-only node that started alone.
-        restart_with_log: Restarts such a node with a log.
-        restart: Restarts the node unchanged.
-        now_ns: Returns node time.
+    ``sockets`` are the bound TCP and UDP sockets of the cluster port.
     """
 
     def __init__(
         self,
         node: LocalNode,
         sockets: Sequence[socket.socket],
-        ring: KeyRing,
-        *,
-        engine: Routing,
+        trust: PeerTrust,
+        data: LocalData,
+        runtime: NodeRuntime,
         listener: Listener,
-        clock: Clock,
-        spawn: Spawn,
-        describe_data: Callable[[], str],
-        list_topics: Callable[[], tuple[int, list[str]]],
-        load: Callable[[], Load],
-        on_view: Callable[[ClusterView], None],
-        on_fatal: Callable[[SprawlError], None],
-        log: Log | None = None,
-        restart_with_log: Callable[[str], None],
-        restart: Callable[[str], None],
-        cloud: Cloud | None = None,
-        now_ns: Callable[[], int],
-        certificates: Certificates | None = None,
-        is_insecure: bool = False,
     ) -> None:
+        engine, log, describe_data = data.engine, data.log, data.describe
+        clock, now_ns, spawn, on_fatal = runtime.clock, runtime.now_ns, runtime.spawn, runtime.fail
         self._node: Final = node
         self._sockets: Final = sockets
-        self._certificates: Final = certificates
+        self._trust = trust
         self._clock: Final = clock
         self._spawn: Final = spawn
-        self._on_view: Final = on_view
+        self._on_view: Final = runtime.publish_view
         self._on_fatal: Final = on_fatal
         self._log: Final = log
-        self._is_insecure: Final = is_insecure
-        self._ring = ring
         self._rng: Final = Random(os.urandom(32))  # noqa: S311 # for jitter and command ids
         self._lifecycle: Final = Lifecycle()
         # Nodes that must become replicas before this node first reports ready.
@@ -157,7 +131,7 @@ class Cluster:
         self._duplicate_id: Final = DuplicateIdGuard(
             node.member, links, raft, peers, self._lifecycle, spawn=spawn, on_fatal=on_fatal
         )
-        self._resync: Final = Resync(node, links, raft, restart=restart, on_fatal=on_fatal)
+        self._resync: Final = Resync(node, links, raft, restart=runtime.restart, on_fatal=on_fatal)
         self._registration: Final = Registration(
             node,
             links,
@@ -175,7 +149,7 @@ class Cluster:
         self._balancing: Balancing | None = None
         self._monitor: Final = PeerMonitor(
             node.node_id,
-            load=load,
+            load=runtime.load,
             reports=lambda: peers.gossip.reports() if peers.gossip else {},
             is_log_stuck=lambda: self._replication is not None and self._replication.is_stuck,
             is_store_unreachable=lambda: log is not None and bool(log.bucket_failover_nodes),
@@ -185,7 +159,7 @@ class Cluster:
             node.node_id,
             links,
             lambda: raft.state,
-            cloud,
+            data.cloud,
             has_disk=log is not None and not log.is_volatile,
             has_booted=self._is_registered,
         )
@@ -204,11 +178,10 @@ class Cluster:
                 log,
                 links,
                 now_ns=now_ns,
-                route=self._router.set_table,
-                agree=raft.propose,
+                routes=self._router,
+                propose_command=raft.propose,
                 spawn=spawn,
                 transfer_raft_leadership=self._transfer_raft_leadership,
-                report_unreachable=self._router.set_partitioned,
                 spreads_leaders=node.spreads_leaders,
             )
             self._balancing = Balancing(
@@ -221,18 +194,16 @@ class Cluster:
         # Requests from operators and peers.
         if self._replication is not None:
             self._copies.pause_repairs = self._replication.pause_repairs
-            self._replication.log_repair.restart = restart
+            self._replication.log_repair.restart = runtime.restart
         self._drainer: Final = Drainer(node.node_id, links, raft, self._quorum, self._replication)
         self.admin: Final = Admin(
-            node.member,
             links,
             raft,
-            log,
+            data,
             monitor=self._monitor,
             copies=self._copies,
             drainer=self._drainer,
             balancing=self._balancing,
-            list_topics=list_topics,
             remover=Remover(
                 node.member,
                 links,
@@ -251,10 +222,7 @@ class Cluster:
             discovery=self._discovery,
             split_brain=self._split_brain,
             monitor=self._monitor,
-            engine=engine,
-            log=log,
-            describe_data=describe_data,
-            restart_with_log=restart_with_log,
+            data=data,
         )
         links.on_message(Channel.RAFT, self._on_raft_message)
         links.on_message(Channel.FORWARD, forwarding.receive)
@@ -268,8 +236,8 @@ class Cluster:
         """
         node, raft = self._node, self._raft
         await self._links.start([s for s in self._sockets if s.type == socket.SOCK_STREAM])
-        if self._certificates is not None:
-            self._spawn("cluster.certificates", watch_certificates(self._certificates, self._clock))
+        if (certificates := self._trust.certificates) is not None:
+            self._spawn("cluster.certificates", watch_certificates(certificates, self._clock))
         is_new = not node.raft_directory.exists() or bool(node.boots.replaces)
         if is_new:
             # The cluster that this node creates or joins will know it by this boot.
@@ -312,7 +280,7 @@ class Cluster:
 
     def use_ring(self, ring: KeyRing) -> None:
         """Use new cluster secrets for gossip and handshakes. Established links stay up."""
-        self._ring = ring
+        self._trust = replace(self._trust, ring=ring)
         self._links.use_ring(ring)
         if self._peers.gossip is not None:
             self._peers.gossip.set_keys(ring)
@@ -320,7 +288,7 @@ class Cluster:
     def shared_keys(self, purpose: bytes) -> list[bytes]:
         """Derive keys from the cluster secrets and Raft's signing keys. The first one signs."""
         stored = reversed(self._raft.state.keys)
-        return [key for each in stored for key in self._ring.derive(purpose, each.secret)]
+        return [key for each in stored for key in self._trust.ring.derive(purpose, each.secret)]
 
     def report(self, rates: Rates) -> None:
         """Record this node's message rates for leader balancing. Storage nodes gossip them."""
@@ -415,42 +383,32 @@ class Cluster:
         # The lambdas refer to components that are created after the links.
         return Links(
             Identity(node.node_id, node.boot_count, (node.host, node.port)),
-            self._ring,
-            certificates=self._certificates,
+            self._trust,
+            LinkEvents(
+                on_up=self._on_link_up,
+                on_down=self._on_link_down,
+                on_credit=forwarding.credited,
+                on_not_listening=lambda _: self._refresh(),
+                on_id_conflict=lambda *args: self._duplicate_id.on_rejected(*args),  # noqa: PLW0108
+                on_foreign_dial=lambda address: self._split_brain.on_caller(address),  # noqa: PLW0108
+                on_unresponsive=self._refresh,
+            ),
             spawn=self._spawn,
             rng=self._rng,
-            is_insecure=self._is_insecure,
             is_removed=lambda node_id: self._peers.is_removed(node_id),  # noqa: PLW0108
-            on_up=self._on_link_up,
-            on_down=self._on_link_down,
-            on_credit=forwarding.credited,
-            on_not_listening=lambda _: self._refresh(),
-            on_id_conflict=lambda *args: self._duplicate_id.on_rejected(*args),  # noqa: PLW0108
-            on_foreign_dial=lambda address: self._split_brain.on_caller(address),  # noqa: PLW0108
-            on_unresponsive=self._refresh,
         )
 
-    def _new_gossip(self, cluster_id: str, members: Sequence[Member]) -> Gossip:
-        async def exchange(node_id: str, body: bytes) -> bytes:
-            return await links.call(node_id, Channel.PUSH_PULL, body, _GOSSIP_EXCHANGE_TIMEOUT_S)
-
-        node, links = self._node, self._links
-        others = [format_address(m.host, m.port) for m in members if m.node_id != node.node_id]
+    def _new_gossip(self, cluster_id: str) -> Gossip:
+        node = self._node
         return Gossip(
             [s for s in self._sockets if s.type == socket.SOCK_DGRAM],
-            node_id=node.node_id,
-            advertise=(node.host, node.port),
-            boot_counter=node.boot_count,
-            keys=self._ring,
+            Identity(node.node_id, node.boot_count, (node.host, node.port), cluster_id),
+            self._trust,
             clock=self._clock,
             rng=Random(self._rng.random()),  # noqa: S311
             spawn=self._spawn,
             on_change=self._on_gossip_change,
-            seeds=tuple(dict.fromkeys((*node.seeds, *others)))[:GOSSIP_SEEDS_MAX],
-            cluster_id=cluster_id,
-            is_insecure=self._is_insecure,
-            call=exchange,
-            linked_boot=links.boot,
+            links=self._links,
         )
 
     def _begin_serving(self) -> None:
@@ -461,11 +419,13 @@ class Cluster:
             mark_alone(self._node.directory)
         self._links.join(cluster_id)
         members = tuple(state.members.values()) or (joined.members if joined else ())
-        gossip = self._new_gossip(cluster_id, members)
+        gossip = self._new_gossip(cluster_id)
         self._peers.attach(gossip, members)
         self._lifecycle.is_serving = True
         self._lifecycle.has_served.set()
-        gossip.start()
+        node = self._node
+        others = [format_address(m.host, m.port) for m in members if m.node_id != node.node_id]
+        gossip.start(tuple(dict.fromkeys((*node.seeds, *others)))[:GOSSIP_SEEDS_MAX])
         self._apply_state(state)
 
     def _start_tasks(self) -> None:
@@ -544,14 +504,14 @@ class Cluster:
         self._router.link_up(peer.node_id)
         self._registration.verify_peer(peer.node_id)
         if self._replication is not None:
-            self._replication.up(peer.node_id)
+            self._replication.peer_connected(peer.node_id)
         self._refresh()
 
     def _on_link_down(self, node_id: str) -> None:
         self._router.link_down(node_id)
         self._registration.link_down(node_id)
         if self._replication is not None:
-            self._replication.down(node_id)
+            self._replication.peer_disconnected(node_id)
         self._refresh()
 
     def _on_raft_message(self, node_id: str, body: bytes) -> None:
@@ -565,7 +525,7 @@ class Cluster:
 
     def _on_registered(self) -> None:
         if self._replication is not None:
-            self._replication.begin()
+            self._replication.metadata_caught_up()
 
     def _on_stale_directory(self, boot_count: int, members: Sequence[Member]) -> None:
         """Disconnect because the data directory is stale, and ask to rejoin with an empty one.
@@ -610,7 +570,7 @@ class Cluster:
             down = {name for name, status in peers.liveness().items() if status in ("dead", "left")}
             # A closed port reveals a killed process long before gossip does.
             down |= self._links.not_listening
-            self._replication.learn(state, down, peers.connectivity_reports(), self._monitor.stuck)
+            self._replication.update(state, down, peers.connectivity_reports(), self._monitor.stuck)
             router.update_relays()
         elif state.table is not None and state.table_epoch != router.table_epoch:
             router.table_epoch = state.table_epoch

@@ -5,9 +5,16 @@ from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
+from msgspec import Struct
+
 from sprawl._native import SlotTable
+from sprawl.clock import Clock
+from sprawl.cluster.load import Load
 from sprawl.cluster.replication import ReplicatedLog
 from sprawl.cluster.slot_copies import SlotCopies, StoredLog
+from sprawl.cluster.tiering_rpc import Cloud
+from sprawl.cluster.view import ClusterView
+from sprawl.errors import SprawlError
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named background task."""
@@ -46,6 +53,38 @@ class Log(ReplicatedLog, StoredLog, Protocol):
 
     async def rewrite_windows(self, copies: SlotCopies, /) -> None:
         """Reclaim the space of dropped slots and refill pruned ones. Run until cancelled."""
+
+
+class LocalData(Struct, frozen=True, kw_only=True):
+    """The data of this node that the cluster routes to and replicates."""
+
+    engine: Routing
+    log: Log | None
+    """None on a memory-only node that started alone."""
+    cloud: Cloud | None
+    describe: Callable[[], str]
+    """Describes the user data on this node, or returns "" if there is none."""
+    list_topics: Callable[[], tuple[int, list[str]]]
+    """Returns the local topic count and some topic names."""
+    restart_with_log: Callable[[str], None]
+    """Restarts a memory-only node with a log that can be replicated, for the given reason."""
+
+
+class NodeRuntime(Struct, frozen=True, kw_only=True):
+    """The process that the cluster components run in."""
+
+    clock: Clock
+    now_ns: Callable[[], int]
+    """Returns node time."""
+    spawn: Spawn
+    load: Callable[[], Load]
+    """Returns this node's current load."""
+    publish_view: Callable[[ClusterView], None]
+    """Makes a new view of the cluster visible to request handlers."""
+    fail: Callable[[SprawlError], None]
+    """Stops the node with an error."""
+    restart: Callable[[str], None]
+    """Restarts the node unchanged, for the given reason."""
 
 
 class BootHistory(Protocol):

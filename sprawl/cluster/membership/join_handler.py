@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import Final
 
 from sprawl.cluster.alone import clear_alone
@@ -10,7 +10,7 @@ from sprawl.cluster.control.commands import Barrier, Join, Leave, Member
 from sprawl.cluster.control.state_machine import lost_disk
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.discovery import Discovery
-from sprawl.cluster.membership.interfaces import Log, Routing
+from sprawl.cluster.membership.interfaces import LocalData
 from sprawl.cluster.membership.join_protocol import (
     VERSION,
     JoinRequest,
@@ -33,10 +33,7 @@ _log: Final = logging.getLogger("sprawl.cluster")
 
 
 class JoinHandler:
-    """Handles requests on the ``JOIN`` channel. The link has already authenticated the sender.
-
-    ``restart_with_log(reason)`` restarts a memory-only node with a log that can be replicated.
-    """
+    """Handles requests on the ``JOIN`` channel. The link has already authenticated the sender."""
 
     def __init__(
         self,
@@ -49,10 +46,7 @@ class JoinHandler:
         discovery: Discovery,
         split_brain: SplitBrainGuard,
         monitor: PeerMonitor,
-        engine: Routing,
-        log: Log | None,
-        describe_data: Callable[[], str],
-        restart_with_log: Callable[[str], None],
+        data: LocalData,
     ) -> None:
         self._node: Final = node
         self._links: Final = links
@@ -62,10 +56,10 @@ class JoinHandler:
         self._discovery: Final = discovery
         self._split_brain: Final = split_brain
         self._monitor: Final = monitor
-        self._engine: Final = engine
-        self._log: Final = log
-        self._describe_data: Final = describe_data
-        self._restart_with_log: Final = restart_with_log
+        self._engine: Final = data.engine
+        self._log: Final = data.log
+        self._describe_data: Final = data.describe
+        self._restart_with_log: Final = data.restart_with_log
 
     def handle(self, node_id: str, body: bytes) -> bytes | Awaitable[bytes]:
         """Return the encoded ``JoinResponse`` to a ``JoinRequest`` from ``node_id``."""

@@ -5,8 +5,9 @@ Each epoch of a slot has at most one leader, and every later leader has all comm
 See docs/design/replication.md.
 """
 
-from sprawl.cluster.replication.driver import ReplicatedLog, Replication
+from sprawl.cluster.replication.driver import Replication
 from sprawl.cluster.replication.failover import Failover, Vacancy
+from sprawl.cluster.replication.interfaces import ReplicatedLog
 from sprawl.cluster.replication.messages import LogPosition, decode_positions, encode_positions
 from sprawl.cluster.replication.reassignment import plan_with_replica, quorum_members
 from sprawl.cluster.replication.replicator import Replicator

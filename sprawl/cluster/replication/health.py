@@ -11,12 +11,12 @@ class NodeHealth:
 
     def __init__(self, context: Context, links: LinkMonitor) -> None:
         self._context = context
-        self._links = links
+        self.links = links
 
     def unreachable_from(self, node_id: str) -> frozenset[str]:
         """Return the peers to which a node reports having no connection."""
         if node_id == self._context.me:
-            return self._links.unreachable
+            return self.links.unreachable
         return self._context.link_reports.get(node_id) or frozenset()
 
     def reaches_majority(self, node_id: str, replicas: Collection[str]) -> bool:
@@ -51,11 +51,11 @@ class NodeHealth:
 
         Either this node cannot reach them, or they cannot reach most replicas of a slot they lead.
         """
-        if not self._links.unreachable and not any(self._context.link_reports.values()):
+        if not self.links.unreachable and not any(self._context.link_reports.values()):
             return set()
         return {
-            *self._links.lost,
-            *filter(self._is_unreachable_for_all, self._links.unreachable),
+            *self.links.lost,
+            *filter(self._is_unreachable_for_all, self.links.unreachable),
             *(name for name, replicas in self._leaders() if self._is_in_minority(name, replicas)),
         }
 

@@ -5,7 +5,6 @@ from collections.abc import Collection, Sequence
 from sprawl import limits
 from sprawl.cluster.control.commands import SlotPlan, change_slots
 from sprawl.cluster.links import Channel
-from sprawl.cluster.replication.connectivity import LinkMonitor
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.elections import Elections
@@ -28,7 +27,6 @@ class Leadership:
         effects: Effects,
         *,
         proposals: Proposals,
-        links: LinkMonitor,
         health: NodeHealth,
         lag: FollowerLag,
         served: ServedSlots,
@@ -39,7 +37,7 @@ class Leadership:
         self._context = context
         self._effects = effects
         self._proposals = proposals
-        self._links = links
+        self._links = health.links
         self._health = health
         self._lag = lag
         self._served = served

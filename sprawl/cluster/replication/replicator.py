@@ -94,7 +94,6 @@ class Replicator:
             context,
             effects,
             proposals=proposals,
-            links=links,
             health=health,
             lag=self.lag,
             served=self._served,

@@ -13,8 +13,8 @@ from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.inactive_shards import Rank, SavedProgress
 from sprawl.delivery.state.records import Partition
-from sprawl.delivery.subscriptions.live import Watcher, new_native
-from sprawl.delivery.subscriptions.topic_watch import TopicWatch
+from sprawl.delivery.subscriptions.factory import new_native
+from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.model import Slots
 
 _Ahead = dict[tuple[int, Partition], tuple[Subscription, bytes]]

@@ -40,12 +40,8 @@ from sprawl.delivery.rpc.stats import collect_stats
 from sprawl.delivery.shards.lifecycle import Read, ShardLifecycle
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.state.records import Records
-from sprawl.delivery.subscriptions.live import (
-    NEVER_NS,
-    LiveSubscription,
-    PullOptions,
-    not_leader_error,
-)
+from sprawl.delivery.subscriptions.consumer import PullOptions, not_leader_error
+from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import SprawlError, Timeout

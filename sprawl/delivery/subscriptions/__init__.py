@@ -1,4 +1,6 @@
 """The subscriptions that are loaded on this node.
 
-Start with ``manager``, then ``live``.
+Start with ``manager``, which creates, changes and deletes them, and ``live``, which serves the
+consumers of one. ``loader`` and ``table`` track which are loaded. ``acks`` and ``progress_writer``
+settle messages, and ``remote_shards`` reaches the partitions that other nodes lead.
 """

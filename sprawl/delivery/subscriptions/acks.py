@@ -7,11 +7,8 @@ from typing import Final, cast
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Acknowledge, Verb
-from sprawl.delivery.subscriptions.ack_id import place_of
-from sprawl.delivery.subscriptions.live import (
-    LiveSubscription,
-    PullOptions,
-)
+from sprawl.delivery.subscriptions.consumer import PullOptions, place_of
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import ELSEWHERE, RemoteShards, remote_shards_of
 from sprawl.delivery.subscriptions.table import SubscriptionTable

@@ -10,7 +10,41 @@ from sprawl.delivery.state.records import (
     slot_of_subscription,
 )
 from sprawl.delivery.state.redrive_topics import redrive_topics
-from sprawl.delivery.subscriptions.live import LiveSubscription, new_native
+from sprawl.delivery.subscriptions.live import LiveSubscription
+
+
+def new_native(
+    engine: NativeEngine,
+    ack_seal: AckSeal,
+    number: int,
+    slot: int,
+    config: SubscriptionConfig,
+    revision: int = 0,
+    redrive_topic: str | None = None,
+) -> Subscription:
+    """Create the Rust state machine for the subscription with id ``number``, with no progress.
+
+    It stores its records in ``slot``. ``ack_seal`` signs its ack
+    ids. A nonzero configuration ``revision`` creates one partition leader's part of the
+    subscription (a shard), which serves no partitions yet.
+    """
+    return Subscription(
+        engine,
+        number,
+        config.topics,
+        slot=slot,
+        consumers_settle=config.consumers_settle,
+        dead_letter=config.dead_letter,
+        ack_seal=ack_seal,
+        in_flight_max=config.max_in_flight,
+        by_key=config.order == "key",
+        retry_ns=config.retry_ns,
+        attempts_max=config.max_attempts,
+        drops_oldest=config.on_full == "drop_oldest",
+        headers=config.headers,
+        revision=revision,
+        redrive_topic=redrive_topic,
+    )
 
 
 class SubscriptionFactory:

@@ -8,15 +8,21 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Final, NamedTuple, Never, Protocol
+from typing import Final, Never, Protocol
 
-from sprawl._native import AckSeal, Engine, Subscription, topic_id_text, write_progress
-from sprawl.delivery.rpc.messages import Form
+from sprawl._native import Subscription, topic_id_text, write_progress
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Positioned, config_record, slot_of_subscription
-from sprawl.delivery.subscriptions.ack_id import Place
-from sprawl.delivery.subscriptions.topic_watch import TopicWatch
+from sprawl.delivery.subscriptions.consumer import (
+    Outlet,
+    Place,
+    PulledBatch,
+    PullOptions,
+    Waiter,
+    changed_error,
+    not_leader_error,
+)
+from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX
 from sprawl.model import Slots
@@ -24,86 +30,6 @@ from sprawl.predictor.loss import Loss
 
 NEVER_NS: Final = (1 << 63) - 1
 """A deadline that never arrives."""
-
-STALLED: Final = (
-    "consumer disconnected: it stalled and its lease expired while the subscription was full"
-)
-"""The reason sent to a consumer that ``on_full: disconnect`` disconnects."""
-
-
-class Watcher(Protocol):
-    """Notifies readers of new records and performs their disk reads."""
-
-    def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Call ``callback`` once per tick in which the reader has new data."""
-
-    def park(self, reader: object) -> None:
-        """Suspend the reader's callbacks until ``unpark``. Does nothing if it is not watched."""
-
-    def unpark(self, reader: object) -> None:
-        """Resume the reader's callbacks."""
-
-    def unwatch(self, reader: object) -> None:
-        """Stop watching the reader."""
-
-    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """Start the disk read that the reader needs, and pass its success to ``callback``.
-
-        Returns False if no read is needed.
-        """
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PullOptions:
-    """A consumer's pull parameters. For a stream, the limits apply to all unacked messages."""
-
-    consumer: int
-    form: Form = "json"
-    messages_max: int
-    bytes_max: int
-    lease_ns: int
-    is_stream: bool = False
-
-
-class PulledBatch(NamedTuple):
-    """Encoded messages, their count, and any unreadable offset ranges skipped before them."""
-
-    data: bytes
-    messages: int
-    gaps: tuple[dict[str, object], ...] = ()
-
-
-class Outlet(Protocol):
-    """Writes messages to a consumer's connection without waking its task."""
-
-    @property
-    def is_open(self) -> bool:
-        """Whether the connection can accept messages now."""
-
-    def deliver(self, batch: PulledBatch) -> None:
-        """Write messages to the consumer. Called only while ``is_open``."""
-
-
-class Waiter(Protocol):
-    """A consumer in a subscription's wait queue.
-
-    When the subscription dequeues it, it gets exactly one result or exception. It must resume in a
-    later event loop iteration.
-    """
-
-    @property
-    def ask(self) -> PullOptions:
-        """The consumer's pull parameters."""
-
-    @property
-    def outlet(self) -> Outlet | None:
-        """Where to write messages directly, or None if the consumer must be woken."""
-
-    def set_result(self, has_turn: bool, /) -> None:
-        """End the wait: True if the consumer should call ``pull``, False if draining."""
-
-    def set_exception(self, error: SprawlError, /) -> None:
-        """Fail the wait with an error that ``pull`` would raise."""
 
 
 class ShardClient(Protocol):
@@ -149,40 +75,6 @@ class _WaitingTask(asyncio.Future[bool]):
         super().__init__()
         self.ask: Final = options
         self.outlet: Final = outlet
-
-
-def new_native(
-    engine: Engine,
-    ack_seal: AckSeal,
-    number: int,
-    slot: int,
-    config: SubscriptionConfig,
-    revision: int = 0,
-    redrive_topic: str | None = None,
-) -> Subscription:
-    """Create the Rust state machine for the subscription with id ``number``, with no progress.
-
-    It stores its records in ``slot``. ``ack_seal`` signs its ack
-    ids. A nonzero configuration ``revision`` creates one partition leader's part of the
-    subscription (a shard), which serves no partitions yet.
-    """
-    return Subscription(
-        engine,
-        number,
-        config.topics,
-        slot=slot,
-        consumers_settle=config.consumers_settle,
-        dead_letter=config.dead_letter,
-        ack_seal=ack_seal,
-        in_flight_max=config.max_in_flight,
-        by_key=config.order == "key",
-        retry_ns=config.retry_ns,
-        attempts_max=config.max_attempts,
-        drops_oldest=config.on_full == "drop_oldest",
-        headers=config.headers,
-        revision=revision,
-        redrive_topic=redrive_topic,
-    )
 
 
 class LiveSubscription:
@@ -716,19 +608,6 @@ class LiveSubscription:
             waiter.set_exception(error())
         self._waiting.clear()
         self._awaiting_credit.clear()
-
-
-def not_leader_error() -> Unavailable:
-    """Build the retryable error for a subscription whose slot this node does not serve."""
-    detail = "the leader for this subscription or group is changing; retry the request"
-    return Unavailable(detail, code="no_leader", retry_after_s=1)
-
-
-def changed_error(name: str) -> Unavailable:
-    """Build the retryable error for a request that a reconfiguration interrupted."""
-    return Unavailable(
-        f"subscription {name[:64]!r} has changed; retry the request", retry_after_s=1
-    )
 
 
 def _gap(topic_id: int, partition: int, start: int, end: int, reason: str) -> dict[str, object]:

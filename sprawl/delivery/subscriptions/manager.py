@@ -30,9 +30,10 @@ from sprawl.delivery.state.records import (
 )
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.acks import AckHandler
+from sprawl.delivery.subscriptions.consumer import PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
-from sprawl.delivery.subscriptions.idle import IdleExpiry
-from sprawl.delivery.subscriptions.live import LiveSubscription, PullOptions, not_leader_error
+from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from sprawl.delivery.subscriptions.loss_forecast import LossMonitor
 from sprawl.delivery.subscriptions.metrics import TICKS_PER_S, DeliveryMetrics

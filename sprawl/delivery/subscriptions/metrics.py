@@ -6,8 +6,8 @@ from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.metric_series import Backlog, SubscriptionSeries
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
-from sprawl.delivery.subscriptions.series import Backlog, SubscriptionSeries
 from sprawl.limits import (
     PULL_PARTITIONS_MAX,
 )

@@ -40,13 +40,8 @@ from sprawl.delivery.rpc.router import (
     unreachable_error,
 )
 from sprawl.delivery.rpc.stats import SubscriptionStats
-from sprawl.delivery.subscriptions.live import (
-    NEVER_NS,
-    LiveSubscription,
-    PulledBatch,
-    PullOptions,
-    not_leader_error,
-)
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
+from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.limits import (
     DISK_READ_S_MAX,

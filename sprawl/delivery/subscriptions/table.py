@@ -8,11 +8,13 @@ from typing import Final
 from sprawl.delivery.state.records import (
     slot_of_subscription,
 )
-from sprawl.delivery.subscriptions.idle import IdleExpiry
-from sprawl.delivery.subscriptions.live import LiveSubscription, Watcher, not_leader_error
+from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.delivery.subscriptions.scheduler import Scheduler
+from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.errors import (
     NotFound,
 )

@@ -11,7 +11,7 @@ from msgspec import UNSET
 from sprawl.broker.subscriptions.acks import AckCommand
 from sprawl.broker.subscriptions.pull import Consumer, Pulls
 from sprawl.delivery.rpc.messages import Form
-from sprawl.delivery.subscriptions.live import PulledBatch
+from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.edge.schemas.requests import Ack, Extend, Nack, Pull, Term
 from sprawl.errors import InvalidRequest
 

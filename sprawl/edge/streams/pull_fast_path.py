@@ -12,7 +12,8 @@ from sprawl.broker.subscriptions.access import may_consume
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
 from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.request.consumer_requests import encode_pull_response, open_consumer
 from sprawl.edge.request.json_body import decode

@@ -17,7 +17,7 @@ import orjson
 from sprawl._native import Credit
 from sprawl.broker.subscriptions.acks import Acks, Applied
 from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.delivery.subscriptions.live import STALLED
+from sprawl.delivery.subscriptions.consumer import STALLED
 from sprawl.edge.request.consumer_requests import ack_command
 from sprawl.edge.request.json_body import convert, parse, unknown_field
 from sprawl.edge.schemas.requests import ACK_REQUESTS

@@ -8,7 +8,8 @@ import orjson
 from starlette.responses import Response, StreamingResponse
 
 from sprawl.delivery.rpc.messages import Form
-from sprawl.delivery.subscriptions.live import STALLED, LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.consumer import STALLED, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.consumer_requests import open_consumer
 from sprawl.edge.schemas import requests

@@ -109,7 +109,8 @@ class LazyCluster:
 
     def new(self, sockets: Sequence[socket.socket]) -> ClusterService:
         """Create the cluster service without starting it."""
-        from sprawl.cluster.membership import Cluster, LocalNode
+        from sprawl.cluster.links import PeerTrust
+        from sprawl.cluster.membership import Cluster, LocalData, LocalNode, NodeRuntime
         from sprawl.cluster.operation_rpc import OperationRpc
         from sprawl.cluster.reads.service import ReadService
         from sprawl.security import KeyRing
@@ -136,23 +137,27 @@ class LazyCluster:
                 spreads_leaders=settings.spread_leaders,
             ),
             sockets,
-            KeyRing(accepted_secrets(self._secrets)),
-            engine=self._engine,
-            listener=self._listener,
-            clock=view.clock,
-            spawn=self._tasks.start,
-            describe_data=self._records,
-            list_topics=partial(listed_topics, self._engine),
-            load=self._load,
-            on_view=view.show_cluster,
-            on_fatal=self._tasks.fail,
-            log=self._storage,
-            restart_with_log=self._begin_log,
-            restart=self._tasks.request_restart,
-            cloud=self._cloud,
-            now_ns=view.now_ns,
-            certificates=self._certificates,
-            is_insecure=settings.insecure,
+            PeerTrust(
+                KeyRing(accepted_secrets(self._secrets)), self._certificates, settings.insecure
+            ),
+            LocalData(
+                engine=self._engine,
+                log=self._storage,
+                cloud=self._cloud,
+                describe=self._records,
+                list_topics=partial(listed_topics, self._engine),
+                restart_with_log=self._begin_log,
+            ),
+            NodeRuntime(
+                clock=view.clock,
+                now_ns=view.now_ns,
+                spawn=self._tasks.start,
+                load=self._load,
+                publish_view=view.show_cluster,
+                fail=self._tasks.fail,
+                restart=self._tasks.request_restart,
+            ),
+            self._listener,
         )
         self._operations.rpc = OperationRpc(self._cluster.links, self._operations.serve)
         if self._storage is not None:

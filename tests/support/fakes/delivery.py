@@ -8,7 +8,7 @@ from sprawl._native import Engine, Subscription
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Records
-from sprawl.delivery.subscriptions.live import PulledBatch
+from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.manager import Subscriptions
 
 START_NS: Final = 1_700_000_000 * SECOND_NS

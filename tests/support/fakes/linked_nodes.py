@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any
 
-from sprawl.cluster.links import Channel, Identity, Links
+from sprawl.cluster.links import Channel, Identity, LinkEvents, Links, PeerTrust
 from sprawl.errors import SprawlError
 from sprawl.security import KeyRing
 from tests.support.polling import async_until
@@ -50,13 +50,16 @@ class Node:
         self.address: tuple[str, int] = self.socket.getsockname()
         self.links = Links(
             Identity(node_id, boot, more.pop("advertised", self.address), cluster),
-            ring,
+            PeerTrust(ring, more.pop("certificates", None), more.pop("is_insecure", False)),
+            LinkEvents(
+                on_up=lambda peer: self.events.append(("up", peer.node_id)),
+                on_down=lambda node_id: self.events.append(("down", node_id)),
+                on_credit=self.credited.append,
+                on_not_listening=lambda node_id: self.events.append(("vacant", node_id)),
+                **{name: more.pop(name) for name in list(more) if name.startswith("on_")},
+            ),
             spawn=spawn,
             rng=random.Random(7),
-            on_up=lambda peer: self.events.append(("up", peer.node_id)),
-            on_down=lambda node_id: self.events.append(("down", node_id)),
-            on_credit=self.credited.append,
-            on_not_listening=lambda node_id: self.events.append(("vacant", node_id)),
             **more,
         )
         for channel in Channel:

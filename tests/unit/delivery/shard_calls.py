@@ -4,7 +4,8 @@ from typing import Any, Final
 
 from sprawl.delivery.state.inactive_shards import progress_in_slot
 from sprawl.delivery.state.records import slot_of_subscription
-from sprawl.delivery.subscriptions.live import LiveSubscription, PullOptions
+from sprawl.delivery.subscriptions.consumer import PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from tests.unit.delivery.sharded_log import ShardedLog
 from tests.unit.delivery.shared_log import NAMES, remote_slot
 

@@ -8,7 +8,8 @@ from typing import Any, Final, TypeVar
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Request, Verb, decode_request
 from sprawl.delivery.state.records import SlotRecords, by_slot
-from sprawl.delivery.subscriptions.live import LiveSubscription, PulledBatch
+from sprawl.delivery.subscriptions.consumer import PulledBatch
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import ConnectionFailed
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import Slots, slots_of

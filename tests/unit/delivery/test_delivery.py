@@ -11,7 +11,7 @@ import pytest
 from sprawl._native import Page, write_progress
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.ack_keys import AckKeys
-from sprawl.delivery.subscriptions.live import PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import ACK_KEY_TERM_S, DISK_READ_S_MAX, PAGE_KEPT_S, SLOTS_COUNT
 from tests.support.fakes.delivery import DeliveryHarness, parse_messages

@@ -21,7 +21,7 @@ from sprawl.delivery.state.records import (
     stored_of,
 )
 from sprawl.delivery.state.standalone import load_standalone
-from sprawl.delivery.subscriptions.live import PulledBatch
+from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import LinkBroken, Timeout, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S

@@ -4,7 +4,7 @@ import pytest
 
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.subscriptions.series import Backlog, SubscriptionSeries
+from sprawl.delivery.subscriptions.metric_series import Backlog, SubscriptionSeries
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ import uvloop
 from sprawl.clock import SystemClock
 from sprawl.cluster.gossip import LAN, LOCAL, Gossip, Member
 from sprawl.cluster.gossip.messages import encoded_state
+from sprawl.cluster.links import Identity, PeerTrust
 from sprawl.errors import Unavailable
 from sprawl.security import KeyRing, LocalAddresses
 from tests.support.polling import async_until
@@ -58,19 +60,21 @@ class Nodes:
         sock.setblocking(False)
         sock.bind((address, port))
         self._sockets.append(sock)
-        defaults = {"keys": SECRET, "boot_counter": 1, "timing": LOCAL, "cluster_id": "c"}
+        get = options.get
         driver = Gossip(
             [sock],
-            node_id=name,
-            advertise=sock.getsockname(),
+            Identity(name, get("boot_counter", 1), sock.getsockname(), get("cluster_id", "c")),
+            PeerTrust(
+                get("keys", SECRET), None, get("is_insecure", False), get("here", LocalAddresses())
+            ),
             clock=SystemClock(),
             rng=Random(name),
             spawn=self._spawn,
             on_change=lambda member: self.changes.append((name, member)),
-            seeds=seeds,
-            **defaults | options,
+            links=get("links"),
+            timing=get("timing", LOCAL),
         )
-        driver.start()
+        driver.start(seeds)
         self.drivers.append(driver)
         return driver
 
@@ -107,7 +111,8 @@ def alive(driver: Gossip) -> list[str]:
 
 @pytest.mark.parametrize("count", [2, 10])
 async def test_nodes_form_a_cluster(nodes: Nodes, count: int) -> None:
-    first = nodes.start("n0", meta=b"http 8080")
+    first = nodes.start("n0")
+    first.set_meta(b"http 8080")
     for number in range(1, count):
         nodes.start(f"n{number}", seed(first), cluster_id="")
     await until(lambda: all(len(alive(driver)) == count for driver in nodes.drivers))
@@ -156,14 +161,12 @@ async def test_lone_node_warns_about_the_dead_seed_but_not_itself(
 
 
 async def test_new_cluster_id_reaches_peers(nodes: Nodes) -> None:
-    received: list[str] = []
     first = nodes.start("n0", cluster_id="")
-    other = nodes.start("n1", seed(first), cluster_id="", on_cluster_id=received.append)
+    other = nodes.start("n1", seed(first), cluster_id="")
     await until(lambda: len(alive(first)) == len(alive(other)) == 2)
-    assert (other.cluster_id, received) == ("", [])
+    assert not other.cluster_id
     first.set_cluster_id("made")
-    await until(lambda: received)
-    assert (other.cluster_id, received) == ("made", ["made"])
+    await until(lambda: other.cluster_id == "made")
 
 
 async def test_graceful_leave_reaches_peers(nodes: Nodes) -> None:
@@ -281,15 +284,15 @@ async def test_noise_on_the_port_changes_nothing(nodes: Nodes) -> None:
 async def test_full_state_exchange_prefers_a_link(nodes: Nodes) -> None:
     calls: list[str] = []
 
-    async def call(node_id: str, body: bytes) -> bytes:
+    async def call(node_id: str, _channel: object, body: bytes, _timeout_s: float) -> bytes:
         calls.append(node_id)
         if len(calls) == 1:
             raise Unavailable("no link yet")
         return first.handle_exchange("n1", body)
 
-    first = nodes.start("n0")
+    first, links = nodes.start("n0"), SimpleNamespace(call=call, boot=lambda _: None)
     nodes.start(
-        "n1", seed(first), timing=replace(LOCAL, exchange_interval_ns=50_000_000), call=call
+        "n1", seed(first), timing=replace(LOCAL, exchange_interval_ns=50_000_000), links=links
     )
     await until(lambda: len(calls) >= 3)
     counters = nodes.drivers[1].counters()

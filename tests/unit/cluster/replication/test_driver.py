@@ -19,7 +19,7 @@ from sprawl.cluster.control.commands import (
 )
 from sprawl.cluster.links import Channel
 from sprawl.cluster.placement import PlacedNode
-from sprawl.cluster.replication import Replication, driver
+from sprawl.cluster.replication import Replication, admission_rpc, driver
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REPLICA_MESSAGE_BYTES, SLOTS_COUNT
 from tests.support.fakes.linked_nodes import Node, spawn, until
@@ -62,11 +62,10 @@ def replication_of(node: Node, **members: object) -> Replication:
         log,
         node.links,
         now_ns=time.time_ns,
-        route=engine.set_slots,
-        agree=AsyncMock(),
+        routes=Mock(set_table=engine.set_slots),
+        propose_command=AsyncMock(),
         spawn=spawn,
         transfer_raft_leadership=Mock(),
-        report_unreachable=Mock(),
     )
 
 
@@ -94,9 +93,9 @@ async def test_request_is_retried_after_a_non_utf8_response(
         coordinator.connect(node)
     replication = replication_of(coordinator, is_replica=False)
     table = SlotTable(["a", "b", "c"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
-    replication.learn(state_of(table), ())
+    replication.update(state_of(table), ())
     for node in others:
-        replication.up(node.node_id)
+        replication.peer_connected(node.node_id)
     running = spawn("replication", replication.run())
     try:
         await until(lambda: len(asked) > 4 or running.done())
@@ -135,12 +134,12 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
     )
     # The third replica was removed, and another node has joined.
     table = SlotTable(["a", "b", "d"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
-    replication.learn(state_of(table), ())
+    replication.update(state_of(table), ())
     for node in others:
-        replication.up(node.node_id)
+        replication.peer_connected(node.node_id)
     running = spawn("replication", replication.run())
     try:
-        await until(lambda: driver._REPLICATE in asked["d"] or running.done())
+        await until(lambda: admission_rpc._REPLICATE in asked["d"] or running.done())
         assert not running.done()
         assert not asked["b"]
     finally:
@@ -169,8 +168,8 @@ async def test_spare_node_is_throttled_only_under_light_traffic(
         await until(lambda: peer in coordinator.links.node_ids)
         replication = replication_of(coordinator, is_replica=True, on_replicated=Mock())
         table = SlotTable(list("abcd"), [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
-        replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
-        replication._grown_bytes = grown_bytes
+        replication.update(ClusterState("a", "c1", table=table, leader_id="a"), ())
+        replication._catch_up._grown_bytes = grown_bytes
         assert replication.send(peer, Channel.REPLICATION, bytes(sent_bytes))
         assert (replication.credit(peer, Channel.REPLICATION) == 0) == is_paused
         assert replication.credit(peer, Channel.ACKS) > 0
@@ -185,7 +184,7 @@ async def test_quorum_level_is_enabled_on_first_use() -> None:
     replication = replication_of(
         node, is_replica=False, is_shared=True, take_over=Mock(), on_replicated=Mock()
     )
-    agree, engine = replication._agree, replication._held.engine  # type: ignore[attr-defined]
+    agree, engine = replication._propose_command, replication._storage.engine  # type: ignore[attr-defined]
     assert isinstance(agree, AsyncMock)
     table = SlotTable(["a", "b", "c"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
 
@@ -194,18 +193,18 @@ async def test_quorum_level_is_enabled_on_first_use() -> None:
         state = ClusterState(
             "a", "c1", members=members, table=table, feature_level=level, leader_id="a"
         )
-        replication.learn(state, ())
+        replication.update(state, ())
 
     try:
         learn(1)
         await until(lambda: replication.may_balance)
-        replication._begin_quorum()
+        replication._enable_quorum_if_requested()
         with pytest.raises(Unavailable, match="level quorum"):
             put_topic(engine, "t", {"durability": "quorum"})
         for _ in range(5):
             await asyncio.sleep(0)
         assert not agree.called
-        replication._begin_quorum()
+        replication._enable_quorum_if_requested()
         await until(lambda: agree.called)
         agree.assert_called_once_with(SetFeatureLevel(FEATURE_QUORUM))
         learn(FEATURE_QUORUM)
@@ -238,19 +237,19 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
         entries = [(int(at not in led), epoch, list(replicas), 0b111) for at in range(SLOTS_COUNT)]
         table = SlotTable(["a", "b", "c", "d"], entries, epoch)
         calls.clear()
-        replication.learn(ClusterState("a", "c1", table=table, leader_id="b"), ())
+        replication.update(ClusterState("a", "c1", table=table, leader_id="b"), ())
         return calls
 
     try:
         assert agree(range(0), 1) == [0]
-        replication.begin()
+        replication.metadata_caught_up()
         assert agree(range(1, 11), 2) == ["suspend retention", 10]
         assert agree(range(1, 11), 3) == [], "a next epoch of the same leaders changes nothing"
         assert agree(range(5), 4) == ["suspend retention", 4, 5, "become coordinator"]
         assert agree(range(0), 5) == ["suspend retention", 0, "resign"]
         for name, expected in (("c", []), ("b", ["suspend retention"])):
             calls.clear()
-            replication.down(name)
+            replication.peer_disconnected(name)
             assert calls == expected, "only leaders send subscription records"
         # Without assignments, the node no longer receives subscription records.
         assert agree(range(0), 6, (1, 2, 3)) == ["suspend retention"]
@@ -268,7 +267,7 @@ async def test_unknown_message_type_is_ignored_but_a_malformed_message_is_not(
             node, is_replica=False, take_over=Mock(), on_replicated=Mock(), give_up=Mock()
         )
         table = SlotTable(["a", "b"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
-        replication.learn(state_of(table), ())
+        replication.update(state_of(table), ())
         for _ in range(2):
             replication._receive("b", b"\1\xc8\0\0from a later version")
         assert caplog.text.count("does not know type 200") == 1

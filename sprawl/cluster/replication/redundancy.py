@@ -1,0 +1,48 @@
+"""Stores whether other nodes have all committed entries of this log.
+
+Startup may discard a corrupt log only if they do.
+"""
+
+import asyncio
+import logging
+from typing import Final
+
+from sprawl.cluster.links.links import Spawn
+from sprawl.cluster.replication.interfaces import ReplicatedLog
+from sprawl.cluster.replication.replicator import Replicator
+from sprawl.errors import (
+    SprawlError,
+)
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+
+class RedundancyFlag:
+    """Keeps the stored flag in step with the replicator's view."""
+
+    def __init__(self, replicator: Replicator, storage: ReplicatedLog, spawn: Spawn) -> None:
+        self._replicator: Final = replicator
+        self._storage: Final = storage
+        self._spawn: Final = spawn
+        self._task: asyncio.Task[None] | None = None
+
+    def update(self) -> None:
+        """Persist in the background whether peers have all committed entries, if that changed."""
+        if self._is_stale() and (self._task is None or self._task.done()):
+            self._task = self._spawn("replication.note", self._store())
+
+    def _is_stale(self) -> bool:
+        is_shared = self._replicator.is_redundant
+        is_ours = self._storage.is_replica and not self._storage.is_lost
+        return is_ours and is_shared is not None and is_shared != self._storage.is_shared
+
+    async def _store(self) -> None:
+        while self._is_stale():
+            is_shared = self._replicator.is_redundant is True
+            try:
+                await self._storage.note_shared(is_shared=is_shared)
+            except SprawlError as error:
+                # The driver retries in a second.
+                _log.warning("Cannot store the log's redundancy flag: %s", error)
+                return
+            _log.info("%s has all of this log", "Another node" if is_shared else "No other node")

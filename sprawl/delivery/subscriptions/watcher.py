@@ -1,0 +1,47 @@
+"""How a subscription learns of new topics and messages."""
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from sprawl._native import Subscription
+
+
+class Watcher(Protocol):
+    """Notifies readers of new records and performs their disk reads."""
+
+    def watch(self, reader: object, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once per tick in which the reader has new data."""
+
+    def park(self, reader: object) -> None:
+        """Suspend the reader's callbacks until ``unpark``. Does nothing if it is not watched."""
+
+    def unpark(self, reader: object) -> None:
+        """Resume the reader's callbacks."""
+
+    def unwatch(self, reader: object) -> None:
+        """Stop watching the reader."""
+
+    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
+        """Start the disk read that the reader needs, and pass its success to ``callback``.
+
+        Returns False if no read is needed.
+        """
+
+
+class TopicWatch:
+    """A reader that passes new topics to a shard or retention hold, and is never woken.
+
+    Neither has waiting consumers, and watching a remote partition causes traffic from its leader.
+    """
+
+    __slots__ = ("_native", "awaited", "handles")
+
+    def __init__(self, native: Subscription) -> None:
+        self._native: Final = native
+        self.awaited: Final = native.awaited
+        self.handles: Final[list[int]] = []
+
+    def adopt(self, topics: list[int]) -> list[int]:
+        """Add the matching topics, and return no partition handles to watch."""
+        self._native.adopt(topics)
+        return []
