@@ -86,10 +86,10 @@ def everything(node: NodeProcess, topic: str) -> list[dict[str, Any]]:
         url = f"{node.url}/v1/topics/{topic}/messages?from=cursor:{cursor}&limit=1000"
 
 
-def half_clean(directory: Path, topic_id: int, low: int) -> None:
+def half_clean(directory: Path, topic_id: int, start_offset: int) -> None:
     """Edit a stopped node's log to simulate a crash while cleaning its largest window."""
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        store.state.put(start_offset_states([(topic_id, 0, low)]))
+        store.state.put(start_offset_states([(topic_id, 0, start_offset)]))
         headers = [window_header(value) for key, value in store.index.items() if key[8] == 0]
         window = window_of(max(headers, key=lambda header: header["batches"]))
         entries = [
@@ -100,7 +100,7 @@ def half_clean(directory: Path, topic_id: int, low: int) -> None:
         kept = sorted(
             (window.first_lsn + lsn, window.first_lsn + lsn + length)
             for topic, _, base, records, lsn, length in entries
-            if topic != topic_id or base + records > low
+            if topic != topic_id or base + records > start_offset
         )
         assert 0 < len(kept) < len(entries) / 2
         steps = store.clean_window(plan_cleaning(store, Reclaimable(window, kept))[0])
@@ -111,8 +111,8 @@ def half_clean(directory: Path, topic_id: int, low: int) -> None:
 
 
 def counts(node: NodeProcess) -> tuple[int, int, int]:
-    shown = ask(node, "/store")
-    return tuple(shown[tier]["messages"] for tier in ("memory", "disk", "cloud"))
+    reported = ask(node, "/store")
+    return tuple(reported[tier]["messages"] for tier in ("memory", "disk", "cloud"))
 
 
 def test_partly_cleaned_window_uploads_remaining_messages(start: Start, tmp_path: Path) -> None:
@@ -153,12 +153,12 @@ def test_upload_preserves_content_and_offsets(start: Start, cloud: dict[str, str
     assert (found["payload"], found["storage_tier"]) == ("häß", "cloud")
     publish(node, "a", 5)
     assert counts(node) == (5, 0, 2011)
-    shown = ask(node, "/store")["cloud"]
-    assert shown["enabled"] and not shown["degraded"]
-    assert shown["endpoint"] == cloud["MINIO_ENDPOINT"]
-    assert shown["bucket"] == cloud["SPRAWL_STORAGE_CLOUD_BUCKET"]
-    assert (shown["topics"], shown["stored_messages"]) == (["a", "b"], 2011)
-    assert shown["stored_bytes"] > 0
+    reported = ask(node, "/store")["cloud"]
+    assert reported["enabled"] and not reported["degraded"]
+    assert reported["endpoint"] == cloud["MINIO_ENDPOINT"]
+    assert reported["bucket"] == cloud["SPRAWL_STORAGE_CLOUD_BUCKET"]
+    assert (reported["topics"], reported["stored_messages"]) == (["a", "b"], 2011)
+    assert reported["stored_bytes"] > 0
     assert ask(node, "/topics/b")["storage_tier"] == "cloud"
     assert ask(node, "/store/tiers")["tiers"] == ["memory", "disk", "cloud"]
     stats = tiers(node)["cloud"]
@@ -170,10 +170,8 @@ def test_upload_preserves_content_and_offsets(start: Start, cloud: dict[str, str
         assert len(everything(node, "a")) == 2006
         assert offsets(node, "b") == list(range(10))
         assert ask(node, "/topics/a")["oldest_message"] is not None
-    low_high = [
-        (p["low_offset"], p["high_offset"]) for p in ask(node, "/v1/topics/a")["partitions"]
-    ]
-    assert sum(high - low for low, high in low_high) == 2006
+    ranges = [(p["low_offset"], p["high_offset"]) for p in ask(node, "/v1/topics/a")["partitions"]]
+    assert sum(end_offset - start_offset for start_offset, end_offset in ranges) == 2006
 
 
 @pytest.mark.parametrize("tier", ["disk", "cloud"])
@@ -398,8 +396,8 @@ def test_store_outage_degrades_tier_while_node_serves(start: Start) -> None:
     publish(node, "a", 10)
     require_rejected_move(node, "a")
     to_disk(node, "a")
-    shown = ask(node, "/store")["cloud"]
-    assert (shown["enabled"], shown["degraded"], shown["messages"]) == (True, True, 0)
+    reported = ask(node, "/store")["cloud"]
+    assert (reported["enabled"], reported["degraded"], reported["messages"]) == (True, True, 0)
     until(
         lambda: "refused" in ask(node, "/store")["cloud"].get("last_error", ""),
         "the error is reported",
@@ -645,9 +643,9 @@ def test_missing_bucket_is_awaited_and_not_recreated(
         bucket.mkdir()
     response = read(node, "a")
     assert response.status_code == 503 and "Retry-After" in response.headers
-    shown = tiers(node)["cloud"]
-    assert shown["state"] == "degraded"
-    assert "bucket sprawl-vanishes at" in shown["last_error"]
+    reported = tiers(node)["cloud"]
+    assert reported["state"] == "degraded"
+    assert "bucket sprawl-vanishes at" in reported["last_error"]
     require_rejected_move(node, "b", "does not belong to this log")
     assert bucket.exists() == is_emptied
     if is_emptied:
@@ -708,7 +706,7 @@ def test_foreign_bucket_is_not_reported_as_corruption(start: Start, tmp_path: Pa
 
 
 def test_missing_or_modified_segment_is_reported_as_gap(start: Start, tmp_path: Path) -> None:
-    node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-damage"))
+    node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-corrupt"))
     publish(node, "a", 10)
     to_cloud(node, "a")
     publish(node, "a", 10)
@@ -729,10 +727,10 @@ def test_missing_or_modified_segment_is_reported_as_gap(start: Start, tmp_path: 
         assert one.status_code == 410
         assert "offset 15 is damaged in the cloud" in one.text
         # Each corrupt range counts once regardless of reads, and none counts against the disk tier.
-        shown = tiers(node)
-        assert [(d["from"], d["to"]) for d in shown["cloud"]["damaged"]] == [(0, 10), (10, 20)]
-        assert {d["topic_id"] for d in shown["cloud"]["damaged"]} == {topic_id}
-        assert (shown["cloud"]["damaged_count"], shown["disk"]["damaged_count"]) == (2, 0)
+        reported = tiers(node)
+        assert [(d["from"], d["to"]) for d in reported["cloud"]["damaged"]] == [(0, 10), (10, 20)]
+        assert {d["topic_id"] for d in reported["cloud"]["damaged"]} == {topic_id}
+        assert (reported["cloud"]["damaged_count"], reported["disk"]["damaged_count"]) == (2, 0)
         assert metric(node, "sprawl_cloud_damaged_ranges_total") == 2
     assert "corrupt segment" in node.log.read_text()
 
@@ -775,8 +773,8 @@ def test_each_tier_reports_timestamps_with_many_topics(start: Start, tmp_path: P
         assert set(made) == {201}
 
     def times() -> dict[str, tuple[str | None, str | None]]:
-        held, shown = ask(node, "/store"), tiers(node)
-        found = {name: (tier["oldest"], tier["newest"]) for name, tier in shown.items()}
+        held, reported = ask(node, "/store"), tiers(node)
+        found = {name: (tier["oldest"], tier["newest"]) for name, tier in reported.items()}
         for name, pair in found.items():
             assert (held[name]["oldest_message"], held[name]["newest_message"]) == pair
         return found
@@ -789,12 +787,12 @@ def test_each_tier_reports_timestamps_with_many_topics(start: Start, tmp_path: P
     (second,) = publish_separately(node, "b", [3600])
     to_disk(node, "b")
     (third,) = publish_separately(node, "c", [3600])
-    shown = times()
-    assert shown["cloud"] == (first, first)
+    reported = times()
+    assert reported["cloud"] == (first, first)
     # The log's internal records count too.
-    oldest, newest = shown["disk"]
+    oldest, newest = reported["disk"]
     assert oldest and newest and first <= oldest <= second <= newest <= third
-    oldest, newest = shown["memory"]
+    oldest, newest = reported["memory"]
     assert oldest and second <= oldest <= third == newest
 
 

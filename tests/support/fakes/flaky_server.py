@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
 from sprawl._native import cursor_decode, cursor_encode, decode_batches, encode_batch
-from tests.unit.client.flaky_queue import FlakyQueue
+from tests.support.fakes.flaky_queue import FlakyQueue
 
 TOPIC_ID = 7
 TOPIC_ID_TEXT = "aaaaaaaaaaaao"

@@ -8,8 +8,8 @@ from sprawl import errors
 from sprawl.client import Client, LeasedMessage, bounds
 from sprawl.client.subscriptions import SubscriptionDetails
 from sprawl.edge.schemas import responses
+from tests.support.fakes.flaky_queue import FlakyQueue
 from tests.support.fakes.flaky_server import FlakyServer, Response, problem
-from tests.unit.client.flaky_queue import FlakyQueue
 
 
 @pytest.fixture

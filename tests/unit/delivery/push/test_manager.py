@@ -20,6 +20,7 @@ from sprawl.errors import Conflict, InvalidRequest
 from sprawl.limits import PUSH_FAILURES_MAX, PUSH_LANES_MAX
 from sprawl.node.tasks import Tasks
 from tests.support.fakes.delivery import DeliveryHarness
+from tests.support.polling import async_until
 from tests.support.programs.push_receiver import OK, Authority, Received, Receiver, answer
 
 WAIT_S = 60
@@ -62,10 +63,13 @@ class PushHarness(DeliveryHarness):
             await asyncio.sleep(0.01)
 
     async def until(self, is_so: Callable[[], object]) -> None:
-        async with asyncio.timeout(WAIT_S):
-            while not is_so():
-                assert not self.failures, self.failures
-                await asyncio.sleep(0.01)
+        def is_met() -> bool:
+            if is_so():
+                return True
+            assert not self.failures, self.failures
+            return False
+
+        await async_until(is_met, timeout_s=WAIT_S, interval_s=0.01)
 
     @property
     def backlog(self) -> int:
