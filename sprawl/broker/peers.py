@@ -7,7 +7,7 @@ from sprawl.cluster.balance import Plan
 from sprawl.cluster.load import Load, Reports
 
 if TYPE_CHECKING:
-    from sprawl.cluster.membership.removal import Removal
+    from sprawl.cluster.membership.admin.removal import Removal
 
 
 class Peers(Protocol):

@@ -42,27 +42,29 @@ CORES: Final = {
     ),
     "cluster/membership": ("quorum",),
     "cluster/replication": (
-        "connectivity",
         "context",
-        "elections",
         "failover",
-        "health",
         "isolation",
         "lag",
-        "leadership",
         "local_assignments",
         "messages",
         "metadata",
-        "preferred_leaders",
-        "proposals",
         "reassignment",
-        "replica_placement",
         "replicator",
         "roles",
         "serving",
         "snapshot_sources",
-        "snapshots",
+        "snapshot_receiver",
         "streams",
+    ),
+    "cluster/replication/leadership": (
+        "connectivity",
+        "elections",
+        "health",
+        "policy",
+        "preferred_leaders",
+        "proposals",
+        "replica_placement",
         "transfers",
     ),
     "delivery": ("ownership", "record_feed", "registry"),
@@ -87,10 +89,15 @@ CORES: Final = {
 }
 
 
+def measured_files() -> list[Path]:
+    """Return the source files of ``CORES``."""
+    return [_PACKAGE / package / f"{name}.py" for package in CORES for name in CORES[package]]
+
+
 def _new_coverage(folder: Path) -> "Coverage":
     from coverage import Coverage
 
-    files = [str(_PACKAGE / package / f"{name}.py") for package in CORES for name in CORES[package]]
+    files = list(map(str, measured_files()))
     return Coverage(folder / "lines", data_suffix=True, config_file=False, include=files)
 
 

@@ -27,9 +27,12 @@ from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import DEFECT, Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.membership.quorum import missing_quorum
-from sprawl.cluster.replication.admission import admit, applicants
-from sprawl.cluster.replication.connectivity import decode_link_report, encode_link_report
+from sprawl.cluster.replication.drivers.admission import admit, applicants
 from sprawl.cluster.replication.effects import ReadRange
+from sprawl.cluster.replication.leadership.connectivity import (
+    decode_link_report,
+    encode_link_report,
+)
 from sprawl.cluster.replication.snapshot_state import Step
 from sprawl.limits import REPLICA_MESSAGE_BYTES
 from tests.sim.cloud import Cloud

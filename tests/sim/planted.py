@@ -25,9 +25,9 @@ from sprawl.cluster.control.engine import Engine
 from sprawl.cluster.control.journal import Journal
 from sprawl.cluster.control.state_machine import Machine, Outcome
 from sprawl.cluster.control.wire import Frame, PreVoteRequest, VoteRequest
-from sprawl.cluster.replication.elections import Elections
 from sprawl.cluster.replication.failover import Failover
-from sprawl.cluster.replication.leadership import Leadership
+from sprawl.cluster.replication.leadership.elections import Elections
+from sprawl.cluster.replication.leadership.policy import Leadership
 from sprawl.cluster.replication.messages import LogPosition
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.roles import SlotRoles

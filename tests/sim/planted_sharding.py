@@ -9,7 +9,7 @@ from sprawl.cloud.store.layout import object_name
 from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.replication.isolation import SlotIsolation
 from sprawl.cluster.replication.messages import LogPosition
-from sprawl.cluster.replication.snapshots import SnapshotReceiver
+from sprawl.cluster.replication.snapshot_receiver import SnapshotReceiver
 from sprawl.cluster.slot_copies import SlotCopies
 from tests.sim.planted import LogProxy, wrap_logs
 

@@ -13,7 +13,8 @@ import xxhash
 from sprawl._native import Engine, Replicas, SlotTable, slot_of
 from sprawl.cluster import placement, tiering_rpc
 from sprawl.cluster.control import consensus, state_machine
-from sprawl.cluster.replication import leadership, serving
+from sprawl.cluster.replication import serving
+from sprawl.cluster.replication.leadership import policy
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node import replica_storage
 
@@ -141,7 +142,7 @@ def few() -> None:
     """Permanently switch this process to 64 slots. Call it before creating any node."""
     for module in (
         state_machine,
-        leadership,
+        policy,
         placement,
         serving,
         replica_storage,

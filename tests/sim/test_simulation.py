@@ -6,7 +6,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
-from tests.sim import planted_sharding
+from tests.sim import cover, planted_sharding
 from tests.sim.planted import BUGS, COMMON, plant
 from tests.sim.runner import find_bug, format_failures, run
 from tests.support.patching import patch_existing
@@ -54,3 +54,7 @@ def test_a_follower_resumes_after_a_stale_snapshot_notice() -> None:
     # In this schedule, a repeated disk read fails after the first one has delivered the entries.
     report = run(89, 1)
     assert not report.failures, format_failures(report)
+
+
+def test_coverage_lists_only_existing_modules() -> None:
+    assert [path for path in cover.measured_files() if not path.exists()] == []

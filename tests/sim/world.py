@@ -34,7 +34,7 @@ from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.gossip import GossipTiming
 from sprawl.cluster.placement import placement_of, replication_factor
-from sprawl.cluster.replication import transfers
+from sprawl.cluster.replication.leadership import transfers
 from tests.sim import cloud, consumers, load, slots
 from tests.sim.cloud import Bucket, Shelf
 from tests.sim.consumers import Consumers

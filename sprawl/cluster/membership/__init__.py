@@ -1,13 +1,9 @@
 """Cluster membership: finding a cluster, joining it, serving in it and leaving it.
 
-``Cluster`` builds the components and passes events between them:
-
-- Joining: ``discovery`` runs the ``bootstrap`` state machine; ``join_handler`` is the other side.
-- Starting: ``registration`` commits each boot to the ``raft_group``; ``resync`` recovers from a
-  stale data directory; ``split_brain`` and ``duplicate_id`` stop a node that must not run.
-- Serving: ``peers`` tracks liveness, ``router`` updates the engine's routes, and ``quorum_gate``
-  rejects publishes without a quorum.
-- Leaving: ``drain`` transfers leadership, and ``admin`` removes members.
+Start with ``cluster``, which builds the components and passes events between them. ``joining`` makes
+the node a member of the ``raft_group``, and ``admin`` drains and removes members. While the node
+serves, ``peers`` tracks liveness, ``router`` updates the engine's routes, and ``quorum_gate``
+rejects publishes without a quorum.
 
 A node bootstraps at most one cluster, and serves no slot until it knows the slot's leader.
 See docs/design/cluster.md.

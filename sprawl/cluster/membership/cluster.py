@@ -22,13 +22,19 @@ from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.links import Channel, Identity, LinkEvents, Links, PeerTrust
 from sprawl.cluster.load import Reports
-from sprawl.cluster.membership.admin import Admin
+from sprawl.cluster.membership.admin.drain import Drainer
+from sprawl.cluster.membership.admin.operations import Admin
+from sprawl.cluster.membership.admin.removal import Remover
 from sprawl.cluster.membership.cert_reload import watch_certificates
-from sprawl.cluster.membership.discovery import CALLER_NAME, Discovery
-from sprawl.cluster.membership.drain import Drainer
-from sprawl.cluster.membership.duplicate_id import DuplicateIdGuard
 from sprawl.cluster.membership.interfaces import Listener, LocalData, NodeRuntime
-from sprawl.cluster.membership.join_handler import JoinHandler
+from sprawl.cluster.membership.joining.discovery import CALLER_NAME, Discovery
+from sprawl.cluster.membership.joining.duplicate_id import DuplicateIdGuard
+from sprawl.cluster.membership.joining.join_handler import JoinHandler
+from sprawl.cluster.membership.joining.readiness import wait_for_replicas
+from sprawl.cluster.membership.joining.registration import Registration
+from sprawl.cluster.membership.joining.resync import Resync
+from sprawl.cluster.membership.joining.seed_probe import SeedProber
+from sprawl.cluster.membership.joining.split_brain import SplitBrainGuard
 from sprawl.cluster.membership.local_node import Lifecycle, LocalNode
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.peers import Peers
@@ -36,13 +42,7 @@ from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.quorum_gate import QuorumGate
 from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
 from sprawl.cluster.membership.read_barrier import ReadBarrier
-from sprawl.cluster.membership.readiness import wait_for_replicas
-from sprawl.cluster.membership.registration import Registration
-from sprawl.cluster.membership.removal import Remover
-from sprawl.cluster.membership.resync import Resync
 from sprawl.cluster.membership.router import Router
-from sprawl.cluster.membership.seed_probe import SeedProber
-from sprawl.cluster.membership.split_brain import SplitBrainGuard
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication import Replication
 from sprawl.cluster.slot_copies import SlotCopies

@@ -10,7 +10,7 @@ from sprawl.cluster.control.commands import SUPPORTED_FEATURE_LEVEL, Member
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.replication.connectivity import decode_link_report
+from sprawl.cluster.replication.leadership.connectivity import decode_link_report
 from sprawl.cluster.view import Liveness, MemberView
 from sprawl.model import short_id
 

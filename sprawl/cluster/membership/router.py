@@ -11,7 +11,7 @@ from sprawl.cluster.membership.interfaces import Routing
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import is_isolated, unroutable_nodes
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.cluster.replication.connectivity import encode_link_report, relays
+from sprawl.cluster.replication.leadership.connectivity import encode_link_report, relays
 
 
 class Router:

@@ -22,14 +22,18 @@ from sprawl import limits
 from sprawl._native import Replicas, SlotTable
 from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication.barrier import Barrier, is_barrier_message
-from sprawl.cluster.replication.connectivity import AbsentNodes, LinkMonitor
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
-from sprawl.cluster.replication.elections import Elections
-from sprawl.cluster.replication.health import NodeHealth
 from sprawl.cluster.replication.isolation import SlotIsolation
 from sprawl.cluster.replication.lag import FollowerLag
-from sprawl.cluster.replication.leadership import Leadership
+from sprawl.cluster.replication.leadership.connectivity import AbsentNodes, LinkMonitor
+from sprawl.cluster.replication.leadership.elections import Elections
+from sprawl.cluster.replication.leadership.health import NodeHealth
+from sprawl.cluster.replication.leadership.policy import Leadership
+from sprawl.cluster.replication.leadership.preferred_leaders import PreferredLeaders
+from sprawl.cluster.replication.leadership.proposals import Proposals
+from sprawl.cluster.replication.leadership.replica_placement import ReplicaPlacement
+from sprawl.cluster.replication.leadership.transfers import Transfers
 from sprawl.cluster.replication.local_assignments import Assignments
 from sprawl.cluster.replication.messages import (
     ACK_HEADER,
@@ -42,14 +46,10 @@ from sprawl.cluster.replication.messages import (
     is_transfer_request,
 )
 from sprawl.cluster.replication.metadata import MetadataBroadcast, is_metadata_message
-from sprawl.cluster.replication.preferred_leaders import PreferredLeaders
-from sprawl.cluster.replication.proposals import Proposals
-from sprawl.cluster.replication.replica_placement import ReplicaPlacement
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.serving import ServedSlots
-from sprawl.cluster.replication.snapshots import SnapshotReceiver
+from sprawl.cluster.replication.snapshot_receiver import SnapshotReceiver
 from sprawl.cluster.replication.streams import PeerStreams
-from sprawl.cluster.replication.transfers import Transfers
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")

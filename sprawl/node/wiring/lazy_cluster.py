@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from sprawl.broker.operations.router import OperationRouter
     from sprawl.cloud.tier import CloudTier
     from sprawl.cluster.membership import Cluster
-    from sprawl.cluster.membership.removal import Removal
+    from sprawl.cluster.membership.admin.removal import Removal
     from sprawl.cluster.reads.partitions import Partitions
     from sprawl.cluster.tiering_rpc import TieringRpc
     from sprawl.edge.transport.connection_limits import ConnectionCaps

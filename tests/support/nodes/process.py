@@ -143,7 +143,7 @@ _PROGRAMS: Final = {
     "hesitant": [
         "-c",
         (
-            "from sprawl.cluster.replication.leadership import Leadership as R; leave = R.step_down; "
+            "from sprawl.cluster.replication.leadership.policy import Leadership as R; leave = R.step_down; "
             "R.step_down = lambda _: setattr(R, 'step_down', leave) or True; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
@@ -158,7 +158,7 @@ _PROGRAMS: Final = {
     "lonely": [
         "-c",
         (
-            "from sprawl.cluster.membership import discovery; discovery._NO_PEERS_WARNING_S = 1; "
+            "from sprawl.cluster.membership.joining import discovery; discovery._NO_PEERS_WARNING_S = 1; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl.cli.node import main
 from sprawl.cluster.membership import cluster
-from sprawl.cluster.replication import driver
+from sprawl.cluster.replication.drivers import replication as driver
 from sprawl.limits import SLOTS_COUNT
 
 # Minimum and maximum interval between transfers.

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.cluster.membership.join_errors import GRACE_S, JoinErrors
+from sprawl.cluster.membership.joining.join_errors import GRACE_S, JoinErrors
 from sprawl.limits import LINK_LOG_THROTTLE_S
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.membership.resync import permanent_blocker, temporary_blocker
+from sprawl.cluster.membership.joining.resync import permanent_blocker, temporary_blocker
 from sprawl.limits import SLOTS_COUNT
 
 

@@ -19,13 +19,9 @@ from sprawl.cluster.control.commands import (
     encode_request,
 )
 from sprawl.cluster.control.state_machine import Machine
-from sprawl.cluster.replication import (
-    Failover,
-    LogPosition,
-    Vacancy,
-    plan_with_replica,
-    quorum_members,
-)
+from sprawl.cluster.replication.failover import Failover, Vacancy
+from sprawl.cluster.replication.messages import LogPosition
+from sprawl.cluster.replication.reassignment import plan_with_replica, quorum_members
 
 NAMES = ("a", "b", "c", "d", "e")
 

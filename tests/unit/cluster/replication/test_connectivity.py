@@ -1,6 +1,6 @@
 """Detection of partial partitions, and the choice of leaders and relays."""
 
-from sprawl.cluster.replication.connectivity import (
+from sprawl.cluster.replication.leadership.connectivity import (
     LinkMonitor,
     decode_link_report,
     encode_link_report,

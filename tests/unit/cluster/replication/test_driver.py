@@ -19,7 +19,9 @@ from sprawl.cluster.control.commands import (
 )
 from sprawl.cluster.links import Channel
 from sprawl.cluster.placement import PlacedNode
-from sprawl.cluster.replication import Replication, admission_rpc, driver
+from sprawl.cluster.replication import Replication
+from sprawl.cluster.replication.drivers import admission_rpc
+from sprawl.cluster.replication.drivers import replication as driver
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REPLICA_MESSAGE_BYTES, SLOTS_COUNT
 from tests.support.fakes.linked_nodes import Node, spawn, until

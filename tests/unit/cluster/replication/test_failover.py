@@ -5,7 +5,8 @@ from collections.abc import Iterable
 import pytest
 
 from sprawl.cluster.control.commands import TakeLeadership
-from sprawl.cluster.replication import Failover, LogPosition, Vacancy
+from sprawl.cluster.replication.failover import Failover, Vacancy
+from sprawl.cluster.replication.messages import LogPosition
 from sprawl.limits import REPLICA_ELECTION_WAIT_TICKS
 from tests.unit.cluster.replication.cluster import Cluster
 

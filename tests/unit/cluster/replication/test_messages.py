@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.cluster.replication import LogPosition, decode_positions, encode_positions
+from sprawl.cluster.replication.messages import LogPosition, decode_positions, encode_positions
 
 
 def test_position_report_round_trips() -> None:

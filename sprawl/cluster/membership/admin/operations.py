@@ -10,12 +10,12 @@ from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control.commands import Decommission
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
-from sprawl.cluster.membership.drain import DRAIN_TIMEOUT_S, Drainer
+from sprawl.cluster.membership.admin.drain import DRAIN_TIMEOUT_S, Drainer
+from sprawl.cluster.membership.admin.quorum_recovery import is_recovery_request
+from sprawl.cluster.membership.admin.removal import Remover
 from sprawl.cluster.membership.interfaces import LocalData
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
-from sprawl.cluster.membership.quorum_recovery import is_recovery_request
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.cluster.membership.removal import Remover
 from sprawl.cluster.slot_copies import SlotCopies, is_copies_request
 from sprawl.errors import (
     Conflict,

@@ -8,7 +8,7 @@ import logging
 from typing import Final
 
 from sprawl.cluster.links.links import Spawn
-from sprawl.cluster.replication.interfaces import ReplicatedLog
+from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.errors import (
     SprawlError,

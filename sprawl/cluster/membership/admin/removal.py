@@ -9,11 +9,11 @@ from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control.commands import FEATURE_FORCED_REMOVAL, ForceRemove, Leave, Member
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.data_loss import DataLoss, assess_loss
+from sprawl.cluster.membership.admin.data_loss import DataLoss, assess_loss
+from sprawl.cluster.membership.admin.quorum_recovery import QuorumRecovery
 from sprawl.cluster.membership.interfaces import Log
 from sprawl.cluster.membership.join_protocol import query_cluster
 from sprawl.cluster.membership.quorum import missing_majority, removal_blocker
-from sprawl.cluster.membership.quorum_recovery import QuorumRecovery
 from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.errors import Conflict, NotFound

@@ -9,7 +9,6 @@ from sprawl.cluster.alone import clear_alone
 from sprawl.cluster.control.commands import Barrier, Join, Leave, Member
 from sprawl.cluster.control.state_machine import lost_disk
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.discovery import Discovery
 from sprawl.cluster.membership.interfaces import LocalData
 from sprawl.cluster.membership.join_protocol import (
     VERSION,
@@ -18,13 +17,14 @@ from sprawl.cluster.membership.join_protocol import (
     decode_request,
     encode,
 )
+from sprawl.cluster.membership.joining.discovery import Discovery
+from sprawl.cluster.membership.joining.resync import permanent_blocker, temporary_blocker
+from sprawl.cluster.membership.joining.split_brain import SplitBrainGuard
 from sprawl.cluster.membership.local_node import Lifecycle, LocalNode
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.cluster.membership.resync import permanent_blocker, temporary_blocker
-from sprawl.cluster.membership.split_brain import SplitBrainGuard
 from sprawl.errors import LinkBroken, StartError, Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import short_id

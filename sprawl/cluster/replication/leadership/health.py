@@ -2,8 +2,8 @@
 
 from collections.abc import Collection, Iterator
 
-from sprawl.cluster.replication.connectivity import LinkMonitor
 from sprawl.cluster.replication.context import Context
+from sprawl.cluster.replication.leadership.connectivity import LinkMonitor
 
 
 class NodeHealth:

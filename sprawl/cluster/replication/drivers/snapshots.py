@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 from msgspec import msgpack
 
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.replication.log_repair import LogRepair
-from sprawl.cluster.replication.repair_rpc import decode_request
+from sprawl.cluster.replication.drivers.log_repair import LogRepair
+from sprawl.cluster.replication.drivers.repair_rpc import decode_request
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_state import (
     UNKNOWN_POSITION,

@@ -21,16 +21,16 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.links import Spawn
-from sprawl.cluster.replication.admission import Admission
-from sprawl.cluster.replication.admission_rpc import AdmissionRpc
-from sprawl.cluster.replication.catch_up import CatchUp
+from sprawl.cluster.replication.drivers.admission import Admission
+from sprawl.cluster.replication.drivers.admission_rpc import AdmissionRpc
+from sprawl.cluster.replication.drivers.catch_up import CatchUp
+from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog, Routes
+from sprawl.cluster.replication.drivers.redundancy import RedundancyFlag
+from sprawl.cluster.replication.drivers.snapshots import SnapshotDriver
 from sprawl.cluster.replication.effects import ReadRange
-from sprawl.cluster.replication.interfaces import ReplicatedLog, Routes
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.messages import has_unknown_type
-from sprawl.cluster.replication.redundancy import RedundancyFlag
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.cluster.replication.snapshot_driver import SnapshotDriver
 from sprawl.cluster.replication.snapshot_state import Progress, Step
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.errors import (

@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Final
 from msgspec import msgpack
 
 from sprawl.cluster.links import Links
-from sprawl.cluster.replication.repair_rpc import AcceptLoss, FetchEntries, LossAccepted, RepairRpc
+from sprawl.cluster.replication.drivers.repair_rpc import (
+    AcceptLoss,
+    FetchEntries,
+    LossAccepted,
+    RepairRpc,
+)
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.errors import SprawlError
 from sprawl.limits import REPLICA_ELECTION_WAIT_TICKS, REPLICA_TICK_S

@@ -13,7 +13,7 @@ from sprawl._native import Replicas
 from sprawl.cluster.control.commands import SlotPlan, change_slots
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.lag import FollowerLag
-from sprawl.cluster.replication.proposals import Proposals
+from sprawl.cluster.replication.leadership.proposals import Proposals
 from sprawl.cluster.replication.reassignment import copy_plan, plan_with_replica
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.serving import ServedSlots

@@ -15,9 +15,9 @@ from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.failover import Failover
-from sprawl.cluster.replication.health import NodeHealth
+from sprawl.cluster.replication.leadership.health import NodeHealth
+from sprawl.cluster.replication.leadership.proposals import Proposals
 from sprawl.cluster.replication.messages import LogPosition, encode_positions
-from sprawl.cluster.replication.proposals import Proposals
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")

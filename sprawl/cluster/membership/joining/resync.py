@@ -15,7 +15,6 @@ from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.membership.interfaces import Spawn
-from sprawl.cluster.membership.join_errors import removed_error
 from sprawl.cluster.membership.join_protocol import (
     JOIN_TIMEOUT_S,
     QUERY_TIMEOUT_S,
@@ -26,6 +25,7 @@ from sprawl.cluster.membership.join_protocol import (
     encode,
     send_request,
 )
+from sprawl.cluster.membership.joining.join_errors import removed_error
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import SprawlError, StartError, Unavailable

@@ -16,13 +16,13 @@ from sprawl.cluster.links import Links
 from sprawl.cluster.links.hello import REASONS, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.membership.interfaces import Spawn
-from sprawl.cluster.membership.join_errors import removed_error
 from sprawl.cluster.membership.join_protocol import VERSION, JoinRequest, JoinResponse, send_request
+from sprawl.cluster.membership.joining.join_errors import removed_error
+from sprawl.cluster.membership.joining.resync import BootCheck
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.cluster.membership.resync import BootCheck
 from sprawl.errors import SprawlError, StartError, Timeout, Unavailable
 from sprawl.model import is_same_directory
 

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from sprawl import limits
 from sprawl._native import Replicas
 from sprawl.cluster.replication.context import Context
-from sprawl.cluster.replication.health import NodeHealth
 from sprawl.cluster.replication.lag import FollowerLag
-from sprawl.cluster.replication.transfers import Transfers
+from sprawl.cluster.replication.leadership.health import NodeHealth
+from sprawl.cluster.replication.leadership.transfers import Transfers
 from sprawl.model import COORDINATOR_SLOT
 
 

@@ -9,9 +9,7 @@ from typing import Final
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.addresses import parse_address
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.bootstrap import Abort, Bootstrap, Serve
 from sprawl.cluster.membership.interfaces import Log, Spawn
-from sprawl.cluster.membership.join_errors import JoinErrors, data_loss_message
 from sprawl.cluster.membership.join_protocol import (
     JOIN_TIMEOUT_S,
     VERSION,
@@ -19,6 +17,8 @@ from sprawl.cluster.membership.join_protocol import (
     JoinResponse,
     send_request,
 )
+from sprawl.cluster.membership.joining.bootstrap import Abort, Bootstrap, Serve
+from sprawl.cluster.membership.joining.join_errors import JoinErrors, data_loss_message
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import LinkRefused, SprawlError, StartError, Unavailable

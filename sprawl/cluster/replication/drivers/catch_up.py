@@ -5,8 +5,8 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog
 from sprawl.cluster.replication.effects import ReadRange
-from sprawl.cluster.replication.interfaces import ReplicatedLog
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.errors import (
     LogDamaged,

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from sprawl._native import Replicas, SlotTable
-from sprawl.cluster.replication.snapshot_driver import SnapshotStorage
+from sprawl.cluster.replication.drivers.snapshots import SnapshotStorage
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.replication.interfaces import ReplicatedLog
+from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog
 from sprawl.errors import (
     LinkBroken,
     NotAvailable,

@@ -9,9 +9,9 @@ from sprawl.cluster.control.commands import ChangePlacement, SetInSync, SlotPlan
 from sprawl.cluster.placement import replication_factor
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.lag import FollowerLag
-from sprawl.cluster.replication.proposals import Proposals
+from sprawl.cluster.replication.leadership.proposals import Proposals
+from sprawl.cluster.replication.leadership.transfers import Transfers
 from sprawl.cluster.replication.reassignment import copy_plan, plan_with_replica
-from sprawl.cluster.replication.transfers import Transfers
 from sprawl.limits import REPLICAS_WANTED_COUNT
 from sprawl.model import short_id
 

@@ -9,9 +9,7 @@ from typing import Final
 
 from sprawl.cluster.addresses import Address, format_address, parse_address
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.discovery import CALLER_NAME, Discovery
 from sprawl.cluster.membership.interfaces import Spawn
-from sprawl.cluster.membership.join_errors import data_loss_message
 from sprawl.cluster.membership.join_protocol import (
     VERSION,
     JoinRequest,
@@ -19,6 +17,8 @@ from sprawl.cluster.membership.join_protocol import (
     query_cluster,
     send_request,
 )
+from sprawl.cluster.membership.joining.discovery import CALLER_NAME, Discovery
+from sprawl.cluster.membership.joining.join_errors import data_loss_message
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import SprawlError, StartError

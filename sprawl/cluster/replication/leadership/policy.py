@@ -7,14 +7,14 @@ from sprawl.cluster.control.commands import SlotPlan, change_slots
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
-from sprawl.cluster.replication.elections import Elections
-from sprawl.cluster.replication.health import NodeHealth
 from sprawl.cluster.replication.lag import FollowerLag
+from sprawl.cluster.replication.leadership.elections import Elections
+from sprawl.cluster.replication.leadership.health import NodeHealth
+from sprawl.cluster.replication.leadership.preferred_leaders import PreferredLeaders
+from sprawl.cluster.replication.leadership.proposals import Proposals
+from sprawl.cluster.replication.leadership.transfers import Transfers
 from sprawl.cluster.replication.messages import encode_transfer
-from sprawl.cluster.replication.preferred_leaders import PreferredLeaders
-from sprawl.cluster.replication.proposals import Proposals
 from sprawl.cluster.replication.serving import ServedSlots
-from sprawl.cluster.replication.transfers import Transfers
 from sprawl.limits import SLOTS_COUNT
 
 
