@@ -9,7 +9,7 @@ use crate::state::EngineState;
 use pyo3::prelude::*;
 use sprawl_core::disk::{JOURNAL_PAGE_LEN, JOURNAL_RECORD_HEADER_LEN as RECORD_HEADER_LEN};
 use sprawl_core::limits::JOURNAL_RECORD_BYTES_MAX;
-use sprawl_core::log::durable::Taken;
+use sprawl_core::log::GroupCommit;
 use std::io::{Error, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
@@ -129,7 +129,7 @@ impl CommitSignal {
         std::mem::take(&mut locked(&self.calls).is_interrupted)
     }
 
-    fn report(&self, commit: &Taken, took: Duration) -> Result<(), Error> {
+    fn report(&self, commit: &GroupCommit, took: Duration) -> Result<(), Error> {
         let mut completed = locked(&self.completed);
         let nanos = took.as_nanos() as u64;
         let bucket = (u64::BITS - nanos.leading_zeros()) as usize;
@@ -173,7 +173,7 @@ struct CommitRun {
     /// The bytes written to the journal, in log order.
     slices: Vec<sprawl_core::arena::Slice>,
     /// A commit taken from the engine but not written.
-    left: Option<Taken>,
+    left: Option<GroupCommit>,
 }
 
 /// Returns the file offset after a record with `len` log bytes at `at`, or `None` if the record and
@@ -196,7 +196,13 @@ impl CommitRun {
     ) -> Result<(), Error> {
         while !signal.take_call() {
             // A separate statement, so that the engine lock is released before any I/O.
-            let taken = engine.lock_detached().edge.log.take_commit(bytes_max);
+            let taken = engine
+                .lock_detached()
+                .edge
+                .log
+                .storage
+                .disk
+                .take_commit(bytes_max, &engine.lock_detached().edge.log.storage.memory);
             let Some(commit) = taken else {
                 if signal.sleep(until) {
                     continue;

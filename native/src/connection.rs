@@ -76,12 +76,12 @@ impl Connection {
         inner.out = out;
         let bytes = inner.take_out(py);
         let members = if matches!(step, Step::Split(_)) {
-            inner.edge.log.slots().members().to_vec()
+            inner.edge.log.leadership().slots().members().to_vec()
         } else {
             Vec::new()
         };
         let away = away.map(|(member, bytes)| {
-            let member = &*inner.edge.log.slots().members()[usize::from(member)];
+            let member = &*inner.edge.log.leadership().slots().members()[usize::from(member)];
             (PyString::new(py, member), PyBytes::new(py, &bytes)).into_pyobject(py)
         });
         drop(inner);

@@ -23,11 +23,11 @@ use sprawl_core::edge::Lookup;
 use sprawl_core::edge::{Edge, PendingRead, PublishOptions};
 use sprawl_core::http::response;
 use sprawl_core::ids;
-use sprawl_core::log::cleanup::CleanupPolicy;
-use sprawl_core::log::durable::{Level, Room};
-use sprawl_core::log::partition::Tier;
-use sprawl_core::log::topics::{Config, Creation};
+use sprawl_core::log::CleanupPolicy;
+use sprawl_core::log::Tier;
 use sprawl_core::log::{ColdRange, Log, Overdue, Put, Setup, StoredBatch, TopicRecord, Work};
+use sprawl_core::log::{Config, Creation};
+use sprawl_core::log::{Level, Room};
 use sprawl_core::partitioner::Partitioner;
 use sprawl_core::problem::{Code, Problem};
 use sprawl_core::segment::{Manifest, PartitionRange};
@@ -93,7 +93,7 @@ where
 }
 
 fn discard(config: &Config, log: &Log) -> &'static str {
-    if config.discards_new(log.has_disk() && !log.is_volatile) {
+    if config.discards_new(log.storage.disk.has_disk() && !log.storage.disk.is_volatile) {
         "new"
     } else {
         "old"
@@ -101,7 +101,7 @@ fn discard(config: &Config, log: &Log) -> &'static str {
 }
 
 fn durability(config: &Config, log: &Log) -> &'static str {
-    config.level.map_or("default", |level| level.name(log.copies(), log.is_volatile))
+    config.level.map_or("default", |level| level.name(log.replication.copies(), log.storage.disk.is_volatile))
 }
 
 fn level(name: &str, offered: &[&str]) -> PyResult<Option<Level>> {
@@ -151,7 +151,7 @@ impl Engine {
             disk_lsn,
         };
         let mut edge = Edge::new(Log::new(setup, Arc::new(slots)));
-        edge.log.is_volatile = is_volatile;
+        edge.log.storage.disk.is_volatile = is_volatile;
         edge.admission = Admission::new(publish_rate_per_address, publish_rate_per_topic);
         Ok(Self { state: Arc::new(EngineState::new(edge)), node_id: node_id.into() })
     }
@@ -163,7 +163,7 @@ impl Engine {
 
     #[getter]
     fn slots_changes(&self) -> u64 {
-        self.lock().edge.log.slots_changes()
+        self.lock().edge.log.leadership().changes_count()
     }
 
     fn set_cors_origins(&self, origins: Vec<String>) {
@@ -177,7 +177,7 @@ impl Engine {
 
     #[getter]
     fn is_in_sync(&self) -> bool {
-        self.lock().edge.log.is_in_sync()
+        self.lock().edge.log.replication.is_in_sync()
     }
 
     fn set_slots(&self, table: &PySlotTable) {
@@ -186,8 +186,8 @@ impl Engine {
 
     fn set_delivering(&self, slots: Vec<u16>, by_name: bool) {
         let log = &mut self.lock().edge.log;
-        log.delivers_by_name = by_name;
-        log.set_delivering(&slots);
+        log.replication.leadership.delivers_by_name = by_name;
+        log.replication.leadership.set_delivering(&slots);
     }
 
     #[pyo3(signature = (topic, query, form, last_event_id, now_ns))]
@@ -232,8 +232,8 @@ impl Engine {
         inner.edge.publish_latency.end_tick(now_ns);
         let log = &mut inner.edge.log;
         let woken = if may_defer { log.end_tick_lazily(now_ns) } else { log.end_tick(now_ns) };
-        let born = inner.edge.log.take_created_topics();
-        (woken, born, inner.edge.log.has_commit())
+        let born = inner.edge.log.storage.topics.take_created_topics();
+        (woken, born, inner.edge.log.storage.disk.has_commit())
     }
 
     fn topic_names(&self, topics: Vec<u32>) -> Vec<String> {
@@ -242,7 +242,8 @@ impl Engine {
     }
 
     fn topic_traffic(&self, now_ns: i64) -> Vec<(Option<String>, u64, u64)> {
-        let (named, other) = self.lock().edge.log.topic_traffic(now_ns);
+        let log = &mut self.lock().edge.log;
+        let (named, other) = log.activity.topic_traffic(now_ns, &log.storage.topics);
         let named = named.into_iter().map(|(name, total)| (Some(name), total));
         named.chain([(None, other)]).map(|(name, total)| (name, total.records, total.bytes)).collect()
     }
@@ -263,11 +264,13 @@ impl Engine {
         count_max: usize,
         watched: Vec<String>,
     ) -> (Vec<(String, u64)>, u64) {
-        self.lock().edge.log.busiest(since, looks_max, count_max, &watched)
+        let log = &self.lock().edge.log;
+        log.storage.busiest_topics(since, looks_max, count_max, &watched, log.leadership())
     }
 
     fn take_work(&self, count_max: usize, record_bytes: u64) -> (Vec<PyWork>, Vec<PyWork>, (u64, u64)) {
-        let taken = self.lock().edge.log.take_work(count_max, record_bytes.max(1));
+        let log = &mut self.lock().edge.log;
+        let taken = log.activity.take_slot_load(count_max, record_bytes.max(1), &log.replication.leadership);
         let plain = |slots: Vec<(u16, Work)>| {
             slots.into_iter().map(|(slot, work)| (slot, work.records, work.bytes)).collect()
         };
@@ -278,15 +281,17 @@ impl Engine {
     /// The levels that a publish may ask for here, weakest first.
     #[getter]
     fn levels(&self) -> Vec<&'static str> {
-        self.lock().edge.log.levels().to_vec()
+        let log = &self.lock().edge.log;
+        log.storage.levels(&log.replication).to_vec()
     }
 
     fn mark(&self) -> u64 {
-        self.lock().edge.log.mark()
+        self.lock().edge.log.storage.disk.mark()
     }
 
     fn take_commit(&self, bytes_max: u64) -> Option<(u64, Vec<Slice>, u64, u64)> {
-        let taken = self.lock().edge.log.take_commit(bytes_max)?;
+        let log = &mut self.lock().edge.log;
+        let taken = log.storage.disk.take_commit(bytes_max, &log.storage.memory)?;
         let slices = taken.slices.into_iter().map(|inner| Slice { inner }).collect();
         Some((taken.first_lsn, slices, taken.end_lsn, taken.mark))
     }
@@ -305,16 +310,19 @@ impl Engine {
 
     #[getter]
     fn synced_mark(&self) -> u64 {
-        self.lock().edge.log.synced_mark()
+        let log = &self.lock().edge.log;
+        log.storage.synced_mark(&log.replication)
     }
 
     #[getter]
     fn replicated_mark(&self) -> u64 {
-        self.lock().edge.log.replicated_mark()
+        let log = &self.lock().edge.log;
+        log.storage.replicated_mark(&log.replication)
     }
 
     fn has_reached(&self, mark: u64) -> bool {
-        self.lock().edge.log.has_reached(mark)
+        let log = &self.lock().edge.log;
+        log.storage.has_reached(mark, &log.replication)
     }
 
     fn synced(&self, end_lsn: u64, mark: u64) -> Vec<u32> {
@@ -322,11 +330,12 @@ impl Engine {
     }
 
     fn set_disk_full(&self, is_full: bool) {
-        self.lock().edge.log.set_disk_full(is_full);
+        self.lock().edge.log.storage.disk.set_disk_full(is_full);
     }
 
     fn window<'py>(&self, py: Python<'py>, bytes_min: u64) -> Option<PyWindow<'py>> {
-        let window = self.lock().edge.log.window(bytes_min)?;
+        let log = &self.lock().edge.log;
+        let window = log.storage.window(bytes_min, &log.replication)?;
         let slices = window.slices.into_iter().map(|inner| Slice { inner }).collect();
         Some((window.first_lsn, slices, window.end_lsn, packed(py, &window.keyed)))
     }
@@ -336,13 +345,14 @@ impl Engine {
         py: Python<'py>,
         below_lsn: u64,
     ) -> Option<(u64, Vec<Slice>, Bound<'py, PyBytes>)> {
-        let found = self.lock().edge.log.unindexed(below_lsn)?;
+        let log = &mut self.lock().edge.log;
+        let found = log.storage.dedup.unindexed(below_lsn, &log.storage.memory)?;
         let slices = found.slices.into_iter().map(|inner| Slice { inner }).collect();
         Some((found.first_lsn, slices, packed(py, &found.keyed)))
     }
 
     fn tail_lsn(&self) -> u64 {
-        self.lock().edge.log.ring().memory_tail()
+        self.lock().edge.log.storage.memory.ring().memory_tail()
     }
 
     #[getter]
@@ -351,20 +361,23 @@ impl Engine {
     }
 
     fn head_lsn(&self) -> u64 {
-        self.lock().edge.log.ring().head_lsn()
+        self.lock().edge.log.storage.memory.ring().head_lsn()
     }
 
     fn settled_lsn(&self) -> u64 {
-        self.lock().edge.log.settled_lsn()
+        let log = &self.lock().edge.log;
+        log.storage.settled_lsn(&log.replication)
     }
 
     fn shared_lsn(&self) -> u64 {
-        self.lock().edge.log.shared_lsn()
+        let log = &self.lock().edge.log;
+        log.replication.shared_lsn(&log.storage.memory)
     }
 
     fn record_manifests(&self, slot: u16, records: Vec<(View, Option<View>)>, now_ns: i64) -> PyResult<u64> {
         let records: Vec<_> = records.iter().map(|(key, value)| (&**key, value.as_deref())).collect();
-        self.lock().edge.log.record_manifests(slot, &records, now_ns).map_err(to_py)
+        let log = &mut self.lock().edge.log;
+        log.storage.record_manifests(slot, &records, now_ns, &mut log.replication).map_err(to_py)
     }
 
     fn record_subscriptions(
@@ -374,7 +387,8 @@ impl Engine {
         now_ns: i64,
     ) -> PyResult<u64> {
         let records: Vec<_> = records.iter().map(|(key, value)| (&**key, value.as_deref())).collect();
-        self.lock().edge.log.record_subscriptions(slot, &records, now_ns).map_err(to_py)
+        let log = &mut self.lock().edge.log;
+        log.storage.record_subscriptions(slot, &records, now_ns, &mut log.replication).map_err(to_py)
     }
 
     fn topics_for_segment(&self, ids: Vec<u64>) -> Vec<PyTopic> {
@@ -383,7 +397,7 @@ impl Engine {
         let described = |id: u64| match log.topics().find_id(id) {
             Some(index) => {
                 let name = log.topics().get(index).name_str().to_owned();
-                (id, Some(name), log.topic_ttl_history(index))
+                (id, Some(name), log.topics().ttl_history(index))
             }
             None => (id, None, Vec::new()),
         };
@@ -392,15 +406,15 @@ impl Engine {
 
     fn topic_states<'py>(&self, py: Python<'py>, ids: Vec<u64>) -> Vec<PyState<'py>> {
         let inner = self.lock();
-        let states = ids.into_iter().filter_map(|id| inner.edge.log.topic_state(id));
+        let states = ids.into_iter().filter_map(|id| inner.edge.log.topics().topic_state(id));
         states.map(|(key, value)| (PyBytes::new(py, &key), PyBytes::new(py, &value))).collect()
     }
 
     fn export_topics(&self, after: Option<Creation>, limit: usize) -> Vec<ExportedTopic> {
         let log = &self.lock().edge.log;
         let exported = log.topics().created_after(after).take(limit).filter_map(|topic| {
-            let (_, record) = log.topic_state(topic.id)?;
-            let parts = topic.parts.as_slice().iter().map(|handle| log.part(*handle));
+            let (_, record) = log.topics().topic_state(topic.id)?;
+            let parts = topic.parts.as_slice().iter().map(|handle| log.partition(*handle));
             Some((
                 (topic.created_ns, topic.id),
                 record,
@@ -425,16 +439,23 @@ impl Engine {
 
     fn restore_batches(&self, first_lsn: u64, value: View, lifespans: &Lifespans) -> PyResult<()> {
         let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
-        let mut inner = self.lock();
+        let log = &mut self.lock().edge.log;
         for at in 0..entries.len() {
             let batch = StoredBatch::of_entry(first_lsn, &entries.get(at));
-            inner.edge.log.restore_batch(&batch, &lifespans.inner);
+            log.storage.recovered.restore_batch(
+                &batch,
+                &lifespans.inner,
+                &log.storage.topics,
+                &mut log.storage.partitions,
+                &mut log.storage.disk,
+                &mut log.storage.clock,
+            );
         }
         Ok(())
     }
 
     fn set_cold(&self, is_on: bool) {
-        self.lock().edge.log.set_cloud(is_on);
+        self.lock().edge.log.storage.partitions.set_cloud(is_on);
     }
 
     fn cold_value(
@@ -445,10 +466,13 @@ impl Engine {
         start: usize,
     ) -> PyResult<Option<usize>> {
         let (batches, next) = step(&value, lifespans, start)?;
-        let mut inner = self.lock();
-        inner.edge.log.move_to_cloud(&batches, &lifespans.inner, oldest_ns).map_err(to_py)?;
+        let log = &mut self.lock().edge.log;
+        log.storage
+            .partitions
+            .move_to_cloud(&batches, &lifespans.inner, oldest_ns, &log.storage.topics)
+            .map_err(to_py)?;
         Ok(next.map(|next| {
-            inner.edge.log.note_oldest(&next);
+            log.storage.partitions.note_oldest(&next, &log.storage.topics);
             start + batches.len()
         }))
     }
@@ -459,7 +483,7 @@ impl Engine {
         let mut inner = self.lock();
         for index in 0..manifest.partitions.len() {
             let ranges: Vec<_> = manifest.spans(index).iter().map(cold_range).collect();
-            inner.edge.log.restore_cold(&ranges, end_lsn);
+            inner.edge.log.storage.restore_cloud(&ranges, end_lsn);
         }
         Ok(())
     }
@@ -469,7 +493,7 @@ impl Engine {
         let mut inner = self.lock();
         for at in 0..entries.len() {
             let entry = entries.get(at);
-            inner.edge.log.restore_sequence(entry.slot, entry.sequence, entry.epoch);
+            inner.edge.log.replication.restore_sequence(entry.slot, entry.sequence, entry.epoch);
         }
         Ok(())
     }
@@ -478,33 +502,45 @@ impl Engine {
         let value: &[u8] = &value;
         let entries = disk::key_entries(value).map_err(|corruption| to_py(corruption.into()))?;
         released(py, value.len(), || {
-            let mut inner = self.lock();
-            entries.for_each(|entry| inner.edge.log.restore_key(&entry, now_ns));
+            let log = &mut self.lock().edge.log;
+            entries.for_each(|entry| {
+                log.storage.dedup.restore_key(
+                    &entry,
+                    now_ns,
+                    &log.storage.topics,
+                    &log.storage.partitions,
+                    &log.storage.clock,
+                )
+            });
         });
         Ok(())
     }
 
     fn restore_producers(&self, first_lsn: u64, value: View) -> PyResult<()> {
         let entries = disk::producer_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
-        let mut inner = self.lock();
-        entries.for_each(|entry| inner.edge.log.restore_producer(first_lsn, &entry));
+        let log = &mut self.lock().edge.log;
+        entries.for_each(|entry| log.storage.restore_producer(first_lsn, &entry, &log.replication));
         Ok(())
     }
 
     fn remembered_since(&self, now_ns: i64) -> i64 {
-        self.lock().edge.log.remembered_since(now_ns)
+        let log = &self.lock().edge.log;
+        log.storage.dedup.remembered_since(now_ns, &log.storage.clock)
     }
 
     fn exempt_from_restore_jump(&self, created_ns: i64) {
-        self.lock().edge.log.exempt_from_restore_jump(created_ns);
+        let log = &mut self.lock().edge.log;
+        log.storage.recovered.exempt_from_restore_jump(created_ns, &log.storage.topics);
     }
 
     fn restore_floors(&self, floors: Vec<(u16, u64)>) {
-        self.lock().edge.log.restore_floors(&floors.into_iter().collect());
+        let log = &mut self.lock().edge.log;
+        log.storage.recovered.restore_floors(&floors.into_iter().collect(), &log.storage.partitions);
     }
 
     fn finish_restore(&self, unclean: Vec<(u64, u64)>, corrupt_lsns: Vec<u64>) -> Option<u64> {
-        self.lock().edge.log.finish_restore(&unclean, &corrupt_lsns)
+        let log = &mut self.lock().edge.log;
+        log.storage.finish_restore(&unclean, &corrupt_lsns, &log.replication)
     }
 
     fn restore_metadata(&self, key: View, value: View) {
@@ -520,18 +556,26 @@ impl Engine {
     }
 
     fn restore_start_offset(&self, topic_id: u64, partition: u16, low: u64) {
-        self.lock().edge.log.restore_start_offset(topic_id, partition, low);
+        let log = &mut self.lock().edge.log;
+        log.storage.recovered.restore_start_offset(
+            topic_id,
+            partition,
+            low,
+            &log.storage.topics,
+            &mut log.storage.partitions,
+            &mut log.storage.disk,
+        );
     }
 
     fn restore_sequence(&self, slot: u16, sequence: u64, epoch: u32) {
-        self.lock().edge.log.restore_sequence(slot, sequence, epoch);
+        self.lock().edge.log.replication.restore_sequence(slot, sequence, epoch);
     }
 
     fn expire(&self) -> bool {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
         log.expire(log.now_ns());
-        log.is_late()
+        log.partitions().has_expiry_backlog(&log.storage.clock)
     }
 
     fn overdue(&self, count_max: usize) -> Vec<PyOverdue> {
@@ -557,44 +601,67 @@ impl Engine {
     fn discard(&self, place: (u64, u16), batches: Vec<PyStored>, lifespans: &Lifespans) {
         let log = &mut self.lock().edge.log;
         for batch in stored_of(place, batches) {
-            log.discard_stored(&batch, &lifespans.inner, batch.append_ns);
+            log.storage.discard_stored(&batch, &lifespans.inner, batch.append_ns, &mut log.replication);
         }
     }
 
     fn stored_expiry(&self, place: (u64, u16), batch: PyStored, lifespans: &Lifespans) -> Option<i64> {
-        self.lock().edge.log.stored_expiry(&stored_of(place, vec![batch])[0], &lifespans.inner)
+        let log = &self.lock().edge.log;
+        log.partitions().stored_expiry(
+            &stored_of(place, vec![batch])[0],
+            &lifespans.inner,
+            log.topics(),
+            &log.storage.clock,
+        )
     }
 
     fn retire_cold(&self, spans: Vec<PyRange>) -> bool {
         let ranges: Vec<_> = spans.into_iter().map(|span| cold_range(&from_range(span))).collect();
-        self.lock().edge.log.retire_cold(&ranges)
+        self.lock().edge.log.retire_cloud(&ranges)
     }
 
     fn skip_cold_ranges(&self, spans: Vec<PyRange>) {
         let ranges: Vec<_> = spans.into_iter().map(|span| cold_range(&from_range(span))).collect();
-        self.lock().edge.log.skip_cold_ranges(&ranges);
+        self.lock().edge.log.skip_cloud_ranges(&ranges);
     }
 
     fn take_oldest_lookups(&self, is_cloud: bool, count_max: usize) -> Vec<(u64, u16, u64, u64)> {
-        let taken = self.lock().edge.log.take_oldest_lookups(tier(is_cloud), count_max);
+        let log = &mut self.lock().edge.log;
+        let taken =
+            log.storage.partitions.take_oldest_lookups(tier(is_cloud), count_max, &log.storage.topics);
         taken.iter().map(|found| (found.topic_id, found.partition, found.from, found.end)).collect()
     }
 
     fn requeue_oldest_lookup(&self, topic_id: u64, partition: u16, is_cloud: bool) {
-        self.lock().edge.log.requeue_oldest_lookup(topic_id, partition, tier(is_cloud));
+        let log = &mut self.lock().edge.log;
+        log.storage.partitions.requeue_oldest_lookup(
+            topic_id,
+            partition,
+            tier(is_cloud),
+            &log.storage.topics,
+        );
     }
 
     fn find_on_disk(&self, place: (u64, u16), batches: Vec<PyStored>, lifespans: &Lifespans) -> bool {
-        self.lock().edge.log.find_on_disk(&stored_of(place, batches), &lifespans.inner)
+        let log = &mut self.lock().edge.log;
+        log.storage.partitions.find_on_disk(&stored_of(place, batches), &lifespans.inner, &log.storage.topics)
     }
 
     fn find_in_cloud(&self, page: &Page) -> bool {
         let (topic_id, partition) = page.inner.place();
-        self.lock().edge.log.find_in_cloud(topic_id, partition, page.inner.all(), page.inner.end())
+        let log = &mut self.lock().edge.log;
+        log.storage.partitions.find_in_cloud(
+            topic_id,
+            partition,
+            page.inner.all(),
+            page.inner.end(),
+            &log.storage.topics,
+        )
     }
 
     fn is_cold(&self, topic_id: u64, partition: u16) -> bool {
-        self.lock().edge.log.is_cold(topic_id, partition)
+        let log = &self.lock().edge.log;
+        log.partitions().has_cloud_prefix(topic_id, partition, log.topics())
     }
 
     fn discard_value(
@@ -605,12 +672,12 @@ impl Engine {
         start: usize,
     ) -> PyResult<Option<usize>> {
         let (batches, next) = step(&value, lifespans, start)?;
-        let mut inner = self.lock();
+        let log = &mut self.lock().edge.log;
         for batch in &batches {
-            inner.edge.log.discard_stored(batch, &lifespans.inner, oldest_ns);
+            log.storage.discard_stored(batch, &lifespans.inner, oldest_ns, &mut log.replication);
         }
         Ok(next.map(|next| {
-            inner.edge.log.note_oldest(&next);
+            log.storage.partitions.note_oldest(&next, &log.storage.topics);
             start + batches.len()
         }))
     }
@@ -618,8 +685,9 @@ impl Engine {
     fn may_discard(&self, value: View) -> PyResult<bool> {
         let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let inner = self.lock();
-        let may =
-            |entry: PartitionEntry| inner.edge.log.may_discard(entry.topic_id, entry.partition, entry.end());
+        let may = |entry: PartitionEntry| {
+            inner.edge.log.storage.may_discard(entry.topic_id, entry.partition, entry.end())
+        };
         Ok((0..entries.len()).all(|at| may(entries.get(at))))
     }
 
@@ -629,7 +697,7 @@ impl Engine {
         let log = &inner.edge.log;
         for at in start..entries.len() {
             let entry = entries.get(at);
-            if log.is_needed(entry.topic_id, entry.partition, entry.end()) {
+            if log.partitions().is_needed(entry.topic_id, entry.partition, entry.end(), log.topics()) {
                 let place = (entry.topic_id, entry.partition, entry.end());
                 return Ok(Some((at, place, entry.lsn_rel, entry.length)));
             }
@@ -644,8 +712,8 @@ impl Engine {
         let (mut kept, mut bytes) = (Vec::new(), 0);
         for entry in (0..entries.len()).map(|at| entries.get(at)) {
             bytes += u64::from(entry.length);
-            if Log::is_kept_with_window(entry.topic_id)
-                || log.is_needed(entry.topic_id, entry.partition, entry.end())
+            if sprawl_core::log::Storage::is_kept_with_window(entry.topic_id)
+                || log.partitions().is_needed(entry.topic_id, entry.partition, entry.end(), log.topics())
             {
                 kept.push((entry.lsn_rel, entry.length));
             }
@@ -665,7 +733,13 @@ impl Engine {
             let inner = self.lock();
             let log = &inner.edge.log;
             let is_live = |batch: &&StoredBatch| {
-                Log::is_kept_with_window(batch.topic_id) || !log.is_deletable(batch, &lifespans.inner)
+                sprawl_core::log::Storage::is_kept_with_window(batch.topic_id)
+                    || !log.partitions().is_deletable(
+                        batch,
+                        &lifespans.inner,
+                        log.topics(),
+                        &log.storage.clock,
+                    )
             };
             batches.iter().filter(is_live).map(|batch| u64::from(batch.length)).sum()
         });
@@ -681,39 +755,52 @@ impl Engine {
     ) -> PyResult<Option<usize>> {
         let (batches, next) = step(&value, lifespans, start)?;
         py.detach(|| {
-            let mut inner = self.lock();
+            let log = &mut self.lock().edge.log;
             for batch in &batches {
-                inner.edge.log.skip_expired_batches(batch, &lifespans.inner);
+                log.storage.skip_expired_batches(batch, &lifespans.inner, &mut log.replication);
             }
         });
         Ok(next.map(|_| start + batches.len()))
     }
 
     fn is_needed(&self, topic_id: u64, partition: u16, end: u64) -> bool {
-        self.lock().edge.log.is_needed(topic_id, partition, end)
+        let log = &self.lock().edge.log;
+        log.partitions().is_needed(topic_id, partition, end, log.topics())
     }
 
     fn is_sparse(&self, topic_id: u64) -> bool {
         let log = &self.lock().edge.log;
-        log.topics().find_id(topic_id).is_some_and(|topic| log.is_sparse(topic))
+        log.topics().find_id(topic_id).is_some_and(|topic| log.topics().may_have_compacted(topic))
     }
 
     fn compacted_partitions(&self, now_ns: i64) -> Vec<PyPartition> {
-        self.lock().edge.log.compacted_partitions(now_ns).into_iter().map(to_partition).collect()
+        let log = &self.lock().edge.log;
+        log.retention
+            .compacted_partitions(now_ns, &log.storage, &log.replication)
+            .into_iter()
+            .map(to_partition)
+            .collect()
     }
 
     fn recount_stored(&self, resized: Vec<PyResized>, before: &Lifespans, after: &Lifespans) {
         let log = &mut self.lock().edge.log;
         for (topic_id, partition, base, records, length, new_length) in resized {
             let batch = StoredBatch { topic_id, partition, base, records, length, append_ns: 0, end_lsn: 0 };
-            log.recount_stored(&batch, new_length, &before.inner, &after.inner);
+            log.storage.partitions.recount_stored(
+                &batch,
+                new_length,
+                &before.inner,
+                &after.inner,
+                &log.storage.topics,
+            );
         }
     }
 
     fn recount_cold(&self, partition: (u64, u16), offsets: (u64, u64), totals: Vec<(i64, u64, u64)>) -> bool {
         let log = &mut self.lock().edge.log;
-        log.known_part(partition.0, partition.1)
-            .is_some_and(|handle| log.recount_cold(handle, offsets, &totals))
+        log.topics().find_partition(partition.0, partition.1).is_some_and(|handle| {
+            log.storage.partitions.recount_cloud(handle, offsets, &totals, &log.storage.topics)
+        })
     }
 
     fn is_known(&self, topic_id: u64) -> bool {
@@ -721,15 +808,16 @@ impl Engine {
     }
 
     fn last_expiry(&self, bytes: View) -> PyResult<Option<i64>> {
-        self.lock().edge.log.last_expiry(&bytes).map_err(to_py)
+        let log = &self.lock().edge.log;
+        log.partitions().last_expiry(&bytes, log.topics(), &log.storage.clock).map_err(to_py)
     }
 
     fn add_downtime(&self, start_ns: i64, end_ns: i64) {
-        self.lock().edge.log.add_downtime(start_ns, end_ns);
+        self.lock().edge.log.storage.add_downtime(start_ns, end_ns);
     }
 
     fn set_clock_lead(&self, lead_ns: i64) {
-        self.lock().edge.log.clock_lead_ns = lead_ns;
+        self.lock().edge.log.storage.clock.lead_ns = lead_ns;
     }
 
     fn newest_ns(&self) -> i64 {
@@ -737,39 +825,42 @@ impl Engine {
     }
 
     fn downtime(&self) -> Vec<(i64, i64)> {
-        self.lock().edge.log.downtime.spans().to_vec()
+        self.lock().edge.log.storage.clock.downtime.spans().to_vec()
     }
 
     fn kept_until(&self, since_ns: i64, until_ns: i64) -> i64 {
-        self.lock().edge.log.downtime.kept_until(since_ns, until_ns)
+        self.lock().edge.log.storage.clock.downtime.kept_until(since_ns, until_ns)
     }
 
     fn take_start_offsets(&self, count_max: usize) -> Vec<(u64, u16, u64)> {
-        self.lock().edge.log.take_start_offsets(count_max)
+        let log = &mut self.lock().edge.log;
+        log.storage.disk.take_start_offsets(count_max, &log.storage.topics, &log.storage.partitions)
     }
 
     fn needs_queue_format(&self) -> bool {
-        self.lock().edge.log.needs_queue_format()
+        self.lock().edge.log.storage.disk.needs_queue_format()
     }
 
     fn needs_header_format(&self) -> bool {
-        self.lock().edge.log.needs_header_format()
+        self.lock().edge.log.storage.disk.needs_header_format()
     }
 
     fn take_forgotten(&self) -> Vec<u64> {
-        self.lock().edge.log.take_forgotten()
+        self.lock().edge.log.storage.disk.take_forgotten()
     }
 
     fn set_room(&self, new_lsn: u64, old_lsn: u64) {
-        self.lock().edge.log.set_room(Room { new_lsn, old_lsn });
+        self.lock().edge.log.storage.disk.set_room(Room { new_lsn, old_lsn });
     }
 
     fn end_chunk(&self) {
-        self.lock().edge.log.end_chunk();
+        let log = &mut self.lock().edge.log;
+        log.storage.disk.end_chunk(&mut log.storage.memory);
     }
 
     fn age_out(&self, before_ns: i64, end_lsn: u64) -> bool {
-        self.lock().edge.log.age_out(before_ns, end_lsn)
+        let log = &mut self.lock().edge.log;
+        log.storage.age_out(before_ns, end_lsn, &mut log.replication)
     }
 
     fn window_sealed(&self, end_lsn: u64) {
@@ -806,23 +897,23 @@ impl Engine {
 
     #[getter]
     fn leads_all(&self) -> bool {
-        self.lock().edge.log.leads_all()
+        self.lock().edge.log.leadership().leads_all()
     }
 
     #[getter]
     fn has_all(&self) -> bool {
-        self.lock().edge.log.has_all()
+        self.lock().edge.log.replication.has_all()
     }
 
     #[getter]
     fn has_all_metadata(&self) -> bool {
-        self.lock().edge.log.has_all_metadata()
+        self.lock().edge.log.replication.has_all_metadata()
     }
 
     fn led_slots(&self) -> Vec<u16> {
         let log = &self.lock().edge.log;
         let slots = (0_u16..).take(sprawl_core::limits::SLOTS_COUNT);
-        slots.filter(|slot| log.place(*slot) == sprawl_core::log::Place::Here).collect()
+        slots.filter(|slot| log.leadership().leader_of(*slot) == sprawl_core::log::Place::Here).collect()
     }
 
     fn leads_topic(&self, name: &str) -> bool {
@@ -849,11 +940,11 @@ impl Engine {
         let mut inner = self.lock();
         let mut out = std::mem::take(&mut inner.out);
         let from = address.map(Address::parse);
-        let accepted = inner.edge.log.accepted_count();
+        let accepted = inner.edge.log.partitions().accepted_count();
         inner.edge.publish_line(topic, line, &PublishOptions::default(), from, now_ns, &mut out);
         inner.out = out;
         let mark = inner.edge.take_hold();
-        if mark == 0 && inner.edge.log.accepted_count() != accepted {
+        if mark == 0 && inner.edge.log.partitions().accepted_count() != accepted {
             inner.edge.publish_latency.complete_with_tick(Publishes { started_ns: now_ns, count: 1 });
         }
         (inner.take_out(py).expect("a line has a result"), mark)
@@ -876,8 +967,8 @@ impl Engine {
 
     fn ask_quorum(&self) -> bool {
         let log = &mut self.lock().edge.log;
-        let is_taken = log.takes_quorum || log.is_volatile;
-        log.misses_quorum |= !is_taken;
+        let is_taken = log.replication.features.takes_quorum || log.storage.disk.is_volatile;
+        log.replication.features.misses_quorum |= !is_taken;
         is_taken
     }
 
@@ -909,7 +1000,11 @@ impl Engine {
             choice(config, "cleanup_policy", &CleanupPolicy::ALL, CleanupPolicy::as_str, implied_policy)?;
         let mut new = Config {
             partitions: member(config, "partitions", old.partitions)?,
-            level: if asked_level == kept_level { old.level } else { level(&asked_level, log.levels())? },
+            level: if asked_level == kept_level {
+                old.level
+            } else {
+                level(&asked_level, log.storage.levels(&log.replication))?
+            },
             ttl_s: member(config, "ttl_s", old.ttl_s)?,
             retention_age_s: member(&retention, "age_s", old.retention_age_s)?,
             retention_bytes: member(&retention, "bytes", old.retention_bytes)?,
@@ -983,14 +1078,15 @@ impl Engine {
             }
             let parts = topic.parts.as_slice();
             let tiers = tiers(py, log, parts)?;
-            let times: Vec<_> = parts.iter().filter_map(|p| log.time_range(*p)).collect();
+            let times: Vec<_> =
+                parts.iter().filter_map(|p| log.partitions().time_range(*p, &log.storage.memory)).collect();
             let entry = PyDict::new(py);
             entry.set_item("name", topic.name_str())?;
             entry.set_item("topic_id", id_text(topic.id))?;
             entry.set_item("partitions", parts.len())?;
-            let records: u64 = parts.iter().map(|p| log.readable(*p)).sum();
+            let records: u64 = parts.iter().map(|p| log.partitions().readable(*p)).sum();
             entry.set_item("records", records)?;
-            entry.set_item("bytes", parts.iter().map(|p| log.part(*p).bytes).sum::<u64>())?;
+            entry.set_item("bytes", parts.iter().map(|p| log.partition(*p).bytes).sum::<u64>())?;
             entry.set_item("oldest_ns", times.iter().map(|t| t.0).min())?;
             entry.set_item("newest_ns", times.iter().map(|t| t.1).max())?;
             entry.set_item("created_ns", topic.created_ns)?;
@@ -1021,7 +1117,7 @@ impl Engine {
 
     fn topic_delete(&self, name: &str, now_ns: i64) -> PyResult<bool> {
         let log = &mut self.lock().edge.log;
-        log.check_topic_leader(name.as_bytes()).map_err(to_py)?;
+        log.replication.check_topic_leader(name.as_bytes()).map_err(to_py)?;
         Ok(log.delete_topic(name.as_bytes(), now_ns))
     }
 
@@ -1029,7 +1125,7 @@ impl Engine {
     fn topic_undelete(&self, name: &str, topic_id: Option<&str>, rename: bool) -> PyResult<String> {
         let topic_id = topic_id.map(parse_deleted_id).transpose()?;
         let log = &mut self.lock().edge.log;
-        log.check_topic_leader(name.as_bytes()).map_err(to_py)?;
+        log.replication.check_topic_leader(name.as_bytes()).map_err(to_py)?;
         let index = log.undelete(name.as_bytes(), topic_id, rename).map_err(to_py)?;
         Ok(log.topics().get(index).name_str().to_owned())
     }
@@ -1059,14 +1155,14 @@ impl Engine {
         let inner = self.lock();
         let log = &inner.edge.log;
         let hash = sprawl_core::batch::key_hash(key.as_bytes());
-        let known = log.keys().find_anywhere(hash, log.now_ns())?;
-        let part = log.part(known.part);
+        let known = log.storage.dedup.keys.find_anywhere(hash, log.now_ns())?;
+        let part = log.partition(known.part);
         let topic = log.topics().get(part.topic);
         (topic.deleted_ns == 0).then(|| (id_text(topic.id), part.number, known.offset))
     }
 
     fn memory_times(&self) -> Option<(i64, i64)> {
-        self.lock().edge.log.ring_times()
+        self.lock().edge.log.storage.memory.ring_times()
     }
 
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
@@ -1098,30 +1194,30 @@ impl Engine {
             ("forwarded_publishes", stats.forwarded_publishes),
             ("misrouted_requests", stats.misrouted_requests),
             ("messages_delivered", stats.delivered_messages),
-            ("route_cache_hits", log.routes().hits()),
-            ("route_cache_misses", log.routes().misses()),
+            ("route_cache_hits", log.routes.hits()),
+            ("route_cache_misses", log.routes.misses()),
         ] {
             counters.set_item(name, value)?;
         }
         let gauges = PyDict::new(py);
         for (name, value) in [
             ("topics", log.topics().live() as u64),
-            ("memory_bytes", log.ring().bytes_allocated() as u64),
-            ("memory_bytes_max", log.ring().bytes_max() as u64),
-            ("log_bytes", log.ring().head_lsn() - log.ring().memory_tail()),
-            ("head_lsn", log.ring().head_lsn()),
-            ("memory_tail", log.ring().memory_tail()),
-            ("messages", log.records_held()),
-            ("route_cache_size", log.routes().len() as u64),
-            ("route_cache_capacity", log.routes().capacity() as u64),
-            ("dedup_keys", log.keys().len() as u64),
+            ("memory_bytes", log.storage.memory.ring().bytes_allocated() as u64),
+            ("memory_bytes_max", log.storage.memory.ring().bytes_max() as u64),
+            ("log_bytes", log.storage.memory.ring().head_lsn() - log.storage.memory.ring().memory_tail()),
+            ("head_lsn", log.storage.memory.ring().head_lsn()),
+            ("memory_tail", log.storage.memory.ring().memory_tail()),
+            ("messages", log.partitions().records_held()),
+            ("route_cache_size", log.routes.len() as u64),
+            ("route_cache_capacity", log.routes.capacity() as u64),
+            ("dedup_keys", log.storage.dedup.keys.len() as u64),
             ("buffered_bytes", inner.edge.buffered() as u64),
             ("unsent_bytes", inner.edge.unsent.used()),
             ("held_answers_bytes", inner.edge.held_response_bytes() as u64),
-            ("moved_messages", log.moved_records()),
-            ("cold_messages", log.cold_records()),
-            ("unsynced_messages", log.unsynced_records()),
-            ("unsynced_bytes", log.unsynced_bytes()),
+            ("moved_messages", log.partitions().disk_records()),
+            ("cold_messages", log.partitions().cloud_records()),
+            ("unsynced_messages", log.storage.disk.unsynced_records(log.partitions())),
+            ("unsynced_bytes", log.storage.disk.unsynced_bytes(&log.storage.memory)),
         ] {
             gauges.set_item(name, value)?;
         }
@@ -1200,7 +1296,7 @@ fn stored<'py>(
     };
     let log = &edge.log;
     let answer = PyDict::new(py);
-    answer.set_item("topic", log.topics().get(log.part(handle).topic).name_str())?;
+    answer.set_item("topic", log.topics().get(log.partition(handle).topic).name_str())?;
     answer.set_item("payload", PyBytes::new(py, &found.value))?;
     if found.is_tombstone {
         answer.set_item("tombstone", true)?;
@@ -1225,7 +1321,7 @@ fn stored<'py>(
     answer.set_item("ttl_s", found.ttl_s)?;
     answer.set_item("append_ns", found.append_ns)?;
     let pairs = found.headers.iter().map(|(name, value)| (&name[..], value.as_deref().unwrap_or_default()));
-    answer.set_item("due_ns", log.due_ns(pairs, found.append_ns))?;
+    answer.set_item("due_ns", log.storage.clock.due_ns(pairs, found.append_ns))?;
     Ok(Some(answer.into_any()))
 }
 

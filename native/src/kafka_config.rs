@@ -1,7 +1,7 @@
 //! Converts the `kafka` object of a topic's configuration.
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
 use sprawl_core::log::KafkaConfig;
 use std::collections::BTreeMap;
 use std::sync::Arc;

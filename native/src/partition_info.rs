@@ -1,22 +1,22 @@
 //! Describes the local replicas of partitions as Python dicts.
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use sprawl_core::log::partition::Moved;
 use sprawl_core::log::Log;
+use sprawl_core::log::Moved;
 
 /// Returns a partition's offsets and usage.
 pub fn partition_info<'py>(py: Python<'py>, log: &mut Log, handle: u32) -> PyResult<Bound<'py, PyDict>> {
-    log.settle(handle);
-    let part = log.part(handle);
+    log.seal_partition(handle);
+    let part = log.partition(handle);
     let entry = PyDict::new(py);
     entry.set_item("partition", part.number)?;
     entry.set_item("slot", part.slot)?;
-    entry.set_item("epoch", log.epoch(handle))?;
+    entry.set_item("epoch", log.leadership().epoch(handle, log.partitions()))?;
     entry.set_item("low_offset", part.low)?;
-    entry.set_item("high_offset", log.latest(handle))?;
-    entry.set_item("records", log.readable(handle))?;
+    entry.set_item("high_offset", log.storage.latest(handle, &log.replication))?;
+    entry.set_item("records", log.partitions().readable(handle))?;
     entry.set_item("bytes", part.bytes)?;
-    let times = log.time_range(handle);
+    let times = log.partitions().time_range(handle, &log.storage.memory);
     entry.set_item("oldest_ns", times.map(|t| t.0))?;
     entry.set_item("newest_ns", times.map(|t| t.1))?;
     entry.set_item("tiers", tiers(py, log, &[handle])?)?;
@@ -34,7 +34,7 @@ pub fn tiers<'py>(py: Python<'py>, log: &Log, handles: &[u32]) -> PyResult<Bound
         held.set_item("newest_ns", times.iter().map(|t| t.1).max())?;
         Ok(held)
     };
-    let parts = || handles.iter().map(|handle| log.part(*handle));
+    let parts = || handles.iter().map(|handle| log.partition(*handle));
     let sum = |tier: &[Moved]| {
         (tier.iter().map(|t| t.records).sum::<u64>(), tier.iter().map(|t| t.bytes).sum::<u64>())
     };
@@ -43,21 +43,24 @@ pub fn tiers<'py>(py: Python<'py>, log: &Log, handles: &[u32]) -> PyResult<Bound
     };
     let (disk, cloud): (Vec<_>, Vec<_>) = parts().map(|p| (p.moved, p.in_cloud())).unzip();
     let (mut moved, (cold, cold_bytes)) = (sum(&disk), sum(&cloud));
-    let all: u64 = handles.iter().map(|handle| log.readable(*handle)).sum();
+    let all: u64 = handles.iter().map(|handle| log.partitions().readable(*handle)).sum();
     let bytes: u64 = parts().map(|p| p.bytes).sum();
     let answer = PyDict::new(py);
-    let mut in_memory: Vec<_> = handles.iter().filter_map(|handle| log.memory_times(*handle)).collect();
-    if log.is_volatile {
+    let mut in_memory: Vec<_> = handles
+        .iter()
+        .filter_map(|handle| log.partitions().memory_times(*handle, &log.storage.memory))
+        .collect();
+    if log.storage.disk.is_volatile {
         // A file that is never fsynced is reported as memory.
         in_memory.extend(times(&disk));
         moved = (0, 0);
     }
     let left = all.saturating_sub(moved.0 + cold);
     answer.set_item("memory", shown(left, bytes - moved.1 - cold_bytes, in_memory)?)?;
-    if log.has_disk() && !log.is_volatile {
+    if log.storage.disk.has_disk() && !log.storage.disk.is_volatile {
         answer.set_item("disk", shown(moved.0, moved.1, times(&disk))?)?;
     }
-    if log.has_cloud() {
+    if log.partitions().has_cloud() {
         answer.set_item("cloud", shown(cold, cold_bytes, times(&cloud))?)?;
     }
     Ok(answer)

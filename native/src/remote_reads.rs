@@ -5,7 +5,7 @@ use crate::reader::{want_tuple, WantTuple};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use sprawl_core::edge::read::page::Want;
-use sprawl_core::log::remote::Offsets;
+use sprawl_core::log::Offsets;
 use sprawl_core::log::{Log, Place};
 
 /// Topic id and partition number.
@@ -22,12 +22,12 @@ enum Stored<'py> {
 }
 
 fn keys(log: &Log, handles: Vec<u32>) -> Vec<Key> {
-    let parts = handles.into_iter().map(|handle| log.part(handle));
+    let parts = handles.into_iter().map(|handle| log.partition(handle));
     parts.map(|part| (log.topics().get(part.topic).id, part.number)).collect()
 }
 
 fn local(log: &Log, key: Key) -> Option<u32> {
-    log.known_part(key.0, key.1).filter(|handle| log.is_local(*handle))
+    log.topics().find_partition(key.0, key.1).filter(|handle| log.is_local(*handle))
 }
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -49,24 +49,24 @@ impl RemoteReads {
     }
 
     fn enable(&self, now_ns: i64) {
-        self.with_log(|log| log.enable_remote_reads(now_ns));
+        self.with_log(|log| log.remote.enable(now_ns, &log.storage.partitions));
     }
 
     fn knows_topics(&self) -> bool {
-        self.with_log(|log| log.knows_topics())
+        self.with_log(|log| log.replication.knows_topics())
     }
 
     fn take_requests(&self) -> Option<(u64, Vec<Key>, Vec<Key>)> {
         self.with_log(|log| {
             let (round, refreshed, watched) =
-                log.has_remote_requests().then(|| log.take_remote_requests())?;
+                log.remote.has_requests().then(|| log.remote.take_requests())?;
             Some((round, keys(log, refreshed), keys(log, watched)))
         })
     }
 
     fn renew_watches(&self) -> Vec<Key> {
         self.with_log(|log| {
-            let watched = log.renew_remote_watches();
+            let watched = log.remote.renew_watches(&log.storage, &log.replication);
             keys(log, watched)
         })
     }
@@ -78,24 +78,31 @@ impl RemoteReads {
                 Offsets { epoch, low, earliest, visible, end, restored_end, newest_ns, started_ns }
             });
         self.with_log(|log| {
-            log.known_part(key.0, key.1).map(|handle| log.apply_report(handle, offsets, round_number))
+            log.topics()
+                .find_partition(key.0, key.1)
+                .map(|handle| log.apply_report(handle, offsets, round_number))
         });
     }
 
     fn wake(&self, key: Key) {
-        self.with_log(|log| log.known_part(key.0, key.1).map(|handle| log.wake_partition(handle)));
+        self.with_log(|log| {
+            log.topics()
+                .find_partition(key.0, key.1)
+                .map(|handle| log.storage.partitions.wake_partition(handle))
+        });
     }
 
     fn route(&self, key: Key) -> Option<(u16, Option<String>)> {
         self.with_log(|log| {
-            let (slot, slots) = (log.part(log.known_part(key.0, key.1)?).slot, log.slots());
+            let (slot, slots) =
+                (log.partition(log.topics().find_partition(key.0, key.1)?).slot, log.leadership().slots());
             Some((slot, slots.members().get(usize::from(slots.leader(slot))).map(ToString::to_string)))
         })
     }
 
     fn replicas(&self, slot: u16) -> Vec<String> {
         self.with_log(|log| {
-            let slots = log.slots();
+            let slots = log.leadership().slots();
             slots
                 .replicas(slot)
                 .iter()
@@ -111,13 +118,13 @@ impl RemoteReads {
     fn offsets(&self, key: Key, slot: u16) -> Option<PyOffsets> {
         let edge = &mut self.engine.get().lock().edge;
         let log = &mut edge.log;
-        if (edge.no_quorum.is_some() && edge.is_replaceable) || !log.is_current(slot) {
+        if (edge.no_quorum.is_some() && edge.is_replaceable) || !log.replication.is_current(slot) {
             return None;
         }
         let it = match local(log, key) {
             Some(handle) => log.offsets(handle),
             // A leader that does not know the partition yet has no records in it.
-            None if log.place(slot) == Place::Here => Offsets::default(),
+            None if log.leadership().leader_of(slot) == Place::Here => Offsets::default(),
             None => return None,
         };
         Some((
@@ -135,9 +142,14 @@ impl RemoteReads {
     fn offset_at(&self, key: Key, ns: i64, searched_end: Option<u64>) -> Option<Stored<'static>> {
         self.with_log(|log| {
             let handle = local(log, key)?;
-            let (part, since_ns) = (log.part(handle), log.time_on_disk(handle, ns));
+            let (part, since_ns) = (
+                log.partition(handle),
+                log.partitions().time_on_disk(handle, ns, &log.storage.memory, &log.storage.disk),
+            );
             if searched_end == Some(part.memory_start()) || since_ns == 0 {
-                return Some(Stored::Offset(log.first_since(handle, ns).min(part.visible)));
+                return Some(Stored::Offset(
+                    log.storage.first_since(handle, ns, &log.replication).min(part.visible),
+                ));
             }
             let (offset, end) = (part.start_offset(), part.memory_start());
             let want = Want { topic_id: key.0, partition: key.1, offset, since_ns, end, records: 1 };
@@ -155,19 +167,24 @@ impl RemoteReads {
     ) -> Option<Stored<'py>> {
         self.with_log(|log| {
             let handle = local(log, key)?;
-            let part = Some(log.part(handle))
+            let part = Some(log.partition(handle))
                 .filter(|part| (part.start_offset()..part.visible).contains(&offset))?;
-            if log.has_disk() && offset < part.memory_start() {
+            if log.storage.disk.has_disk() && offset < part.memory_start() {
                 return Some(Stored::Evicted((key.0, key.1, offset, 0, part.memory_start(), records)));
             }
-            let (bytes, end) = log.copy_entries(handle, offset..offset.saturating_add(records), bytes_max);
+            let (bytes, end) = log.partitions().copy_entries(
+                handle,
+                offset..offset.saturating_add(records),
+                bytes_max,
+                &log.storage.memory,
+            );
             Some(Stored::Entries((PyBytes::new(py, &bytes), end)))
         })
     }
 
     fn have_ttls(&self, keys: Vec<Key>) -> Vec<bool> {
         self.with_log(|log| {
-            let handles = log.partitions_with_ttls();
+            let handles = log.partitions().partitions_with_ttls();
             keys.into_iter().map(|key| local(log, key).is_some_and(|it| handles.contains(&it))).collect()
         })
     }

@@ -5,7 +5,7 @@ use crate::slice::View;
 use crate::snapshots::SlotSnapshots;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use sprawl_core::log::replica::{Duty, State, Want};
+use sprawl_core::log::{Duty, State, Want};
 use sprawl_core::problem::Code;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,11 +59,11 @@ impl Replicas {
     }
 
     fn stores(&self, slot: u16) -> bool {
-        self.engine.get().lock().edge.log.stores(slot)
+        self.engine.get().lock().edge.log.replication.stores(slot)
     }
 
     fn caught_up(&self, peer: u16, slots: Vec<u16>, entries_max: u64) -> Vec<u16> {
-        self.engine.get().lock().edge.log.caught_up(peer, &slots, entries_max)
+        self.engine.get().lock().edge.log.replication.caught_up(peer, &slots, entries_max)
     }
 
     fn replay(&self, bytes: View, was_clean: bool) -> PyResult<()> {
@@ -71,19 +71,20 @@ impl Replicas {
     }
 
     fn build_position_report<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
-        to_bytes(py, self.engine.get().lock().edge.log.build_position_report(peer))
+        to_bytes(py, self.engine.get().lock().edge.log.replication.build_position_report(peer))
     }
 
     fn build_ack<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
-        to_bytes(py, self.engine.get().lock().edge.log.build_ack(peer))
+        to_bytes(py, self.engine.get().lock().edge.log.replication.build_ack(peer))
     }
 
     fn feed<'py>(&self, py: Python<'py>, peer: u16, bytes_max: usize) -> Option<Bound<'py, PyBytes>> {
-        to_bytes(py, self.engine.get().lock().edge.log.feed(peer, bytes_max))
+        let log = &mut self.engine.get().lock().edge.log;
+        to_bytes(py, log.replication.feed(peer, bytes_max, &log.storage.memory))
     }
 
     fn committed<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
-        to_bytes(py, self.engine.get().lock().edge.log.committed(peer))
+        to_bytes(py, self.engine.get().lock().edge.log.replication.committed(peer))
     }
 
     fn handle_message(&self, peer: u16, message: View, now_ns: i64) -> PyResult<PyOutcome> {
@@ -98,7 +99,7 @@ impl Replicas {
     }
 
     fn take_wants(&self, peer: u16) -> Vec<PyWant> {
-        let wants = self.engine.get().lock().edge.log.take_wants(peer);
+        let wants = self.engine.get().lock().edge.log.replication.take_wants(peer);
         wants.into_iter().map(|want| (want.slot, want.from, want.until)).collect()
     }
 
@@ -111,11 +112,11 @@ impl Replicas {
         next: u64,
     ) -> Option<Bound<'py, PyBytes>> {
         let want = Want { slot: want.0, from: want.1, until: want.2 };
-        to_bytes(py, self.engine.get().lock().edge.log.feed_stored(peer, &want, &envelopes, next))
+        to_bytes(py, self.engine.get().lock().edge.log.replication.feed_stored(peer, &want, &envelopes, next))
     }
 
     fn set_dropping(&self, slots: Vec<u16>) {
-        self.engine.get().lock().edge.log.set_dropping(&slots);
+        self.engine.get().lock().edge.log.replication.set_dropping(&slots);
     }
 
     fn prepare_drop(&self, slots: Vec<u16>) -> PyResult<()> {
@@ -136,11 +137,11 @@ impl Replicas {
     }
 
     fn refetch(&self, slots: Vec<u16>) {
-        self.engine.get().lock().edge.log.refetch(&slots);
+        self.engine.get().lock().edge.log.replication.refetch(&slots);
     }
 
     fn lose_peer(&self, peer: u16) {
-        self.engine.get().lock().edge.log.lose_peer(peer);
+        self.engine.get().lock().edge.log.replication.lose_peer(peer);
     }
 
     #[pyo3(signature = (slots = None))]
@@ -149,99 +150,100 @@ impl Replicas {
         let stands = if let Some(mut slots) = slots {
             slots.sort_unstable();
             slots.dedup();
-            slots.into_iter().filter_map(|slot| log.position(slot)).collect()
+            slots.into_iter().filter_map(|slot| log.replication.position(slot)).collect()
         } else {
-            log.positions()
+            log.replication.positions()
         };
         stands.iter().map(|s| (s.slot, s.epoch, s.last, s.end, s.synced, s.committed)).collect()
     }
 
     fn doubtful(&self) -> Vec<u16> {
-        self.engine.get().lock().edge.log.doubtful()
+        let log = &self.engine.get().lock().edge.log;
+        log.replication.doubtful(&log.storage.disk)
     }
 
     fn count_doubts(&self, count: u64) {
-        self.engine.get().lock().edge.log.count_doubts(count);
+        self.engine.get().lock().edge.log.storage.partitions.count_doubts(count);
     }
 
     fn pending(&self) -> Vec<(u16, bool, bool, bool)> {
         let log = &self.engine.get().lock().edge.log;
-        log.pending().map(|it| (it.peer, it.acks, it.entries, it.commits)).collect()
+        log.replication.pending().map(|it| (it.peer, it.acks, it.entries, it.commits)).collect()
     }
 
     fn leaders_not_streaming(&self) -> BTreeSet<u16> {
-        self.engine.get().lock().edge.log.leaders_not_streaming()
+        self.engine.get().lock().edge.log.replication.leaders_not_streaming()
     }
 
     fn follower_lag(&self) -> BTreeMap<u16, u64> {
-        self.engine.get().lock().edge.log.follower_lag()
+        self.engine.get().lock().edge.log.replication.follower_lag()
     }
 
     fn behind(&self, peer: u16) -> u64 {
-        self.engine.get().lock().edge.log.behind(peer)
+        self.engine.get().lock().edge.log.replication.behind(peer)
     }
 
     fn lacks(&self, peer: u16, slots: Vec<u16>) -> bool {
-        self.engine.get().lock().edge.log.lacks(peer, &slots)
+        self.engine.get().lock().edge.log.replication.lacks(peer, &slots)
     }
 
     fn unsettled(&self) -> Vec<u16> {
-        self.engine.get().lock().edge.log.unsettled()
+        self.engine.get().lock().edge.log.replication.unsettled()
     }
 
     fn unconfirmed(&self) -> Vec<u16> {
-        self.engine.get().lock().edge.log.unconfirmed()
+        self.engine.get().lock().edge.log.replication.unconfirmed()
     }
 
     fn lacking(&self) -> Option<u64> {
-        self.engine.get().lock().edge.log.lacking()
+        self.engine.get().lock().edge.log.replication.lacking()
     }
 
     #[getter]
     fn awaited_bytes(&self) -> u64 {
-        self.engine.get().lock().edge.log.awaited_bytes()
+        self.engine.get().lock().edge.log.replication.awaited_bytes()
     }
 
     #[setter]
     fn set_copies(&self, copies: u8) {
-        self.engine.get().lock().edge.log.set_copies(copies);
+        self.engine.get().lock().edge.log.replication.set_copies(copies);
     }
 
     #[getter]
     fn is_volatile(&self) -> bool {
-        self.engine.get().lock().edge.log.is_volatile
+        self.engine.get().lock().edge.log.storage.disk.is_volatile
     }
 
     #[getter]
     fn misses_quorum(&self) -> bool {
-        self.engine.get().lock().edge.log.misses_quorum
+        self.engine.get().lock().edge.log.replication.features.misses_quorum
     }
 
     #[setter]
     fn set_takes_quorum(&self, is_taken: bool) {
-        self.engine.get().lock().edge.log.takes_quorum = is_taken;
+        self.engine.get().lock().edge.log.replication.features.takes_quorum = is_taken;
     }
 
     #[setter]
     fn set_has_members_without_delays(&self, has_any: bool) {
-        self.engine.get().lock().edge.log.has_members_without_delays = has_any;
+        self.engine.get().lock().edge.log.replication.features.has_members_without_delays = has_any;
     }
 
     #[setter]
     fn set_has_members_below_level_9(&self, has_any: bool) {
-        self.engine.get().lock().edge.log.has_members_below_level_9 = has_any;
+        self.engine.get().lock().edge.log.replication.features.has_members_below_level_9 = has_any;
     }
 
     fn abandon_responses(&self, slots: Vec<u16>) {
-        self.engine.get().lock().edge.log.abandon_responses(&slots);
+        self.engine.get().lock().edge.log.replication.abandon_responses(&slots);
     }
 
     fn void_mark(&self) -> Option<u64> {
-        self.engine.get().lock().edge.log.void_mark()
+        self.engine.get().lock().edge.log.replication.aborted_mark()
     }
 
     fn clear_void_mark(&self) {
-        self.engine.get().lock().edge.log.clear_void_mark();
+        self.engine.get().lock().edge.log.replication.clear_aborted_mark();
     }
 
     fn take_subscription_records(&self, py: Python<'_>) -> Vec<PyState> {
@@ -249,24 +251,26 @@ impl Replicas {
     }
 
     fn unsealed_subscriptions(&self, py: Python<'_>) -> Option<Vec<PyState>> {
-        Some(to_states(py, self.engine.get().lock().edge.log.unsealed_subscriptions()?))
+        let log = &self.engine.get().lock().edge.log;
+        Some(to_states(py, log.replication.unsealed_subscriptions(&log.storage.memory, &log.storage.disk)?))
     }
 
     fn unsealed_in(&self, py: Python<'_>, slots: Vec<u16>, kinds: Vec<Vec<u8>>) -> Vec<PyState> {
-        to_states(py, self.engine.get().lock().edge.log.unsealed_in(&slots, &kinds))
+        let log = &self.engine.get().lock().edge.log;
+        to_states(py, log.replication.unsealed_in(&slots, &kinds, &log.storage.memory, &log.storage.disk))
     }
 
     fn has_metadata(&self, slot: u16) -> bool {
-        self.engine.get().lock().edge.log.has_metadata(slot)
+        self.engine.get().lock().edge.log.replication.has_metadata(slot)
     }
 
     fn has_all_metadata(&self) -> bool {
-        self.engine.get().lock().edge.log.has_all_metadata()
+        self.engine.get().lock().edge.log.replication.has_all_metadata()
     }
 
     #[staticmethod]
     fn is_metadata_key(key: &[u8]) -> bool {
-        sprawl_core::log::replica::is_metadata_key(key)
+        sprawl_core::log::is_metadata_key(key)
     }
 
     fn build_metadata_request<'py>(
@@ -280,16 +284,19 @@ impl Replicas {
     }
 
     fn build_topic_request<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, PyBytes>> {
-        to_bytes(py, self.engine.get().lock().edge.log.build_topic_request(peer))
+        to_bytes(py, self.engine.get().lock().edge.log.replication.metadata.build_topic_request(peer))
     }
 
     fn take_metadata_requests_due(&self) -> bool {
-        self.engine.get().lock().edge.log.take_metadata_requests_due()
+        self.engine.get().lock().edge.log.replication.metadata.take_requests_due()
     }
 
     fn poll_metadata(&self) -> (Vec<u16>, Vec<u16>) {
         let log = &mut self.engine.get().lock().edge.log;
-        (log.metadata_recipients(), log.take_unblocked_leaders().into_iter().collect())
+        (
+            log.metadata_recipients(),
+            log.replication.take_unblocked_leaders(&log.storage.topics).into_iter().collect(),
+        )
     }
 
     fn feed_metadata<'py>(
@@ -306,7 +313,7 @@ impl Replicas {
     }
 
     fn lose_metadata_peer(&self, peer: u16) {
-        self.engine.get().lock().edge.log.lose_metadata_peer(peer);
+        self.engine.get().lock().edge.log.replication.metadata.lose_peer(peer);
     }
 
     fn export_metadata(&self, slot: u16) -> Vec<u8> {
@@ -326,10 +333,10 @@ impl Replicas {
     }
 
     fn await_retention_holds(&self) {
-        self.engine.get().lock().edge.log.await_retention_holds(true);
+        self.engine.get().lock().edge.log.retention.await_retention_holds(true);
     }
 
     fn mark_holds_loaded(&self) {
-        self.engine.get().lock().edge.log.await_retention_holds(false);
+        self.engine.get().lock().edge.log.retention.await_retention_holds(false);
     }
 }

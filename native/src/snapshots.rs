@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::disk::{self, has_slot, SlotBits};
 use sprawl_core::envelope::Envelope;
-use sprawl_core::log::replica::{PartitionOffsets, SlotEnd};
+use sprawl_core::log::{PartitionOffsets, SlotEnd};
 
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct SlotSnapshots {
@@ -23,20 +23,25 @@ impl SlotSnapshots {
 
     fn sealed_ends(&self, slots: Vec<u16>) -> Vec<SlotEnd> {
         let log = &mut self.engine.get().lock().edge.log;
-        slots.into_iter().filter_map(|slot| log.sealed_end(slot)).collect()
+        slots
+            .into_iter()
+            .filter_map(|slot| log.replication.sealed_end(slot, &log.storage.memory, &mut log.storage.disk))
+            .collect()
     }
 
     fn partition_offsets(&self, partitions: Vec<(u64, u16)>) -> Vec<PartitionOffsets> {
         let log = &self.engine.get().lock().edge.log;
-        partitions.into_iter().filter_map(|(id, number)| log.partition_offsets(id, number)).collect()
+        partitions.into_iter().filter_map(|(id, number)| log.storage.partition_offsets(id, number)).collect()
     }
 
     fn committed_end(&self, topic_id: u64, partition: u16) -> u64 {
-        self.engine.get().lock().edge.log.committed_end(topic_id, partition)
+        let log = &self.engine.get().lock().edge.log;
+        log.partitions().committed_end(topic_id, partition, log.topics())
     }
 
     fn written_partitions(&self, slots: SlotBits) -> (Vec<(u64, u16)>, u64) {
-        self.engine.get().lock().edge.log.written_partitions(&slots)
+        let log = &self.engine.get().lock().edge.log;
+        log.partitions().written_partitions(&slots, log.topics())
     }
 
     fn filter_dedup<'py>(
@@ -46,8 +51,9 @@ impl SlotSnapshots {
         slots: SlotBits,
     ) -> PyResult<Option<Bound<'py, PyBytes>>> {
         let log = &self.engine.get().lock().edge.log;
-        let keep =
-            |id, number| log.known_part(id, number).is_some_and(|at| has_slot(&slots, log.part(at).slot));
+        let keep = |id, number| {
+            log.topics().find_partition(id, number).is_some_and(|at| has_slot(&slots, log.partition(at).slot))
+        };
         let kept = disk::filter_dedup(&value, keep).map_err(|corruption| to_py(corruption.into()))?;
         Ok(kept.map(|kept| PyBytes::new(py, &kept)))
     }
@@ -58,23 +64,24 @@ impl SlotSnapshots {
     }
 
     fn reserve_sequences(&self, slots: Vec<u16>) -> Vec<u16> {
-        self.engine.get().lock().edge.log.reserve_sequences(&slots)
+        let log = &mut self.engine.get().lock().edge.log;
+        log.replication.reserve_sequences(&slots, &log.storage.partitions)
     }
 
     fn reset_follower(&self, peer: u16, slots: Vec<u16>) {
-        self.engine.get().lock().edge.log.reset_follower(peer, &slots);
+        self.engine.get().lock().edge.log.replication.reset_follower(peer, &slots);
     }
 
     fn is_installing(&self, slot: u16) -> bool {
-        self.engine.get().lock().edge.log.is_installing(slot)
+        self.engine.get().lock().edge.log.replication.is_installing(slot)
     }
 
     fn set_installing(&self, slots: Vec<u16>, is_installing: bool) {
-        self.engine.get().lock().edge.log.set_installing(&slots, is_installing);
+        self.engine.get().lock().edge.log.replication.set_installing(&slots, is_installing);
     }
 
     fn level_slots(&self, slots: Vec<u16>) -> Vec<u16> {
-        self.engine.get().lock().edge.log.level_slots(&slots)
+        self.engine.get().lock().edge.log.replication.synced_slots(&slots)
     }
 
     fn commit_installed(&self, slots: Vec<u16>) {
@@ -82,11 +89,12 @@ impl SlotSnapshots {
     }
 
     fn install_downtime(&self, spans: Vec<(i64, i64)>) {
-        self.engine.get().lock().edge.log.install_downtime(&spans);
+        self.engine.get().lock().edge.log.storage.clock.install_downtime(&spans);
     }
 
     fn install_starts(&self, partitions: Vec<PartitionOffsets>) {
-        self.engine.get().lock().edge.log.install_starts(&partitions);
+        let log = &mut self.engine.get().lock().edge.log;
+        log.storage.install_starts(&partitions, &mut log.replication);
     }
 
     fn install_entries(&self, entries: View) -> PyResult<bool> {
@@ -94,10 +102,11 @@ impl SlotSnapshots {
     }
 
     fn install_end(&self, end: SlotEnd) {
-        self.engine.get().lock().edge.log.install_end(&end);
+        let log = &mut self.engine.get().lock().edge.log;
+        log.storage.install_end(&end, &mut log.replication);
     }
 
     fn resume_partition(&self, topic_id: u64, number: u16, offset: u64) -> Option<u16> {
-        self.engine.get().lock().edge.log.resume_partition(topic_id, number, offset)
+        self.engine.get().lock().edge.log.storage.resume_partition(topic_id, number, offset)
     }
 }

@@ -19,8 +19,8 @@ use sprawl_core::edge::read::reader::Filter;
 use sprawl_core::edge::Edge;
 use sprawl_core::envelope::COORDINATOR_SLOT;
 use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
-use sprawl_core::log::replica::{key_in_slot, LEASES, PART, PROGRESS};
 use sprawl_core::log::Log;
+use sprawl_core::log::{key_in_slot, LEASES, PART, PROGRESS};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -166,7 +166,7 @@ impl Subscription {
 
     /// Returns `true` if leases must be persisted for the next leader.
     fn keeps_leases(&self, log: &Log) -> bool {
-        self.consumers_settle && self.slot.is_some() && log.has_replicas()
+        self.consumers_settle && self.slot.is_some() && log.replication.has_replicas()
     }
 
     /// Builds the log records of an unsharded subscription.
@@ -202,7 +202,7 @@ fn append(log: &mut Log, slot: u16, records: &[Record], now_ns: i64) -> PyResult
         return Ok(());
     }
     let records: Vec<_> = records.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
-    log.record_subscriptions(slot, &records, now_ns).map_err(to_py)?;
+    log.storage.record_subscriptions(slot, &records, now_ns, &mut log.replication).map_err(to_py)?;
     Ok(())
 }
 
@@ -225,7 +225,7 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
                     unsaved,
                 ));
             }
-        } else if log.has_disk() {
+        } else if log.storage.disk.has_disk() {
             let states = state.subscription.take_states(all, subscription.keeps_leases(log));
             let records = subscription.records(states);
             by_slot.entry(subscription.slot()).or_default().extend(records);
@@ -468,7 +468,7 @@ impl Subscription {
     fn save_leases(&self, now_ns: i64) -> PyResult<()> {
         let mut inner = self.engine.get().lock();
         let log = &mut inner.edge.log;
-        if self.revision > 0 || !self.consumers_settle || !log.has_disk() {
+        if self.revision > 0 || !self.consumers_settle || !log.storage.disk.has_disk() {
             return Ok(());
         }
         let subscription = &mut self.lock().subscription;
@@ -701,7 +701,7 @@ impl Subscription {
     fn forget(&self, now_ns: i64) -> PyResult<()> {
         let mut inner = self.engine.get().lock();
         let log = &mut inner.edge.log;
-        if !log.has_disk() {
+        if !log.storage.disk.has_disk() {
             return Ok(());
         }
         let written: Vec<Unsaved> = self.lock().subscription.written().collect();

@@ -112,7 +112,7 @@ fn ndjson_lines_are_rate_limited_individually() {
 /// Syncs everything that was appended.
 fn sync(edge: &mut Edge) {
     edge.log.end_tick(NOW);
-    while let Some(taken) = edge.log.take_commit(u64::MAX) {
+    while let Some(taken) = edge.log.storage.disk.take_commit(u64::MAX, &edge.log.storage.memory) {
         edge.log.synced(taken.end_lsn, taken.mark);
     }
 }

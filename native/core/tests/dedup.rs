@@ -6,8 +6,8 @@
 use proptest::prelude::*;
 use sprawl_core::batch;
 use sprawl_core::disk;
-use sprawl_core::log::dedup::Producer;
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
+use sprawl_core::log::Producer;
 use sprawl_core::log::{Lifespans, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord};
 use sprawl_core::problem::Code;
 use sprawl_core::slots::SlotTable;
@@ -138,7 +138,7 @@ impl Node {
     }
 
     fn stored(&self, offset: u64, content: u8) -> Stored {
-        Stored { offset, content, ran_ns: self.ran_ns, end_lsn: self.log.ring().head_lsn() }
+        Stored { offset, content, ran_ns: self.ran_ns, end_lsn: self.log.storage.memory.ring().head_lsn() }
     }
 
     fn keyed(&mut self, topic: usize, key: u8, content: u8) {
@@ -169,7 +169,7 @@ impl Node {
             (entry.key, entry.topic_id, entry.offset) == (batch::key_hash(&key), topic_id, offset)
         };
         let mut below_lsn = u64::MAX;
-        while let Some(some) = self.log.unindexed(below_lsn) {
+        while let Some(some) = self.log.storage.dedup.unindexed(below_lsn, &self.log.storage.memory) {
             let parts: Vec<&[u8]> = some.slices.iter().map(|slice| &**slice).collect();
             if disk::find_key(&parts, &some.keyed, &key).unwrap().into_iter().any(is_it) {
                 return true;
@@ -201,9 +201,9 @@ impl Node {
     }
 
     fn commit(&mut self) {
-        self.log.mark();
+        self.log.storage.disk.mark();
         self.log.end_tick(self.now_ns);
-        while let Some(taken) = self.log.take_commit(1 << 20) {
+        while let Some(taken) = self.log.storage.disk.take_commit(1 << 20, &self.log.storage.memory) {
             taken.slices.iter().for_each(|slice| self.disk.extend_from_slice(slice));
             self.log.synced(taken.end_lsn, taken.mark);
         }
@@ -211,7 +211,7 @@ impl Node {
 
     /// Seals a window and checks that `seal` and `build` produce the same index.
     fn seal(&mut self) {
-        let Some(window) = self.log.window(1) else { return };
+        let Some(window) = self.log.storage.window(1, &self.log.replication) else { return };
         let parts: Vec<&[u8]> = window.slices.iter().map(|slice| &**slice).collect();
         let sealed =
             disk::seal(window.first_lsn, &parts, &window.keyed).expect("the ring holds whole envelopes");
@@ -253,23 +253,36 @@ impl Node {
             let entries = disk::PartitionEntries::open(value).unwrap();
             let lifespans = Lifespans::open(&[]).unwrap();
             for at in 0..entries.len() {
-                log.restore_batch(&StoredBatch::of_entry(first_lsn, &entries.get(at)), &lifespans);
+                log.storage.recovered.restore_batch(
+                    &StoredBatch::of_entry(first_lsn, &entries.get(at)),
+                    &lifespans,
+                    &log.storage.topics,
+                    &mut log.storage.partitions,
+                    &mut log.storage.disk,
+                    &mut log.storage.clock,
+                );
             }
         });
-        assert_eq!(self.log.finish_restore(&self.unclean, &[]), None);
+        assert_eq!(self.log.storage.finish_restore(&self.unclean, &[], &self.log.replication), None);
         self.interval(down_s);
         for &(start_ns, end_ns) in &self.downtime {
-            self.log.add_downtime(start_ns, end_ns);
+            self.log.storage.add_downtime(start_ns, end_ns);
         }
         let now_ns = self.now_ns;
         self.each(6, |log, _, value| {
             for entry in disk::key_entries(value).unwrap() {
-                log.restore_key(&entry, now_ns);
+                log.storage.dedup.restore_key(
+                    &entry,
+                    now_ns,
+                    &log.storage.topics,
+                    &log.storage.partitions,
+                    &log.storage.clock,
+                );
             }
         });
         self.each(7, |log, first_lsn, value| {
             for entry in disk::producer_entries(value).unwrap() {
-                log.restore_producer(first_lsn, &entry);
+                log.storage.restore_producer(first_lsn, &entry, &log.replication);
             }
         });
     }
@@ -299,7 +312,7 @@ proptest! {
                     node.ran_ns += seconds * SECOND;
                 }
                 Op::Lapse { seconds } => {
-                    node.log.add_downtime(node.now_ns, node.now_ns + seconds * SECOND);
+                    node.log.storage.add_downtime(node.now_ns, node.now_ns + seconds * SECOND);
                     node.interval(seconds);
                 }
                 Op::Commit => node.commit(),
@@ -323,7 +336,7 @@ fn key_lookup_pages_through_unindexed_batches() {
         }
     }
     let (mut below_lsn, mut looks, mut found) = (u64::MAX, 0, Vec::new());
-    while let Some(some) = node.log.unindexed(below_lsn) {
+    while let Some(some) = node.log.storage.dedup.unindexed(below_lsn, &node.log.storage.memory) {
         let parts: Vec<&[u8]> = some.slices.iter().map(|slice| &**slice).collect();
         found.extend(disk::find_key(&parts, &some.keyed, b"7").unwrap());
         below_lsn = some.first_lsn;

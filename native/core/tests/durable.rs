@@ -8,9 +8,9 @@ use proptest::prelude::*;
 use sprawl_core::batch;
 use sprawl_core::disk::{self, PartitionEntries, SlotEntries};
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
-use sprawl_core::log::durable::Level;
-use sprawl_core::log::partition::NOT_PENDING;
-use sprawl_core::log::topics::{name_hash, Config};
+use sprawl_core::log::Level;
+use sprawl_core::log::NOT_PENDING;
+use sprawl_core::log::{name_hash, Config};
 use sprawl_core::log::{
     ColdRange, Lifespans, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, INTERNAL_ID_MAX,
 };
@@ -162,7 +162,7 @@ impl Node {
         for name in [NAMES[0], NAMES[2]] {
             node.log.put_topic(name.as_bytes(), &Config::default(), node.now_ns).unwrap();
         }
-        node.log.mark();
+        node.log.storage.disk.mark();
         node.log.end_tick(node.now_ns);
         node.commit();
         node
@@ -185,9 +185,9 @@ impl Node {
         self.ttls_s.insert((held.id, receipt.offset), ttl_s.map_or(held.config().ttl_s, u64::from));
         let before = self.given.insert((topic, receipt.offset), value.clone());
         assert!(before.is_none(), "offset {} of {} was given before", receipt.offset, NAMES[topic]);
-        let level = level.unwrap_or_else(|| self.log.level_of(index));
+        let level = level.unwrap_or_else(|| self.log.storage.level_of(index, &self.log.replication));
         if level == Level::Disk {
-            let mark = self.log.mark();
+            let mark = self.log.storage.disk.mark();
             self.waiting.push(Acked { topic, offset: receipt.offset, value, mark });
         }
     }
@@ -199,7 +199,7 @@ impl Node {
     }
 
     fn commit(&mut self) {
-        if let Some(taken) = self.log.take_commit(20_000) {
+        if let Some(taken) = self.log.storage.disk.take_commit(20_000, &self.log.storage.memory) {
             assert_eq!(taken.first_lsn, self.disk.log.len() as u64, "commits join");
             for slice in &taken.slices {
                 self.disk.log.extend_from_slice(slice);
@@ -214,7 +214,7 @@ impl Node {
     }
 
     fn seal(&mut self) {
-        let Some(window) = self.log.window(1) else { return };
+        let Some(window) = self.log.storage.window(1, &self.log.replication) else { return };
         let parts: Vec<&[u8]> = window.slices.iter().map(|s| &**s).collect();
         let built = disk::build(window.first_lsn, &parts, true, &[]).expect("the ring holds whole envelopes");
         let end = self.disk.windows.last().map_or(self.disk.cut, |(_, end, _)| *end);
@@ -229,8 +229,8 @@ impl Node {
         for (topic, name) in NAMES.iter().enumerate() {
             let handle = self.part(topic);
             let index = self.log.topic(name.as_bytes()).unwrap();
-            let (id, visible) = (self.log.topics().get(index).id, self.log.part(handle).visible);
-            if self.log.level_of(index) == Level::Disk {
+            let (id, visible) = (self.log.topics().get(index).id, self.log.partition(handle).visible);
+            if self.log.storage.level_of(index, &self.log.replication) == Level::Disk {
                 self.given.retain(|(t, offset), _| {
                     *t != topic || *offset < visible || synced.contains_key(&(id, *offset))
                 });
@@ -241,7 +241,7 @@ impl Node {
     fn restart(&mut self, is_clean: bool) {
         if is_clean {
             self.log.end_tick(self.now_ns);
-            while self.log.has_commit() {
+            while self.log.storage.disk.has_commit() {
                 self.commit();
             }
             assert!(self.waiting.is_empty(), "a clean shutdown acknowledges all publishes");
@@ -263,7 +263,11 @@ impl Node {
         }
         self.log = empty(end);
         self.restore();
-        assert_eq!(self.log.finish_restore(&self.disk.unclean, &[]), None, "every batch has a topic");
+        assert_eq!(
+            self.log.storage.finish_restore(&self.disk.unclean, &[], &self.log.replication),
+            None,
+            "every batch has a topic"
+        );
         let found = records(&self.disk.log);
         for acked in &self.acked {
             let index = self.log.topic(NAMES[acked.topic].as_bytes()).expect("topics are never lost");
@@ -277,7 +281,7 @@ impl Node {
                 let given =
                     self.given.keys().filter(|(t, _)| *t == topic).map(|(_, offset)| offset + 1).max();
                 if self.disk.unclean.is_empty() {
-                    assert_eq!(self.log.part(part).end, given.unwrap_or(0));
+                    assert_eq!(self.log.partition(part).end, given.unwrap_or(0));
                 }
             }
         }
@@ -294,10 +298,17 @@ impl Node {
             self.log.restore_topic(&TopicRecord::decode(key, state).expect("our own record"));
         }
         for (&(id, partition), &end) in &self.disk.lows {
-            self.log.restore_start_offset(id, partition, end);
+            self.log.storage.recovered.restore_start_offset(
+                id,
+                partition,
+                end,
+                &self.log.storage.topics,
+                &mut self.log.storage.partitions,
+                &mut self.log.storage.disk,
+            );
         }
         for (&slot, &sequence) in &self.disk.sequences {
-            self.log.restore_sequence(slot, sequence, 0);
+            self.log.replication.restore_sequence(slot, sequence, 0);
         }
         for (key, state) in states.iter().filter(|(key, _)| !TopicRecord::has_key(key)) {
             let end_lsn = u64::from_be_bytes(*key.first_chunk().unwrap());
@@ -307,7 +318,7 @@ impl Node {
                 let all = 0..manifest.partitions.len();
                 for index in all.clone().chain(all) {
                     let ranges: Vec<_> = manifest.spans(index).iter().map(cold_range).collect();
-                    self.log.restore_cold(&ranges, end_lsn);
+                    self.log.storage.restore_cloud(&ranges, end_lsn);
                 }
             }
         }
@@ -321,11 +332,11 @@ impl Node {
 
     /// Moves the oldest window to the cloud if it has been evicted.
     fn move_oldest(&mut self, until: Step) {
-        let end_lsn = self.log.ring().head_lsn();
-        while self.log.age_out(self.now_ns, end_lsn) {}
+        let end_lsn = self.log.storage.memory.ring().head_lsn();
+        while self.log.storage.age_out(self.now_ns, end_lsn, &mut self.log.replication) {}
         let Some((first, end, window)) = self.disk.windows.first() else { return };
         let (first, end) = (*first, *end);
-        if end > self.log.ring().memory_tail() {
+        if end > self.log.storage.memory.ring().memory_tail() {
             return;
         }
         let values: Vec<_> = window.pairs.iter().map(|pair| (pair.key[8], pair.value.clone())).collect();
@@ -338,8 +349,8 @@ impl Node {
                 .get(self.log.topics().find(name.as_bytes(), name_hash(name.as_bytes())).unwrap())
                 .id
         });
-        let lifetimes =
-            names.map(|id| self.log.topic_ttl_history(self.log.topics().find_id(id).expect("it is known")));
+        let lifetimes = names
+            .map(|id| self.log.topics().ttl_history(self.log.topics().find_id(id).expect("it is known")));
         let topics: Vec<_> = names
             .iter()
             .zip(NAMES)
@@ -366,17 +377,21 @@ impl Node {
                 let keys: Vec<_> = (0..pieces.len()).map(key).collect();
                 let records: Vec<_> = keys.iter().zip(&pieces).map(|(k, p)| (&k[..], Some(&p[..]))).collect();
                 if !records.is_empty() {
-                    let head = self.log.record_manifests(slot, &records, self.now_ns).unwrap();
-                    assert_eq!(head, self.log.ring().head_lsn());
+                    let head = self
+                        .log
+                        .storage
+                        .record_manifests(slot, &records, self.now_ns, &mut self.log.replication)
+                        .unwrap();
+                    assert_eq!(head, self.log.storage.memory.ring().head_lsn());
                 }
             }
         }
         if until == Step::Recorded {
             return self.restart(false);
         }
-        self.log.mark();
+        self.log.storage.disk.mark();
         self.log.end_tick(self.now_ns);
-        while self.log.has_commit() {
+        while self.log.storage.disk.has_commit() {
             self.commit();
         }
         if until == Step::Durable {
@@ -398,7 +413,11 @@ impl Node {
                 let entries = PartitionEntries::open(value).unwrap();
                 let batches: Vec<_> =
                     (0..entries.len()).map(|at| StoredBatch::of_entry(0, &entries.get(at))).collect();
-                self.log.move_to_cloud(&batches, lifespans, oldest_ns).expect("memory has none of them");
+                self.log
+                    .storage
+                    .partitions
+                    .move_to_cloud(&batches, lifespans, oldest_ns, &self.log.storage.topics)
+                    .expect("memory has none of them");
                 for last in entries.last_of_each().iter().filter(|last| last.topic_id <= INTERNAL_ID_MAX) {
                     self.disk.lows.insert((last.topic_id, last.partition), last.end());
                 }
@@ -428,9 +447,9 @@ impl Node {
     /// Each record that can be read counts in the one tier that has it.
     fn check_tiers(&self) {
         let mut tiers: HashMap<u64, [Held; 3]> = HashMap::new();
-        let tail = self.log.ring().memory_tail();
+        let tail = self.log.storage.memory.ring().memory_tail();
         let mut ring = Vec::new();
-        for slice in self.log.ring().range(tail, self.log.ring().head_lsn()) {
+        for slice in self.log.storage.memory.ring().range(tail, self.log.storage.memory.ring().head_lsn()) {
             ring.extend_from_slice(&slice);
         }
         let local = &self.disk.log[..tail as usize];
@@ -452,7 +471,7 @@ impl Node {
             let index = self.log.topics().find(name.as_bytes(), name_hash(name.as_bytes())).unwrap();
             let topic = self.log.topics().get(index);
             let (handle, id) = (topic.parts.as_slice()[0], topic.id);
-            let part = self.log.part(handle);
+            let part = self.log.partition(handle);
             let [in_cloud, on_disk, in_memory] = tiers.remove(&id).unwrap_or_default();
             let counted = part.in_cloud();
             cold += counted.records;
@@ -461,15 +480,19 @@ impl Node {
             assert_eq!(part.bytes, counted.bytes + on_disk.bytes + in_memory.bytes);
             // The reported time may still be that of an expired record.
             let oldest_ns = [&in_cloud, &on_disk, &in_memory].iter().find_map(|held| held.oldest_ns);
-            let found_ns = self.log.time_range(handle).map(|(oldest, _)| oldest);
+            let found_ns =
+                self.log.partitions().time_range(handle, &self.log.storage.memory).map(|(oldest, _)| oldest);
             assert!(oldest_ns.is_none_or(|oldest_ns| found_ns.is_some_and(|found_ns| found_ns <= oldest_ns)));
             if part.pending == NOT_PENDING {
                 let all = counted.records + on_disk.records + in_memory.records;
-                assert_eq!(self.log.readable(handle), all);
+                assert_eq!(self.log.partitions().readable(handle), all);
             }
             assert_eq!((part.moved.records, part.moved.bytes), (on_disk.records, on_disk.bytes));
         }
-        assert_eq!((self.log.cold_records(), self.log.moved_records()), (cold, moved));
+        assert_eq!(
+            (self.log.partitions().cloud_records(), self.log.partitions().disk_records()),
+            (cold, moved)
+        );
     }
 
     /// Checks that the cloud segments hold exactly the records of the deleted windows.
@@ -511,21 +534,21 @@ impl Node {
             let handle = self.part(topic);
             let index = self.log.topic(name.as_bytes()).unwrap();
             let id = self.log.topics().get(index).id;
-            let part = self.log.part(handle);
+            let part = self.log.partition(handle);
             let (visible, end) = (part.visible, part.end);
             assert!(part.low <= visible && visible <= end);
-            if self.log.level_of(index) == Level::Disk {
+            if self.log.storage.level_of(index, &self.log.replication) == Level::Disk {
                 for (key, value) in
                     self.given.iter().filter(|((t, offset), _)| *t == topic && *offset < visible)
                 {
                     assert_eq!(synced.get(&(id, key.1)), Some(value), "seen before it was synced");
                 }
             }
-            for batch in self.log.batches(handle, 0) {
+            for batch in self.log.partitions().batches(handle, 0, &self.log.storage.memory) {
                 assert!(batch.end() <= visible);
             }
         }
-        let allocated = self.log.ring().bytes_allocated();
+        let allocated = self.log.storage.memory.ring().bytes_allocated();
         assert!(allocated <= MEMORY + 2 * CHUNK, "{allocated} bytes allocated");
     }
 }
@@ -541,12 +564,19 @@ fn restore(log: &mut Log, first_lsn: u64, section: u8, value: &[u8], lifespans: 
         1 => {
             let entries = PartitionEntries::open(value).unwrap();
             for entry in (0..entries.len()).map(|at| entries.get(at)) {
-                log.restore_batch(&StoredBatch::of_entry(first_lsn, &entry), lifespans);
+                log.storage.recovered.restore_batch(
+                    &StoredBatch::of_entry(first_lsn, &entry),
+                    lifespans,
+                    &log.storage.topics,
+                    &mut log.storage.partitions,
+                    &mut log.storage.disk,
+                    &mut log.storage.clock,
+                );
             }
         }
         2 => {
             for last in SlotEntries::open(value).unwrap().last_of_each() {
-                log.restore_sequence(last.slot, last.sequence, last.epoch);
+                log.replication.restore_sequence(last.slot, last.sequence, last.epoch);
             }
         }
         _ => {}
@@ -620,12 +650,12 @@ proptest! {
                 Op::Commit => node.commit(),
                 Op::TakeOnly => {
                     // Taken and never synced: the process dies with it.
-                    drop(node.log.take_commit(20_000));
+                    drop(node.log.storage.disk.take_commit(20_000, &node.log.storage.memory));
                     node.restart(false);
                 }
                 Op::Seal => node.seal(),
                 Op::AgeOut => {
-                    node.log.age_out(node.now_ns, node.log.ring().head_lsn());
+                    node.log.storage.age_out(node.now_ns, node.log.storage.memory.ring().head_lsn(), &mut node.log.replication);
                 }
                 Op::Move { until } => node.move_oldest(until),
                 Op::Crash => node.restart(false),

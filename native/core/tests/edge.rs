@@ -6,7 +6,7 @@ use sprawl_core::batch::{self, Builder, Codec, Record};
 use sprawl_core::edge::{Connection, Edge, PendingRead, Progress, RequestPhase, Step};
 use sprawl_core::http::chunked::Decoder;
 use sprawl_core::limits::{READ_SCAN_BYTES_MAX, READ_TOPICS_MAX, UNSENT_BYTES_MAX};
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::slots::SlotTable;
 use std::fmt::Write as _;
@@ -756,7 +756,7 @@ fn a_rejected_publish_creates_no_topic() {
         );
         client.call(&[head.as_bytes(), body].concat());
         assert_eq!(client.edge.log.topics().known(), 0, "{headers}{}", String::from_utf8_lossy(body));
-        assert!(client.edge.log.take_created_topics().is_empty());
+        assert!(client.edge.log.storage.topics.take_created_topics().is_empty());
         client.publish("t", "then it is there");
         assert_eq!(client.get("t/messages").offsets(), [0]);
     }
@@ -1070,11 +1070,11 @@ fn a_deleted_topic_ends_its_stream_and_not_that_of_a_pattern() {
     assert!(client.edge.log.delete_topic(b"a.x", NOW));
     assert!(client.pull(&mut single, 1 << 20).2);
     assert!(!client.pull(&mut pattern, 1 << 20).2);
-    client.edge.log.take_created_topics();
+    client.edge.log.storage.topics.take_created_topics();
     client.connection = Connection::new(3, true);
     client.publish("a.z", "new");
     client.publish("b.z", "foreign");
-    let created = client.edge.log.take_created_topics();
+    let created = client.edge.log.storage.topics.take_created_topics();
     let adopted: Vec<bool> = created.iter().map(|t| pattern.reader.adopt(&client.edge.log, *t)).collect();
     assert_eq!(adopted, [true, false]);
     let (text, _, ended) = client.pull(&mut pattern, 1 << 20);
@@ -1092,11 +1092,11 @@ fn a_pattern_that_matches_more_than_a_cursor_holds_ends_its_stream() {
     let mut publish = |client: &mut Client| _ = client.publish(&format!("a.{}", others.next().unwrap()), "0");
     (0..READ_TOPICS_MAX).for_each(|_| publish(&mut client));
     let (_, mut pattern) = client.stream("a.*/messages", "application/x-ndjson");
-    client.edge.log.take_created_topics();
+    client.edge.log.storage.topics.take_created_topics();
     let mut adopt = |client: &mut Client| {
         client.connection = Connection::new(2, true);
         publish(client);
-        let created = client.edge.log.take_created_topics();
+        let created = client.edge.log.storage.topics.take_created_topics();
         pattern.reader.adopt(&client.edge.log, created[0])
     };
     // Deleting a topic frees a cursor entry.

@@ -9,8 +9,8 @@ use sprawl_core::limits::{
     FORWARDED_BYTES_MAX, FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS, SLOTS_COUNT,
     WRITE_BUFFER_BYTES_MAX,
 };
-use sprawl_core::log::replica::Duty;
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
+use sprawl_core::log::Duty;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::slots::{SlotEntry, SlotTable, NO_LEADER};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ fn edge(node_id: &str, seed: u64, table: &Arc<SlotTable>) -> Edge {
     };
     let mut edge = Edge::new(Log::new(setup, Arc::new(SlotTable::single(node_id, 1).unwrap())));
     edge.log.set_slots(Arc::clone(table), node_id);
-    edge.log.delivers_by_name = true;
+    edge.log.replication.leadership.delivers_by_name = true;
     edge
 }
 
@@ -275,7 +275,7 @@ fn subscriptions_go_to_the_coordinator_unless_routing_by_name_is_enabled() {
     let mut edge = edge("b", 2, &table(None));
     let line = format!("GET /v1/subscriptions/{}", topic(1, 0));
     assert_eq!(routing_of(&mut edge, &line, ""), Routing::Served);
-    edge.log.delivers_by_name = false;
+    edge.log.replication.leadership.delivers_by_name = false;
     assert_eq!(routing_of(&mut edge, &line, ""), Routing::To(0));
     assert_eq!(routing_of(&mut edge, "POST /v1/cluster:upgrade", ""), Routing::To(0));
 }
@@ -284,7 +284,7 @@ fn subscriptions_go_to_the_coordinator_unless_routing_by_name_is_enabled() {
 fn a_request_waits_until_the_subscriptions_of_its_slot_are_loaded() {
     let mut edge = edge("a", 1, &Arc::new(SlotTable::single("a", 1).unwrap()));
     let (loaded, other) = (topic(0, 0), topic(0, 1));
-    edge.log.set_delivering(&[slot_of(loaded.as_bytes(), 0)]);
+    edge.log.replication.leadership.set_delivering(&[slot_of(loaded.as_bytes(), 0)]);
     assert_eq!(routing_of(&mut edge, &format!("GET /v1/subscriptions/{loaded}"), ""), Routing::Served);
     assert_eq!(routing_of(&mut edge, &format!("PUT /v1/topics/{other}"), ""), Routing::Served);
     let waiting =
@@ -292,7 +292,7 @@ fn a_request_waits_until_the_subscriptions_of_its_slot_are_loaded() {
     for line in &waiting {
         assert_eq!(routing_of(&mut edge, line, ""), Routing::Waits, "{line}");
     }
-    edge.log.set_delivering(&(0u16..).take(SLOTS_COUNT).collect::<Vec<_>>());
+    edge.log.replication.leadership.set_delivering(&(0u16..).take(SLOTS_COUNT).collect::<Vec<_>>());
     for line in &waiting {
         assert_eq!(routing_of(&mut edge, line, ""), Routing::Served, "{line}");
     }
@@ -1199,7 +1199,7 @@ fn lagging_replica() -> (Edge, String, u16) {
 #[test]
 fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
     let (mut edge, name, slot) = lagging_replica();
-    edge.log.enable_remote_reads(NOW);
+    edge.log.remote.enable(NOW, &edge.log.storage.partitions);
     let topic = edge.log.topic(name.as_bytes()).unwrap();
     let topic_id = edge.log.topics().get(topic).id;
     let id = |partition| MessageId { topic_id, partition, position: Position::Offset(0) }.to_string();
@@ -1219,7 +1219,7 @@ fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
         while connection.awaits_leader() {
             assert!(now_ns < NOW + 100 * LEADER_WAIT_NS, "{path} is never answered");
             // Every request for the leader's offsets fails.
-            let (round, refreshed, _) = edge.log.take_remote_requests();
+            let (round, refreshed, _) = edge.log.remote.take_requests();
             for part in refreshed {
                 edge.log.apply_report(part, None, round);
             }
@@ -1241,9 +1241,9 @@ fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
     }
     let mut leader = self::edge("b", 2, &table(None));
     leader.log.replicate(&[(slot, 1)], &Duty::Lead(&[(0, true)]), NOW);
-    let have = edge.log.build_position_report(1).unwrap();
+    let have = edge.log.replication.build_position_report(1).unwrap();
     leader.log.handle_message(0, &have, NOW).unwrap();
-    let run = leader.log.feed(0, 1 << 16).unwrap();
+    let run = leader.log.replication.feed(0, 1 << 16, &leader.log.storage.memory).unwrap();
     edge.log.handle_message(1, &run, NOW).unwrap();
     for (path, before) in &reads {
         assert_eq!(call(&mut edge, path), before.replace("503", "200"), "{path}");

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use sprawl_core::batch::{self, Builder, Record};
 use sprawl_core::envelope::Envelope;
 use sprawl_core::ids::partition_of_key;
-use sprawl_core::log::dedup::Producer;
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
+use sprawl_core::log::Producer;
 use sprawl_core::log::{Expect, Log, NewRecord, Options, Put, Setup, Start};
 use sprawl_core::problem::Code;
 use sprawl_core::slots::SlotTable;
@@ -246,7 +246,7 @@ impl Twin {
             Code::StorageFull => {
                 assert!(config.discard_new);
                 assert!(
-                    self.log.pinned_bytes() + (size as u64) + 1000 > MEMORY as u64 / 2,
+                    self.log.storage.memory.pinned_bytes() + (size as u64) + 1000 > MEMORY as u64 / 2,
                     "refused too early"
                 );
             }
@@ -300,7 +300,7 @@ impl Twin {
         let known = id.and_then(|id| self.ids.get(&(handle, id))).filter(|k| k.until_ns > self.now_ns);
         let known = known.map(|k| (k.offset, k.size == size && k.key == key));
         let is_empty = {
-            let part = self.log.part(handle);
+            let part = self.log.partition(handle);
             part.low == part.end
         };
         let done = self.log.publish(self.topics[at].index, &record, &options, self.now_ns);
@@ -419,7 +419,7 @@ impl Twin {
             })
             .collect();
         let options = Options { partition: Some(0), ..Options::default() };
-        let before = self.log.part(handle).end;
+        let before = self.log.partition(handle).end;
         match self.log.publish_all(self.topics[at].index, &records, &options, self.now_ns) {
             Ok(receipts) => {
                 assert!(id.is_none() || count == 1);
@@ -429,7 +429,7 @@ impl Twin {
                 }
             }
             Err(problem) => {
-                assert_eq!(self.log.part(handle).end, before, "refused, and yet something was stored");
+                assert_eq!(self.log.partition(handle).end, before, "refused, and yet something was stored");
                 if problem.code != Code::IdempotencyConflict {
                     self.refused(problem.code, at, count * 600);
                 }
@@ -492,7 +492,7 @@ impl Twin {
                 let hidden = |t: &Topic| t.name == name && t.deleted_ns.is_some() && !t.forgotten;
                 let candidates = self.topics.iter().enumerate().filter(|(_, t)| hidden(t));
                 let newest = candidates.max_by_key(|(at, t)| (t.deleted_ns, *at)).map(|(at, _)| at);
-                let done = self.log.undelete_topic(name.as_bytes());
+                let done = self.log.undelete(name.as_bytes(), None, false).is_ok();
                 assert_eq!(done, newest.is_some() && !is_taken);
                 if done {
                     let index = self.log.topic(name.as_bytes()).unwrap();
@@ -520,7 +520,7 @@ impl Twin {
             Op::Time { topic, back } => self.time(topic, back),
         }
         // A change of a topic's lifetime takes a nanosecond.
-        self.now_ns = self.log.advance(self.now_ns);
+        self.now_ns = self.log.storage.clock.advance(self.now_ns);
         self.acted_ns = self.now_ns - waited_ns;
     }
 
@@ -529,9 +529,9 @@ impl Twin {
         let since_ms = (self.now_ns - back).div_euclid(1_000_000);
         let handle = self.handle(at, 0);
         let found = self.log.resolve(handle, Start::Time(since_ms * 1_000_000));
-        assert_eq!(self.log.resolve(handle, Start::Earliest), self.log.part(handle).low);
-        assert_eq!(self.log.resolve(handle, Start::Latest), self.log.part(handle).end);
-        let part = self.log.part(handle);
+        assert_eq!(self.log.resolve(handle, Start::Earliest), self.log.partition(handle).low);
+        assert_eq!(self.log.resolve(handle, Start::Latest), self.log.partition(handle).end);
+        let part = self.log.partition(handle);
         let records = &self.topics[at].parts[0].records;
         // Expired records may or may not still be in the index.
         let first = (part.low..part.end).find(|o| {
@@ -581,7 +581,7 @@ impl Twin {
             let is_pinned = self.topics[at].deleted_ns.is_none() && self.topics[at].config.discard_new;
             for number in 0..self.topics[at].parts.len() {
                 let handle = self.handle(at, number);
-                let part = self.log.part(handle);
+                let part = self.log.partition(handle);
                 let topic = &self.topics[at];
                 let model = &topic.parts[number];
                 assert!(part.low >= model.low && part.low <= part.end, "low went back or beyond the end");
@@ -592,7 +592,7 @@ impl Twin {
                 self.check_newest(topic, model, part.low);
                 let kept = &model.records[part.low as usize..];
                 let readable = kept.iter().filter(|kept| !self.is_over(kept)).count() as u64;
-                assert_eq!(self.log.readable(handle), readable);
+                assert_eq!(self.log.partitions().readable(handle), readable);
                 if topic.deleted_ns.is_none() {
                     held += readable;
                 }
@@ -610,25 +610,26 @@ impl Twin {
             self.topics[at].is_changed = false;
         }
         self.evicted = self.log.counters().evicted_records;
-        assert_eq!(self.log.records_held(), held);
+        assert_eq!(self.log.partitions().records_held(), held);
         if self.log.is_dirty() {
-            assert!(self.log.pinned_bytes() >= pinned);
+            assert!(self.log.storage.memory.pinned_bytes() >= pinned);
         } else {
-            assert_eq!(self.log.pinned_bytes(), pinned);
+            assert_eq!(self.log.storage.memory.pinned_bytes(), pinned);
         }
-        assert!(self.log.pinned_bytes() <= MEMORY as u64 / 2);
+        assert!(self.log.storage.memory.pinned_bytes() <= MEMORY as u64 / 2);
         let spare = if self.has_been_pinned { CHUNK.max(self.largest + 1000) } else { 0 };
-        assert!(self.log.ring().bytes_allocated() <= MEMORY + spare, "memory bound");
+        assert!(self.log.storage.memory.ring().bytes_allocated() <= MEMORY + spare, "memory bound");
     }
 
     /// Every batch of a partition, byte for byte.
     fn check_part(&self, at: usize, number: usize, handle: u32) {
-        let (part, topic) = (self.log.part(handle), &self.topics[at]);
+        let (part, topic) = (self.log.partition(handle), &self.topics[at]);
         let mut scratch = Vec::new();
         let (mut bytes, mut next) = (0, None);
         for i in 0..part.index.len() {
             let entry = part.index.get(i).unwrap();
-            let chunk = self.log.ring().chunk(entry.position.chunk).expect("indexed chunks are held");
+            let chunk =
+                self.log.storage.memory.ring().chunk(entry.position.chunk).expect("indexed chunks are held");
             let (envelope, total) =
                 Envelope::check(&chunk.bytes()[entry.position.byte as usize..]).unwrap().expect("whole");
             assert_eq!(envelope.topic_id, self.log.topics().get(topic.index).id);
@@ -649,7 +650,7 @@ impl Twin {
         let visible = next.unwrap_or(0);
         let is_over = |offset: u64| self.is_over(&topic.parts[number].records[offset as usize]);
         let mut seen = part.low;
-        for batch in self.log.batches(handle, part.low) {
+        for batch in self.log.partitions().batches(handle, part.low, &self.log.storage.memory) {
             let records = batch::records(batch.bytes, &mut scratch).unwrap();
             for record in records.map(Result::unwrap).filter(|r| r.offset as u64 >= part.low) {
                 assert!((seen..record.offset as u64).all(is_over));
@@ -664,13 +665,25 @@ impl Twin {
         }
         for offset in [part.low.saturating_sub(1), part.low, visible.saturating_sub(1), visible] {
             let is_there = offset >= part.low && offset < visible && {
-                if let Some(found) = self.log.find(handle, offset, 0) {
+                if let Some(found) = self.log.partitions().find_record(
+                    handle,
+                    offset,
+                    0,
+                    self.log.topics(),
+                    &self.log.storage.memory,
+                ) {
                     let append_ms = topic.parts[number].records[offset as usize].append_ms;
                     assert_eq!(found.append_ns.div_euclid(1_000_000), append_ms);
                 }
                 !is_over(offset)
             };
-            let found = self.log.find(handle, offset, self.now_ns);
+            let found = self.log.partitions().find_record(
+                handle,
+                offset,
+                self.now_ns,
+                self.log.topics(),
+                &self.log.storage.memory,
+            );
             assert_eq!(found.is_some(), is_there, "find at {offset}");
         }
     }

@@ -4,7 +4,7 @@ use sprawl_core::edge::read::page::Page;
 use sprawl_core::edge::{Connection, Edge, PendingRead, Progress, Step};
 use sprawl_core::ids::slot_of;
 use sprawl_core::limits::SLOTS_COUNT;
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::problem::Code;
 use sprawl_core::slots::{SlotEntry, SlotTable};
@@ -27,7 +27,7 @@ fn node() -> Edge {
     };
     let mut edge = Edge::new(Log::new(setup, Arc::new(SlotTable::single("a", 1).unwrap())));
     edge.log.put_topic(b"t", &Config { partitions: 2, ..Config::default() }, NOW).unwrap();
-    edge.log.enable_remote_reads(NOW);
+    edge.log.remote.enable(NOW, &edge.log.storage.partitions);
     edge
 }
 
@@ -36,7 +36,7 @@ fn publish(edge: &mut Edge, partition: u32, payload: &str) {
     let request = format!("POST /v1/topics/t/messages?partition={partition} HTTP/1.1\r\nHost: n\r\nContent-Length: {length}\r\n\r\n{payload}");
     let mut out = Vec::new();
     edge.receive(&mut Connection::new(2, true), request.as_bytes(), NOW, &mut out);
-    assert!(edge.log.part(partition).end > 0, "{}", String::from_utf8_lossy(&out));
+    assert!(edge.log.partition(partition).end > 0, "{}", String::from_utf8_lossy(&out));
     edge.log.end_tick(NOW);
 }
 
@@ -57,7 +57,7 @@ fn open(here: &mut Edge, leader: &mut Edge, query: &str) -> PendingRead {
     let (mut client, mut out) = (Connection::new(1, true), Vec::new());
     let request = format!("GET /v1/topics/t/messages?{query} HTTP/1.1\r\nHost: n\r\n\r\n");
     here.receive(&mut client, request.as_bytes(), NOW, &mut out);
-    let (round, refreshed, _) = here.log.take_remote_requests();
+    let (round, refreshed, _) = here.log.remote.take_requests();
     assert_eq!(refreshed, [REMOTE]);
     // The response to an earlier round may predate the request.
     here.log.apply_report(REMOTE, Some(leader.log.offsets(REMOTE)), round - 1);
@@ -71,7 +71,12 @@ fn open(here: &mut Edge, leader: &mut Edge, query: &str) -> PendingRead {
 
 fn fetch(here: &Edge, leader: &Edge, read: &mut PendingRead) {
     let pages = read.reader.remote_wants(&here.log, 10).into_iter().map(|want| {
-        let (bytes, end) = leader.log.copy_entries(REMOTE, want.offset..want.end, 1 << 20);
+        let (bytes, end) = leader.log.partitions().copy_entries(
+            REMOTE,
+            want.offset..want.end,
+            1 << 20,
+            &leader.log.storage.memory,
+        );
         Arc::new(Page::new(&want, end, bytes, Vec::new()).unwrap())
     });
     read.reader.feed_remote(pages);
@@ -109,7 +114,7 @@ fn a_notification_wakes_a_reader_and_a_late_response_does_not_undo_it() {
     let (mut here, mut leader) = pair();
     let mut read = open(&mut here, &mut leader, "from=latest");
     here.log.watch(REMOTE, true);
-    assert_eq!(here.log.take_remote_requests().2, [REMOTE]);
+    assert_eq!(here.log.remote.take_requests().2, [REMOTE]);
     let before = leader.log.offsets(REMOTE);
     publish(&mut leader, REMOTE, "newer");
     here.log.apply_report(REMOTE, Some(leader.log.offsets(REMOTE)), 0);

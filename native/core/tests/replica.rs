@@ -21,14 +21,14 @@ use sprawl_core::envelope::{
     Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION,
 };
 use sprawl_core::ids::slot_of;
-use sprawl_core::log::dedup::Producer;
-use sprawl_core::log::durable::Level;
-use sprawl_core::log::replica::{Duty, ReplicaPosition, Want};
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
+use sprawl_core::log::Level;
+use sprawl_core::log::Producer;
 use sprawl_core::log::{
     ColdRange, Lifespans, Log, NewRecord, Options, Place, Setup, Start, StoredBatch, TopicRecord,
     LOST_TAIL_OFFSETS,
 };
+use sprawl_core::log::{Duty, ReplicaPosition, Want};
 use sprawl_core::problem::Code;
 use sprawl_core::slots::{SlotEntry, SlotTable, NO_LEADER};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -244,8 +244,8 @@ fn empty(disk_lsn: u64, memory: usize, seed: u64) -> Log {
         disk_lsn: Some(disk_lsn),
     };
     let mut log = Log::new(setup, Arc::clone(&FIRST));
-    log.set_copies(NODES as u8);
-    log.takes_quorum = true;
+    log.replication.set_copies(NODES as u8);
+    log.replication.features.takes_quorum = true;
     log
 }
 
@@ -300,7 +300,7 @@ impl Node {
     }
 
     fn commit(&mut self) {
-        if let Some(taken) = self.log.take_commit(20_000) {
+        if let Some(taken) = self.log.storage.disk.take_commit(20_000, &self.log.storage.memory) {
             for slice in &taken.slices {
                 self.disk.extend_from_slice(slice);
             }
@@ -311,12 +311,17 @@ impl Node {
 
     fn write_lows(&mut self) {
         self.lows.extend(
-            self.log.take_start_offsets(100).into_iter().map(|(id, number, low)| ((id, number), low)),
+            self.log
+                .storage
+                .disk
+                .take_start_offsets(100, &self.log.storage.topics, &self.log.storage.partitions)
+                .into_iter()
+                .map(|(id, number, low)| ((id, number), low)),
         );
     }
 
     fn seal(&mut self) {
-        let Some(window) = self.log.window(1) else { return };
+        let Some(window) = self.log.storage.window(1, &self.log.replication) else { return };
         let parts: Vec<&[u8]> = window.slices.iter().map(|slice| &**slice).collect();
         let sealed =
             disk::seal(window.first_lsn, &parts, &window.keyed).expect("offsets and sequences ascend");
@@ -332,7 +337,7 @@ impl Node {
         let sealed = self.windows.last().map_or(0, |(_, end, _)| *end);
         self.log = empty(sealed, self.memory, seed);
         self.image = Image::default();
-        self.log.advance(now_ns);
+        self.log.storage.clock.advance(now_ns);
         self.waiting.clear();
         self.committed.clear();
         self.each(4, |log, _, value| {
@@ -343,33 +348,53 @@ impl Node {
             }
         });
         for (&(id, number), &low) in &self.lows {
-            self.log.restore_start_offset(id, number, low);
+            self.log.storage.recovered.restore_start_offset(
+                id,
+                number,
+                low,
+                &self.log.storage.topics,
+                &mut self.log.storage.partitions,
+                &mut self.log.storage.disk,
+            );
         }
-        self.log.restore_cold(&self.cold, sealed);
+        self.log.storage.restore_cloud(&self.cold, sealed);
         let values =
             self.windows.iter().flat_map(|(_, _, window)| &window.pairs).filter(|pair| pair.key[8] == 5);
         let lifespans = Lifespans::open(&values.map(|pair| &*pair.value).collect::<Vec<_>>()).unwrap();
         self.each(1, |log, first_lsn, value| {
             let entries = disk::PartitionEntries::open(value).unwrap();
             for at in 0..entries.len() {
-                log.restore_batch(&StoredBatch::of_entry(first_lsn, &entries.get(at)), &lifespans);
+                log.storage.recovered.restore_batch(
+                    &StoredBatch::of_entry(first_lsn, &entries.get(at)),
+                    &lifespans,
+                    &log.storage.topics,
+                    &mut log.storage.partitions,
+                    &mut log.storage.disk,
+                    &mut log.storage.clock,
+                );
             }
         });
         self.each(2, |log, _, value| {
             let entries = disk::SlotEntries::open(value).unwrap();
             for entry in (0..entries.len()).map(|at| entries.get(at)) {
-                log.restore_sequence(entry.slot, entry.sequence, entry.epoch);
+                log.replication.restore_sequence(entry.slot, entry.sequence, entry.epoch);
             }
         });
-        assert_eq!(self.log.finish_restore(&[], &self.corrupt_lsns), None);
+        assert_eq!(self.log.storage.finish_restore(&[], &self.corrupt_lsns, &self.log.replication), None);
         self.each(6, |log, _, value| {
             for entry in disk::key_entries(value).unwrap() {
-                log.restore_key(&entry, now_ns);
+                log.storage.dedup.restore_key(
+                    &entry,
+                    now_ns,
+                    &log.storage.topics,
+                    &log.storage.partitions,
+                    &log.storage.clock,
+                );
             }
         });
         self.each(7, |log, first_lsn, value| {
             for entry in disk::producer_entries(value).unwrap() {
-                log.restore_producer(first_lsn, &entry);
+                log.storage.restore_producer(first_lsn, &entry, &log.replication);
             }
         });
         // The node does not know any epoch yet.
@@ -409,9 +434,9 @@ impl Node {
                 image.read(&self.disk[image.lsn as usize..]);
             }
         }
-        let head = self.log.ring().head_lsn();
+        let head = self.log.storage.memory.ring().head_lsn();
         if self.image.lsn < head {
-            let slices = self.log.ring().range(self.image.lsn, head);
+            let slices = self.log.storage.memory.ring().range(self.image.lsn, head);
             for slice in &slices {
                 self.image.read(slice);
             }
@@ -499,7 +524,7 @@ impl World {
 
     /// Queues a follower's position report to a leader.
     fn ask(&mut self, from: usize, to: usize) {
-        if let Some(message) = self.nodes[from].log.build_position_report(to as u16) {
+        if let Some(message) = self.nodes[from].log.replication.build_position_report(to as u16) {
             self.links.entry((from, to)).or_default()[1].push_back(message);
         }
     }
@@ -512,7 +537,7 @@ impl World {
             None if topic == 2 => count % 2,
             None => 0,
         };
-        let is_here = |log: &Log, part| log.place(slot_of(name, part)) == Place::Here;
+        let is_here = |log: &Log, part| log.leadership().leader_of(slot_of(name, part)) == Place::Here;
         // Use the first node from `at` that considers itself the leader.
         let mut leads = |at: &usize| {
             let Node { known, log, .. } = &mut self.nodes[*at];
@@ -558,7 +583,7 @@ impl World {
         }
         let (topic_id, slot) = (node.log.topics().get(index).id, slot_of(name, number));
         let level = if self.count % 3 == 0 { Level::Quorum } else { Level::Disk };
-        let mark = node.log.mark_of(level);
+        let mark = node.log.storage.mark_of(level, &mut node.log.replication);
         node.waiting.push(Published {
             mark,
             level,
@@ -573,7 +598,7 @@ impl World {
 
     fn configure(&mut self, at: usize, topic: usize, act: impl FnOnce(&mut Log, &[u8], i64)) {
         let (name, node) = (NAMES[topic].as_bytes(), &mut self.nodes[at]);
-        if !node.known.is_empty() && node.log.place(slot_of(name, 0)) == Place::Here {
+        if !node.known.is_empty() && node.log.leadership().leader_of(slot_of(name, 0)) == Place::Here {
             act(&mut node.log, name, self.now_ns);
         }
     }
@@ -581,12 +606,12 @@ impl World {
     fn talk(&mut self, from: usize, to: usize, bytes_max: usize, is_idle: bool) {
         let log = &mut self.nodes[from].log;
         let [runs, others] = self.links.entry((from, to)).or_default();
-        others.extend(log.build_ack(to as u16));
-        runs.extend(log.feed(to as u16, bytes_max));
-        others.extend(is_idle.then(|| log.committed(to as u16)).flatten());
-        for want in log.take_wants(to as u16) {
+        others.extend(log.replication.build_ack(to as u16));
+        runs.extend(log.replication.feed(to as u16, bytes_max, &log.storage.memory));
+        others.extend(is_idle.then(|| log.replication.committed(to as u16)).flatten());
+        for want in log.replication.take_wants(to as u16) {
             let (envelopes, next) = self.nodes[from].stored(&want, bytes_max);
-            runs.extend(self.nodes[from].log.feed_stored(to as u16, &want, &envelopes, next));
+            runs.extend(self.nodes[from].log.replication.feed_stored(to as u16, &want, &envelopes, next));
         }
     }
 
@@ -616,7 +641,7 @@ impl World {
     fn lose(&mut self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
             self.links.remove(&(from, to));
-            self.nodes[from].log.lose_peer(to as u16);
+            self.nodes[from].log.replication.lose_peer(to as u16);
         }
         for (from, to) in [(one, other), (other, one)] {
             self.ask(from, to);
@@ -632,7 +657,7 @@ impl World {
         for other in (0..NODES).filter(|other| *other != at) {
             self.links.remove(&(at, other));
             self.links.remove(&(other, at));
-            self.nodes[other].log.lose_peer(at as u16);
+            self.nodes[other].log.replication.lose_peer(at as u16);
         }
         // A restarted leader never resumes its old epoch.
         for (epoch, leader) in self.table.values_mut().filter(|(_, leader)| *leader == Some(at)) {
@@ -650,11 +675,19 @@ impl World {
         let table = self.slots();
         let mut ask = |node: usize| {
             self.nodes[node].learn(node, &table, self.now_ns);
-            let stands = self.nodes[node].log.positions();
+            let stands = self.nodes[node].log.replication.positions();
             let stand: &ReplicaPosition =
                 stands.iter().find(|stand| stand.slot == slot).expect("it holds the slot");
             assert_eq!(stand.epoch, epoch);
-            ((stand.last, stand.end), node, !self.nodes[node].log.doubtful().contains(&slot))
+            (
+                (stand.last, stand.end),
+                node,
+                !self.nodes[node]
+                    .log
+                    .replication
+                    .doubtful(&self.nodes[node].log.storage.disk)
+                    .contains(&slot),
+            )
         };
         let mut stands: Vec<_> = (0..NODES).filter(|node| *node != without).map(&mut ask).collect();
         let is_sure =
@@ -679,16 +712,17 @@ impl World {
     fn check(&mut self) {
         let mut acked = Vec::new();
         for node in &mut self.nodes {
-            if let Some(void) = node.log.void_mark() {
+            if let Some(void) = node.log.replication.aborted_mark() {
                 node.waiting.retain(|published| published.mark << 1 >> 1 < void);
-                node.log.clear_void_mark();
+                node.log.replication.clear_aborted_mark();
             }
             let waiting = std::mem::take(&mut node.waiting);
-            let (done, waiting): (Vec<_>, _) =
-                waiting.into_iter().partition(|p| node.log.has_reached(p.mark));
+            let (done, waiting): (Vec<_>, _) = waiting
+                .into_iter()
+                .partition(|p| node.log.storage.has_reached(p.mark, &node.log.replication));
             node.waiting = waiting;
             acked.extend(done);
-            for stand in node.log.positions() {
+            for stand in node.log.replication.positions() {
                 let before = node.committed.insert(stand.slot, stand.committed).unwrap_or(0);
                 assert!(
                     before <= stand.committed && stand.committed <= stand.end,
@@ -726,12 +760,14 @@ impl World {
         let one = |(at, node): (usize, &Node)| {
             let queued = |to: usize| self.links[&(at, to)].each_ref().map(VecDeque::len);
             let others = (0..NODES).filter(|to| *to != at).map(|to| (to, queued(to))).collect::<Vec<_>>();
-            let (head, sealed) =
-                (node.log.ring().head_lsn(), node.windows.last().map_or(0, |(_, end, _)| *end));
+            let (head, sealed) = (
+                node.log.storage.memory.ring().head_lsn(),
+                node.windows.last().map_or(0, |(_, end, _)| *end),
+            );
             format!(
                 "\n{at}: sealed {sealed}, synced {}, head {head}, queued {others:?}, {:?}",
                 node.disk.len(),
-                node.log.positions()
+                node.log.replication.positions()
             )
         };
         self.nodes.iter().enumerate().map(one).collect()
@@ -755,8 +791,8 @@ impl World {
             let mut is_quiet = true;
             for node in 0..NODES {
                 self.nodes[node].log.end_tick(self.now_ns);
-                is_quiet &= !self.nodes[node].log.has_commit();
-                while self.nodes[node].log.has_commit() {
+                is_quiet &= !self.nodes[node].log.storage.disk.has_commit();
+                while self.nodes[node].log.storage.disk.has_commit() {
                     self.nodes[node].commit();
                 }
                 self.nodes[node].seal();
@@ -813,19 +849,21 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
         known.insert(format!(
             "{name} {id:x} {:?} {deleted_ns} {:?}",
             topic.config(),
-            node.log.topic_ttl_history(index)
+            node.log.topics().ttl_history(index)
         ));
         for handle in topic.parts.as_slice().to_vec() {
-            let part = node.log.part(handle);
+            let part = node.log.partition(handle);
             // In an empty partition, only restarted nodes have skipped offsets. Both results are
             // valid.
             let [end, visible] =
                 [part.end, part.visible].map(|at| if at == LOST_TAIL_OFFSETS { 0 } else { at });
             let (number, low) = (part.number, part.low);
-            let readable = node.log.readable(handle);
+            let readable = node.log.partitions().readable(handle);
             known.insert(format!("{id:x}-{number}: {low}..{end}, seen to {visible}, {readable} to read"));
             for key in 0..6_u8 {
-                if let Some(found) = node.log.keys().find(batch::key_hash(&[b'k', key]), handle, now_ns) {
+                if let Some(found) =
+                    node.log.storage.dedup.keys.find(batch::key_hash(&[b'k', key]), handle, now_ns)
+                {
                     known.insert(format!("{id:x}-{number}: key {key} at {}", found.offset));
                 }
             }
@@ -833,7 +871,7 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
                 let verdicts: Vec<_> = (0..60)
                     .map(|sequence| {
                         let producer = Producer { id: producer, epoch: 0, sequence };
-                        let producers = node.log.part(handle).producers.as_ref();
+                        let producers = node.log.partition(handle).producers.as_ref();
                         producers.map(|p| p.check(producer, 1).map_err(|problem| problem.code))
                     })
                     .collect();
@@ -845,7 +883,7 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
             }
         }
     }
-    known.insert(format!("{} records", node.log.records_held()));
+    known.insert(format!("{} records", node.log.partitions().records_held()));
     known
 }
 
@@ -876,7 +914,7 @@ fn simulate_in(mut world: World, ops: Vec<Op>) -> u64 {
             }
             Op::Delete { node, topic, is_back } => world.configure(node, topic, |log, name, now_ns| {
                 if is_back {
-                    log.undelete_topic(name);
+                    log.undelete(name, None, false).is_ok();
                 } else {
                     log.delete_topic(name, now_ns);
                 }
@@ -984,7 +1022,7 @@ fn truncation_rolls_back_added_partitions() {
     // Readers may still hold these handles, so no other topic may reuse them.
     let log = &mut world.nodes[0].log;
     log.put_topic(b"another", &wide, world.now_ns).unwrap();
-    let names = made.iter().map(|handle| log.topics().get(log.part(*handle).topic).name_str());
+    let names = made.iter().map(|handle| log.topics().get(log.partition(*handle).topic).name_str());
     assert_eq!(names.collect::<Vec<_>>(), ["one"; 3]);
 }
 
@@ -1011,7 +1049,7 @@ fn recovery_handles_messages_in_rolled_back_partitions() {
     world.heal();
     world.check_equal();
     let parts = partitions(&mut world, 1);
-    assert_eq!((parts.len(), world.nodes[1].log.part(parts[1]).visible), (2, 2));
+    assert_eq!((parts.len(), world.nodes[1].log.partition(parts[1]).visible), (2, 2));
 }
 
 /// A node that has started with a message of a partition that its topic does not have.
@@ -1082,7 +1120,7 @@ fn damaged_messages_are_rejected_or_harmless() {
         }
         world.nodes[1].log.end_tick(world.now_ns);
         world.nodes[1].commit();
-        let stands = world.nodes.iter().flat_map(|node| node.log.positions());
+        let stands = world.nodes.iter().flat_map(|node| node.log.replication.positions());
         for stand in stands {
             assert!(stand.committed <= stand.end && stand.synced <= stand.end, "{stand:?}");
         }
@@ -1107,7 +1145,12 @@ fn deleted_topic_is_purged_only_after_catch_up() {
         }
     }
     let elsewhere = slot_of(b"three", 1);
-    assert!(world.nodes[0].log.positions().iter().any(|stand| stand.slot == elsewhere && stand.end > 0));
+    assert!(world.nodes[0]
+        .log
+        .replication
+        .positions()
+        .iter()
+        .any(|stand| stand.slot == elsewhere && stand.end > 0));
     world.configure(0, 2, |log, name, now_ns| assert!(log.delete_topic(name, now_ns)));
     world.now_ns += 1_000_601 * SECOND;
     world.lose(0, 1);
@@ -1126,7 +1169,7 @@ fn deleted_topic_is_purged_only_after_catch_up() {
         world.ask(1, 0);
         while world.deliver(1, 0, 1) {}
     }
-    assert_eq!(world.nodes[0].log.behind(1), 0);
+    assert_eq!(world.nodes[0].log.replication.behind(1), 0);
     assert_eq!(world.nodes[1].log.topics().known(), 0);
 }
 
@@ -1152,12 +1195,15 @@ fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     assert_eq!(levels(&world), [Level::Quorum]);
     world.crash(0);
     let slot = slot_of(b"one", 0);
-    assert_eq!(world.nodes[0].log.doubtful().len(), slots().count());
+    assert_eq!(
+        world.nodes[0].log.replication.doubtful(&world.nodes[0].log.storage.disk).len(),
+        slots().count()
+    );
     world.elect(slot, 1);
     assert_eq!((world.table[&slot].1, world.doubts), (Some(1), 0));
     world.heal();
     world.check_equal();
-    assert!(world.nodes.iter().all(|node| node.log.doubtful().is_empty()));
+    assert!(world.nodes.iter().all(|node| node.log.replication.doubtful(&node.log.storage.disk).is_empty()));
 
     // Two of three nodes crash before the next record is synced, which exceeds the guarantee.
     publish(&mut world, 1);
@@ -1186,7 +1232,7 @@ fn quorum_ack_does_not_wait_for_fsync() {
         world.exchange(0, 1);
         world.check();
     }
-    assert!(world.nodes[1].log.positions().iter().any(|stand| stand.synced < stand.end));
+    assert!(world.nodes[1].log.replication.positions().iter().any(|stand| stand.synced < stand.end));
     assert_eq!(world.acked.iter().map(|published| published.level).collect::<Vec<_>>(), [Level::Quorum]);
 }
 
@@ -1216,7 +1262,8 @@ fn values_near_overflow_are_rejected() {
     world.nodes[0].log.end_tick(world.now_ns);
     world.nodes[0].commit();
     while world.deliver(1, 0, 1) {}
-    let message = world.nodes[0].log.feed(1, MESSAGE).expect("a topic and its first batch");
+    let log = &mut world.nodes[0].log;
+    let message = log.replication.feed(1, MESSAGE, &log.storage.memory).expect("a topic and its first batch");
     let (head, bytes) = message.split_at(4 + 32);
     let (first, length) = Envelope::check(bytes).unwrap().unwrap();
     let mut head = head.to_vec();
@@ -1235,7 +1282,7 @@ fn values_near_overflow_are_rejected() {
             world.nodes[1].log.handle_message(0, &[&head[..], &changed].concat(), world.now_ns).unwrap();
         let codes: Vec<Code> = heard.faults.iter().map(|(_, problem)| problem.code).collect();
         assert_eq!(codes, [Code::InvalidBatch], "{sequence} {base} {append_ns}");
-        assert!(world.nodes[1].log.positions().iter().all(|stand| stand.end == 0));
+        assert!(world.nodes[1].log.replication.positions().iter().all(|stand| stand.end == 0));
     }
     let heard = world.nodes[1].log.handle_message(0, &message, world.now_ns).unwrap();
     assert!(heard.faults.is_empty(), "{:?}", heard.faults);
@@ -1249,7 +1296,8 @@ fn invalid_internal_records_are_rejected() {
     world.nodes[0].log.end_tick(world.now_ns);
     world.nodes[0].commit();
     while world.deliver(1, 0, 1) {}
-    let message = world.nodes[0].log.feed(1, MESSAGE).expect("a topic and its first batch");
+    let log = &mut world.nodes[0].log;
+    let message = log.replication.feed(1, MESSAGE, &log.storage.memory).expect("a topic and its first batch");
     let (head, bytes) = message.split_at(4 + 32);
     let (first, length) = Envelope::check(bytes).unwrap().unwrap();
     assert_eq!((first.kind, first.topic_id), (KIND_TOPICS, 1));
@@ -1272,7 +1320,7 @@ fn invalid_internal_records_are_rejected() {
         let heard = world.nodes[1].log.handle_message(0, &[head, &changed].concat(), world.now_ns).unwrap();
         let codes: Vec<Code> = heard.faults.iter().map(|(_, problem)| problem.code).collect();
         assert_eq!(codes, [Code::InvalidBatch], "{envelope:?} {changed_at:?}");
-        assert!(world.nodes[1].log.positions().iter().all(|stand| stand.end == 0));
+        assert!(world.nodes[1].log.replication.positions().iter().all(|stand| stand.end == 0));
     }
     let heard = world.nodes[1].log.handle_message(0, &message, world.now_ns).unwrap();
     assert!(heard.faults.is_empty(), "{:?}", heard.faults);
@@ -1286,7 +1334,12 @@ fn follower_accepts_offsets_skipped_by_recovery() {
         let log = &mut world.nodes[node].log;
         let index = log.topic(b"one").unwrap();
         let handle = log.topics().get(index).parts.as_slice()[0];
-        (log.part(handle).end, log.part(handle).visible, log.readable(handle), log.hole(handle, 0, u64::MAX))
+        (
+            log.partition(handle).end,
+            log.partition(handle).visible,
+            log.partitions().readable(handle),
+            log.gap_at(handle, 0, u64::MAX),
+        )
     };
     let pass = |world: &mut World| {
         for _ in 0..2 {
@@ -1448,7 +1501,7 @@ fn span(world: &mut World, node: usize) -> (u64, u64, u64) {
     let log = &mut world.nodes[node].log;
     let index = log.topic(b"one").unwrap();
     let handle = log.topics().get(index).parts.as_slice()[0];
-    (log.part(handle).low, log.part(handle).visible, log.readable(handle))
+    (log.partition(handle).low, log.partition(handle).visible, log.partitions().readable(handle))
 }
 
 /// Start offsets are persisted before windows are sealed. Replay must not bring removed records
@@ -1533,13 +1586,13 @@ fn retention_removes_nothing_until_the_start_offset_commits() {
 #[test]
 fn start_offsets_are_replicated_once_every_member_is_upgraded() {
     let mut world = retaining(&Config { retention_age_s: 10, ..Config::default() });
-    world.nodes.iter_mut().for_each(|node| node.log.has_members_below_level_9 = true);
+    world.nodes.iter_mut().for_each(|node| node.log.replication.features.has_members_below_level_9 = true);
     world.now_ns += 11 * SECOND;
     world.nodes[0].log.sweep(world.now_ns);
     put_config(&mut world, 0, &Config::default());
     world.heal();
     assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(2, 2, 0), (0, 2, 2), (0, 2, 2)]);
-    world.nodes.iter_mut().for_each(|node| node.log.has_members_below_level_9 = false);
+    world.nodes.iter_mut().for_each(|node| node.log.replication.features.has_members_below_level_9 = false);
     sweep(&mut world);
     world.heal();
     assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(2, 2, 0); 3]);
@@ -1558,7 +1611,7 @@ fn start_offset_may_be_beyond_the_recovered_log() {
     world.nodes[1].write_lows();
     world.crash(1);
     assert_eq!(span(&mut world, 1), (8, 8, 0));
-    world.nodes[1].log.await_retention_holds(false);
+    world.nodes[1].log.retention.await_retention_holds(false);
     world.heal();
     world.check_equal();
     assert_eq!(span(&mut world, 1), (8, 11, 3));
@@ -1592,7 +1645,7 @@ fn cloud_data_may_be_beyond_the_indexed_data() {
     world.publish(0, 0, 10, None, None);
     world.heal();
     world.check_equal();
-    assert_eq!((span(&mut world, 1), world.nodes[1].log.cold_records()), ((0, 12, 12), 8));
+    assert_eq!((span(&mut world, 1), world.nodes[1].log.partitions().cloud_records()), ((0, 12, 12), 8));
 }
 
 /// Uncommitted messages on an isolated leader must not push acknowledged ones out of retention.
@@ -1650,8 +1703,8 @@ const DAY: i64 = 86_400 * SECOND;
 /// A node starts with a clock that is a day ahead.
 fn set_ahead(world: &mut World, node: usize) {
     let (now_ns, log) = (world.now_ns, &mut world.nodes[node].log);
-    log.add_downtime(now_ns, now_ns + DAY);
-    log.advance(now_ns + DAY);
+    log.storage.add_downtime(now_ns, now_ns + DAY);
+    log.storage.clock.advance(now_ns + DAY);
 }
 
 /// Runs a full sweep on every node, each with its own clock.
@@ -1677,7 +1730,7 @@ fn fast_leader_clock_does_not_trigger_early_retention() {
         sweep(&mut world);
         for node in 0..NODES {
             assert_eq!(span(&mut world, node), (0, 2, 2), "node {node}");
-            assert_eq!(world.nodes[node].log.downtime.spans().len(), 1, "node {node}");
+            assert_eq!(world.nodes[node].log.storage.clock.downtime.spans().len(), 1, "node {node}");
         }
     }
     // Uptime counts toward retention again.
@@ -1696,7 +1749,7 @@ fn a_follower_whose_clock_is_ahead_removes_nothing_early() {
     pass(&mut world, &[0, 1, 2]);
     world.now_ns += DAY;
     let ahead_ns = world.now_ns + DAY;
-    world.nodes[1].log.advance(ahead_ns);
+    world.nodes[1].log.storage.clock.advance(ahead_ns);
     world.publish(0, 0, 10, None, None);
     pass(&mut world, &[0, 1, 2]);
     sweep(&mut world);
@@ -1716,11 +1769,11 @@ fn undelete_requires_that_no_replica_can_have_purged_the_topic() {
         world.configure(0, 0, |log, name, now_ns| assert!(log.delete_topic(name, now_ns)));
         pass(&mut world, &[0, 1, 2]);
         let now_ns = world.now_ns;
-        world.nodes[0].log.add_downtime(now_ns, now_ns + DAY);
+        world.nodes[0].log.storage.add_downtime(now_ns, now_ns + DAY);
         world.now_ns += waits_s * SECOND;
         sweep(&mut world);
         assert!(world.nodes.iter().all(|node| node.log.topics().known() == 1));
-        assert_eq!(world.nodes[0].log.undelete_topic(b"one"), is_back);
+        assert_eq!(world.nodes[0].log.undelete(b"one", None, false).is_ok(), is_back);
         world.now_ns += 602 * SECOND;
         sweep(&mut world);
         assert_eq!(world.nodes[1].log.topics().known(), 0, "in the end it is forgotten");
@@ -1736,8 +1789,8 @@ fn swept(world: &mut World, seconds: i64, number: usize) -> Vec<(u64, u64, u64)>
     for node in &mut world.nodes {
         let index = node.log.topic(b"three").unwrap();
         let handle = node.log.topics().get(index).parts.as_slice()[number];
-        let part = node.log.part(handle);
-        spans.push((part.low, part.end, node.log.readable(handle)));
+        let part = node.log.partition(handle);
+        spans.push((part.low, part.end, node.log.partitions().readable(handle)));
     }
     spans
 }
@@ -1870,7 +1923,7 @@ fn put_config(world: &mut World, topic: usize, config: &Config) {
 fn clean(node: &mut Node) {
     for (_, batches, lifespans) in batches_on_disk(node) {
         for batch in &batches {
-            node.log.skip_expired_batches(batch, &lifespans);
+            node.log.storage.skip_expired_batches(batch, &lifespans, &mut node.log.replication);
         }
     }
     node.write_lows();
@@ -1946,7 +1999,8 @@ fn replicas_remove_expired_idempotency_keys() {
         pass(&mut world, &[0, 1, 2]);
     }
     world.heal();
-    let counts = |world: &World| world.nodes.iter().map(|node| node.log.keys().len()).collect::<Vec<_>>();
+    let counts =
+        |world: &World| world.nodes.iter().map(|node| node.log.storage.dedup.keys.len()).collect::<Vec<_>>();
     // The third node has only just received everything.
     assert!(counts(&world)[..2].iter().all(|count| (5..20).contains(count)), "{:?}", counts(&world));
     world.now_ns += 100 * SECOND;
@@ -1963,7 +2017,8 @@ fn followers_keep_keys_for_the_leaders_dedup_window() {
         sweep(&mut world);
         world.now_ns += 100 * SECOND;
         let known = |node: &mut Node| {
-            let known = |key| node.log.keys().find_anywhere(batch::key_hash(&[b'k', key]), world.now_ns);
+            let known =
+                |key| node.log.storage.dedup.keys.find_anywhere(batch::key_hash(&[b'k', key]), world.now_ns);
             (0..10_u8).filter(|key| known(*key).is_some()).count()
         };
         let counts = world.nodes.iter_mut().map(known).collect::<Vec<_>>();
@@ -2047,7 +2102,9 @@ fn simulate_late_config_changes(seed: u64, has_retention: bool) {
         let log = &node.log;
         let topics = (0..log.topics().len() as u32).filter(|index| log.topics().get(*index).id != 0);
         let handles = topics.flat_map(|index| log.topics().get(index).parts.as_slice().to_vec());
-        let count = |handle| (log.part(handle).end - log.part(handle).low, log.readable(handle));
+        let count = |handle| {
+            (log.partition(handle).end - log.partition(handle).low, log.partitions().readable(handle))
+        };
         handles.map(count).collect::<Vec<_>>()
     };
     let found: Vec<_> = world.nodes.iter().map(counts).collect();

@@ -6,7 +6,7 @@ use sprawl_core::edge::{Connection, Edge, Split, Step};
 use sprawl_core::http::response;
 use sprawl_core::ids::{partition_of_key, slot_of};
 use sprawl_core::limits::SLOTS_COUNT;
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::problem::Code;
 use sprawl_core::slots::{SlotEntry, SlotTable};

@@ -19,7 +19,7 @@ use sprawl_core::edge::read::page::{Page, Want};
 use sprawl_core::edge::read::reader::Filter;
 use sprawl_core::edge::time::Clock;
 use sprawl_core::limits::READ_SCAN_BYTES_MAX;
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
 use sprawl_core::log::{Log, NewRecord, Options, Setup};
 use sprawl_core::slots::SlotTable;
 use std::collections::BTreeMap;
@@ -210,7 +210,7 @@ impl Harness {
     }
 
     fn low(&self, topic_id: u64, partition: u16) -> u64 {
-        self.log.part(self.log.known_part(topic_id, partition).unwrap()).low
+        self.log.partition(self.log.topics().find_partition(topic_id, partition).unwrap()).low
     }
 
     /// Checks that retention deleted only settled records.
@@ -513,7 +513,7 @@ impl Harness {
             }
             Op::Delete { topic } => _ = self.log.delete_topic(NAMES[topic].as_bytes(), self.now_ns),
             Op::Undelete { topic } => {
-                _ = self.log.undelete_topic(NAMES[topic].as_bytes());
+                _ = self.log.undelete(NAMES[topic].as_bytes(), None, false).is_ok();
                 self.adopt();
             }
             Op::Restart => {
@@ -547,12 +547,12 @@ impl Harness {
     }
 
     fn was_deleted(&self, topic: usize) -> bool {
-        let hidden = self.log.hidden().iter();
+        let hidden = self.log.topics().deleted().iter();
         hidden.copied().any(|at| self.log.topics().get(at).name_str() == NAMES[topic])
     }
 
     fn adopt(&mut self) {
-        for topic in self.log.take_created_topics() {
+        for topic in self.log.storage.topics.take_created_topics() {
             self.subscription.adopt(&mut self.log, topic);
         }
     }

@@ -90,7 +90,7 @@ fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     for _ in 0..2 {
         edge.log.end_tick(NOW);
     }
-    assert!(!edge.log.is_dirty() && edge.log.ring().bytes_allocated() <= 1 << 18);
+    assert!(!edge.log.is_dirty() && edge.log.storage.memory.ring().bytes_allocated() <= 1 << 18);
     all
 }
 

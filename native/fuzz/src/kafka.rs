@@ -4,7 +4,7 @@ use sprawl_core::access::Grant;
 use sprawl_core::edge::admission::Address;
 use sprawl_core::edge::kafka::{Connection, Step};
 use sprawl_core::edge::Edge;
-use sprawl_core::log::topics::Config;
+use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::slots::SlotTable;
 use std::sync::Arc;

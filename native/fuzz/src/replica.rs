@@ -3,7 +3,7 @@
 use sprawl_core::disk;
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
 use sprawl_core::ids::slot_of;
-use sprawl_core::log::replica::Duty;
+use sprawl_core::log::Duty;
 use sprawl_core::log::{Log, NewRecord, Options, Setup, TopicRecord};
 use sprawl_core::slots::{SlotEntry, SlotTable};
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ pub fn run(data: &[u8]) {
         }
         log.take_subscription_records();
         if act & LOST != 0 {
-            log.lose_peer(peer);
+            log.replication.lose_peer(peer);
         }
         if act & SYNCED != 0 {
             sync(&mut log, &mut disk);
@@ -51,18 +51,18 @@ pub fn run(data: &[u8]) {
             seal(&mut log);
         }
         for peer in [0, 2] {
-            let _ = log.build_position_report(peer);
-            log.build_ack(peer);
-            log.feed(peer, 4_096);
-            log.committed(peer);
-            log.take_wants(peer);
+            let _ = log.replication.build_position_report(peer);
+            log.replication.build_ack(peer);
+            log.replication.feed(peer, 4_096, &log.storage.memory);
+            log.replication.committed(peer);
+            log.replication.take_wants(peer);
         }
-        for stand in log.positions() {
+        for stand in log.replication.positions() {
             assert!(stand.committed <= stand.end && stand.synced <= stand.end, "{stand:?}");
             let before = committed.insert(stand.slot, stand.committed).unwrap_or_default();
             assert!(before <= stand.committed, "{stand:?} after {before}");
         }
-        assert!(log.ring().bytes_allocated() <= MEMORY);
+        assert!(log.storage.memory.ring().bytes_allocated() <= MEMORY);
     }
     // Peer messages must not prevent local publishes.
     let two = log.topic(b"two").expect("it was made at the start");
@@ -94,8 +94,8 @@ fn empty() -> Log {
     };
     let mut log = Log::new(setup, Arc::clone(&SLOTS));
     log.set_slots(Arc::clone(&SLOTS), "b");
-    log.set_copies(3);
-    log.takes_quorum = true;
+    log.replication.set_copies(3);
+    log.replication.features.takes_quorum = true;
     log
 }
 
@@ -109,14 +109,14 @@ fn start() -> Log {
 
 fn sync(log: &mut Log, disk: &mut Vec<u8>) {
     log.end_tick(NOW);
-    while let Some(taken) = log.take_commit(u64::MAX) {
+    while let Some(taken) = log.storage.disk.take_commit(u64::MAX, &log.storage.memory) {
         taken.slices.iter().for_each(|slice| disk.extend_from_slice(slice));
         log.synced(taken.end_lsn, taken.mark);
     }
 }
 
 fn seal(log: &mut Log) {
-    while let Some(window) = log.window(1) {
+    while let Some(window) = log.storage.window(1, &log.replication) {
         let parts: Vec<&[u8]> = window.slices.iter().map(|slice| &**slice).collect();
         let sealed =
             disk::seal(window.first_lsn, &parts, &window.keyed).expect("what a node stored, it seals");
@@ -132,7 +132,7 @@ fn seal(log: &mut Log) {
 
 fn request_restart(disk: &[u8]) {
     let mut log = empty();
-    log.finish_restore(&[], &[]);
+    log.storage.finish_restore(&[], &[], &log.replication);
     let slots = [0, slot_of(b"one", 0), slot_of(b"two", 0)].map(|slot| (slot, 0));
     log.replicate(&slots, &Duty::Rest, NOW);
     log.replay(disk, false).expect("what a node has stored, it can read");

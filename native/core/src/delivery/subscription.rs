@@ -143,7 +143,7 @@ impl Subscription {
     pub fn is_ahead(&self, log: &Log, topic_id: u64, partition: u16, offset: u64) -> bool {
         let source = self.by_place.get(&(topic_id, partition)).map(|at| &self.sources[*at as usize]);
         source.is_some_and(|source| {
-            !log.is_deleted(source.topic, topic_id) && offset >= log.part(source.part).visible
+            !log.topics().is_deleted(source.topic, topic_id) && offset >= log.partition(source.part).visible
         })
     }
 
@@ -222,7 +222,7 @@ impl Subscription {
 
     /// Returns the source index for a log partition handle, if it is served here.
     fn at(&self, log: &Log, part: u32) -> Option<u32> {
-        let part = log.part(part);
+        let part = log.partition(part);
         self.by_place.get(&(log.topics().get(part.topic).id, part.number)).copied()
     }
 
@@ -240,7 +240,7 @@ impl Subscription {
         count: usize,
     ) -> impl Iterator<Item = PartitionStats> + 'a {
         let some = self.sources.iter().skip(first).take(count);
-        let known = some.filter(|source| !log.is_deleted(source.topic, source.topic_id));
+        let known = some.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id));
         known.map(|source| {
             let mut stats = source.stats(log, self.holding.is_some() || self.is_followed);
             // The filter may reject unread records.
@@ -254,7 +254,7 @@ impl Subscription {
     #[must_use]
     pub fn backlog(&self, log: &Log, first: usize, count: usize) -> u64 {
         let some = self.sources.iter().skip(first).take(count);
-        let known = some.filter(|source| !log.is_deleted(source.topic, source.topic_id));
+        let known = some.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id));
         known.map(|source| source.backlog(log)).sum()
     }
 

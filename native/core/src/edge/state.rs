@@ -16,7 +16,7 @@ use crate::limits::{
     BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX, KAFKA_FETCH_STATE_BYTES_MAX,
     UNSENT_BYTES_MAX,
 };
-use crate::log::durable::both;
+use crate::log::both;
 use crate::log::Log;
 use crate::problem::{Outcome, Problem};
 

@@ -112,7 +112,7 @@ impl Rows {
         self.append_us.push(envelope.append_ns.div_euclid(1_000));
         self.append_rest_ns.push(envelope.append_ns.rem_euclid(1_000) as i32);
         self.create_ms.push(record.timestamp_ms);
-        let expiry_ns = crate::log::lifetimes::expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
+        let expiry_ns = crate::log::expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
         self.expiry_us.push((expiry_ns != 0).then(|| expiry_ns.div_euclid(1_000)));
         self.ttl_s.push(record.ttl_s.map(i64::from));
         let key = self.spans(record.key);

@@ -24,8 +24,8 @@ use crate::ids;
 use crate::limits::{
     SEGMENT_BYTES_MAX, SEGMENT_GROUP_BYTES, SEGMENT_GROUP_ROWS_MAX, SEGMENT_PARTITIONS_MAX, SEGMENT_PARTS_MAX,
 };
-use crate::log::lifetimes::{expiry_ns, given_ttl_s};
 use crate::log::whole_second;
+use crate::log::{expiry_ns, given_ttl_s};
 
 const DAY_NS: i64 = 86_400 * 1_000_000_000;
 const FOOTER_TAIL_LEN: usize = 8;

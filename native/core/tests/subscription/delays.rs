@@ -247,7 +247,7 @@ fn retries_are_limited_only_by_the_progress_record() {
         [(false, SUBSCRIPTION_OPEN_MAX, 3), (true, SUBSCRIPTION_IN_FLIGHT_MAX, 2)]
     {
         let mut queue = Queue::new(100, 99, false);
-        queue.0.log.has_members_without_delays = is_mixed;
+        queue.0.log.replication.features.has_members_without_delays = is_mixed;
         (0..=limit).for_each(|_| queue.publish(None, 0));
         for _ in 0..limit / 100 {
             let pulled = queue.pull(1_000);

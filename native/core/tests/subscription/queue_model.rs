@@ -155,7 +155,8 @@ impl Model {
         self.messages.push(Message {
             place: (log.topics().get(topic).id, stored.partition as u16, stored.offset),
             key,
-            expiry_ns: ttl_s.map_or(i64::MAX, |ttl_s| log.advance(*now_ns) + i64::from(ttl_s) * SECOND),
+            expiry_ns: ttl_s
+                .map_or(i64::MAX, |ttl_s| log.storage.clock.advance(*now_ns) + i64::from(ttl_s) * SECOND),
             state: State::AvailableAt(0),
             history: History::default(),
         });

@@ -180,8 +180,8 @@ impl Subscription {
     pub fn lose_dead(&mut self, log: &Log, place: Place, offset: u64) {
         let Some(&at) = self.by_place.get(&place) else { return };
         let source = &self.sources[at as usize];
-        let is_purged =
-            !log.is_deleted(source.topic, source.topic_id) && log.purged_until(source.part, offset).is_some();
+        let is_purged = !log.topics().is_deleted(source.topic, source.topic_id)
+            && log.purged_until(source.part, offset).is_some();
         self.settle_dead_as(place, offset, Totals { lost: (!is_purged).into(), ..Totals::default() });
     }
 

@@ -7,7 +7,7 @@ use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Progress;
 use crate::delivery::scope::{PartitionRef, Place};
 use crate::disk::{has_slot, SlotBits};
-use crate::log::topics::name_hash;
+use crate::log::name_hash;
 use crate::log::Log;
 use crate::trie::pattern_matches;
 use std::collections::BTreeSet;
@@ -50,7 +50,7 @@ impl Subscription {
         for (place, progress) in states {
             match self.by_place.get(&place) {
                 Some(&at) if at as usize >= known => self.restore_at(log, at, progress),
-                None if log.known_part(place.0, place.1).is_none() => {
+                None if log.topics().find_partition(place.0, place.1).is_none() => {
                     drop(self.pending_progress.insert(place, progress));
                 }
                 _ => {}
@@ -113,7 +113,7 @@ impl Subscription {
         // topics.
         let find = |name: &String| log.topics().find(name.as_bytes(), name_hash(name.as_bytes()));
         let named: Vec<u32> = self.awaited().filter_map(find).collect();
-        for &topic in named.iter().chain(log.hidden()).chain(log.topics().restored()) {
+        for &topic in named.iter().chain(log.topics().deleted()).chain(log.topics().restored()) {
             self.add_topic(log, topic);
         }
     }
@@ -124,12 +124,20 @@ impl Subscription {
         let known = self.add_topic(log, topic);
         if self.holding.is_some() {
             for source in &self.sources[known..] {
-                log.hold(source.topic_id, source.number, None, Some(source.held));
+                log.retention.hold(
+                    source.topic_id,
+                    source.number,
+                    None,
+                    Some(source.held),
+                    &log.storage.topics,
+                );
             }
         }
         let entry = log.topics().get(topic);
         let is_remote = |part: &&u32| {
-            self.scope.as_ref().is_some_and(|scope| scope.get((entry.id, log.part(**part).number)).is_some())
+            self.scope
+                .as_ref()
+                .is_some_and(|scope| scope.get((entry.id, log.partition(**part).number)).is_some())
         };
         let remote = entry.parts.as_slice().iter().filter(is_remote).copied();
         self.sources[known..].iter().map(|source| source.part).chain(remote).collect()
@@ -153,7 +161,7 @@ impl Subscription {
         }
         let known = self.sources.len();
         for &part in entry.parts.as_slice() {
-            let (place, slot) = ((entry.id, log.part(part).number), log.part(part).slot);
+            let (place, slot) = ((entry.id, log.partition(part).number), log.partition(part).slot);
             if self.by_place.contains_key(&place) {
                 continue;
             }

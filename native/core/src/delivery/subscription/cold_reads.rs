@@ -67,7 +67,9 @@ impl CloudReader {
     pub fn cancel_deleted(&mut self, log: &Log, sources: &mut [Source], ready: &mut ReadyQueue) {
         while let Some(&(at, want)) = self.queue.front() {
             let source = &mut sources[at as usize];
-            if !log.is_deleted(source.topic, source.topic_id) && want.offset >= log.part(source.part).low {
+            if !log.topics().is_deleted(source.topic, source.topic_id)
+                && want.offset >= log.partition(source.part).low
+            {
                 return;
             }
             source.is_cold = false;

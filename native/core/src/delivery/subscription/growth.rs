@@ -38,14 +38,17 @@ pub(super) struct Fences {
 }
 
 fn cutoff_ns(log: &Log, topic: u32) -> Option<i64> {
-    log.growth_times(topic).next_back().map(|last_ns| last_ns.saturating_add(seconds(STALE_ROUTING_S)))
+    log.topics()
+        .growth_times(topic)
+        .next_back()
+        .map(|last_ns| last_ns.saturating_add(seconds(STALE_ROUTING_S)))
 }
 
 impl Fences {
     /// Returns the append time from which keyed records of a topic must be fenced; [`i64::MAX`] if none.
     pub(super) fn start_ns(&self, log: &Log, topic: u32, topic_id: u64) -> i64 {
         let is_needed = |_: &i64| self.drained.get(&topic_id).copied() != cutoff_ns(log, topic);
-        log.growth_times(topic).next().filter(is_needed).unwrap_or(i64::MAX)
+        log.topics().growth_times(topic).next().filter(is_needed).unwrap_or(i64::MAX)
     }
 
     pub(super) fn add(&mut self, topic_id: u64) {
@@ -92,12 +95,13 @@ impl Subscription {
         let topic = log.topics().find_id(topic_id)?;
         let mut until_ns = cutoff_ns(log, topic)?;
         // Later appends on this node cannot have an earlier time.
-        let now_ns = log.advance(now_ns);
+        let now_ns = log.storage.clock.advance(now_ns);
         let (mut partitions, mut keys) = (Vec::new(), Vec::new());
         for at in self.sources_of(log, topic) {
             let source = &self.sources[at as usize];
             partitions.push(source.number);
-            until_ns = until_ns.min(source.progress.keys_known_until_ns(log.part(source.part).end, now_ns));
+            until_ns =
+                until_ns.min(source.progress.keys_known_until_ns(log.partition(source.part).end, now_ns));
             keys.extend(source.progress.unsettled_keys());
         }
         if keys.len() > keys_max {
@@ -113,7 +117,8 @@ impl Subscription {
         self.fences.next_check_ns = now_ns.saturating_add(CHECK_INTERVAL_NS);
         let mut has_released = false;
         for topic_id in std::mem::take(&mut self.fences.waiting) {
-            let topic = log.topics().find_id(topic_id).filter(|topic| !log.is_deleted(*topic, topic_id));
+            let topic =
+                log.topics().find_id(topic_id).filter(|topic| !log.topics().is_deleted(*topic, topic_id));
             let Some(topic) = topic else { continue };
             let (until_ns, oldest) = self.oldest_unsettled(log, topic, now_ns);
             let is_in_order = |key, append_ns| {
@@ -150,7 +155,7 @@ impl Subscription {
             }
         }
         let parts = log.topics().get(topic).parts.as_slice();
-        if !parts.iter().all(|part| covered.contains(&log.part(*part).number)) {
+        if !parts.iter().all(|part| covered.contains(&log.partition(*part).number)) {
             return (i64::MIN, oldest);
         }
         if until_ns < cutoff_ns {

@@ -14,15 +14,16 @@ impl Subscription {
     pub fn count_unread_delayed(&self, log: &Log, now_ns: i64) -> u64 {
         let (mut count, mut scanned_bytes, mut scratch) = (0, 0, Vec::new());
         let sources = self.sources.iter().take(PARTITIONS_MAX as usize).filter(|_| !self.policy.drops_oldest);
-        for source in sources.filter(|source| !log.is_deleted(source.topic, source.topic_id)) {
-            let part = log.part(source.part);
+        for source in sources.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id)) {
+            let part = log.partition(source.part);
             let from = source.progress.unread_from().max(part.low).max(part.memory_start());
-            for batch in log.batches(source.part, from) {
+            for batch in log.partitions().batches(source.part, from, &log.storage.memory) {
                 if scanned_bytes >= READ_SCAN_BYTES_MAX {
                     return count;
                 }
                 for record in batch::records(batch.bytes, &mut scratch).into_iter().flatten().flatten() {
-                    let is_delayed = log.due_ns(record.headers, batch.envelope.append_ns) > Some(now_ns);
+                    let is_delayed =
+                        log.storage.clock.due_ns(record.headers, batch.envelope.append_ns) > Some(now_ns);
                     count +=
                         u64::from(is_delayed && record.offset as u64 >= from && self.filter.takes(&record));
                 }

@@ -71,7 +71,7 @@ impl Subscription {
             return false;
         }
         let outstanding = self.trial_source().map(|at| &self.sources[at]);
-        if outstanding.is_some_and(|source| !log.is_deleted(source.topic, source.topic_id)) {
+        if outstanding.is_some_and(|source| !log.topics().is_deleted(source.topic, source.topic_id)) {
             return false;
         }
         while let Some((place, offset)) = self.isolation.suspects.pop_front() {

@@ -44,7 +44,7 @@ impl UnreadScan {
     /// Continues through the records in memory, and returns the number of bytes scanned.
     fn advance(&mut self, log: &Log, part: u32) -> usize {
         let mut bytes = 0;
-        for batch in log.batches(part, self.to) {
+        for batch in log.partitions().batches(part, self.to, &log.storage.memory) {
             let (append_ns, mut inflated) = (batch.envelope.append_ns, Vec::new());
             let from = std::mem::replace(&mut self.to, batch.end());
             for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
@@ -74,7 +74,8 @@ impl Subscription {
         while let Some(source) = self.sources.get_mut(lag.next).filter(|_| lag.cost < cost_max) {
             lag.next += 1;
             lag.cost += 1;
-            let backlog = if log.is_deleted(source.topic, source.topic_id) { 0 } else { source.backlog(log) };
+            let backlog =
+                if log.topics().is_deleted(source.topic, source.topic_id) { 0 } else { source.backlog(log) };
             if backlog > 0 {
                 lag.backlog += backlog;
                 lag.due_ns = lag.due_ns.min(oldest_due_ns(source, log, &mut lag.cost));
@@ -85,7 +86,7 @@ impl Subscription {
 }
 
 fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
-    let (part, progress, unread) = (log.part(source.part), &source.progress, &mut source.unread);
+    let (part, progress, unread) = (log.partition(source.part), &source.progress, &mut source.unread);
     let (due_ns, from) = progress.oldest_due(part.low);
     let Some(from) = from else { return due_ns };
     if unread.from != from {

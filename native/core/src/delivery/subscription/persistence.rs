@@ -16,16 +16,16 @@ impl Subscription {
         debug_assert!(self.holding.is_none(), "progress must be restored before holding retention");
         if let Some(&at) = self.by_place.get(&(topic_id, partition)) {
             self.restore_at(log, at, progress);
-        } else if log.known_part(topic_id, partition).is_none() {
+        } else if log.topics().find_partition(topic_id, partition).is_none() {
             self.pending_progress.insert((topic_id, partition), progress);
         }
     }
 
     pub(super) fn restore_at(&mut self, log: &Log, at: u32, progress: Progress) {
-        let part = log.part(self.sources[at as usize].part);
+        let part = log.partition(self.sources[at as usize].part);
         // Progress can be past the log end: one restart may skip offsets that the next restart or
         // another node does not. Only the leader clamps it, because a follower may be lagging.
-        let is_known = log.check_leads(part.slot).is_ok();
+        let is_known = log.replication.check_leads(part.slot).is_ok();
         let mut progress = if is_known { progress.up_to(part.end) } else { progress };
         progress.mark_exhausted(&self.policy);
         self.before += progress.totals;
@@ -168,9 +168,15 @@ impl Subscription {
     pub fn release_hold(&mut self, log: &mut Log) {
         if self.holding.take().is_some() {
             for source in &self.sources {
-                log.hold(source.topic_id, source.number, Some(source.held), None);
+                log.retention.hold(
+                    source.topic_id,
+                    source.number,
+                    Some(source.held),
+                    None,
+                    &log.storage.topics,
+                );
             }
-            log.count_retention_hold(false);
+            log.retention.count_retention_hold(false);
         }
     }
 
@@ -192,14 +198,14 @@ impl Subscription {
     pub fn follow(&mut self, log: &mut Log, topic_id: u64, partition: u16, progress: Progress) {
         debug_assert!(self.holding.is_some(), "only retention holds follow progress");
         let Some(&at) = self.by_place.get(&(topic_id, partition)) else {
-            if log.known_part(topic_id, partition).is_none() {
+            if log.topics().find_partition(topic_id, partition).is_none() {
                 self.pending_progress.insert((topic_id, partition), progress);
             }
             return;
         };
         let source = &mut self.sources[at as usize];
         let floor = progress.kept_from();
-        log.hold(topic_id, partition, Some(source.held), Some(floor));
+        log.retention.hold(topic_id, partition, Some(source.held), Some(floor), &log.storage.topics);
         (source.progress, source.held) = (progress, floor);
     }
 }

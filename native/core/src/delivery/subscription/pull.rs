@@ -51,14 +51,14 @@ impl Subscription {
             visits += 1;
             let Some(at) = self.ready.pop() else { break };
             let source = &mut self.sources[at as usize];
-            if log.is_deleted(source.topic, source.topic_id) {
+            if log.topics().is_deleted(source.topic, source.topic_id) {
                 // Undeleting the topic queues the partition again.
                 self.cancel_trial_in(at);
                 continue;
             }
             self.settle_below_start(log, at);
             let source = &mut self.sources[at as usize];
-            let has_new = source.progress.next() < log.part(source.part).visible;
+            let has_new = source.progress.next() < log.partition(source.part).visible;
             let is_behind = source.progress.rescan_from().is_some() || source.progress.has_delayed();
             let has_fenced = source.progress.fenced_count() > 0;
             if !has_new && !is_behind && !has_fenced && source.progress.first_ready(0).is_none() {
@@ -106,7 +106,7 @@ impl Subscription {
             (delivered, scanned_bytes) = (scan.delivered, scan.scanned_bytes);
             self.tally(at, totals);
             let source = &self.sources[at as usize];
-            let has_more = source.progress.next() < log.part(source.part).visible;
+            let has_more = source.progress.next() < log.partition(source.part).visible;
             self.counts.blocked += u64::from(has_more && !source.progress.has_room(&self.policy));
             self.counts.delivered += added;
             self.sources[at as usize].in_flight += added;
@@ -135,10 +135,10 @@ impl Subscription {
         let unsealed: Vec<u32> = log.unsealed().collect();
         for part in unsealed {
             if self.at(log, part).is_some() {
-                log.settle(part);
+                log.seal_partition(part);
             }
         }
-        match log.shown().since(self.seen) {
+        match log.partitions().visibility_feed().since(self.seen) {
             // A needless request to another node costs more than examining many changes.
             Some(parts)
                 if parts.len()
@@ -148,18 +148,18 @@ impl Subscription {
                     if let Some(at) = self.at(log, part) {
                         self.ready.push(at);
                     } else if let Some(scope) = &mut self.scope {
-                        let part = log.part(part);
+                        let part = log.partition(part);
                         scope.mark_updated((log.topics().get(part.topic).id, part.number));
                     }
                 }
             }
-            _ if self.seen == log.shown().end() => {}
+            _ if self.seen == log.partitions().visibility_feed().end() => {}
             _ => {
                 (0..self.sources.len() as u32).for_each(|at| self.ready.push(at));
                 self.scope.iter_mut().for_each(|scope| scope.mark_all_updated());
             }
         }
-        self.seen = log.shown().end();
+        self.seen = log.partitions().visibility_feed().end();
     }
 
     /// Returns the remote slots that gained records or became remote since the last call.
@@ -183,8 +183,8 @@ impl Subscription {
         // A page requested before the seek cannot resolve the seek's timestamp.
         let is_since = since_ns != 0 && page.since_ns() == since_ns;
         if is_since && page.covers(source.topic_id, source.number, next) {
-            let in_memory = page.first_record() >= log.part(source.part).memory_start();
-            let first = log.first_since(source.part, since_ns);
+            let in_memory = page.first_record() >= log.partition(source.part).memory_start();
+            let first = log.storage.first_since(source.part, since_ns, &log.replication);
             source.progress.pass(if in_memory { first } else { page.first_record() });
             source.progress.since_ns = 0;
         }

@@ -40,19 +40,19 @@ pub struct Reconciled {
 impl Source {
     /// Returns the number of retained offsets that have no readable record.
     pub(super) fn removed_count(&self, log: &Log) -> u64 {
-        let part = log.part(self.part);
-        part.end - part.low - log.readable(self.part)
+        let part = log.partition(self.part);
+        part.end - part.low - log.partitions().readable(self.part)
     }
 
     /// Returns the end of the expired offsets that start at `from`, as far as memory shows it.
     pub(super) fn expired_until(&self, log: &Log, from: u64) -> u64 {
-        let part = log.part(self.part);
+        let part = log.partition(self.part);
         let (to, removed) = (part.memory_start(), self.removed_count(log));
         let is_expired = from < to
             && part.moved.records + part.in_cloud().records == 0
             && (to - part.low..LOST_TAIL_OFFSETS / 2).contains(&removed)
-            && !log.is_sparse(self.topic)
-            && log.hole(self.part, from, to).is_none();
+            && !log.topics().may_have_compacted(self.topic)
+            && log.gap_at(self.part, from, to).is_none();
         if is_expired {
             to
         } else {
@@ -62,7 +62,7 @@ impl Source {
 
     /// Returns `true` if the backlog is exact.
     pub(super) fn is_counted(&self, log: &Log) -> bool {
-        let (part, progress) = (log.part(self.part), &self.progress);
+        let (part, progress) = (log.partition(self.part), &self.progress);
         progress.is_counted()
             && progress.since_ns == 0
             && !progress.may_count_removed_delays(part.low)
@@ -75,7 +75,7 @@ impl Subscription {
     #[inline]
     pub(super) fn settle_below_start(&mut self, log: &Log, at: u32) -> bool {
         let source = &mut self.sources[at as usize];
-        let (mut floor, low) = (source.progress.floor(), log.part(source.part).start_offset());
+        let (mut floor, low) = (source.progress.floor(), log.partition(source.part).start_offset());
         let purged_until = log.purged_until(source.part, floor);
         if let Some(end) = purged_until {
             // A purge is deliberate, so it does not count as a loss.
@@ -85,7 +85,7 @@ impl Subscription {
         }
         if floor < low {
             let source = &mut self.sources[at as usize];
-            let jumped = log.jumped_offsets(source.part, source.progress.next(), low);
+            let jumped = log.storage.recovered.jumped_offsets(source.part, source.progress.next(), low);
             let passed = source.progress.settle_below(low);
             if passed > 0 {
                 let lost = passed.saturating_sub(jumped);
@@ -103,7 +103,7 @@ impl Subscription {
         let mut is_changed = false;
         for at in self.indexes(partitions) {
             let source = &self.sources[at as usize];
-            if log.is_deleted(source.topic, source.topic_id) {
+            if log.topics().is_deleted(source.topic, source.topic_id) {
                 continue;
             }
             if self.settle_below_start(log, at) {
@@ -137,7 +137,7 @@ impl Subscription {
         let mut scanned_bytes = 0;
         for at in self.indexes(partitions) {
             let source = &mut self.sources[at as usize];
-            if log.is_deleted(source.topic, source.topic_id) || source.is_counted(log) {
+            if log.topics().is_deleted(source.topic, source.topic_id) || source.is_counted(log) {
                 continue;
             }
             let next = source.progress.next();

@@ -3,8 +3,8 @@
 use super::source::Source;
 use crate::delivery::scope::Place;
 use crate::limits::PULL_PARTITIONS_MAX;
-use crate::log::replica::Written;
 use crate::log::Log;
+use crate::log::Written;
 use std::collections::{BTreeMap, HashMap};
 
 /// Retention floors that are not yet applied to the log, by topic id and partition.
@@ -22,11 +22,11 @@ pub(super) struct RetentionHold {
 impl RetentionHold {
     /// Holds every source from offset 0.
     pub fn acquire(log: &mut Log, sources: &mut [Source]) -> Self {
-        log.count_retention_hold(true);
+        log.retention.count_retention_hold(true);
         let mut holding = Self::default();
         for source in sources {
             source.held = 0;
-            log.hold(source.topic_id, source.number, None, Some(0));
+            log.retention.hold(source.topic_id, source.number, None, Some(0), &log.storage.topics);
             holding.note_written(source);
         }
         holding
@@ -51,9 +51,9 @@ impl RetentionHold {
                     return false;
                 }
                 std::mem::swap(&mut self.written, &mut self.unsynced);
-                self.end = log.written(slot);
+                self.end = log.replication.written(slot, &log.storage.memory);
             }
-            if !log.is_lasting(self.end) {
+            if !log.replication.is_durable(self.end, &log.storage.disk) {
                 return true;
             }
             let (place, floor) = self.unsynced.pop_first().expect("checked to be non-empty");
@@ -61,7 +61,13 @@ impl RetentionHold {
             let source = &mut sources[at as usize];
             // A seek may have moved the partition back in the meantime.
             let floor = floor.min(source.progress.kept_from());
-            log.hold(source.topic_id, source.number, Some(source.held), Some(floor));
+            log.retention.hold(
+                source.topic_id,
+                source.number,
+                Some(source.held),
+                Some(floor),
+                &log.storage.topics,
+            );
             source.held = floor;
         }
         true

@@ -16,7 +16,7 @@ use crate::edge::read::reader::Filter;
 use crate::edge::time::Clock;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::READ_SCAN_BYTES_MAX;
-use crate::log::lifetimes::{expiry_ns, given_ttl_s};
+use crate::log::{expiry_ns, given_ttl_s};
 use crate::log::{Batch, Log, LOST_TAIL_OFFSETS};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ pub(super) struct Scan<'a> {
 impl Scan<'_> {
     pub fn run(&mut self) -> bool {
         let progress = &mut self.source.progress;
-        progress.limit_to_version_2(self.log.has_members_without_delays);
+        progress.limit_to_version_2(self.log.replication.features.has_members_without_delays);
         progress.reopen_released(self.policy, self.now_ns);
         if progress.has_delayed() {
             self.deliver_with_delayed()
@@ -109,9 +109,9 @@ impl Scan<'_> {
 
     /// Without a filter, drops the records that `drop_oldest` would discard without reading them.
     fn skip_dropped(&mut self) {
-        let (progress, part) = (&mut self.source.progress, self.log.part(self.source.part));
+        let (progress, part) = (&mut self.source.progress, self.log.partition(self.source.part));
         // Assume that all empty offsets are among the newest, so that no extra record is dropped.
-        let empty = part.end - part.low - self.log.readable(self.source.part);
+        let empty = part.end - part.low - self.log.partitions().readable(self.source.part);
         let low = part.visible.saturating_sub(empty.saturating_add(self.policy.in_flight_max as u64));
         // Restored progress must be replayed first to find the records blocked by key order.
         let is_new = progress.is_new_from(progress.next());
@@ -139,7 +139,8 @@ impl Scan<'_> {
         if next >= to {
             return;
         }
-        let hole = if is_corrupt { Some((to, "damaged")) } else { self.log.hole(self.source.part, next, to) };
+        let hole =
+            if is_corrupt { Some((to, "damaged")) } else { self.log.gap_at(self.source.part, next, to) };
         if let Some((end, why)) = hole {
             let lost = self.source.progress.skip_lost(end);
             if lost > 0 {
@@ -159,7 +160,7 @@ impl Scan<'_> {
         if next >= to {
             return;
         }
-        if self.log.is_sparse(self.source.topic) || to - next > LOST_TAIL_OFFSETS / 2 {
+        if self.log.topics().may_have_compacted(self.source.topic) || to - next > LOST_TAIL_OFFSETS / 2 {
             self.source.progress.pass(to);
         } else {
             self.count_expired(|progress| progress.skip_removed(to));
@@ -184,8 +185,9 @@ impl Scan<'_> {
 
     /// Locates the record at `offset`. Sets `want` if it must first be read from disk.
     fn tier(&mut self, offset: u64) -> Tier {
-        let (source, part) = (&*self.source, self.log.part(self.source.part));
-        let is_cold = self.log.has_disk() && (offset < part.memory_start() || source.progress.since_ns != 0);
+        let (source, part) = (&*self.source, self.log.partition(self.source.part));
+        let is_cold = self.log.storage.disk.has_disk()
+            && (offset < part.memory_start() || source.progress.since_ns != 0);
         if !is_cold {
             return Tier::Memory;
         }
@@ -224,7 +226,9 @@ impl Scan<'_> {
                     None
                 }
                 Tier::Page(page) => page.batches(offset).next(),
-                Tier::Memory => log.batches(self.source.part, offset).next(),
+                Tier::Memory => {
+                    log.partitions().batches(self.source.part, offset, &log.storage.memory).next()
+                }
             };
             match batch.filter(|batch| batch.base <= offset) {
                 Some(batch) => self.deliver_ready_in(&batch, offset, leases_left),
@@ -242,7 +246,9 @@ impl Scan<'_> {
             let end = self.source.progress.next();
             let to = match self.tier(from) {
                 Tier::Disk => return true,
-                Tier::Memory => self.rescan_batches(log.batches(handle, from), end).then_some(end),
+                Tier::Memory => self
+                    .rescan_batches(log.partitions().batches(handle, from, &log.storage.memory), end)
+                    .then_some(end),
                 Tier::Page(page) => self.rescan_batches(page.batches(from), end).then(|| {
                     let after = self.source.progress.rescan_from().unwrap_or(end);
                     let gap = page.gap_at(after).map(|(_, to)| to);
@@ -343,19 +349,21 @@ impl Scan<'_> {
     fn new_records(&mut self) -> bool {
         loop {
             let next = self.source.progress.next();
-            let part = self.log.part(self.source.part);
+            let part = self.log.partition(self.source.part);
             if next >= part.visible || !self.source.progress.has_room(self.policy) {
                 return true;
             }
             let (log, handle) = (self.log, self.source.part);
             match self.tier(next) {
                 Tier::Disk => return true,
-                Tier::Memory => match self.batches(log.batches(handle, next)) {
-                    // Any remaining offsets before the end have expired.
-                    ScanEnd::Exhausted => self.pass_removed(part.visible),
-                    ScanEnd::Full => return false,
-                    ScanEnd::NoRoom => return true,
-                },
+                Tier::Memory => {
+                    match self.batches(log.partitions().batches(handle, next, &log.storage.memory)) {
+                        // Any remaining offsets before the end have expired.
+                        ScanEnd::Exhausted => self.pass_removed(part.visible),
+                        ScanEnd::Full => return false,
+                        ScanEnd::NoRoom => return true,
+                    }
+                }
                 Tier::Page(page) => match self.batches(page.batches(next)) {
                     ScanEnd::Exhausted => {
                         // A corrupt range starts here, or the page ends.
@@ -458,7 +466,7 @@ impl Scan<'_> {
     /// Returns the default TTL of a batch's records; `None` if no record in it has expired.
     fn default_ttl_s(&self, batch: &Batch<'_>) -> Option<u64> {
         let envelope = &batch.envelope;
-        let of_topic = || self.log.topic_ttl_s(self.source.topic, envelope.append_ns);
+        let of_topic = || self.log.topics().ttl_s(self.source.topic, envelope.append_ns);
         let is_any_over = (1..=self.now_ns).contains(&envelope.expiry_ns);
         is_any_over.then(|| given_ttl_s(envelope, batch.bytes, of_topic))
     }
@@ -472,7 +480,7 @@ impl Scan<'_> {
     fn note_expiry(&mut self, batch: &Batch<'_>, record: &RecordRef<'_>, offset: u64) {
         let envelope = &batch.envelope;
         if envelope.expiry_ns != 0 {
-            let topic_ttl_s = self.log.topic_ttl_s(self.source.topic, envelope.append_ns);
+            let topic_ttl_s = self.log.topics().ttl_s(self.source.topic, envelope.append_ns);
             let end_ns = expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
             self.source.progress.set_expiry(offset, if end_ns > self.now_ns { end_ns } else { i64::MAX });
         }

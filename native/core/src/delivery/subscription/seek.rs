@@ -18,7 +18,7 @@ impl Subscription {
     pub fn seek(&mut self, log: &mut Log, start: Start) -> Result<(), Problem> {
         for source in &self.sources {
             if let Start::Offset(offset) = start {
-                if !log.is_deleted(source.topic, source.topic_id) && !source.is_redrive(log) {
+                if !log.topics().is_deleted(source.topic, source.topic_id) && !source.is_redrive(log) {
                     source.check_end(log, offset)?;
                 }
             }
@@ -31,10 +31,14 @@ impl Subscription {
             // Records that have already expired must not count as lost.
             let next = if matches!(start, Start::Earliest) { source.expired_until(log, next) } else { next };
             // Deleted topics were not validated above and may end before the offset.
-            let is_deleted = log.is_deleted(source.topic, source.topic_id);
+            let is_deleted = log.topics().is_deleted(source.topic, source.topic_id);
             let next = if is_deleted { next.min(log.resolve(source.part, Start::Latest)) } else { next };
-            let since_ns = if let Start::Time(ns) = start { log.time_on_disk(source.part, ns) } else { 0 };
-            let next = if since_ns == 0 { next } else { log.part(source.part).low };
+            let since_ns = if let Start::Time(ns) = start {
+                log.partitions().time_on_disk(source.part, ns, &log.storage.memory, &log.storage.disk)
+            } else {
+                0
+            };
+            let next = if since_ns == 0 { next } else { log.partition(source.part).low };
             source.progress.seek(next, since_ns);
             source.unwritten = Unwritten::Settled;
             if self.holding.is_some() {
@@ -54,8 +58,10 @@ impl Subscription {
         divergence::check_in_memory(log, entries)?;
         let mut places = Vec::with_capacity(entries.len());
         for entry in entries {
-            let is_there =
-                log.topics().find_id(entry.topic_id).is_some_and(|at| !log.is_deleted(at, entry.topic_id));
+            let is_there = log
+                .topics()
+                .find_id(entry.topic_id)
+                .is_some_and(|at| !log.topics().is_deleted(at, entry.topic_id));
             match self.by_place.get(&(entry.topic_id, entry.partition)) {
                 Some(&at) if is_there => places.push((at, entry.next)),
                 // A wildcard cursor may list topics that have since been deleted.

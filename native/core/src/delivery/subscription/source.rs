@@ -69,7 +69,7 @@ impl Source {
     pub fn lower_hold(&mut self, log: &mut Log) {
         let floor = self.progress.kept_from();
         if floor < self.held {
-            log.hold(self.topic_id, self.number, Some(self.held), Some(floor));
+            log.retention.hold(self.topic_id, self.number, Some(self.held), Some(floor), &log.storage.topics);
             self.held = floor;
         }
     }
@@ -87,27 +87,27 @@ impl Source {
 
     /// Returns the first offset that is unsettled and still readable.
     pub fn floor(&self, log: &Log) -> u64 {
-        self.progress.floor().max(log.part(self.part).low)
+        self.progress.floor().max(log.partition(self.part).low)
     }
 
     /// Estimates the number of unsettled records, capped at the number of readable records. Deleted
     /// open records and empty offsets are counted until a pull discovers them.
     pub fn backlog(&self, log: &Log) -> u64 {
-        let part = log.part(self.part);
+        let part = log.partition(self.part);
         let gone = part.low.saturating_sub(self.progress.next());
-        self.progress.left_count(part.visible).saturating_sub(gone).min(log.readable(self.part))
+        self.progress.left_count(part.visible).saturating_sub(gone).min(log.partitions().readable(self.part))
     }
 
     /// Computes backlog and lag. `is_held` means that a retention hold overrides the topic's age limit.
     pub fn stats(&self, log: &Log, is_held: bool) -> PartitionStats {
-        let (part, progress) = (log.part(self.part), &self.progress);
+        let (part, progress) = (log.partition(self.part), &self.progress);
         let (floor, end) = (self.floor(log), part.visible);
         // Offsets skipped after a crash do not count as records.
-        let (backlog, readable) = (self.backlog(log), log.readable(self.part));
+        let (backlog, readable) = (self.backlog(log), log.partitions().readable(self.part));
         let bytes = u128::from(part.bytes) * u128::from(backlog) / u128::from(readable.max(1));
         let dead = progress.dead_count();
         let (inherited, ahead) = progress.inherited_counts();
-        let postponed = if log.clock_lead_ns == 0 { 0 } else { progress.postponed_count() };
+        let postponed = if log.storage.clock.lead_ns == 0 { 0 } else { progress.postponed_count() };
         let mut stats = PartitionStats {
             topic: self.topic,
             partition: self.number,
@@ -133,13 +133,17 @@ impl Source {
         }
         let mut expiry_ns = 0;
         if floor >= part.memory_start() {
-            let oldest = log.batches(self.part, floor).next().map(|batch| batch.envelope);
+            let oldest = log
+                .partitions()
+                .batches(self.part, floor, &log.storage.memory)
+                .next()
+                .map(|batch| batch.envelope);
             (stats.oldest_ns, expiry_ns) = oldest.map_or((0, 0), |found| (found.append_ns, found.expiry_ns));
         } else {
             let held = if floor < part.cold_end() { part.in_cloud() } else { part.moved };
             (stats.oldest_ns, stats.is_dated) = (held.oldest_ns, floor == part.low);
         }
-        let ttl_s = log.topic_ttl_s(self.topic, stats.oldest_ns);
+        let ttl_s = log.topics().ttl_s(self.topic, stats.oldest_ns);
         let age_s = log.topics().get(self.topic).config.as_deref().map_or(0, |config| config.retention_age_s);
         let ends = [ttl_s, if is_held { 0 } else { age_s }].into_iter().filter(|bound_s| *bound_s > 0);
         let ends = ends.map(|bound_s| stats.oldest_ns.saturating_add(seconds(bound_s)));

@@ -33,14 +33,17 @@ impl Edge {
         if !log.is_local(handle) {
             return Err(Problem::new(Code::NoLeader, "another node stores the message; retry the request"));
         }
-        log.settle(handle);
-        let part = log.part(handle);
+        log.seal_partition(handle);
+        let part = log.partition(handle);
         if offset >= part.visible {
             return Ok(Lookup::Unknown);
         }
         let gone = |why: &str| Problem::new(Code::OffsetExpired, format!("offset {offset} {why}"));
-        let found = if offset < part.start_offset() || !log.has_disk() || offset >= part.memory_start() {
-            log.find(handle, offset, now_ns)
+        let found = if offset < part.start_offset()
+            || !log.storage.disk.has_disk()
+            || offset >= part.memory_start()
+        {
+            log.partitions().find_record(handle, offset, now_ns, log.topics(), &log.storage.memory)
         } else {
             let topic_id = log.topics().get(part.topic).id;
             let Some(page) = page.filter(|page| page.covers(topic_id, part.number, offset)) else {
@@ -58,7 +61,9 @@ impl Edge {
                 let place = if offset < part.cold_end() { "in the cloud" } else { "on disk" };
                 return Err(gone(&format!("is damaged {place} and cannot be read")));
             }
-            page.batches(offset).next().and_then(|batch| log.found_in(part.topic, &batch, offset, now_ns))
+            page.batches(offset)
+                .next()
+                .and_then(|batch| log.topics().record_in_batch(part.topic, &batch, offset, now_ns))
         };
         found.map(Lookup::Found).ok_or_else(|| gone("is no longer retained"))
     }

@@ -53,7 +53,7 @@ impl Edge {
         let Some(FastRoute::Publish(topic)) = route(head) else { return Ok(Served::Incomplete) };
         // An error here closes the connection instead of draining the body.
         check_origin(head, &self.cors_origins)?;
-        let requested = PublishOptions::parse(&exchange, self.log.levels())?;
+        let requested = PublishOptions::parse(&exchange, self.log.storage.levels(&self.log.replication))?;
         requested.check_lines(head)?;
         let reached = self.lines_level(&topic, &requested)?;
         connection.send_continue(head, out);
@@ -66,7 +66,7 @@ impl Edge {
         response::header(
             out,
             "Sprawl-Durability",
-            reached.name(self.log.copies(), self.log.is_volatile).as_bytes(),
+            reached.name(self.log.replication.copies(), self.log.storage.disk.is_volatile).as_bytes(),
         );
         out.extend_from_slice(response::NO_PROXY_BUFFERING);
         response::begin_chunks(out);

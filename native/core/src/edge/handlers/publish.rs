@@ -16,7 +16,7 @@ use crate::http::{Head, Known};
 use crate::json::publish::{for_each_message, parse_item, parse_legacy, Item, LegacyPublish};
 use crate::json::{trim_line, write_string};
 use crate::limits;
-use crate::log::durable::Level;
+use crate::log::Level;
 use crate::log::{BatchReceipt, NewRecord, Options, Receipt};
 use crate::problem::{Code, Problem};
 use std::ops::ControlFlow;
@@ -87,8 +87,13 @@ impl Edge {
     pub(crate) fn lines_level(&mut self, topic: &str, requested: &PublishOptions) -> Result<Level, Problem> {
         self.check_accepting()?;
         let index = self.log.publishable(topic.as_bytes())?;
-        let own = index.map_or_else(|| self.log.level_of_new(), |index| self.log.level_of(index));
-        Ok(requested.level.map_or(own, |level| self.log.level_here(level)))
+        let own = index.map_or_else(
+            || self.log.storage.level_of_new(&self.log.replication),
+            |index| self.log.storage.level_of(index, &self.log.replication),
+        );
+        Ok(requested
+            .level
+            .map_or(own, |level| self.log.storage.effective_level(level, &self.log.replication)))
     }
 
     /// Applies the held-response budget and the rate limits before a publish is parsed.
@@ -155,24 +160,29 @@ impl Edge {
             self.admission.count(address, index, self.log.counters().records - stored, now_ns);
         }
         if self.log.topics().known() > before {
-            self.log.settle_topic(index, now_ns);
+            self.log.finish_auto_create(index, now_ns);
         }
         done
     }
 
     /// Resolves the requested and reached durability for a publish to `topic`.
     pub(crate) fn durability(&mut self, topic: u32, requested: Option<Level>, is_async: bool) -> Durability {
-        let requested = requested.unwrap_or_else(|| self.log.level_of(topic));
-        let kept = self.log.level_here(requested);
-        self.log.misses_quorum |= kept != requested;
+        let requested = requested.unwrap_or_else(|| self.log.storage.level_of(topic, &self.log.replication));
+        let kept = self.log.storage.effective_level(requested, &self.log.replication);
+        self.log.replication.features.misses_quorum |= kept != requested;
         let reached = if is_async { Level::Memory } else { kept };
-        Durability { requested, reached, copies: self.log.copies(), is_volatile: self.log.is_volatile }
+        Durability {
+            requested,
+            reached,
+            copies: self.log.replication.copies(),
+            is_volatile: self.log.storage.disk.is_volatile,
+        }
     }
 
     /// Holds the current response until `requested`, or else the level of `topic`, is reached.
     pub(crate) fn await_durability(&mut self, topic: u32, requested: Option<Level>) {
         let reached = self.durability(topic, requested, false).reached;
-        let mark = self.log.mark_of(reached);
+        let mark = self.log.storage.mark_of(reached, &mut self.log.replication);
         self.wait_for(mark);
     }
 
@@ -184,7 +194,7 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
         let head = exchange.head;
-        let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        let requested = PublishOptions::parse(exchange, self.log.storage.levels(&self.log.replication))?;
         if body.len() > limits::PAYLOAD_BYTES_MAX {
             return Err(payload_too_large(body.len()));
         }
@@ -230,7 +240,13 @@ impl Edge {
             idempotency_key,
         };
         let receipt = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
-            edge.log.check_delay(index, &record, Code::InvalidHeader, exchange.now_ns)?;
+            edge.log.storage.check_delay(
+                index,
+                &record,
+                Code::InvalidHeader,
+                exchange.now_ns,
+                &edge.log.replication.features,
+            )?;
             edge.log.publish(index, &record, &requested.options, exchange.now_ns)
         })?;
         let status = if requested.is_async {
@@ -259,7 +275,7 @@ impl Edge {
         body: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
-        let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        let requested = PublishOptions::parse(exchange, self.log.storage.levels(&self.log.replication))?;
         requested.check_items(exchange.head)?;
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
@@ -342,7 +358,8 @@ impl Edge {
             items.iter().zip(&headers).map(|(item, headers)| item_record(item, headers)).collect();
         for (at, record) in records.iter().enumerate() {
             self.log
-                .check_delay(index, record, Code::InvalidMember, now_ns)
+                .storage
+                .check_delay(index, record, Code::InvalidMember, now_ns, &self.log.replication.features)
                 .map_err(|problem| problem.at(format!("/messages/{at}")))?;
         }
         let receipts = self.log.publish_all(index, &records, options, now_ns)?;
@@ -364,7 +381,13 @@ impl Edge {
     ) -> Result<Receipt, Problem> {
         let headers = item_headers(item);
         let record = item_record(item, &headers);
-        self.log.check_delay(index, &record, Code::InvalidMember, now_ns)?;
+        self.log.storage.check_delay(
+            index,
+            &record,
+            Code::InvalidMember,
+            now_ns,
+            &self.log.replication.features,
+        )?;
         self.log.publish(index, &record, options, now_ns)
     }
 
@@ -397,8 +420,8 @@ impl Edge {
             let first = batch::records(bytes, &mut scratch)?.next().ok_or_else(incomplete)??;
             let keys =
                 NewRecord { key: first.key, idempotency_key: first.idempotency_key, ..NewRecord::default() };
-            let part = edge.log.bound_part(index, &keys, &Options::default())?;
-            let partition = part.map(|part| edge.log.part(part).number.into());
+            let part = edge.log.topics().partition_for(index, &keys, &Options::default())?;
+            let partition = part.map(|part| edge.log.partition(part).number.into());
             let options = Options { partition, ..Options::default() };
             Ok(edge.log.publish_batch(index, bytes, &verified, &options, now_ns)?.first)
         });
@@ -423,14 +446,14 @@ impl Edge {
         body: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
-        let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        let requested = PublishOptions::parse(exchange, self.log.storage.levels(&self.log.replication))?;
         requested.check_lines(exchange.head)?;
         let reached = self.lines_level(topic, &requested)?;
         self.begin(exchange, 200, NDJSON, out);
         response::header(
             out,
             "Sprawl-Durability",
-            reached.name(self.log.copies(), self.log.is_volatile).as_bytes(),
+            reached.name(self.log.replication.copies(), self.log.storage.disk.is_volatile).as_bytes(),
         );
         let mark = response::begin_body(out);
         for line in body.split(|b| *b == b'\n') {
@@ -451,10 +474,10 @@ impl Edge {
         body: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
-        let requested = PublishOptions::parse(exchange, self.log.levels())?;
+        let requested = PublishOptions::parse(exchange, self.log.storage.levels(&self.log.replication))?;
         // A body with several batches gets a result for each of them instead.
         if let Some(only) = batch::Header::parse(body).ok().flatten().filter(|it| it.length == body.len()) {
-            self.log.check_write_backlog(&only)?;
+            self.log.storage.check_write_backlog(&only)?;
         }
         let mut verified: Vec<Verified> = Vec::new();
         let (mut at, mut inflated) = (0, 0);
@@ -543,7 +566,7 @@ impl Edge {
         let legacy: LegacyPublish<'_> = parse_legacy(body)?;
         self.admit(Some(exchange.address), &legacy.topic, exchange.now_ns)?;
         let by_header = exchange.head.get(Known::SprawlDurability);
-        let offered = self.log.levels();
+        let offered = self.log.storage.levels(&self.log.replication);
         let requested = match legacy.durability.as_ref().map(|name| name.as_bytes()).or(by_header) {
             Some(name) => level(name, offered)?,
             None => None,
@@ -562,7 +585,13 @@ impl Edge {
         let options = Options { sticky: exchange.sticky, ..Options::default() };
         let receipt =
             self.publish_into(&legacy.topic, Some(exchange.address), exchange.now_ns, |edge, index| {
-                edge.log.check_delay(index, &record, Code::InvalidMember, exchange.now_ns)?;
+                edge.log.storage.check_delay(
+                    index,
+                    &record,
+                    Code::InvalidMember,
+                    exchange.now_ns,
+                    &edge.log.replication.features,
+                )?;
                 edge.log.publish(index, &record, &options, exchange.now_ns)
             })?;
         let prefer = exchange.head.get(Known::Prefer);
@@ -621,7 +650,7 @@ impl Edge {
     fn write_tail(&mut self, receipt: &Receipt, durability: Durability, out: &mut Vec<u8>) {
         out.extend_from_slice(b",\"timestamp\":\"");
         out.extend_from_slice(self.clock.timestamp(receipt.append_ms));
-        let mark = self.log.mark_of(durability.reached);
+        let mark = self.log.storage.mark_of(durability.reached, &mut self.log.replication);
         self.wait_for(mark); // hold the response until the reported level is reached
         if durability.copies > 1 {
             write_copies(durability, out);

@@ -166,7 +166,7 @@ impl Edge {
         let cursor = waiting.reader.cursor();
         // While no leader can be elected, a node that serves its committed data will not get more.
         let is_complete = |part| log.knows_end(part) || (self.shows_committed && !log.is_remote(part));
-        let lacks_topics = waiting.reader.awaited().is_some() && !log.knows_topics();
+        let lacks_topics = waiting.reader.awaited().is_some() && !log.replication.knows_topics();
         let has_more = pulled.more || lacks_topics || !waiting.reader.live_partitions(log).all(is_complete);
         let up_to_date = if has_more { "false" } else { "true" };
         let content_type = if is_json { "application/json" } else { BATCH };

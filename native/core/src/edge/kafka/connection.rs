@@ -158,7 +158,11 @@ impl Connection {
 
     /// Appends the held responses whose batches are committed.
     pub fn release(&mut self, edge: &mut Edge, now_ns: i64, out: &mut Vec<u8>) {
-        let count = self.held.iter().take_while(|it| edge.log.has_reached(it.mark)).count();
+        let count = self
+            .held
+            .iter()
+            .take_while(|it| edge.log.storage.has_reached(it.mark, &edge.log.replication))
+            .count();
         for response in self.held.drain(..count) {
             self.held_bytes -= response.bytes.len();
             edge.held_responses.give_back(response.bytes.len() as u64);

@@ -10,7 +10,7 @@ use super::records::batches;
 use crate::edge::read::position::Place;
 use crate::edge::read::reader::Reader;
 use crate::edge::Edge;
-use crate::log::topics::name_hash;
+use crate::log::name_hash;
 use crate::log::{Log, Start};
 use std::cmp::Ordering;
 
@@ -28,7 +28,10 @@ pub(super) struct Epochs {
 impl Epochs {
     pub fn of(log: &Log, place: Place) -> Self {
         let created_s = log.topics().get(place.topic).created_ns / 1_000_000_000;
-        Self { base: (created_s - ORIGIN_S).max(0), slot_epoch: log.epoch(place.part).into() }
+        Self {
+            base: (created_s - ORIGIN_S).max(0),
+            slot_epoch: log.leadership().epoch(place.part, log.partitions()).into(),
+        }
     }
 
     pub fn current(self) -> i32 {
@@ -57,7 +60,7 @@ impl Epochs {
 #[must_use]
 pub fn topics_with_lowered_epochs(log: &Log) -> Vec<String> {
     let topics = log.topics();
-    let replacements = log.hidden().iter().map(|index| topics.get(*index)).filter_map(|deleted| {
+    let replacements = log.topics().deleted().iter().map(|index| topics.get(*index)).filter_map(|deleted| {
         let live = topics.get(topics.find(&deleted.name, name_hash(&deleted.name))?);
         (live.created_ns < deleted.created_ns).then(|| live.name_str().to_owned())
     });
@@ -100,7 +103,7 @@ impl EpochSearch {
         let place = led_partition(edge, topic, partition)?;
         Epochs::of(&edge.log, place).check(current_epoch)?;
         let low = edge.log.resolve(place.part, Start::Earliest);
-        let high = edge.log.part(place.part).visible;
+        let high = edge.log.partition(place.part).visible;
         let probe = high.saturating_sub(1);
         let reader = batch_reader(Place { next: probe, ..place });
         Ok(Self {
@@ -125,7 +128,7 @@ impl EpochSearch {
         let place = self.reader.places()[0];
         require_leader(edge, place)?;
         let Edge { log, clock, scratch, .. } = edge;
-        let (epochs, part) = (Epochs::of(log, place), log.part(place.part));
+        let (epochs, part) = (Epochs::of(log, place), log.partition(place.part));
         if !(0..=epochs.current()).contains(&self.epoch) {
             return Ok(Some((NO_EPOCH, -1)));
         }

@@ -38,9 +38,9 @@ impl PartitionOffsets {
     pub fn new(edge: &mut Edge, topic: &str, partition: i32) -> Result<Self, ErrorCode> {
         let place = led_partition(edge, topic, partition)?;
         let earliest = edge.log.resolve(place.part, Start::Earliest);
-        let part = edge.log.part(place.part);
+        let part = edge.log.partition(place.part);
         Ok(Self {
-            history: (place.topic_id, edge.log.slots().epoch(part.slot)),
+            history: (place.topic_id, edge.log.leadership().slots().epoch(part.slot)),
             earliest,
             cloud_end: part.cold_end(),
             latest: part.visible.max(earliest),

@@ -18,11 +18,13 @@ pub(super) fn resolve_name(log: &log::Log, topic: &mut TopicRef) {
 
 /// Checks that a partition from [`led_partition`] still exists, and that this node still leads it.
 pub(super) fn require_leader(edge: &Edge, place: Place) -> Result<(), ErrorCode> {
-    if edge.log.is_deleted(place.topic, place.topic_id) {
+    if edge.log.topics().is_deleted(place.topic, place.topic_id) {
         return Err(ErrorCode::UnknownTopicOrPartition);
     }
     let may_be_replaced = edge.no_quorum.is_some() && edge.is_replaceable;
-    (edge.log.leads(place.part) && !may_be_replaced).then_some(()).ok_or(ErrorCode::NotLeaderOrFollower)
+    (edge.log.leadership().leads(place.part, edge.log.partitions()) && !may_be_replaced)
+        .then_some(())
+        .ok_or(ErrorCode::NotLeaderOrFollower)
 }
 
 /// Returns offset 0 of a partition, provided that this node is its leader.
@@ -37,9 +39,9 @@ pub(super) fn led_partition(edge: &mut Edge, name: &str, number: i32) -> Result<
         Some(place(log, topic, part, 0))
     });
     match found {
-        Some(place) if log.leads(place.part) => Ok(place),
+        Some(place) if log.leadership().leads(place.part, log.partitions()) => Ok(place),
         // Only the leader of partition 0 can be sure that a partition does not exist.
-        None if log.place(ids::slot_of(name.as_bytes(), 0)) == log::Place::Here => {
+        None if log.leadership().leader_of(ids::slot_of(name.as_bytes(), 0)) == log::Place::Here => {
             Err(ErrorCode::UnknownTopicOrPartition)
         }
         _ => Err(ErrorCode::NotLeaderOrFollower),

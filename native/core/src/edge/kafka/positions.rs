@@ -7,7 +7,7 @@ use super::error::ErrorCode;
 use crate::edge::read::position::Place;
 use crate::edge::Edge;
 use crate::limits::KAFKA_REQUEST_ITEMS_MAX;
-use crate::log::topics::name_hash;
+use crate::log::name_hash;
 use hashbrown::HashMap;
 
 /// An estimate of the memory that one position uses.
@@ -48,8 +48,8 @@ impl Positions {
         }
         let old = std::mem::replace(known, new);
         if old.topic_id != at.topic_id && offset >= old.offset.max(1) {
-            let old_partition = edge.log.known_part(old.topic_id, at.number);
-            if old_partition.is_none_or(|handle| start <= edge.log.part(handle).end) {
+            let old_partition = edge.log.topics().find_partition(old.topic_id, at.number);
+            if old_partition.is_none_or(|handle| start <= edge.log.partition(handle).end) {
                 return Err(ErrorCode::OffsetOutOfRange);
             }
         }

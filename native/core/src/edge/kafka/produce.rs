@@ -9,7 +9,7 @@ use crate::batch::{self, Header, Verified};
 use crate::edge::admission::Address;
 use crate::edge::Edge;
 use crate::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
-use crate::log::durable::Level;
+use crate::log::Level;
 use crate::log::{Log, Options};
 use crate::problem::{Code, Problem};
 use std::collections::HashMap;
@@ -242,7 +242,7 @@ impl Producer {
         let header = &verified.header;
         if header.producer_id >= 0
             && header.base_sequence > 0
-            && !edge.log.knows_producer(place.part, header.producer_id)
+            && !edge.log.partitions().knows_producer(place.part, header.producer_id)
         {
             self.require_oldest_pending(name, number, header)?;
         }
@@ -253,7 +253,7 @@ impl Producer {
         let receipt = edge.publish_into(name, Some(address), now_ns, |edge, topic| {
             edge.log.publish_batch(topic, bytes, &verified, &options, now_ns)
         })?;
-        let log_start_offset = edge.log.part(place.part).low;
+        let log_start_offset = edge.log.partition(place.part).low;
         let append_time_ms = if uses_append_time { receipt.first.append_ms } else { -1 };
         Ok(Appended {
             topic: place.topic,
@@ -281,7 +281,7 @@ fn reject_invalid_acks(edge: &mut Edge, name: &str, number: i32, bytes: &[u8]) -
 
 /// Applies `min.insync.replicas`. As in Kafka, it is capped at the number of replicas.
 fn require_in_sync(log: &Log, part: u32, minimum: u64) -> Result<(), Rejection> {
-    let (in_sync, replicas) = log.in_sync_replicas(log.part(part).slot);
+    let (in_sync, replicas) = log.replication.in_sync_replicas(log.partition(part).slot);
     if in_sync as u64 >= minimum.min(replicas as u64) {
         return Ok(());
     }

@@ -4,7 +4,7 @@ use super::error::{ErrorCode, Rejection};
 use super::records::records;
 use crate::batch::{RecordRef, Verified};
 use crate::limits::PAYLOAD_BYTES_MAX;
-use crate::log::topics::Config;
+use crate::log::Config;
 use crate::log::KafkaConfig;
 
 /// The timestamp of a record that has none.

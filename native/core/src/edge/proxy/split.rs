@@ -131,7 +131,7 @@ impl Split {
         let mut bodies: Vec<Vec<u8>> = Vec::new();
         for (at, item) in items.into_iter().enumerate() {
             let slot = item.slot.unwrap_or(free);
-            let member = log.slots().leader(slot);
+            let member = log.leadership().slots().leader(slot);
             let fault = item.fault.or_else(|| {
                 let detail = || format!("slot {slot} has no leader at the moment");
                 (member == NO_LEADER).then(|| Problem::new(Code::NoLeader, detail()))
@@ -141,7 +141,7 @@ impl Split {
                 continue;
             }
             let sub = split.sub_requests.iter().position(|sub| sub.member == member).unwrap_or_else(|| {
-                let is_remote = u64::from(log.place(slot) != Place::Here);
+                let is_remote = u64::from(log.leadership().leader_of(slot) != Place::Here);
                 stats.forwarded_requests += is_remote;
                 stats.forwarded_publishes += is_remote;
                 bodies.push(Vec::new());

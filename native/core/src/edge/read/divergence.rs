@@ -23,20 +23,25 @@ impl Check {
     /// Checks a cursor entry against its partition, without reading from disk.
     #[must_use]
     pub fn of(log: &Log, handle: u32, entry: &Entry) -> Self {
-        let part = log.part(handle);
+        let part = log.partition(handle);
         if entry.epoch & STAMPED == 0 || entry.next <= log.extent(handle).low {
             return Self::Valid;
         }
         if log.is_remote(handle) {
             return Self::of_remote(log, handle, entry);
         }
-        let started_ns = log.downtime.spans().last().map_or(0, |(_, end_ns)| *end_ns);
+        let started_ns = log.storage.clock.downtime.spans().last().map_or(0, |(_, end_ns)| *end_ns);
         let since_ns = tick_end_ns(entry.epoch, log.now_ns().max(started_ns));
         // A lagging follower or a deposed leader can also differ from the cursor, but only above what it has committed.
-        let is_authoritative = log.leads(handle) && since_ns - TICK_NS < started_ns;
+        let is_authoritative =
+            log.leadership().leads(handle, log.partitions()) && since_ns - TICK_NS < started_ns;
         let mut resume_at = if is_authoritative { entry.next.min(part.end) } else { entry.next };
-        if log.memory_times(handle).is_some_and(|(_, newest_ns)| newest_ns >= since_ns) {
-            let first = log.first_since(handle, since_ns);
+        if log
+            .partitions()
+            .memory_times(handle, &log.storage.memory)
+            .is_some_and(|(_, newest_ns)| newest_ns >= since_ns)
+        {
+            let first = log.storage.first_since(handle, since_ns, &log.replication);
             if is_authoritative || first < part.visible {
                 resume_at = resume_at.min(first);
             }
@@ -51,7 +56,11 @@ impl Check {
     /// Checks a stamped entry against the offsets that the partition's leader reported.
     fn of_remote(log: &Log, handle: u32, entry: &Entry) -> Self {
         let since_ns = tick_end_ns(entry.epoch, log.now_ns());
-        let Some(leader) = log.reported(handle).filter(|offsets| offsets.started_ns != 0) else {
+        let Some(leader) = log
+            .remote
+            .reported(handle, log.topics(), log.partitions())
+            .filter(|offsets| offsets.started_ns != 0)
+        else {
             return Self::Pending { since_ns, resume_at: entry.next };
         };
         // A restore restarts every node.
@@ -102,7 +111,8 @@ pub(crate) fn stamp(log: &Log, places: &mut [Place]) {
     // The append time of a message that was read from another replica may be unknown here.
     let newest_ns = places.iter().try_fold(0, |newest_ns: i64, place| {
         let extent = log.extent(place.part);
-        (log.leads(place.part) || place.next <= extent.visible).then(|| newest_ns.max(extent.newest_ns))
+        (log.leadership().leads(place.part, log.partitions()) || place.next <= extent.visible)
+            .then(|| newest_ns.max(extent.newest_ns))
     });
     let stamp = newest_ns.filter(|ns| *ns != 0).map_or(0, stamp_of);
     for place in places {
@@ -114,7 +124,7 @@ pub(crate) fn stamp(log: &Log, places: &mut [Place]) {
 pub(crate) fn lookup(log: &Log, places: &[Place]) -> Option<Want> {
     places.iter().find_map(|place| {
         let Check::Pending { since_ns, .. } = place.check else { return None };
-        let part = log.part(place.part);
+        let part = log.partition(place.part);
         let (topic_id, partition) = (place.topic_id, place.number);
         Some(Want { topic_id, partition, offset: part.low, since_ns, end: part.memory_start(), records: 1 })
     })
@@ -126,7 +136,7 @@ pub(crate) fn complete(log: &Log, places: &mut [Place], page: &Page) -> bool {
     let Some(place) = found else { return false };
     let Check::Pending { since_ns, resume_at } = place.check else { return false };
     let newer = page.all().find(|batch| batch.envelope.append_ns >= since_ns);
-    let first = newer.map_or(resume_at, |batch| batch.base.max(log.part(place.part).low));
+    let first = newer.map_or(resume_at, |batch| batch.base.max(log.partition(place.part).low));
     place.check = Check::decide(place.next, resume_at.min(first));
     true
 }

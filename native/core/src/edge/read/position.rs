@@ -30,7 +30,7 @@ impl Place {
     pub(crate) fn want(&self, log: &Log, records: u64) -> Want {
         let Self { topic_id, number: partition, next: offset, since_ns, .. } = *self;
         let extent = log.extent(self.part);
-        let end = if extent.is_remote { extent.visible } else { log.part(self.part).memory_start() };
+        let end = if extent.is_remote { extent.visible } else { log.partition(self.part).memory_start() };
         Want { topic_id, partition, offset, since_ns, end, records }
     }
 }
@@ -59,7 +59,7 @@ pub fn place(log: &Log, topic: u32, part: u32, next: u64) -> Place {
         part,
         topic,
         topic_id,
-        number: log.part(part).number,
+        number: log.partition(part).number,
         epoch: 0,
         check: Check::Valid,
         next,

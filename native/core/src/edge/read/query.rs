@@ -10,7 +10,7 @@ use crate::http::query;
 use crate::limits::{
     FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX, READ_PARTITIONS_MAX, RECORD_HEADERS_COUNT_MAX,
 };
-use crate::log::topics::name_hash;
+use crate::log::name_hash;
 use crate::log::{Log, Start};
 use crate::problem::{Code, Problem};
 use crate::trie::{pattern_matches, valid_pattern};
@@ -205,9 +205,14 @@ impl Fetch {
     #[must_use]
     pub fn is_ahead(&self, log: &Log, topic: Option<u32>) -> bool {
         let parts_of = |topic: u32| log.topics().get(topic).parts.as_slice();
-        let is_remote = |topic: u32| parts_of(topic).first().is_some_and(|part| !log.leads(*part));
-        let is_behind =
-            |part: u32, next: u64| !log.leads(part) && !log.is_remote(part) && next > log.part(part).end;
+        let is_remote = |topic: u32| {
+            parts_of(topic).first().is_some_and(|part| !log.leadership().leads(*part, log.partitions()))
+        };
+        let is_behind = |part: u32, next: u64| {
+            !log.leadership().leads(part, log.partitions())
+                && !log.is_remote(part)
+                && next > log.partition(part).end
+        };
         let lacks = |topic: u32, number: u32, next: u64| {
             let part = parts_of(topic).get(number as usize);
             part.map_or_else(|| is_remote(topic), |part| is_behind(*part, next))
@@ -322,7 +327,7 @@ impl Fetch {
 
 pub(crate) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
     if log.is_remote(place.part) {
-        let reported = log.reported(place.part);
+        let reported = log.remote.reported(place.part, log.topics(), log.partitions());
         let earliest = reported.map_or(0, |offsets| offsets.earliest);
         (place.next, place.since_ns) = match (start, reported) {
             (Start::Earliest, _) => (earliest, 0),
@@ -336,8 +341,9 @@ pub(crate) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
     }
     place.next = log.resolve(place.part, start);
     if let Start::Time(ns) = start {
-        place.since_ns = log.time_on_disk(place.part, ns);
-        place.next = if place.since_ns == 0 { place.next } else { log.part(place.part).start_offset() };
+        place.since_ns =
+            log.partitions().time_on_disk(place.part, ns, &log.storage.memory, &log.storage.disk);
+        place.next = if place.since_ns == 0 { place.next } else { log.partition(place.part).start_offset() };
     }
 }
 
@@ -406,7 +412,7 @@ fn resume(
     topic: &str,
 ) -> Result<(), Problem> {
     for place in places.iter_mut() {
-        log.settle(place.part);
+        log.seal_partition(place.part);
     }
     let mut after = 0;
     for entry in entries {
@@ -447,7 +453,7 @@ fn resume(
 /// `offset_expired` with the earliest cursor, `offset_out_of_range`.
 pub(crate) fn check_range(log: &Log, places: &[Place], is_opening: bool) -> Result<(), Problem> {
     for (at, requested) in places.iter().enumerate() {
-        if log.is_deleted(requested.topic, requested.topic_id) {
+        if log.topics().is_deleted(requested.topic, requested.topic_id) {
             continue; // deleted during the wait: the read ends normally
         }
         let part = log.extent(requested.part);
@@ -470,7 +476,7 @@ pub(crate) fn check_range(log: &Log, places: &[Place], is_opening: bool) -> Resu
             return Err(Problem::new(Code::OffsetExpired, detail).resuming_at(cursor));
         }
         // An open read can be ahead of a replica that it has switched to.
-        let is_end_binding = is_opening || log.leads(requested.part);
+        let is_end_binding = is_opening || log.leadership().leads(requested.part, log.partitions());
         if is_end_binding && requested.check.resume_at(requested.next) > part.end {
             let detail = format!(
                 "offset {} of partition {} is above its end {}",

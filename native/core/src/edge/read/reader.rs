@@ -17,8 +17,8 @@ use crate::edge::time::Clock;
 use crate::envelope::ENVELOPE_LEN;
 use crate::http::response::write_number;
 use crate::limits::{READ_GAPS_MAX, READ_SCAN_BYTES_MAX};
-use crate::log::lifetimes::{expiry_ns, given_ttl_s};
-use crate::log::remote::Extent;
+use crate::log::Extent;
+use crate::log::{expiry_ns, given_ttl_s};
 use crate::log::{Batch, Log};
 use crate::trie::pattern_matches;
 use hashbrown::HashMap;
@@ -213,7 +213,7 @@ impl Reader {
     #[must_use]
     pub fn followed<'a>(&'a self, log: &'a Log) -> Option<&'a str> {
         self.awaited().or_else(|| {
-            let place = self.places.first().filter(|p| !log.is_deleted(p.topic, p.topic_id))?;
+            let place = self.places.first().filter(|p| !log.topics().is_deleted(p.topic, p.topic_id))?;
             self.partition.is_none().then(|| log.topics().get(place.topic).name_str())
         })
     }
@@ -251,11 +251,11 @@ impl Reader {
         }
         let mut hash = Xxh3Default::default();
         (place.topic_id, place.part, place.next, place.epoch, self.form, self.json_values).hash(&mut hash);
-        let part = log.part(place.part);
+        let part = log.partition(place.part);
         if log.is_remote(place.part) || Self::is_evicted(log, place) {
             return None;
         }
-        let is_deleted = log.is_deleted(place.topic, place.topic_id);
+        let is_deleted = log.topics().is_deleted(place.topic, place.topic_id);
         (part.start_offset(), part.visible, is_deleted, self.is_labelled, now_ns.div_euclid(1_000_000_000))
             .hash(&mut hash);
         if self.checkpoints != Checkpoints::Off {
@@ -278,10 +278,10 @@ impl Reader {
 
     /// Returns true if the next record at `place` must be read from a lower tier of this node.
     fn is_evicted(log: &Log, place: &Place) -> bool {
-        if !log.has_disk() || log.is_remote(place.part) {
+        if !log.storage.disk.has_disk() || log.is_remote(place.part) {
             return false;
         }
-        let part = log.part(place.part);
+        let part = log.partition(place.part);
         place.since_ns != 0 || (place.next < part.memory_start() && part.start_offset() <= place.next)
     }
 
@@ -297,7 +297,9 @@ impl Reader {
         if !self.reports_gaps || self.places.len() == 1 {
             return None;
         }
-        self.places.iter().find(|place| place.since_ns != 0 && !log.is_deleted(place.topic, place.topic_id))
+        self.places
+            .iter()
+            .find(|place| place.since_ns != 0 && !log.topics().is_deleted(place.topic, place.topic_id))
     }
 
     /// Returns the disk read needed before the next pull can make progress, if any.
@@ -315,7 +317,7 @@ impl Reader {
         let count = self.places.len();
         for step in 0..count {
             let place = &self.places[(self.turn + step) % count];
-            if log.is_deleted(place.topic, place.topic_id) {
+            if log.topics().is_deleted(place.topic, place.topic_id) {
                 continue;
             }
             if log.is_remote(place.part) {
@@ -328,7 +330,7 @@ impl Reader {
                 continue;
             }
             if !Self::is_evicted(log, place) {
-                if log.part(place.part).visible > place.next {
+                if log.partition(place.part).visible > place.next {
                     return None; // this partition is next and is in memory
                 }
                 continue;
@@ -357,7 +359,7 @@ impl Reader {
     /// messages while it waited.
     pub fn catch_up(&mut self, log: &Log) {
         for place in self.places.iter_mut().filter(|_| self.names_no_offset) {
-            if !log.is_deleted(place.topic, place.topic_id) {
+            if !log.topics().is_deleted(place.topic, place.topic_id) {
                 place.next = place.next.max(log.extent(place.part).low);
             }
         }
@@ -367,18 +369,18 @@ impl Reader {
     pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
         // A page may be incomplete if its slot left this node during the disk read.
         let (topic_id, number) = page.place();
-        let has_left =
-            !log.leads_all() && log.known_part(topic_id, number).is_some_and(|part| log.is_remote(part));
+        let has_left = !log.leadership().leads_all()
+            && log.topics().find_partition(topic_id, number).is_some_and(|part| log.is_remote(part));
         if has_left || divergence::complete(log, &mut self.places, &page) {
             return;
         }
         divergence::stamp(log, &mut self.places);
         for place in &mut self.places {
             if page.place() == (place.topic_id, place.number) && place.since_ns != 0 {
-                let part = log.part(place.part);
+                let part = log.partition(place.part);
                 place.next = page.first_record().max(part.start_offset());
                 if place.next >= part.memory_start() {
-                    place.next = log.first_since(place.part, place.since_ns);
+                    place.next = log.storage.first_since(place.part, place.since_ns, &log.replication);
                 }
                 place.since_ns = 0;
             }
@@ -425,7 +427,7 @@ impl Reader {
         }
         if check_size(&self.places).is_err() {
             let added = self.places.split_off(known);
-            self.places.retain(|p| !log.is_deleted(p.topic, p.topic_id));
+            self.places.retain(|p| !log.topics().is_deleted(p.topic, p.topic_id));
             let kept = self.places.len();
             self.places.extend(added);
             if check_size(&self.places).is_err() {
@@ -460,7 +462,7 @@ impl Reader {
         }
         let start = out.len();
         for at in 0..self.places.len() {
-            log.settle(self.places[at].part);
+            log.seal_partition(self.places[at].part);
             if let Check::Diverged(offset) = self.places[at].check {
                 if self.form == Form::Binary {
                     // A binary stream has sent its status and cannot carry a gap event.
@@ -476,7 +478,7 @@ impl Reader {
         let (mut scanned, mut unfetched) = (0, None);
         for step in 0..self.places.len() {
             let at = (self.turn + step) % self.places.len();
-            if log.is_deleted(self.places[at].topic, self.places[at].topic_id) {
+            if log.topics().is_deleted(self.places[at].topic, self.places[at].topic_id) {
                 // A pattern read continues, and includes this topic again if it is undeleted.
                 self.ended |= self.awaited.is_none();
                 self.remote.release(&self.places[at]);
@@ -529,11 +531,13 @@ impl Reader {
         if self.form != Form::Binary || !self.filter.is_empty() || self.left.is_some() {
             return None;
         }
-        log.settle(place.part);
-        if place.next < log.part(place.part).start_offset() || log.is_deleted(place.topic, place.topic_id) {
+        log.seal_partition(place.part);
+        if place.next < log.partition(place.part).start_offset()
+            || log.topics().is_deleted(place.topic, place.topic_id)
+        {
             return None;
         }
-        let batch = log.batches(place.part, place.next).next()?;
+        let batch = log.partitions().batches(place.part, place.next, &log.storage.memory).next()?;
         let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= now_ns;
         if batch.bytes.len() < bytes_min || expires || batch.base < place.next {
             return None;
@@ -541,7 +545,7 @@ impl Reader {
         if log.is_remote(place.part) || Self::is_evicted(log, &place) || place.check != Check::Valid {
             return None;
         }
-        let (slice, end) = (log.lease(&batch)?, batch.end());
+        let (slice, end) = (log.storage.memory.lease(&batch)?, batch.end());
         let messages = u64::from(batch.envelope.records_count);
         self.places[0].next = end;
         divergence::stamp(log, &mut self.places);
@@ -633,7 +637,9 @@ impl Pull<'_, '_> {
                 return;
             }
         }
-        for batch in log.batches(place.part, self.reader.places[self.at].next) {
+        for batch in
+            log.partitions().batches(place.part, self.reader.places[self.at].next, &log.storage.memory)
+        {
             if !self.batch(log, &batch, &origin, &mut scratch, out, pulled) {
                 pulled.more = true;
                 return;
@@ -641,7 +647,7 @@ impl Pull<'_, '_> {
         }
         // Any remaining offsets below the visible end have expired.
         let next = &mut self.reader.places[self.at].next;
-        *next = log.part(place.part).visible.max(*next);
+        *next = log.partition(place.part).visible.max(*next);
     }
 
     /// Writes records from a page. Returns false at a limit or if another page is needed.
@@ -682,8 +688,9 @@ impl Pull<'_, '_> {
     /// Reports missing offsets between the cursor and `to` as a gap.
     fn hole(&mut self, log: &Log, to: u64, out: &mut Vec<u8>) {
         let place = self.reader.places[self.at];
-        if let Some((to, reason)) = log.hole(place.part, place.next, to) {
-            let is_jump = self.reader.crosses_restore_jumps && log.is_restore_jump(place.next, to);
+        if let Some((to, reason)) = log.gap_at(place.part, place.next, to) {
+            let is_jump =
+                self.reader.crosses_restore_jumps && log.storage.recovered.is_restore_jump(place.next, to);
             self.reader.write_gap(self.at, to, if is_jump { "lost_tail" } else { reason }, out);
         }
     }
@@ -725,7 +732,7 @@ impl Pull<'_, '_> {
             pulled.messages += 1;
         } else {
             let topic = self.reader.places[self.at].topic;
-            let of_topic = || log.topic_ttl_s(topic, batch.envelope.append_ns);
+            let of_topic = || log.topics().ttl_s(topic, batch.envelope.append_ns);
             let ttl = expires.then(|| given_ttl_s(&batch.envelope, batch.bytes, of_topic));
             if !self.records(batch, origin, ttl, scratch, out, pulled) {
                 return false;

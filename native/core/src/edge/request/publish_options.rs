@@ -5,8 +5,8 @@ use super::route::MESSAGES_JSON;
 use crate::http::known::record_header_name;
 use crate::http::{query, Head, Known};
 use crate::limits;
-use crate::log::dedup::Producer;
-use crate::log::durable::Level;
+use crate::log::Level;
+use crate::log::Producer;
 use crate::log::{Expect, Options};
 use crate::problem::{Code, Problem};
 

@@ -71,8 +71,8 @@ impl Edge {
 
     /// Returns the slot of a message's partition or, if that is unknown here, of its topic's record.
     fn slot_of_message(&self, id: &ids::MessageId) -> u16 {
-        let part = self.log.known_part(id.topic_id, id.partition);
-        part.map_or_else(|| self.log.slot_of_id(id.topic_id), |part| self.log.part(part).slot)
+        let part = self.log.topics().find_partition(id.topic_id, id.partition);
+        part.map_or_else(|| self.log.topics().slot_of_id(id.topic_id), |part| self.log.partition(part).slot)
     }
 
     /// Routes a pattern read, list or search to the coordinator, or with `None` to this node.
@@ -81,12 +81,12 @@ impl Edge {
     /// counts of the legacy API.
     fn slot_of_wide_read(&self, head: &Head<'_>) -> Option<u16> {
         let log = &self.log;
-        let is_sharded = || !(0..).take(SLOTS_COUNT).all(|slot| log.is_assigned(slot));
-        let is_local = log.has_remote_reads()
+        let is_sharded = || !(0..).take(SLOTS_COUNT).all(|slot| log.leadership().is_assigned(slot));
+        let is_local = log.remote.is_enabled(log.leadership())
             && self.no_quorum.is_none()
-            && match log.place(COORDINATOR_SLOT) {
-                Place::NoLeader => log.is_storage_node(),
-                _ => head.path.starts_with("/v1/") && is_sharded() && log.knows_topics(),
+            && match log.leadership().leader_of(COORDINATOR_SLOT) {
+                Place::NoLeader => log.leadership().is_storage_node(),
+                _ => head.path.starts_with("/v1/") && is_sharded() && log.replication.knows_topics(),
             };
         (!is_local).then_some(COORDINATOR_SLOT)
     }
@@ -96,17 +96,19 @@ impl Edge {
         let Some(first) = slot_of_name(topic) else { return self.slot_of_wide_read(head) };
         let known = self.log.topic(topic.as_bytes());
         let named = partition_of(head.query).and_then(|number| self.parts_of(known).get(number as usize));
-        Some(named.map_or(first, |part| self.log.part(*part).slot))
+        Some(named.map_or(first, |part| self.log.partition(*part).slot))
     }
 
     /// Returns true if a read for this node names a partition or offset that has not arrived yet.
     pub(crate) fn is_read_early(&mut self, connection: &Connection, head: &Head<'_>, topic: &str) -> bool {
         let (slot, known) = (self.slot_of_read(head, topic), self.log.topic(topic.as_bytes()));
-        if slot.is_none_or(|slot| self.log.place(slot) == Place::Here) {
+        if slot.is_none_or(|slot| self.log.leadership().leader_of(slot) == Place::Here) {
             return self.is_ahead(head, known);
         }
         let named = partition_of(head.query).filter(|_| connection.hops > 0);
-        named.is_some_and(|number| self.log.place(ids::slot_of(topic.as_bytes(), number)) == Place::Here)
+        named.is_some_and(|number| {
+            self.log.leadership().leader_of(ids::slot_of(topic.as_bytes(), number)) == Place::Here
+        })
     }
 
     /// Routes the legacy `GET /topics/{topic}`. It reports subscribers, which the coordinator
@@ -119,11 +121,18 @@ impl Edge {
         let topic = crate::http::query::percent_decode_path(path.split('/').next()?).ok()?;
         let slot = slot_of_name(&topic)?;
         let is_unknown = self.log.topic(topic.as_bytes()).is_none();
-        let is_new = match self.log.place(COORDINATOR_SLOT) {
+        let is_new = match self.log.leadership().leader_of(COORDINATOR_SLOT) {
             Place::Here => is_unknown,
-            Place::NoLeader if self.log.has_remote_reads() && self.no_quorum.is_none() => true,
+            Place::NoLeader
+                if self.log.remote.is_enabled(self.log.leadership()) && self.no_quorum.is_none() =>
+            {
+                true
+            }
             // A relay has one hop left, so it assumes that the coordinator knows the same topics.
-            _ => connection.hops > 0 && (is_unknown || matches!(self.log.place(slot), Place::Here)),
+            _ => {
+                connection.hops > 0
+                    && (is_unknown || matches!(self.log.leadership().leader_of(slot), Place::Here))
+            }
         };
         Some(if is_new { slot } else { COORDINATOR_SLOT })
     }
@@ -146,7 +155,13 @@ impl Edge {
         body: &'a [u8],
     ) -> Result<Destination<'a>, Problem> {
         let delivery = if fast_route.is_none() { slot_of_delivery(head, body) } else { None };
-        let delivery = delivery.map(|slot| if self.log.delivers_by_name { slot } else { COORDINATOR_SLOT });
+        let delivery = delivery.map(|slot| {
+            if self.log.replication.leadership.delivers_by_name {
+                slot
+            } else {
+                COORDINATOR_SLOT
+            }
+        });
         let slot = match fast_route {
             Some(FastRoute::Publish(topic)) => match self.publish_target(connection.id, head, topic, body) {
                 PublishTarget::Invalid => None,
@@ -164,7 +179,7 @@ impl Edge {
                 let replica =
                     if is_follower_read(head) { self.replica_for(connection, head, topic) } else { None };
                 match replica {
-                    Some(member) if member == self.log.here() => None,
+                    Some(member) if member == self.log.leadership().here() => None,
                     Some(member) => return Ok(Destination::Member(member)),
                     None => self.slot_of_read(head, topic),
                 }
@@ -176,12 +191,14 @@ impl Edge {
         let Some(slot) = slot else { return Ok(Destination::Here) };
         let counts_subscribers =
             || slot == COORDINATOR_SLOT && fast_route.is_none() && head.path.starts_with("/topics");
-        let place = self.log.place(slot);
+        let place = self.log.leadership().leader_of(slot);
         if let Some(problem) = self.fence(head, fast_route).filter(|_| matches!(place, Place::Here)) {
             return Err(problem);
         }
         match place {
-            Place::Here if !self.log.delivers(slot) && (delivery.is_some() || counts_subscribers()) => {
+            Place::Here
+                if !self.log.leadership().delivers(slot) && (delivery.is_some() || counts_subscribers()) =>
+            {
                 Err(no_leader(&format!("the subscriptions of slot {slot} are not loaded yet")))
             }
             Place::Here => match self.missing_data(head, fast_route) {
@@ -223,7 +240,7 @@ impl Edge {
         self.shows_committed
             && matches!(head.method, Method::Get | Method::Head)
             && (is_of_messages || matches!(fast_route, Some(FastRoute::Fetch(_))))
-            && self.log.slots().replicas(slot).contains(&self.log.here())
+            && self.log.leadership().slots().replicas(slot).contains(&self.log.leadership().here())
     }
 
     /// Counts a request that reached the hop limit and returns its error.
@@ -242,17 +259,19 @@ impl Edge {
 
     /// Selects the replica for a follower read. Returns `None` to use the leader.
     fn replica_for(&mut self, connection: &Connection, head: &Head<'_>, topic: &str) -> Option<u16> {
-        let (here, known) = (self.log.here(), self.log.topic(topic.as_bytes()));
+        let (here, known) = (self.log.leadership().here(), self.log.topic(topic.as_bytes()));
         let slot = slot_of_name(topic).and_then(|_| self.slot_of_read(head, topic))?;
         let parts = self.parts_of(known);
         let named = partition_of(head.query).and_then(|number| parts.get(number as usize));
         let parts = named.map_or(parts, std::slice::from_ref).to_vec();
-        if self.log.slots().replicas(slot).contains(&here) {
+        if self.log.leadership().slots().replicas(slot).contains(&here) {
             // If this replica lags, other followers may too, so fall back to the leader.
-            let is_in_sync =
-                |part: &u32| self.log.is_local(*part) && self.log.is_current(self.log.part(*part).slot);
-            let is_replica =
-                known.is_some() && self.log.position(slot).is_some() && self.replicates(here, &parts);
+            let is_in_sync = |part: &u32| {
+                self.log.is_local(*part) && self.log.replication.is_current(self.log.partition(*part).slot)
+            };
+            let is_replica = known.is_some()
+                && self.log.replication.position(slot).is_some()
+                && self.replicates(here, &parts);
             let is_readable = is_replica && parts.iter().all(is_in_sync);
             return (is_readable && !self.is_ahead(head, known)).then_some(here);
         }
@@ -260,7 +279,7 @@ impl Edge {
             return None;
         }
         let random = self.log.next_random();
-        let slots = self.log.slots();
+        let slots = self.log.leadership().slots();
         let members = slots.replicas(slot).iter().copied();
         let others = members.filter(|member| self.replicates(*member, &parts));
         let others = others.map(|member| (member, &*slots.members()[usize::from(member)]));
@@ -276,14 +295,15 @@ impl Edge {
 
     /// Returns true if `member` replicates all of these partitions.
     fn replicates(&self, member: u16, parts: &[u32]) -> bool {
-        let slots = self.log.slots();
-        parts.iter().all(|part| slots.replicas(self.log.part(*part).slot).contains(&member))
+        let slots = self.log.leadership().slots();
+        parts.iter().all(|part| slots.replicas(self.log.partition(*part).slot).contains(&member))
     }
 
     /// Returns true if a read starts beyond the local log in a partition that another node leads.
     pub(crate) fn is_ahead(&self, head: &Head<'_>, topic: Option<u32>) -> bool {
         let parts = self.parts_of(topic);
-        (parts.is_empty() || !parts.iter().all(|part| self.log.leads(*part)))
+        (parts.is_empty()
+            || !parts.iter().all(|part| self.log.leadership().leads(*part, self.log.partitions())))
             && Fetch::parse(head.query, head.get_str(Known::LastEventId), 0)
                 .is_ok_and(|fetch| fetch.is_ahead(&self.log, topic))
     }

@@ -50,7 +50,7 @@ impl Edge {
         }
         let waited_ns = now_ns - connection.leaderless_ns;
         // Without quorum, this node will not learn of a new leader soon.
-        let is_expected = self.no_quorum.is_none() && self.log.expects_leader(now_ns);
+        let is_expected = self.no_quorum.is_none() && self.log.replication.leadership.expects_leader(now_ns);
         let waits =
             (is_expected && waited_ns < LEADER_WAIT_NS) || waited_ns < leader_wait_ns.min(LEADER_PAUSE_NS);
         connection.is_blocked |= waits;
@@ -70,7 +70,7 @@ impl Edge {
         body: &[u8],
         now_ns: i64,
     ) -> bool {
-        let may_come = connection.hops > 0 || self.log.creates_topics();
+        let may_come = connection.hops > 0 || self.log.replication.creates_topics();
         let is_topic_pending = match fast_route {
             Some(FastRoute::Fetch(topic)) => self.is_read_early(connection, head, topic),
             Some(FastRoute::Publish(topic)) => may_come && self.is_topic_pending(connection, topic),
@@ -91,16 +91,16 @@ impl Edge {
 
     fn is_topic_pending(&mut self, connection: &Connection, topic: &str) -> bool {
         if let Some(topic) = self.log.topic(topic.as_bytes()) {
-            return self.log.is_being_created(topic);
+            return self.log.replication.is_being_created(topic, self.log.topics());
         }
-        let place = slot_of_name(topic).map(|slot| self.log.place(slot));
+        let place = slot_of_name(topic).map(|slot| self.log.leadership().leader_of(slot));
         connection.hops > 0 && matches!(place, Some(Place::Member(_)))
     }
 
     /// Prepares to forward to `member`. Blocks the connection and returns false if earlier
     /// responses must complete first.
     fn may_send(&self, connection: &mut Connection, member: u16) -> bool {
-        let epoch = self.log.slots().table_epoch();
+        let epoch = self.log.leadership().slots().table_epoch();
         let is_same = |upstream: &Upstream| (upstream.member, upstream.table_epoch) == (member, epoch);
         let has_capacity =
             |upstream: &Upstream| is_same(upstream) && upstream.open.len() < FORWARDED_REQUESTS_MAX;
@@ -221,7 +221,7 @@ impl Edge {
         // A pull is safe to retry: messages leased by the failed node are redelivered.
         let is_read = matches!(head.method, Method::Get | Method::Head) || retry::is_pull(head);
         let retry = is_read.then(|| request.into());
-        let id = &self.log.slots().members()[usize::from(member)];
+        let id = &self.log.leadership().slots().members()[usize::from(member)];
         let in_flight =
             if is_follower_read(head) { self.replica_selector.track_read(id, head) } else { None };
         let sent = ForwardedRequest {
@@ -258,7 +258,7 @@ impl Edge {
         let is_publish = matches!(fast_route, Some(FastRoute::Publish(_) | FastRoute::LegacyPublish))
             && head.framing != Framing::Chunked;
         let member = match place {
-            Ok(Destination::Here) => Some(self.log.here()),
+            Ok(Destination::Here) => Some(self.log.leadership().here()),
             Ok(Destination::Member(member)) => Some(*member),
             _ => None,
         };
@@ -271,7 +271,7 @@ impl Edge {
                 && is_untouched
                 && are_publishes
                 && member.is_some_and(|member| member != upstream.member)
-                && upstream.table_epoch == self.log.slots().table_epoch();
+                && upstream.table_epoch == self.log.leadership().slots().table_epoch();
             if !begins {
                 return None;
             }
@@ -291,8 +291,8 @@ impl Edge {
             return Some(Served::Incomplete);
         };
         pipeline.push(member, &[head.bytes(), body], ForwardedRequest::new(head, None));
-        self.stats.forwarded_requests += u64::from(member != self.log.here());
-        self.stats.forwarded_publishes += u64::from(member != self.log.here());
+        self.stats.forwarded_requests += u64::from(member != self.log.leadership().here());
+        self.stats.forwarded_publishes += u64::from(member != self.log.leadership().here());
         connection.requests += 1;
         if head.keep_alive {
             return Some(Served::Next(consumed));
@@ -316,7 +316,8 @@ impl Edge {
         connection.requests += 1;
         let (address, sticky, number) = (Address::default(), connection.id, connection.requests);
         let exchange = Exchange { head, now_ns, address, sticky, number, is_legacy: false };
-        let requested = PublishOptions::parse(&exchange, self.log.levels()).ok()?;
+        let requested =
+            PublishOptions::parse(&exchange, self.log.storage.levels(&self.log.replication)).ok()?;
         let is_async = requested.is_async && form != BodyFormat::Lines;
         let content_type = if form == BodyFormat::Lines { NDJSON } else { "application/json" };
         let mut begun = Vec::with_capacity(256);
@@ -434,7 +435,7 @@ impl Edge {
         let member = match self.destination(connection, &head, fast_route.as_ref(), &[]) {
             Ok(Destination::Member(member)) => member,
             // Proxy through the loopback stream, because the client already has a response head.
-            Ok(_) => self.log.here(),
+            Ok(_) => self.log.leadership().here(),
             Err(_) => {
                 connection.upstream = Some(upstream);
                 return Self::pause(connection);
@@ -443,7 +444,7 @@ impl Edge {
         stream.begin_resume(now_ns);
         self.stats.forwarded_requests += 1;
         connection.awaits_leader = false;
-        (upstream.member, upstream.table_epoch) = (member, self.log.slots().table_epoch());
+        (upstream.member, upstream.table_epoch) = (member, self.log.leadership().slots().table_epoch());
         upstream.sent_bytes = rest.len() as u64;
         upstream.outgoing = rest;
         connection.upstream = Some(upstream);

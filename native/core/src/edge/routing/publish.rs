@@ -13,7 +13,7 @@ use crate::http::{Head, Known};
 use crate::ids;
 use crate::json::publish::{self, LegacyPublish};
 use crate::json::trim_line;
-use crate::log::dedup::Producer;
+use crate::log::Producer;
 use crate::log::{NewRecord, Options};
 use crate::problem::Problem;
 use crate::slots::NO_LEADER;
@@ -48,15 +48,16 @@ impl Edge {
             return slot_of_name(topic).map_or(PublishTarget::Invalid, PublishTarget::Slot);
         };
         let parts = self.log.topics().get(index).parts.as_slice();
-        let slot_of = |part: u32| self.log.part(part).slot;
-        let leader = |slot: u16| self.log.slots().leader(slot);
+        let slot_of = |part: u32| self.log.partition(part).slot;
+        let leader = |slot: u16| self.log.leadership().slots().leader(slot);
         let first = slot_of(parts[0]);
         if parts[1..].iter().all(|part| leader(slot_of(*part)) == leader(first)) {
             return PublishTarget::Slot(first);
         }
         let (now_ns, address) = (0, Address::default());
         let exchange = Exchange { head, now_ns, address, sticky, number: 0, is_legacy: false };
-        let Ok(requested) = PublishOptions::parse(&exchange, self.log.levels()) else {
+        let Ok(requested) = PublishOptions::parse(&exchange, self.log.storage.levels(&self.log.replication))
+        else {
             return PublishTarget::Invalid;
         };
         let options = requested.options;
@@ -127,17 +128,26 @@ impl Edge {
     /// Returns true if any partition of the topic has no leader.
     pub(crate) fn lacks_leader(&self, topic: Option<u32>) -> bool {
         let parts = topic.map_or(&[][..], |topic| self.log.topics().get(topic).parts.as_slice());
-        parts.iter().any(|part| self.log.slots().leader(self.log.part(*part).slot) == NO_LEADER)
+        parts
+            .iter()
+            .any(|part| self.log.leadership().slots().leader(self.log.partition(*part).slot) == NO_LEADER)
     }
 
     fn bound_slot(&self, topic: u32, record: &NewRecord<'_>, options: &Options) -> Option<u16> {
-        let part = self.log.bound_part(topic, record, options).ok().flatten()?;
-        Some(self.log.part(part).slot)
+        let part = self.log.topics().partition_for(topic, record, options).ok().flatten()?;
+        Some(self.log.partition(part).slot)
     }
 
     /// Returns the slot for messages that may go to any partition.
     pub(crate) fn unkeyed_slot(&self, topic: u32, sticky: u64) -> u16 {
-        self.log.part(self.log.free_part(topic, sticky)).slot
+        self.log
+            .partition(self.log.leadership().sticky_partition(
+                topic,
+                sticky,
+                self.log.topics(),
+                self.log.partitions(),
+            ))
+            .slot
     }
 
     /// Splits a body into messages and finds their slots. With an unknown topic no slot is set.

@@ -13,8 +13,8 @@ use crate::edge::state::Edge;
 use crate::http::query::percent_decode_path;
 use crate::http::{Head, Known, Method};
 use crate::limits::{LEADER_WAIT_NS, READ_PARTITIONS_MAX};
-use crate::log::remote::Refresh;
 use crate::log::Log;
+use crate::log::Refresh;
 use crate::problem::Problem;
 use std::borrow::Cow;
 
@@ -35,13 +35,17 @@ fn unconfirmed(log: &mut Log, topic: &str, number: Option<u32>) -> Vec<u32> {
         if is_pattern(topic) { query::matching(log, topic).unwrap_or_default() } else { Vec::new() };
     let topics = log.topic(topic.as_bytes()).into_iter().chain(matching);
     let parts = topics.flat_map(|topic| log.topics().get(topic).parts.as_slice()).copied();
-    let parts = parts.filter(|part| number.is_none_or(|number| number == u32::from(log.part(*part).number)));
-    parts.filter(|part| !(log.leads(*part) && log.knows_end(*part))).take(READ_PARTITIONS_MAX).collect()
+    let parts =
+        parts.filter(|part| number.is_none_or(|number| number == u32::from(log.partition(*part).number)));
+    parts
+        .filter(|part| !(log.leadership().leads(*part, log.partitions()) && log.knows_end(*part)))
+        .take(READ_PARTITIONS_MAX)
+        .collect()
 }
 
 /// Returns the error for a partition whose leader cannot be reached.
 pub(crate) fn unreachable(log: &Log, handle: u32) -> Problem {
-    let part = log.part(handle);
+    let part = log.partition(handle);
     let topic = log.topics().get(part.topic).name_str();
     no_leader(&format!("partition {} of topic {topic} has no reachable leader at the moment", part.number))
 }
@@ -59,11 +63,12 @@ impl Edge {
         now_ns: i64,
     ) -> Result<bool, Problem> {
         let log = &mut self.log;
-        let Some(topic) = topic_of(head, fast_route).filter(|_| log.has_remote_reads()) else {
+        let Some(topic) = topic_of(head, fast_route).filter(|_| log.remote.is_enabled(log.leadership()))
+        else {
             return Ok(false);
         };
         let parts = unconfirmed(log, &topic, query::partition_of(head.query));
-        let lacks_topics = is_pattern(&topic) && !log.knows_topics();
+        let lacks_topics = is_pattern(&topic) && !log.replication.knows_topics();
         if parts.is_empty() && !lacks_topics {
             return Ok(false);
         }
@@ -73,26 +78,29 @@ impl Edge {
         // A consumer that waits at its cursor gets the remaining messages when they are replicated.
         let is_tailing =
             fetch.has_cursor() && retry::leader_wait_ns(head, &[]) > 0 && !fetch.is_ahead(log, None);
-        let (round, since_ns) = *connection.read_barrier.get_or_insert((log.next_refresh_round(), now_ns));
+        let (round, since_ns) =
+            *connection.read_barrier.get_or_insert((log.remote.next_refresh_round(), now_ns));
         let accepts_replica = is_tailing || is_follower_read(head) || self.no_quorum.is_some();
         let is_late = now_ns >= since_ns + LEADER_WAIT_NS;
         let mut waits = lacks_topics && !is_late;
         for part in parts {
             if accepts_replica && !log.is_remote(part) {
-                if log.is_unconfirmed(part) {
+                if log.remote.is_unconfirmed(part, log.topics(), log.partitions(), log.leadership()) {
                     // Do not wait: the response only lets later reads be `up_to_date` again.
-                    log.refresh(part, round);
+                    log.remote.refresh(part, round, &log.storage);
                 }
                 continue;
             }
             if is_late && !log.is_remote(part) {
-                if !log.leads(part) && log.refresh(part, round) == Refresh::Pending {
+                if !log.leadership().leads(part, log.partitions())
+                    && log.remote.refresh(part, round, &log.storage) == Refresh::Pending
+                {
                     log.apply_report(part, None, 0);
                 }
                 continue;
             }
-            waits |= log.leads(part)
-                || match log.refresh(part, round) {
+            waits |= log.leadership().leads(part, log.partitions())
+                || match log.remote.refresh(part, round, &log.storage) {
                     Refresh::Pending => true,
                     Refresh::Done => false,
                     Refresh::Failed if log.is_remote(part) => {
@@ -101,7 +109,7 @@ impl Edge {
                     }
                     Refresh::Failed => {
                         // Ask again: a new leader responds once it has committed earlier epochs.
-                        log.refresh(part, log.next_refresh_round());
+                        log.remote.refresh(part, log.remote.next_refresh_round(), &log.storage);
                         true
                     }
                 };

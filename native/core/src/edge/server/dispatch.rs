@@ -69,7 +69,10 @@ impl Edge {
         if is_incremental && connection.pipeline.is_some() {
             return Ok(Served::Incomplete);
         }
-        if is_incremental && connection.is_hot && (!self.log.leads_all() || connection.is_forwarding()) {
+        if is_incremental
+            && connection.is_hot
+            && (!self.log.leadership().leads_all() || connection.is_forwarding())
+        {
             if streams {
                 if let Some(served) = self.begin_relay(connection, &head, now_ns, out)? {
                     return Ok(served);
@@ -128,7 +131,7 @@ impl Edge {
     ) -> Served {
         // Requests forwarded before a leader change must get their responses first.
         if connection.is_hot
-            && (!self.log.serves_all() || connection.is_forwarding() || self.no_quorum.is_some())
+            && (!self.log.leadership().serves_all() || connection.is_forwarding() || self.no_quorum.is_some())
         {
             let served = self.forward(connection, head, fast_route.as_ref(), body, consumed, now_ns, out);
             if let Some(served) = served {

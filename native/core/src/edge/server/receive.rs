@@ -8,7 +8,7 @@ use crate::edge::state::Edge;
 use crate::edge::stats::Publishes;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::WRITE_BUFFER_BYTES_MAX;
-use crate::log::durable::both;
+use crate::log::both;
 use crate::problem::{Code, Outcome, Problem};
 
 /// One call starts no further request once its reads have scanned this many batch bytes.
@@ -25,7 +25,7 @@ impl Edge {
     ) -> Step {
         self.stats.bytes_in += data.len() as u64;
         let mut publishes = Publishes { started_ns: now_ns, count: 0 };
-        let now_ns = self.log.advance(now_ns);
+        let now_ns = self.log.storage.clock.advance(now_ns);
         let before = connection.held();
         let mut mark = 0;
         // Copy only the bytes that complete a buffered request, and parse the rest in place.
@@ -69,7 +69,11 @@ impl Edge {
         if connection.upstream.as_deref().is_some_and(Upstream::needs_resume) {
             return self.resume_stream(connection, now_ns, out);
         }
-        let count = connection.marks.iter().take_while(|run| self.log.has_reached(run.mark)).count();
+        let count = connection
+            .marks
+            .iter()
+            .take_while(|run| self.log.storage.has_reached(run.mark, &self.log.replication))
+            .count();
         let mut bytes = 0;
         for run in connection.marks.drain(..count) {
             bytes += run.bytes;
@@ -194,7 +198,7 @@ impl Edge {
                 break;
             }
             let before = out.len();
-            let accepted = self.log.accepted_count();
+            let accepted = self.log.partitions().accepted_count();
             let is_metered = connection.session.is_some()
                 && !matches!(connection.state, State::Request | State::Discard(_));
             let served = match &mut connection.state {
@@ -209,7 +213,7 @@ impl Edge {
             if let (true, Ok(Served::Next(consumed) | Served::Step(consumed, _))) = (is_metered, &served) {
                 connection.charge_upload(*consumed as u64, now_ns);
             }
-            *publishes += u64::from(self.log.accepted_count() != accepted);
+            *publishes += u64::from(self.log.partitions().accepted_count() != accepted);
             let hold = self.take_hold();
             if hold > 0 {
                 *mark = both(*mark, hold);

@@ -16,10 +16,10 @@ impl Scan<'_> {
     /// Returns when a delayed record is due by the wall clock, if node time is ahead of that clock.
     #[inline(always)]
     pub(super) fn wall_due_ns(&self, batch: &Batch<'_>, record: &RecordRef<'_>) -> Option<i64> {
-        if self.log.clock_lead_ns == 0 {
+        if self.log.storage.clock.lead_ns == 0 {
             return None;
         }
-        self.log.due_ns(record.headers, batch.envelope.append_ns)
+        self.log.storage.clock.due_ns(record.headers, batch.envelope.append_ns)
     }
 
     /// Postpones a ready record and returns `true` if `due_ns` is in the future.
@@ -55,10 +55,13 @@ impl Scan<'_> {
             let to = match self.tier(from) {
                 Tier::Disk => return true,
                 // A new leader shows its last records only once they are committed.
-                Tier::Memory if range.end > log.part(self.source.part).visible => return true,
-                Tier::Memory => {
-                    self.reload_batches(log.batches(self.source.part, from), &range).then_some(range.end)
-                }
+                Tier::Memory if range.end > log.partition(self.source.part).visible => return true,
+                Tier::Memory => self
+                    .reload_batches(
+                        log.partitions().batches(self.source.part, from, &log.storage.memory),
+                        &range,
+                    )
+                    .then_some(range.end),
                 Tier::Page(page) => page.gap_at(from).map(|(_, to)| to).or_else(|| {
                     self.reload_batches(page.batches(from), &range)
                         .then(|| page.gap_after(from).unwrap_or(page.end()))

@@ -6,10 +6,10 @@ impl Scan<'_> {
     /// Replays restored progress, and settles the removed records that precede the first deliverable
     /// one. Returns `false` if the scan budget ran out, and sets `want` if a page is needed.
     pub fn dry_run(&mut self) -> bool {
-        let part = self.log.part(self.source.part);
+        let part = self.log.partition(self.source.part);
         let removed = self.source.removed_count(self.log);
         let progress = &mut self.source.progress;
-        progress.limit_to_version_2(self.log.has_members_without_delays);
+        progress.limit_to_version_2(self.log.replication.features.has_members_without_delays);
         let is_unknown = removed > 0 || !progress.is_counted() || progress.since_ns != 0;
         let is_checked = self.source.checked.unread == Some((removed, progress.next(), progress.seeks()));
         let is_wanted = is_unknown && !is_checked || progress.may_count_removed_delays(part.low);

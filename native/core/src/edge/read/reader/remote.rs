@@ -48,12 +48,12 @@ impl Reader {
         extent.is_remote
             && (place.since_ns != 0 || (place.next < extent.visible && self.remote.get(place).is_none()))
             && !log.is_unreachable(place.part)
-            && !log.is_deleted(place.topic, place.topic_id)
+            && !log.topics().is_deleted(place.topic, place.topic_id)
     }
 
     /// Finds a remote partition that a page response should include before it writes anything.
     pub(super) fn unfetched(&self, log: &Log) -> Option<&Place> {
-        if !self.reports_gaps || self.remote.has_fetched || log.leads_all() {
+        if !self.reports_gaps || self.remote.has_fetched || log.leadership().leads_all() {
             return None;
         }
         self.places.iter().find(|place| self.needs_remote_page(log, place))
@@ -64,7 +64,8 @@ impl Reader {
     /// They are either all time lookups, or all requests for pages of about `messages_max` in total.
     #[must_use]
     pub fn remote_wants(&self, log: &Log, messages_max: u64) -> Vec<Want> {
-        let handle = self.want(log).and_then(|want| log.known_part(want.topic_id, want.partition));
+        let handle =
+            self.want(log).and_then(|want| log.topics().find_partition(want.topic_id, want.partition));
         if !handle.is_some_and(|handle| log.is_remote(handle)) {
             return Vec::new();
         }
@@ -72,7 +73,7 @@ impl Reader {
         let places = after.iter().chain(before).filter(|place| log.is_remote(place.part));
         let lookup = |place: &Place| match place.check {
             Check::Pending { since_ns, .. } => Some(Want { since_ns, ..place.want(log, 1) }),
-            _ if log.is_deleted(place.topic, place.topic_id) => None,
+            _ if log.topics().is_deleted(place.topic, place.topic_id) => None,
             _ if !self.reports_gaps && log.is_unreachable(place.part) => None,
             _ => (place.since_ns != 0).then(|| place.want(log, 1)),
         };
@@ -90,7 +91,7 @@ impl Reader {
             let records = left.min(want.end - want.offset);
             wants.push(Want { records, ..want });
             left -= records;
-            let leader = log.place(log.part(place.part).slot);
+            let leader = log.leadership().leader_of(log.partition(place.part).slot);
             if records > SMALL_PAGE_RECORDS && !leaders.contains(&leader) {
                 leaders.push(leader);
             }
@@ -125,7 +126,7 @@ impl Reader {
     pub fn live_partitions<'a>(&'a self, log: &'a Log) -> impl Iterator<Item = u32> + 'a {
         self.places
             .iter()
-            .filter(|place| !log.is_deleted(place.topic, place.topic_id))
+            .filter(|place| !log.topics().is_deleted(place.topic, place.topic_id))
             .map(|place| place.part)
     }
 }

@@ -1,0 +1,68 @@
+//! Ends ticks, and makes batches visible once they are durable. See `docs/design/storage.md`.
+
+use super::partitions::visibility::VisibilityUpdate;
+use super::replication::Replication;
+use super::storage::Storage;
+use super::Log;
+
+impl Log {
+    /// Seals pending batches, ends the tick, and returns the watched partitions that changed.
+    pub fn end_tick(&mut self, now_ns: i64) -> Vec<u32> {
+        self.seal(now_ns);
+        self.storage.end_disk_tick(&mut self.replication);
+        self.storage.partitions.take_woken()
+    }
+
+    /// Like [`Log::end_tick`], but leaves appends at level `memory` to a later tick's commit if
+    /// nothing waits for them. [`Log::is_dirty`] then stays true.
+    pub fn end_tick_lazily(&mut self, now_ns: i64) -> Vec<u32> {
+        self.seal(now_ns);
+        if self.replication.has_replicas() || !self.storage.disk.has_deferrable_tick(&self.storage.memory) {
+            self.storage.end_disk_tick(&mut self.replication);
+        }
+        self.storage.partitions.take_woken()
+    }
+
+    /// Records an fsync up to `end_lsn` and tick `mark`. Makes the committed batches visible and
+    /// returns the partitions whose readers should wake.
+    pub fn synced(&mut self, end_lsn: u64, mark: u64) -> Vec<u32> {
+        let Some(mut shown) = self.storage.disk.record_fsync(end_lsn, mark) else { return Vec::new() };
+        self.replication.synced_replicas(end_lsn, &mut shown);
+        self.make_visible(&shown)
+    }
+
+    /// Makes batches visible, applies retention, and returns the watched partitions among them.
+    pub(super) fn make_visible(&mut self, shown: &[VisibilityUpdate]) -> Vec<u32> {
+        let woken = self.storage.partitions.apply_visibility(shown);
+        self.retention.apply_committed_starts(&mut self.storage, &mut self.replication);
+        // Apply retention once per partition, at its newest batch.
+        for one in shown {
+            if self.storage.partitions[one.part].visible == one.end {
+                self.retention.retire_after_visible(one.part, &mut self.storage, &mut self.replication);
+            }
+        }
+        woken
+    }
+
+    /// Records that the log is indexed on disk up to `end_lsn`, which allows its eviction.
+    pub fn window_sealed(&mut self, end_lsn: u64) {
+        // Read the committed subscription records before they can be evicted.
+        self.read_committed();
+        self.replication.sealed_replicas(end_lsn, &self.storage.memory);
+        if self.storage.disk.has_disk() {
+            self.storage.disk.record_seal(end_lsn);
+            self.storage.dedup.pass_keyed(end_lsn);
+        }
+    }
+}
+
+impl Storage {
+    /// Ends the open tick after everything in it was sealed.
+    fn end_disk_tick(&mut self, replication: &mut Replication) {
+        if replication.has_replicas() {
+            self.append_proposed_starts(replication);
+            self.relocate_if_blocking(replication);
+        }
+        self.disk.close_tick(self.memory.ring().head_lsn(), self.partitions.counters.records);
+    }
+}

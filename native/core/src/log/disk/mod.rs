@@ -1,0 +1,470 @@
+//! The log's view of the disk tier: commit progress, space limits and the required log format.
+//!
+//! A *mark* is the tick number that a response waits for. A response at level `disk` can be sent
+//! once `Log::synced` reports its mark. A response at `quorum` has `QUORUM_FLAG` set in its mark
+//! and waits for in-memory replication instead. See `docs/design/storage.md`.
+
+pub(super) mod level;
+pub(super) mod recovered_offsets;
+
+use super::memory::MemoryTier;
+use super::partitions::visibility::VisibilityUpdate;
+use super::partitions::Partitions;
+use super::topics::internal::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
+use super::topics::record::TopicRecord;
+use super::topics::Topics;
+use crate::arena::Slice;
+use crate::ids::redrive_slot;
+use crate::limits::{SLOTS_COUNT, TOPIC_STATE_BYTES_MAX};
+use crate::problem::{Code, Problem};
+use hashbrown::HashSet;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The most log bytes whose commit may be deferred.
+const DEFERRED_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The log bytes of one group commit. They end on an envelope boundary and cover every tick up to
+/// `mark`.
+pub struct GroupCommit {
+    /// Position of the first byte.
+    pub first_lsn: u64,
+    /// Position after the last byte.
+    pub end_lsn: u64,
+    /// Ticks up to this one are covered.
+    pub mark: u64,
+    /// The bytes, in order.
+    pub slices: Vec<Slice>,
+}
+
+/// Log bytes of one window, all of them synced.
+pub struct Window {
+    /// Position of the first byte.
+    pub first_lsn: u64,
+    /// Position after the last byte.
+    pub end_lsn: u64,
+    /// The bytes, in order.
+    pub slices: Vec<Slice>,
+    /// Positions of the batches with idempotency keys, relative to `first_lsn`.
+    pub keyed: Vec<u32>,
+}
+
+/// LSN limits on log growth, valid until disk usage is next measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// Publishes to `discard=new` topics are rejected from this LSN.
+    pub new_lsn: u64,
+    /// All publishes are rejected from this LSN. It exceeds `new_lsn` while old data is being
+    /// dropped to free space.
+    pub old_lsn: u64,
+}
+
+impl Room {
+    /// No limit.
+    pub const ENDLESS: Self = Self { new_lsn: u64::MAX, old_lsn: u64::MAX };
+}
+
+struct Unsynced {
+    end_lsn: u64,
+    shows: VisibilityUpdate,
+}
+
+/// Progress of the disk tier relative to the ring.
+pub(super) struct Commits {
+    /// Number of the tick that is open.
+    tick: u64,
+    /// Whether the open tick has an append or a waiting response.
+    is_used: bool,
+    /// Whether a response or a hidden batch waits for the open tick's commit.
+    is_awaited: bool,
+    /// Number and end LSN of each finished tick that the commit thread has not taken.
+    ended: VecDeque<(u64, u64)>,
+    taken_lsn: u64,
+    synced_lsn: u64,
+    synced_mark: u64,
+    /// Batches whose records become visible when they are synced.
+    hidden: VecDeque<Unsynced>,
+    /// End of the last sealed window.
+    sealed_lsn: u64,
+    is_full: bool,
+    /// Current limits on log growth.
+    room: Room,
+    /// Number and cumulative record count of each unsynced tick.
+    counted: VecDeque<(u64, u64)>,
+    synced_records: u64,
+    /// Partitions whose start offset has changed and is not yet persisted.
+    lows: HashSet<u32>,
+    /// Ids of purged topics.
+    forgotten: Vec<u64>,
+
+    /// See [`DiskTier::needs_queue_format`].
+    needs_queue_format: AtomicBool,
+    /// See [`DiskTier::needs_header_format`].
+    needs_header_format: AtomicBool,
+
+    /// Next offsets of `$sys.topics`, `$sys.manifest` and `$sys.subscriptions`, each by slot.
+    internal_offsets: [Box<[u64]>; 3],
+}
+
+impl Commits {
+    pub(super) fn new(first_lsn: u64) -> Self {
+        Self {
+            tick: 1,
+            is_used: false,
+            is_awaited: false,
+            ended: VecDeque::new(),
+            taken_lsn: first_lsn,
+            synced_lsn: first_lsn,
+            synced_mark: 0,
+            hidden: VecDeque::new(),
+            sealed_lsn: first_lsn,
+            is_full: false,
+            room: Room::ENDLESS,
+            counted: VecDeque::new(),
+            synced_records: 0,
+            lows: HashSet::new(),
+            forgotten: Vec::new(),
+
+            needs_queue_format: AtomicBool::new(false),
+            needs_header_format: AtomicBool::new(false),
+
+            internal_offsets: [(); 3].map(|()| vec![0; SLOTS_COUNT].into_boxed_slice()),
+        }
+    }
+
+    /// Chunks that end here or before may leave the ring.
+    pub(super) fn evictable_lsn(&self) -> u64 {
+        self.synced_lsn.min(self.sealed_lsn)
+    }
+
+    pub(super) fn hide(&mut self, end_lsn: u64, shows: VisibilityUpdate) {
+        self.is_awaited = true;
+        self.hidden.push_back(Unsynced { end_lsn, shows });
+    }
+
+    /// Next offset of a partition of an internal topic; `None` for topics of clients.
+    pub(super) fn internal_offset(&mut self, topic_id: u64, partition: u16) -> Option<&mut u64> {
+        let at = match topic_id {
+            CONFIGS_ID => 0,
+            MANIFESTS_ID => 1,
+            SUBSCRIPTIONS_ID => 2,
+            _ => return None,
+        };
+        self.internal_offsets[at].get_mut(usize::from(partition))
+    }
+
+    /// Number of the open tick.
+    pub(super) fn tick(&self) -> u64 {
+        self.tick
+    }
+
+    /// Returns the end LSN of the newest sealed window.
+    pub(super) fn sealed_lsn(&self) -> u64 {
+        self.sealed_lsn
+    }
+
+    /// Returns the LSN up to which the log is fsynced.
+    pub(super) fn synced_lsn(&self) -> u64 {
+        self.synced_lsn
+    }
+
+    /// Marks the log below `lsn` as replayed from disk, so that it is not committed again.
+    pub(super) fn begin_at(&mut self, lsn: u64) {
+        self.taken_lsn = lsn;
+        self.is_used = false;
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub(super) fn room(&self) -> Room {
+        self.room
+    }
+
+    /// Returns the latest tick that is fsynced.
+    pub(super) fn synced_mark(&self) -> u64 {
+        self.synced_mark
+    }
+
+    pub(super) fn touch(&mut self) {
+        self.is_used = true;
+    }
+}
+
+/// The disk tier, which may be absent.
+pub struct DiskTier {
+    /// `None` if the node has no disk tier.
+    pub(super) commits: Option<Commits>,
+    /// Whether the log is written without fsync. It then survives a process crash but not a machine
+    /// failure.
+    pub is_volatile: bool,
+}
+
+impl DiskTier {
+    pub(super) fn new(first_lsn: Option<u64>) -> Self {
+        Self { commits: first_lsn.map(Commits::new), is_volatile: false }
+    }
+
+    /// Whether the node has a disk tier.
+    #[inline]
+    #[must_use]
+    pub fn has_disk(&self) -> bool {
+        self.commits.is_some()
+    }
+
+    /// Marks the open tick as having an append.
+    #[inline]
+    pub(super) fn touch(&mut self) {
+        if let Some(commits) = &mut self.commits {
+            commits.touch();
+        }
+    }
+
+    /// Returns `true` once the log has a delay, purge or redrive, which older versions would misread.
+    #[must_use]
+    pub fn needs_queue_format(&self) -> bool {
+        self.commits.as_ref().is_some_and(|commits| commits.needs_queue_format.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn require_queue_format(&self) {
+        if let Some(commits) = &self.commits {
+            commits.needs_queue_format.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns `true` once the log has an extended batch or a topic's Kafka settings, which older
+    /// versions cannot read.
+    #[must_use]
+    pub fn needs_header_format(&self) -> bool {
+        self.commits.as_ref().is_some_and(|commits| commits.needs_header_format.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn require_header_format(&self) {
+        if let Some(commits) = &self.commits {
+            commits.needs_header_format.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn require_format_of(&self, record: &TopicRecord) {
+        if !record.config.purged_below.is_empty() || redrive_slot(&record.name).is_some() {
+            self.require_queue_format();
+        }
+        if record.config.kafka.is_some() {
+            self.require_header_format();
+        }
+    }
+
+    /// Prevents a downgrade if older versions would treat a value of this size as corrupt.
+    pub(super) fn require_format_for_state(&self, size: usize) {
+        if size > TOPIC_STATE_BYTES_MAX {
+            self.require_queue_format();
+        }
+    }
+
+    /// Returns the mark that covers everything appended so far, or 0 without a disk tier.
+    pub fn mark(&mut self) -> u64 {
+        match &mut self.commits {
+            Some(commits) => {
+                (commits.is_used, commits.is_awaited) = (true, true);
+                commits.tick
+            }
+            None => 0,
+        }
+    }
+
+    /// Returns whether the log below `end_lsn` is fsynced. Always true without a disk tier.
+    #[must_use]
+    pub fn is_synced(&self, end_lsn: u64) -> bool {
+        self.commits.as_ref().is_none_or(|commits| commits.synced_lsn >= end_lsn)
+    }
+
+    /// Bytes that are not on disk yet.
+    #[must_use]
+    pub fn unsynced_bytes(&self, memory: &MemoryTier) -> u64 {
+        self.commits.as_ref().map_or(0, |d| memory.ring().head_lsn() - d.synced_lsn)
+    }
+
+    /// Records that are not on disk yet.
+    #[must_use]
+    pub fn unsynced_records(&self, partitions: &Partitions) -> u64 {
+        self.commits.as_ref().map_or(0, |d| partitions.counters.records - d.synced_records)
+    }
+
+    /// Sets the LSN limits at which publishes are rejected for lack of disk space.
+    pub fn set_room(&mut self, room: Room) {
+        debug_assert!(room.new_lsn <= room.old_lsn, "{room:?}");
+        if let Some(commits) = &mut self.commits {
+            commits.room = room;
+        }
+    }
+
+    /// Sets whether writes are failing because the disk is full.
+    pub fn set_disk_full(&mut self, is_full: bool) {
+        if let Some(commits) = &mut self.commits {
+            commits.is_full = is_full;
+        }
+    }
+
+    /// Returns whether [`DiskTier::take_commit`] has work to return.
+    #[must_use]
+    pub fn has_commit(&self) -> bool {
+        self.commits.as_ref().is_some_and(|d| !d.ended.is_empty())
+    }
+
+    /// Takes finished ticks for one group commit: up to `bytes_max` bytes, but at least one tick.
+    /// Returns `None` if there are none.
+    pub fn take_commit(&mut self, bytes_max: u64, memory: &MemoryTier) -> Option<GroupCommit> {
+        let commits = self.commits.as_mut()?;
+        let first_lsn = commits.taken_lsn;
+        let (mut mark, mut end_lsn) = commits.ended.pop_front()?;
+        while let Some(&(next, lsn)) = commits.ended.front() {
+            if lsn - first_lsn > bytes_max {
+                break;
+            }
+            (mark, end_lsn) = (next, lsn);
+            commits.ended.pop_front();
+        }
+        commits.taken_lsn = end_lsn;
+        Some(GroupCommit { first_lsn, end_lsn, mark, slices: memory.ring().range(first_lsn, end_lsn) })
+    }
+
+    /// Ends the open tick, if it was used, at LSN `head` and with `records` records appended so far.
+    #[inline]
+    pub(super) fn close_tick(&mut self, head: u64, records: u64) {
+        if let Some(commits) = &mut self.commits {
+            if commits.is_used {
+                (commits.is_used, commits.is_awaited) = (false, false);
+                commits.counted.push_back((commits.tick, records));
+                commits.ended.push_back((commits.tick, head));
+                commits.tick += 1;
+            }
+        }
+    }
+
+    /// Records an fsync and returns the batches that waited for it, or `None` without a disk tier.
+    pub(super) fn record_fsync(&mut self, end_lsn: u64, mark: u64) -> Option<Vec<VisibilityUpdate>> {
+        let commits = self.commits.as_mut()?;
+        commits.synced_lsn = commits.synced_lsn.max(end_lsn);
+        commits.synced_mark = commits.synced_mark.max(mark);
+        while let Some(&(_, records)) = commits.counted.front().filter(|(tick, _)| *tick <= mark) {
+            commits.synced_records = records;
+            commits.counted.pop_front();
+        }
+        let mut shown = Vec::new();
+        while commits.hidden.front().is_some_and(|h| h.end_lsn <= end_lsn) {
+            let Some(hidden) = commits.hidden.pop_front() else { break };
+            shown.push(hidden.shows);
+        }
+        Some(shown)
+    }
+
+    /// Records that the log is indexed up to `end_lsn`.
+    pub(super) fn record_seal(&mut self, end_lsn: u64) {
+        if let Some(commits) = &mut self.commits {
+            commits.sealed_lsn = commits.sealed_lsn.max(end_lsn);
+        }
+    }
+
+    /// Checks that `size` replicated bytes fit in memory alongside the data that cannot be evicted
+    /// yet.
+    ///
+    /// A leader with more memory accepts larger batches than this node would. To avoid stalling
+    /// forever, such a batch is accepted when at most one window is unsealed, even if it exceeds
+    /// the limit.
+    pub(super) fn fits_replica(&self, size: usize, memory: &MemoryTier) -> Result<(), Problem> {
+        let Some(commits) = &self.commits else { return Ok(()) };
+        let (bound, size) = (memory.bytes_max() as u64, size as u64);
+        let unsealed = memory.ring().head_lsn() - commits.evictable_lsn();
+        if unsealed + size <= bound - bound / 8 || (size > bound / 4 && unsealed <= bound / 4) {
+            return Ok(());
+        }
+        let waiting = unsealed + size;
+        let detail = format!(
+            "the disk is behind: {waiting} bytes are waiting to be written in a memory tier of {bound}"
+        );
+        Err(Problem::new(Code::DiskBehind, detail))
+    }
+
+    /// Returns whether the topic rejects publishes when storage is full, instead of dropping its
+    /// oldest messages.
+    pub(super) fn discards_new(&self, topic: u32, topics: &Topics) -> bool {
+        let has_disk = self.has_disk() && !self.is_volatile;
+        topics.get(topic).config.as_deref().map_or(has_disk, |c| c.discards_new(has_disk))
+    }
+
+    /// Returns whether the open tick has only a few appends, and nothing waits for their commit.
+    pub(super) fn has_deferrable_tick(&self, memory: &MemoryTier) -> bool {
+        let Some(commits) = &self.commits else { return false };
+        let ended_lsn = commits.ended.back().map_or(commits.taken_lsn, |(_, lsn)| *lsn);
+        commits.is_used && !commits.is_awaited && memory.ring().head_lsn() - ended_lsn < DEFERRED_BYTES_MAX
+    }
+
+    /// Queues a partition's start offset to be persisted.
+    #[inline]
+    pub(super) fn mark_start_dirty(&mut self, handle: u32) {
+        if let Some(commits) = &mut self.commits {
+            commits.lows.insert(handle);
+        }
+    }
+
+    /// Reverses [`DiskTier::mark_start_dirty`].
+    pub(super) fn clear_start_dirty(&mut self, handle: u32) {
+        if let Some(commits) = &mut self.commits {
+            commits.lows.remove(&handle);
+        }
+    }
+
+    /// Returns whether a partition's start offset is waiting to be persisted.
+    pub(super) fn is_start_dirty(&self, handle: u32) -> bool {
+        self.commits.as_ref().is_some_and(|commits| commits.lows.contains(&handle))
+    }
+
+    /// Takes up to `count_max` changed start offsets to persist, as (topic id, partition, offset).
+    pub fn take_start_offsets(
+        &mut self,
+        count_max: usize,
+        topics: &Topics,
+        partitions: &Partitions,
+    ) -> Vec<(u64, u16, u64)> {
+        let Some(commits) = &mut self.commits else { return Vec::new() };
+        let taken: Vec<u32> = commits.lows.iter().copied().take(count_max).collect();
+        for handle in &taken {
+            commits.lows.remove(handle);
+        }
+        let start_offset_of = |handle: u32| {
+            let part = &partitions[handle];
+            (topics.get(part.topic).id, part.number, part.low)
+        };
+        taken.into_iter().map(start_offset_of).collect()
+    }
+
+    /// Queues the persisted state of a purged topic for deletion.
+    pub(super) fn queue_forgotten(&mut self, topic_id: u64) {
+        if let Some(commits) = &mut self.commits {
+            commits.forgotten.push(topic_id);
+        }
+    }
+
+    /// Returns the ids of topics purged since the last call.
+    pub fn take_forgotten(&mut self) -> Vec<u64> {
+        self.commits.as_mut().map_or_else(Vec::new, |commits| std::mem::take(&mut commits.forgotten))
+    }
+
+    /// Returns the next offset of an internal topic's partition, or `None` for a client topic.
+    pub(super) fn next_internal_offset(&mut self, topic_id: u64, partition: u16) -> Option<&mut u64> {
+        self.commits.as_mut()?.internal_offset(topic_id, partition)
+    }
+
+    /// Seals the active chunk so that it can be evicted before it fills. Does nothing if the ring
+    /// is full, since a new chunk would exceed the limit.
+    pub fn end_chunk(&self, memory: &mut MemoryTier) {
+        if self.has_disk() && !memory.ring().is_full() {
+            memory.seal_chunk();
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Periodic work: TTL expiry, retention and the purge of deleted topics.
+
+use super::append::Pending;
+use super::clock::seconds;
+use super::partitions::cloud_range::ColdRange;
+use super::partitions::partition::NOT_PENDING;
+use super::partitions::stored_batch::{Lifespans, StoredBatch};
+use super::retention::limits::Overdue;
+use super::Log;
+use crate::limits::CLOCK_STEP_S_MAX;
+
+/// Partitions checked per sweep call. A call always finishes its current topic.
+const SWEPT_PARTS_MAX: usize = 4096;
+
+/// Extra seconds that replicas keep a deleted topic after its grace period, to allow for clock skew
+/// and replication delay of an undelete.
+const FORGET_LATE_S: u64 = 2 * CLOCK_STEP_S_MAX;
+
+impl Log {
+    /// Runs periodic maintenance: TTL expiry, retention, and purging of deleted topics. Call it
+    /// once a second, and again at once if it returns `true`.
+    pub fn sweep(&mut self, now_ns: i64) -> bool {
+        let now_ns = self.storage.clock.advance(now_ns);
+        if !self.replication.has_replicas() {
+            // An unreplicated log is fully indexed after recovery, so nothing will be replayed.
+            self.storage.recovered.forget_replay_state();
+        }
+        self.expire(now_ns);
+        self.storage.dedup.expire_keys(now_ns, &self.storage.clock);
+        if self.storage.partitions.expiry.is_late(now_ns) || self.storage.partitions.expiry.is_behind(now_ns)
+        {
+            return true;
+        }
+        let mut looked = 0;
+        while let Some(topic) = self.retention.next_to_sweep() {
+            if looked >= SWEPT_PARTS_MAX {
+                return true;
+            }
+            looked += self.storage.topics.get(topic).parts.as_slice().len();
+            self.apply_retention(topic, now_ns);
+            self.retention.advance_sweep();
+        }
+
+        self.replication.propose_unrecorded_starts(&mut self.storage);
+        self.retention.finish_sweep(&self.storage.topics, &self.storage.partitions);
+        let late_s = if self.replication.has_replicas() { FORGET_LATE_S } else { 0 };
+        let kept_since_ns = self
+            .storage
+            .clock
+            .downtime
+            .kept_since(now_ns, seconds(self.storage.setup.delete_grace_s + late_s));
+
+        let is_over = |topic: &u32| {
+            let is_late = self.storage.topics.get(*topic).deleted_ns < kept_since_ns;
+            is_late
+                && self.replication.is_topic_current(*topic, &self.storage.topics, &self.storage.partitions)
+                && !self.replication.has_uncommitted_config(
+                    *topic,
+                    &self.storage.topics,
+                    &self.storage.partitions,
+                )
+        };
+        let over: Vec<_> = self.storage.topics.deleted().iter().copied().filter(is_over).collect();
+        self.storage.topics.take_deleted(&over);
+        self.purge_topics(&over);
+        false
+    }
+
+    /// Runs one bounded expiry pass. Fully expired batches leave the index and stop counting toward
+    /// the `discard=new` limit.
+    pub fn expire(&mut self, now_ns: i64) {
+        let now_ns = self.storage.clock.advance(now_ns);
+        self.storage.partitions.expire_evicted(now_ns, &self.storage.topics);
+        // Stay within a second of disk expiry, so that a batch counts the same after eviction.
+        let now_ns = now_ns.min(self.storage.partitions.expiry.evicted_until_ns());
+        let is_due = |pending: &Pending| pending.expiry_ns != 0 && pending.expiry_ns <= now_ns;
+        if self.pending.iter().any(is_due) {
+            self.seal(now_ns);
+        }
+        if !self.storage.partitions.expiry.is_behind(now_ns) {
+            return;
+        }
+        self.seal(now_ns);
+        self.storage.partitions.expire_in_memory(now_ns, &self.storage.topics, &mut self.storage.memory);
+    }
+
+    /// Applies a topic's retention to all its partitions.
+    pub(super) fn apply_retention(&mut self, topic: u32, now_ns: i64) {
+        let handles = self.storage.topics.get(topic).parts.as_slice().to_vec();
+        for handle in handles {
+            self.seal_partition(handle);
+            let low = self.storage.partitions[handle].start_offset();
+            self.retention.retire_in_memory(handle, now_ns, &mut self.storage, &mut self.replication);
+            self.storage.partitions.notify_if_trimmed(handle, low);
+        }
+    }
+
+    /// Purges deleted topics and frees their table entries and partition handles.
+    fn purge_topics(&mut self, topics: &[u32]) {
+        let mut freed = Vec::new();
+        for &topic in topics {
+            let handles = self.storage.topics.get(topic).parts.as_slice().to_vec();
+            for handle in handles {
+                debug_assert_eq!(self.storage.partitions[handle].pending, NOT_PENDING);
+                self.storage.delete_start_record(handle, &mut self.replication);
+                self.storage.partitions.counters.retired_records +=
+                    self.storage.trim_evicted(handle, &mut self.replication);
+                while !self.storage.partitions[handle].index.is_empty() {
+                    self.storage.partitions.counters.retired_records +=
+                        self.storage.drop_oldest(handle, &mut self.replication).0;
+                }
+                self.storage.raise_start_offset(
+                    handle,
+                    self.storage.partitions[handle].end,
+                    &mut self.replication,
+                );
+                self.storage.partitions[handle].producers = None;
+            }
+            self.retention.drop_holds(self.storage.topics.get(topic).id);
+            self.storage.note_forgotten(topic);
+            self.storage.topics.restore_ttl_history(topic, &[], &mut self.storage.clock);
+            freed.extend(self.storage.partitions.purge_topic(topic, &mut self.storage.topics));
+        }
+        if !freed.is_empty() {
+            self.retention.drop_purged(&self.storage.topics);
+            let handles = freed.iter().copied().collect();
+            self.storage.partitions.forget(&handles);
+            self.storage.dedup.keys.forget(&handles);
+            self.storage.partitions.release_handles(freed);
+        }
+    }
+
+    /// Returns up to `count_max` partitions whose evicted data exceeds retention. Each call resumes
+    /// after the previous one, so a partition that cannot be trimmed yet does not starve the
+    /// others.
+    pub fn overdue(&mut self, count_max: usize, now_ns: i64) -> Vec<Overdue> {
+        self.retention.clear_plans();
+        self.expire(now_ns);
+        if self.storage.partitions.has_expiry_backlog(&self.storage.clock) {
+            return Vec::new(); // expired records still inflate the totals
+        }
+        self.retention.find_overdue(count_max, now_ns, &self.storage, &self.replication)
+    }
+
+    /// Applies retention to disk batches that follow the log start offset, or proposes their
+    /// removal. Returns `true` if that covers all, and the caller should continue with the next.
+    pub fn retire_stored(&mut self, batches: &[StoredBatch], lifespans: &Lifespans) -> bool {
+        self.expire(self.storage.clock.now_ns());
+        if self.storage.partitions.has_expiry_backlog(&self.storage.clock) {
+            return false; // expired records still inflate the totals
+        }
+        self.retention.retire_stored_batches(batches, lifespans, &mut self.storage, &mut self.replication)
+    }
+
+    /// Applies retention to cloud ranges that follow the log start offset, or proposes their
+    /// removal. Returns `true` if that covers all, and the caller should continue with the next.
+    pub fn retire_cloud(&mut self, ranges: &[ColdRange]) -> bool {
+        self.expire(self.storage.clock.now_ns());
+        if self.storage.partitions.has_expiry_backlog(&self.storage.clock) {
+            return false; // expired records still inflate the totals
+        }
+        self.retention.retire_cloud_ranges(ranges, &mut self.storage, &mut self.replication)
+    }
+
+    /// Advances the log start offset past unreadable cloud ranges.
+    pub fn skip_cloud_ranges(&mut self, ranges: &[ColdRange]) {
+        self.expire(self.storage.clock.now_ns());
+        for range in ranges {
+            if let Some((handle, _)) =
+                self.storage.partitions.reaches_cloud_prefix(range, &self.storage.topics)
+            {
+                self.storage.partitions.counters.retired_records +=
+                    self.storage.trim_cloud_range(handle, range, range.end, &mut self.replication);
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! A partition's records in one cloud segment, and estimates for a part of them.
+
+use super::excess::Excess;
+use super::expiry_schedule::Expiring;
+use crate::log::clock::whole_second;
+
+/// A partition's records in one cloud segment that expire together, as listed in the manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ColdRange {
+    /// Id of the topic.
+    pub topic_id: u64,
+    /// Partition number.
+    pub partition: u16,
+    /// Offset of the first record.
+    pub first: u64,
+    /// Offset after the last record.
+    pub end: u64,
+    /// Records in it.
+    pub records: u64,
+    /// Size of these records in the original log.
+    pub bytes: u64,
+    /// Earliest append time of the partition in this segment, ns since the Unix epoch.
+    pub oldest_ns: i64,
+    /// Latest append time of the partition in this segment.
+    pub newest_ns: i64,
+    /// Expiry time, ns since the Unix epoch; 0 means never.
+    pub last_expiry_ns: i64,
+}
+
+impl ColdRange {
+    /// Returns the last record's expiry rounded up to a second, or `None` if it never expires.
+    pub(super) fn expiry_ns(&self) -> Option<i64> {
+        (self.last_expiry_ns != 0).then(|| whole_second(self.last_expiry_ns))
+    }
+
+    /// Estimates the records and bytes from `offset` to the end, assuming a uniform distribution
+    /// and rounding up.
+    pub(super) fn from(&self, offset: u64) -> Expiring {
+        let (all, span) =
+            (u128::from(self.end - self.first), self.end.saturating_sub(offset.max(self.first)));
+        let share =
+            |count: u64| u64::try_from((u128::from(count) * u128::from(span)).div_ceil(all)).unwrap_or(count);
+        Expiring { records: share(self.records).min(span), bytes: share(self.bytes) }
+    }
+
+    /// Returns the start offset after removing `excess` from this range. `held` is its size from
+    /// offset `low`.
+    pub(crate) fn start_after(&self, low: u64, held: Expiring, excess: &Excess, is_newest: bool) -> u64 {
+        let is_whole = self.newest_ns < excess.before_ns
+            || (excess.records > 0 && held.records <= excess.records)
+            || (excess.bytes > 0 && held.bytes <= excess.bytes && !is_newest);
+        excess.end.min(if is_whole { self.end } else { self.cut(low, held, excess, is_newest) })
+    }
+
+    /// Returns the new start offset when retention removes only part of this range. `held` is the
+    /// range's size from `low`. The byte limit never removes a partition's newest record.
+    fn cut(&self, low: u64, held: Expiring, excess: &Excess, is_newest: bool) -> u64 {
+        let start = low.max(self.first);
+        let span = self.end - start;
+        let behind = |count: u64, all: u64| {
+            let offsets = (u128::from(count) * u128::from(span)).div_ceil(u128::from(all.max(1)));
+            start + u64::try_from(offsets).map_or(span, |offsets| offsets.min(span))
+        };
+        let by_count = if excess.records > 0 { behind(excess.records, held.records) } else { low };
+        let by_bytes = match excess.bytes {
+            0 => low,
+            // Round down, so that no more than the excess is removed.
+            bytes if excess.is_bytes_maximum => (behind(bytes + 1, held.bytes).saturating_sub(1)).max(low),
+            bytes => behind(bytes, held.bytes),
+        };
+        by_count.max(if is_newest { by_bytes.min(self.end - 1) } else { by_bytes })
+    }
+}

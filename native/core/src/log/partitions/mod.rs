@@ -1,0 +1,345 @@
+//! The partition table, and the record and byte totals of every tier.
+//!
+//! A *handle* is an index into the table. A readable record counts in exactly one tier, a move
+//! between tiers leaves the totals unchanged, and records below the start offset do not count.
+//! `disk_totals`, `cloud_totals` and `expiry` maintain those totals.
+
+pub(super) mod cloud_range;
+pub(super) mod cloud_totals;
+pub(super) mod counters;
+pub(super) mod disk_totals;
+pub(super) mod excess;
+pub(super) mod expiry;
+pub(super) mod expiry_schedule;
+pub(super) mod oldest_record;
+pub(super) mod partition;
+pub(super) mod read;
+pub(super) mod stored_batch;
+pub(super) mod visibility;
+
+use super::dedup::producers::{Producer, ProducerSnapshot, Producers, SequenceCheck};
+use super::memory::MemoryTier;
+use super::topics::{Parts, Topics};
+use crate::batch::Header;
+use crate::disk::{has_slot, SlotBits};
+use crate::envelope::{Envelope, ENVELOPE_LEN};
+use crate::problem::Problem;
+use counters::Counters;
+use expiry_schedule::Lifetimes;
+use oldest_record::Oldest;
+use partition::{IndexEntry, Partition, NOT_PENDING};
+use std::ops::IndexMut;
+use visibility::VisibilityFeed;
+
+/// All partitions of a node, indexed by handle.
+#[derive(Default)]
+pub struct Partitions {
+    entries: Vec<Partition>,
+    /// Reusable handles from purged topics.
+    free_handles: Vec<u32>,
+    /// Handles of partitions whose creation was rolled back. Readers may still hold them, so only
+    /// the same topic can reuse them.
+    rolled_back_handles: Vec<u32>,
+    /// Records in deleted topics that an undelete would make readable.
+    deleted_records: u64,
+    /// Readable records of live topics that are only on disk.
+    disk_records: u64,
+    /// Readable records of live topics that are only in the cloud tier.
+    cloud_records: u64,
+    has_cloud: bool,
+    pub(super) expiry: Lifetimes,
+    oldest: Oldest,
+    /// Watched partitions that changed in this tick.
+    woken: Vec<u32>,
+    visibility_feed: VisibilityFeed,
+    pub(super) counters: Counters,
+}
+
+impl std::ops::Index<u32> for Partitions {
+    type Output = Partition;
+
+    #[inline]
+    fn index(&self, handle: u32) -> &Partition {
+        &self.entries[handle as usize]
+    }
+}
+
+impl IndexMut<u32> for Partitions {
+    #[inline]
+    fn index_mut(&mut self, handle: u32) -> &mut Partition {
+        &mut self.entries[handle as usize]
+    }
+}
+
+impl Partitions {
+    /// Returns the number of readable records of live topics that are only on disk.
+    #[must_use]
+    pub fn disk_records(&self) -> u64 {
+        self.disk_records
+    }
+
+    /// Returns the number of readable records of live topics that are only in the cloud tier.
+    #[must_use]
+    pub fn cloud_records(&self) -> u64 {
+        self.cloud_records
+    }
+
+    /// Returns whether a cloud tier is configured or has held data.
+    #[must_use]
+    pub fn has_cloud(&self) -> bool {
+        self.has_cloud
+    }
+
+    /// Returns the feed of partitions with newly visible records, for consumers that poll.
+    #[must_use]
+    pub fn visibility_feed(&self) -> &VisibilityFeed {
+        &self.visibility_feed
+    }
+
+    /// Returns the range of all handles, including unused ones.
+    pub(super) fn handles(&self) -> std::ops::Range<u32> {
+        0..u32::try_from(self.entries.len()).expect("fewer than 2^32 partitions")
+    }
+
+    /// Iterates over the partitions in handle order, including unused ones.
+    pub(super) fn iter(&self) -> std::slice::Iter<'_, Partition> {
+        self.entries.iter()
+    }
+
+    /// Adds a partition to the table and returns its handle, which may be a reused one.
+    pub(super) fn allocate(&mut self, part: Partition) -> u32 {
+        let is_own = |handle: &u32| {
+            let old = &self[*handle];
+            (old.topic, old.number) == (part.topic, part.number)
+        };
+        let own = self
+            .rolled_back_handles
+            .iter()
+            .position(is_own)
+            .map(|at| self.rolled_back_handles.swap_remove(at));
+        if let Some(handle) = own.or_else(|| self.free_handles.pop()) {
+            // Readers of the purged topic may still be counted until they unregister.
+            let watchers = self[handle].watchers;
+            self[handle] = Partition { watchers, ..part };
+            return handle;
+        }
+        let handle = u32::try_from(self.entries.len()).expect("fewer than 2^32 partitions");
+        self.entries.push(part);
+        handle
+    }
+
+    /// Makes the handles of purged topics reusable.
+    pub(super) fn release_handles(&mut self, handles: Vec<u32>) {
+        self.free_handles.extend(handles);
+    }
+
+    /// Removes empty trailing partitions beyond the configured count, after their creation was
+    /// rolled back.
+    pub(super) fn drop_rolled_back_partitions(&mut self, index: u32, topics: &mut Topics) {
+        let topic = topics.get(index);
+        let (parts, wanted) = (topic.parts.as_slice(), topic.config().partitions as usize);
+        if parts.len() <= wanted {
+            return;
+        }
+        let used = parts.iter().rposition(|handle| self[*handle].end > 0).map_or(0, |at| at + 1);
+        let (left, void) = parts.split_at(used.max(wanted));
+        let left = if let [one] = left { Parts::One(*one) } else { Parts::Many(left.into()) };
+        self.rolled_back_handles.extend(void);
+        topics.get_mut(index).parts = left;
+    }
+
+    /// Purges a deleted topic and returns all its partition handles.
+    pub(super) fn purge_topic(&mut self, index: u32, topics: &mut Topics) -> Vec<u32> {
+        let is_own = |handle: &u32| self[*handle].topic == index;
+        let (mut parts, others): (Vec<u32>, _) = self.rolled_back_handles.iter().copied().partition(is_own);
+        self.rolled_back_handles = others;
+        parts.extend(topics.purge(index).as_slice());
+        parts
+    }
+
+    /// Moves a topic's records from the live totals to the deleted total.
+    pub(super) fn count_as_deleted(&mut self, index: u32, topics: &Topics) {
+        self.deleted_records += self.topic_records(index, topics);
+        let (moved, cold) = self.evicted_records_of(index, topics);
+        self.disk_records -= moved;
+        self.cloud_records -= cold;
+    }
+
+    /// Moves a topic's records from the deleted total back to the live totals.
+    pub(super) fn count_as_live(&mut self, index: u32, topics: &Topics) {
+        self.deleted_records -= self.topic_records(index, topics);
+        let (moved, cold) = self.evicted_records_of(index, topics);
+        self.disk_records += moved;
+        self.cloud_records += cold;
+    }
+
+    pub(super) fn topic_bytes(&self, topic: u32, topics: &Topics) -> u64 {
+        topics.get(topic).parts.as_slice().iter().map(|p| self[*p].bytes).sum()
+    }
+
+    fn topic_records(&self, topic: u32, topics: &Topics) -> u64 {
+        topics.get(topic).parts.as_slice().iter().map(|p| self.readable(*p)).sum()
+    }
+
+    /// Returns a topic's disk-only and cloud-only record counts.
+    fn evicted_records_of(&self, topic: u32, topics: &Topics) -> (u64, u64) {
+        let parts = || topics.get(topic).parts.as_slice().iter().map(|p| &self[*p]);
+        (parts().map(|p| p.moved.records).sum(), parts().map(|p| p.in_cloud().records).sum())
+    }
+
+    /// Records of a partition that can be read, those of the open tick included.
+    #[must_use]
+    pub fn readable(&self, handle: u32) -> u64 {
+        let part = &self[handle];
+        part.end - part.low - self.expiry.unreadable_count(handle)
+    }
+
+    /// Returns an upper bound on a partition's visible records. Retention ignores records that
+    /// could still be lost or truncated.
+    pub(super) fn visible_records(&self, handle: u32) -> u64 {
+        let part = &self[handle];
+        let has_hidden = part.hidden_bytes > 0 || part.pending != NOT_PENDING;
+        let hidden = if has_hidden { part.end - part.visible } else { 0 };
+        self.readable(handle).saturating_sub(hidden)
+    }
+
+    /// Returns the number of readable records in live topics, as of the last [`Log::expire`].
+    #[must_use]
+    pub fn records_held(&self) -> u64 {
+        let Counters {
+            records,
+            restored_records,
+            evicted_records,
+            retired_records,
+            expired_records,
+            cut_records,
+            ..
+        } = self.counters;
+        let gone = evicted_records + retired_records + expired_records + cut_records;
+        records + restored_records - gone - self.deleted_records
+    }
+
+    /// Returns a counter that grows with every publish that is stored or recognized as a duplicate.
+    #[must_use]
+    pub fn accepted_count(&self) -> u64 {
+        self.counters.records + self.counters.duplicates
+    }
+
+    /// Counts slots that elected a leader which may lack records acknowledged at `quorum`.
+    pub fn count_doubts(&mut self, count: u64) {
+        self.counters.doubtful_slots += count;
+    }
+
+    pub(super) fn producers(&mut self, handle: u32) -> &mut Producers {
+        self[handle].producers.get_or_insert_with(Box::default)
+    }
+
+    /// Returns whether a partition has state for a producer. If not, it accepts any sequence.
+    #[must_use]
+    pub fn knows_producer(&self, handle: u32, id: i64) -> bool {
+        self[handle].producers.as_ref().is_some_and(|producers| producers.contains(id))
+    }
+
+    pub(super) fn check_sequence(
+        &self,
+        handle: u32,
+        producer: Option<Producer>,
+        count: i32,
+    ) -> Result<Option<SequenceCheck>, Problem> {
+        let Some(producer) = producer else { return Ok(None) };
+        self[handle].producers.as_ref().map(|p| p.check(producer, count)).transpose()
+    }
+
+    /// Captures the state of a batch's producer, if it has one, so that the batch can be rolled back.
+    pub(super) fn undo_producer(&self, handle: u32, header: &Header) -> Option<Box<ProducerSnapshot>> {
+        (header.producer_id >= 0).then(|| {
+            let producers = self[handle].producers.as_ref();
+            Box::new(producers.map_or_else(
+                || ProducerSnapshot::unknown(header.producer_id),
+                |p| p.snapshot(header.producer_id),
+            ))
+        })
+    }
+
+    /// Empties a partition and subtracts its records from the totals.
+    pub(super) fn clear_partition(&mut self, handle: u32, topics: &Topics) {
+        let readable = self.readable(handle);
+        let part = &mut self.entries[handle as usize];
+        self.counters.cut_records += readable;
+        if topics.get(part.topic).deleted_ns == 0 {
+            self.disk_records -= part.moved.records;
+            self.cloud_records -= part.in_cloud().records;
+        } else {
+            self.deleted_records -= readable;
+        }
+        *part = Partition { watchers: part.watchers, ..Partition::new(part.topic, part.number, part.slot) };
+        if part.watchers > 0 {
+            self.woken.push(handle);
+        }
+        self.expiry.set_unreadable(handle, 0);
+    }
+
+    /// Counts readable records that were truncated.
+    pub(super) fn count_truncated(&mut self, topic: u32, count: u64, topics: &Topics) {
+        self.counters.cut_records += count;
+        if topics.get(topic).deleted_ns != 0 {
+            self.deleted_records -= count;
+        }
+    }
+
+    /// Adds a replicated or replayed batch to its partition's index and totals.
+    pub(super) fn count_batch(
+        &mut self,
+        handle: u32,
+        envelope: &Envelope,
+        entry: IndexEntry,
+        header: &Header,
+        topics: &Topics,
+        memory: &mut MemoryTier,
+    ) {
+        let (span, count) =
+            (u64::from(envelope.records_count), u64::from(header.records_count.unsigned_abs()));
+        // A snapshot can contain compacted batches.
+        self.expiry.add_unreadable(handle, span.saturating_sub(count));
+        let part = &mut self.entries[handle as usize];
+        part.index.push(entry);
+        part.newest_ns = part.newest_ns.max(envelope.append_ns);
+        part.bytes += (ENVELOPE_LEN + header.length) as u64;
+        part.end = entry.base + span;
+        self.count_restored(handle, count, topics);
+        self.schedule_expiry(handle, entry.base, envelope.expiry_ns);
+        self.expire_late(handle, entry.base, envelope.expiry_ns, topics, memory);
+    }
+
+    /// Returns whether a topic has data in a slot other than the one that holds its record.
+    pub(super) fn is_used_elsewhere(&self, topic_id: u64, topics: &Topics) -> bool {
+        let Some(index) = topics.find_id(topic_id) else { return false };
+        let mut parts = topics.get(index).parts.as_slice().iter().map(|handle| &self[*handle]);
+        let config_slot = parts.next().map(|part| part.slot);
+        parts.any(|part| part.end > 0 && Some(part.slot) != config_slot)
+    }
+
+    /// Returns a partition's committed end offset, or 0 if its topic is unknown.
+    #[must_use]
+    pub fn committed_end(&self, topic_id: u64, number: u16, topics: &Topics) -> u64 {
+        topics.find_partition(topic_id, number).map_or(0, |handle| self[handle].visible)
+    }
+
+    /// Lists the partitions of `slots` that were ever written, as (topic id, partition), and returns
+    /// their size outside the cloud tier.
+    #[must_use]
+    pub fn written_partitions(&self, slots: &SlotBits, topics: &Topics) -> (Vec<(u64, u16)>, u64) {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (handle, part) in (0_u32..).zip(self.iter()) {
+            if part.end > 0 && has_slot(slots, part.slot) {
+                let id = topics.get(part.topic).id;
+                if topics.find_partition(id, part.number) == Some(handle) {
+                    found.push((id, part.number));
+                    bytes += part.bytes.saturating_sub(part.in_cloud().bytes);
+                }
+            }
+        }
+        found.sort_unstable();
+        (found, bytes)
+    }
+}

@@ -1,0 +1,144 @@
+//! Reads records and times from a partition's in-memory batches.
+
+use super::Partitions;
+use crate::log::disk::DiskTier;
+use crate::log::memory::{Batch, MemoryTier};
+use crate::log::topics::ttl_history::{expiry_ns, given_ttl_s};
+use crate::log::topics::Topics;
+
+/// An owned copy of a record.
+pub struct Found {
+    /// Payload.
+    pub value: Vec<u8>,
+    /// Whether the value is null.
+    pub is_tombstone: bool,
+    /// Key.
+    pub key: Option<Vec<u8>>,
+    /// Headers in order. `None` is a null value.
+    pub headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// Media type.
+    pub content_type: Option<String>,
+    /// The producer's time, ms since the Unix epoch.
+    pub timestamp_ms: i64,
+    /// The record's own TTL in seconds, or 0.
+    pub ttl_s: u32,
+    /// Append time, ns since the Unix epoch.
+    pub append_ns: i64,
+}
+
+impl Partitions {
+    /// Iterates over visible in-memory batches, starting with the one that contains or follows
+    /// `offset`.
+    pub fn batches<'a>(
+        &'a self,
+        handle: u32,
+        offset: u64,
+        memory: &'a MemoryTier,
+    ) -> impl Iterator<Item = Batch<'a>> + 'a {
+        let part = &self[handle];
+        let first = part.index.find(offset);
+        (first..part.index.len())
+            .map(move |at| memory.batch(part.index.get(at).expect("inside the index")))
+            .take_while(move |batch| batch.base < part.visible)
+            .skip_while(move |batch| batch.end() <= offset)
+    }
+
+    /// Returns the in-memory record at `offset`, or `None` if it is absent or expired.
+    #[must_use]
+    pub fn find_record(
+        &self,
+        handle: u32,
+        offset: u64,
+        now_ns: i64,
+        topics: &Topics,
+        memory: &MemoryTier,
+    ) -> Option<Found> {
+        if offset < self[handle].start_offset() {
+            return None;
+        }
+        let batch = self.batches(handle, offset, memory).next()?;
+        topics.record_in_batch(self[handle].topic, &batch, offset, now_ns)
+    }
+
+    /// Returns `ns` if a seek to that time must search evicted data, or 0 if memory suffices.
+    #[must_use]
+    pub fn time_on_disk(&self, handle: u32, ns: i64, memory: &MemoryTier, disk: &DiskTier) -> i64 {
+        let part = &self[handle];
+        let is_whole = !disk.has_disk() || part.low >= part.memory_start();
+        let oldest = part.index.get(0).map(|entry| memory.envelope_at(entry).0.append_ns);
+        if is_whole || oldest.is_some_and(|oldest| oldest < ns) {
+            0
+        } else {
+            ns.max(1)
+        }
+    }
+
+    /// Oldest and newest append time of what a partition has in memory, ns since the Unix epoch.
+    #[must_use]
+    pub fn memory_times(&self, handle: u32, memory: &MemoryTier) -> Option<(i64, i64)> {
+        let index = &self[handle].index;
+        let last = index.get(index.len().checked_sub(1)?)?;
+        Some((memory.envelope_at(index.get(0)?).0.append_ns, memory.envelope_at(last).0.append_ns))
+    }
+
+    /// Oldest and newest append time of a partition, ns since the Unix epoch.
+    #[must_use]
+    pub fn time_range(&self, handle: u32, memory: &MemoryTier) -> Option<(i64, i64)> {
+        let part = &self[handle];
+        let left = [part.in_cloud(), part.moved].into_iter().filter(|held| held.records > 0);
+        let left = left.map(|held| (held.oldest_ns, held.newest_ns));
+        left.chain(self.memory_times(handle, memory)).reduce(|(oldest, _), (_, newest)| (oldest, newest))
+    }
+
+    /// Copies the in-memory log entries that hold `offsets`, stopping after `bytes_max`. Returns
+    /// them and the offset up to which they are complete.
+    #[must_use]
+    pub fn copy_entries(
+        &self,
+        handle: u32,
+        offsets: std::ops::Range<u64>,
+        bytes_max: usize,
+        memory: &MemoryTier,
+    ) -> (Vec<u8>, u64) {
+        let part = &self[handle];
+        let (mut out, end) = (Vec::new(), offsets.end.min(part.visible));
+        let entries = (part.index.find(offsets.start)..).map_while(|at| part.index.get(at));
+        for entry in entries.take_while(|entry| entry.base < part.visible) {
+            if entry.base >= end || out.len() >= bytes_max.max(1) {
+                return (out, entry.base);
+            }
+            let (envelope, length, bytes) = memory.stored_at(entry.position);
+            if entry.base + u64::from(envelope.records_count) > offsets.start {
+                out.extend_from_slice(&bytes[..length]);
+            }
+        }
+        (out, part.visible)
+    }
+}
+
+impl Topics {
+    /// Returns the record at `offset` in `batch`, or `None` if it is absent or expired.
+    #[must_use]
+    pub fn record_in_batch(&self, topic: u32, batch: &Batch<'_>, offset: u64, now_ns: i64) -> Option<Found> {
+        let mut scratch = Vec::new();
+        let records = crate::batch::records(batch.bytes, &mut scratch).ok()?;
+        let record = records.flatten().find(|r| u64::try_from(r.offset) == Ok(offset))?;
+        let ttl_s = record.ttl_s.unwrap_or_default();
+        let append_ns = batch.envelope.append_ns;
+        let given_s = given_ttl_s(&batch.envelope, batch.bytes, || self.ttl_s(topic, append_ns));
+        let expiry_ns = expiry_ns(record.ttl_s, given_s, append_ns);
+        if expiry_ns != 0 && expiry_ns.max(batch.envelope.expiry_ns) <= now_ns {
+            return None;
+        }
+        Some(Found {
+            value: record.value.unwrap_or_default().to_vec(),
+            is_tombstone: record.value.is_none(),
+            key: record.key.map(<[u8]>::to_vec),
+            headers: record.headers.nullable().map(|(n, v)| (n.to_vec(), v.map(<[u8]>::to_vec))).collect(),
+            content_type: record.content_type.map(str::to_owned),
+            timestamp_ms: record.timestamp_ms,
+            ttl_s,
+            append_ns,
+        })
+    }
+}

@@ -1,0 +1,417 @@
+//! Applies replicated or replayed envelopes.
+//!
+//! Envelopes are appended unchanged and update topics, offsets, TTLs, idempotency keys and
+//! producers.
+//!
+//! Recovery skips offsets that may have been visible (`finish_restore`). A leader that kept running
+//! has not skipped them, so its next batch may use them. Readers therefore do not advance past them
+//! until a later batch commits.
+//!
+//! Start offsets are persisted immediately and can be beyond the indexed data. Batches below such
+//! an offset are removed again if replayed, or kept until the next retention pass if sent by a
+//! leader.
+
+use super::replicas::Undo;
+use super::start_offsets::StartOffset;
+use crate::batch::{self, Header, Keyed};
+use crate::delay;
+use crate::disk::verify_all;
+use crate::envelope::{is_local, Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION};
+use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX};
+use crate::log::clock::{millis, seconds};
+use crate::log::dedup::keys::DedupEntry;
+use crate::log::dedup::producers::Producer;
+use crate::log::disk::level::Level;
+use crate::log::entries::base_offset;
+use crate::log::partitions::partition::IndexEntry;
+use crate::log::partitions::visibility::VisibilityUpdate;
+use crate::log::storage::Storage;
+use crate::log::topics::config::Config;
+use crate::log::topics::internal::{internal_id, state_bytes_max};
+use crate::log::topics::record::TopicRecord;
+use crate::log::topics::{Parts, Topic};
+use crate::log::Log;
+use crate::problem::{Code, Problem};
+use crate::ring::Position;
+
+fn producer_of(header: &Header) -> Producer {
+    Producer { id: header.producer_id, epoch: header.producer_epoch, sequence: header.base_sequence }
+}
+
+impl Log {
+    /// Replays the synced but unindexed log tail at startup, and suspends retention until the holds
+    /// are loaded. Unless `was_clean`, marks the replicas as possibly missing data.
+    ///
+    /// # Errors
+    /// `log_damaged` if the bytes are corrupt.
+    pub fn replay(&mut self, bytes: &[u8], was_clean: bool) -> Result<(), Problem> {
+        self.retention.await_retention_holds(true);
+        self.replication.mark_unclean(was_clean);
+        self.storage.recovered.hide_skipped(&mut self.storage.partitions);
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            let (envelope, length) = verify_all(rest)?;
+            let whole = &rest[..length];
+            if envelope.kind == KIND_TRUNCATION {
+                let first_lsn = self.roll_back(envelope.slot, envelope.sequence);
+                self.storage.append_whole(whole, &mut self.replication);
+                self.replication.track_truncation(first_lsn, &self.storage.memory);
+            } else if is_local(envelope.kind) {
+                self.replay_local(&envelope, whole);
+            } else if envelope.kind == KIND_BATCH && self.storage.topics.find_id(envelope.topic_id).is_none()
+            {
+                self.storage.append_unapplied(&envelope, whole, &mut self.replication);
+            } else {
+                self.storage.widen_for(&envelope);
+                self.apply_envelope(&envelope, whole, false)?;
+            }
+            rest = &rest[length..];
+        }
+        self.storage.restore_start_offsets(&mut self.replication);
+        let head = self.storage.memory.ring().head_lsn();
+        if let Some(commits) = &mut self.storage.disk.commits {
+            commits.begin_at(head);
+        }
+        let woken = self.synced(head, 0);
+        self.storage.partitions.wake_later(woken);
+        Ok(())
+    }
+
+    /// Appends a verified envelope and applies it to the log state. `is_new` means that the leader
+    /// has just appended it.
+    pub(super) fn apply_envelope(
+        &mut self,
+        envelope: &Envelope,
+        bytes: &[u8],
+        is_new: bool,
+    ) -> Result<(), Problem> {
+        // Advance the clock first, because the records carry times too.
+        self.storage.sync_clock(envelope.append_ns);
+        if envelope.kind == KIND_BATCH {
+            self.apply_batch(envelope, bytes, is_new)
+        } else {
+            self.apply_states(envelope, bytes)
+        }
+    }
+
+    fn apply_batch(&mut self, envelope: &Envelope, bytes: &[u8], is_new: bool) -> Result<(), Problem> {
+        let Some(handle) = self.storage.topics.find_partition(envelope.topic_id, envelope.partition) else {
+            let (id, partition) = (envelope.topic_id, envelope.partition);
+            let detail = format!("partition {partition} of topic id {id:#x} is not known yet");
+            return Err(Problem::new(Code::TopicNotFound, detail));
+        };
+        let batch = &bytes[ENVELOPE_LEN..];
+        let (base, end) = (base_offset(batch), base_offset(batch) + u64::from(envelope.records_count));
+        let (mut before, cold_end) =
+            (self.storage.partitions[handle].end, self.storage.partitions[handle].cold_end());
+        let is_rewind = base < before && self.storage.recovered.is_restored(handle, before);
+        let is_below_start_offset =
+            is_rewind && self.storage.recovered.is_below_start_offset(handle, base, before);
+        // The leader uploaded this batch before this node indexed it, so it counts in the cloud
+        // tier.
+        let is_cold = is_rewind && end <= cold_end;
+        let is_skipped = is_rewind && self.storage.recovered.has_skipped(handle, base, before);
+        if base < before && !(is_below_start_offset || is_cold || is_skipped) {
+            let detail = format!("offset {base} follows {before} in the log");
+            return Err(Problem::new(Code::InvalidBatch, detail));
+        }
+        let keys = batch::keyed_with(batch, &mut Vec::new(), |record| {
+            if record.headers.into_iter().any(|(name, value)| delay::is_delay_header(name, value)) {
+                self.storage.disk.require_queue_format();
+            }
+            if batch::is_extended(record, (record.offset as u64).wrapping_sub(base) as usize) {
+                self.storage.disk.require_header_format();
+            }
+        })?;
+        let header = Header::parse(batch)?.expect("it was verified");
+        if base < before && !is_cold {
+            self.storage.rewind_partition(handle, base);
+        }
+        if is_below_start_offset {
+            before = base;
+        }
+        let undo = Undo::Batch {
+            handle,
+            end: before,
+            producer: self.storage.partitions.undo_producer(handle, &header),
+        };
+        let position = self.storage.append_next(envelope, bytes, &mut self.replication);
+        if !is_cold {
+            self.storage.partitions.count_batch(
+                handle,
+                envelope,
+                IndexEntry { base, position },
+                &header,
+                &self.storage.topics,
+                &mut self.storage.memory,
+            );
+            self.storage.partitions.expiry.add_unreadable(handle, base.saturating_sub(before));
+        }
+        self.activity.slots.add(envelope.slot, u64::from(envelope.records_count), bytes.len());
+        let topic = self.storage.partitions[handle].topic;
+        // Sealing reads only these batches in full, and must index the gaps of a compacted one.
+        if !keys.is_empty() || header.is_compacted() {
+            self.storage.dedup.note_keyed(bytes.len(), &self.storage.memory);
+        }
+        let window_s = self.storage.topics.get(topic).config().dedup_window_s;
+        let append_ms = millis(envelope.append_ns);
+        let mut until_ns = self
+            .storage
+            .clock
+            .downtime
+            .kept_until(envelope.append_ns, envelope.append_ns + seconds(window_s));
+        if is_new || self.storage.clock.now_ns() - envelope.append_ns < seconds(CLOCK_STEP_S_MAX) {
+            // Keep keys for a full window from now: this clock may be ahead of the leader's, or the
+            // window may have just grown.
+            until_ns = until_ns.max(self.storage.clock.now_ns() + seconds(window_s));
+        }
+        self.storage.dedup.keys.expire_for_replicated(keys.len(), self.storage.clock.now_ns());
+        for Keyed { delta, key, content } in keys {
+            let offset = base + u64::from(delta);
+            let known = DedupEntry { key, part: handle, content, offset, append_ms, until_ns };
+            self.storage.dedup.keys.restore(known, self.storage.clock.now_ns());
+        }
+        if header.producer_id >= 0 {
+            self.storage.partitions.producers(handle).record(
+                producer_of(&header),
+                header.records_count,
+                base,
+                append_ms,
+            );
+        }
+        // Visible offsets must never change, so even `memory` topics hide records that a failover
+        // could lose.
+        let is_replicated = self.replication.is_replicated(envelope.slot);
+        let is_late = self.storage.disk.has_disk()
+            && (is_replicated || self.storage.level_of(topic, &self.replication) != Level::Memory);
+        self.track_batch(handle, envelope, bytes.len(), end, is_late, undo);
+        Ok(())
+    }
+
+    /// Starts replicating the batch that this node has just appended as leader.
+    pub(crate) fn replicate_local_batch(
+        &mut self,
+        handle: u32,
+        envelope: &Envelope,
+        position: Position,
+        is_late: bool,
+    ) {
+        let (_, length, bytes) = self.storage.memory.stored_at(position);
+        let header = Header::parse(&bytes[ENVELOPE_LEN..length]).ok().flatten().expect("it was just written");
+        let base = base_offset(&bytes[ENVELOPE_LEN..]);
+        let undo = Undo::Batch {
+            handle,
+            end: base,
+            producer: self.storage.partitions.undo_producer(handle, &header),
+        };
+        let end = base + u64::from(envelope.records_count);
+        self.track_batch(handle, envelope, length, end, is_late, undo);
+        self.replication.await_newest(envelope.slot, &self.storage.disk);
+    }
+
+    /// Registers an appended batch. It becomes visible on commit if `is_late`, or else immediately.
+    fn track_batch(
+        &mut self,
+        handle: u32,
+        envelope: &Envelope,
+        length: usize,
+        end: u64,
+        is_late: bool,
+        undo: Undo,
+    ) {
+        let end_lsn = self.storage.memory.ring().head_lsn();
+        self.storage.partitions[handle].hidden_bytes += length as u64;
+        let shows = VisibilityUpdate {
+            part: handle,
+            length: u32::try_from(length).expect("a batch is bounded"),
+            end,
+        };
+        if self.replication.is_replicated(envelope.slot) {
+            self.replication.track_envelope(
+                envelope,
+                length,
+                is_late.then_some(shows),
+                undo,
+                &self.storage.topics,
+                &self.storage.memory,
+            );
+        } else if is_late {
+            if let Some(commits) = &mut self.storage.disk.commits {
+                commits.hide(end_lsn, shows);
+            }
+        }
+        if !is_late {
+            let woken = self.make_visible(&[shows]);
+            self.storage.partitions.wake_later(woken);
+        }
+    }
+
+    fn apply_states(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
+        let (records, starts) = self.storage.read_internal_batch(envelope.kind, &bytes[ENVELOPE_LEN..])?;
+        let (base, kind, slot) = (base_offset(&bytes[ENVELOPE_LEN..]), envelope.kind, envelope.slot);
+        let is_place = (internal_id(kind), slot) == (Some(envelope.topic_id), envelope.partition);
+        let next = self.storage.disk.next_internal_offset(envelope.topic_id, slot).filter(|_| is_place);
+        let Some(next) = next.filter(|next| **next <= base) else {
+            let (topic_id, partition) = (envelope.topic_id, envelope.partition);
+            let detail = format!(
+                "records of kind {kind} at offset {base} of topic id {topic_id:#x}, partition {partition}, are out of order or do not belong to slot {slot}"
+            );
+            return Err(Problem::new(Code::InvalidBatch, detail));
+        };
+        let before = std::mem::replace(next, base + u64::from(envelope.records_count));
+        let mut topics = Vec::new();
+        for record in &records {
+            let known =
+                self.storage.topics.find_id(record.id).map(|index| self.storage.topics.topic_record(index));
+            topics.push((record.id, known));
+            self.apply_topic_record(record);
+        }
+        for start in starts {
+            self.replication.start_offsets.track(slot, envelope.sequence, start);
+        }
+        self.storage.append_next(envelope, bytes, &mut self.replication);
+        if self.replication.is_replicated(slot) {
+            self.replication.track_envelope(
+                envelope,
+                bytes.len(),
+                None,
+                Undo::States { offset: before, topics },
+                &self.storage.topics,
+                &self.storage.memory,
+            );
+        }
+        Ok(())
+    }
+
+    /// Applies a replicated or rolled-back topic record to the running log.
+    pub(super) fn apply_topic_record(&mut self, record: &TopicRecord) {
+        let known = self.storage.topics.find_id(record.id);
+        let was_live = known.is_some_and(|index| self.storage.topics.get(index).deleted_ns == 0);
+        match known {
+            Some(index) if was_live && record.deleted_ns != 0 => {
+                self.storage.partitions.count_as_deleted(index, &self.storage.topics)
+            }
+            Some(index) if !was_live && record.deleted_ns == 0 => {
+                self.storage.partitions.count_as_live(index, &self.storage.topics)
+            }
+            _ => {}
+        }
+        let looked_at = known
+            .map(|index| {
+                self.storage.partitions.batches_to_recount(
+                    index,
+                    record,
+                    &self.storage.topics,
+                    &self.storage.memory,
+                )
+            })
+            .unwrap_or_default();
+        let window_s = record.config.dedup_window_s;
+        if let Some(index) =
+            known.filter(|it| self.storage.topics.get(*it).config().dedup_window_s < window_s)
+        {
+            // Batches in other slots may have arrived before this record. Their leader used the new
+            // window.
+            self.storage.dedup.extend_windows(self.storage.topics.get(index).parts.as_slice(), window_s);
+        }
+        self.restore_topic(record);
+        self.storage.partitions.recount_expiry(looked_at, &self.storage.topics, &mut self.storage.memory);
+        let index = self.storage.topics.find_id(record.id).expect("the topic was just applied");
+        self.storage.topics.announce(index);
+        self.storage.partitions.wake_topic(index, &self.storage.topics);
+    }
+
+    /// Creates or updates a topic from a stored record. The last record applied for an id wins.
+    pub fn restore_topic(&mut self, record: &TopicRecord) {
+        self.storage.disk.require_format_of(record);
+        self.storage.dedup.note_window(record.config.dedup_window_s);
+        if let Some(index) = self.storage.topics.find_id(record.id) {
+            self.storage.topics.rename(index, &record.name);
+            self.storage.grow_partitions(index, record.config.partitions);
+            let boxed = (record.config != Config::default()).then(|| Box::new(record.config.clone()));
+            self.storage.topics.get_mut(index).config = boxed;
+            match (self.storage.topics.get(index).deleted_ns, record.deleted_ns) {
+                (0, deleted) if deleted != 0 => {
+                    self.storage.topics.hide(index, deleted);
+                    self.storage.topics.add_deleted(index);
+                }
+                (deleted, 0) if deleted != 0 => {
+                    self.storage.topics.unhide(index);
+                    self.storage.topics.remove_deleted(index);
+                }
+                // The topic may have been undeleted and deleted again.
+                (_, deleted) => self.storage.topics.get_mut(index).deleted_ns = deleted,
+            }
+        } else {
+            let at = self.storage.topics.next_index();
+            let parts = self.storage.add_partitions(at, &record.name, 0..record.config.partitions);
+            let parts =
+                if let [one] = parts[..] { Parts::One(one) } else { Parts::Many(parts.into_boxed_slice()) };
+            let config = (record.config != Config::default()).then(|| Box::new(record.config.clone()));
+            let topic = Topic {
+                name: record.name.clone(),
+                id: record.id,
+                parts,
+                config,
+                created_ns: record.created_ns,
+                deleted_ns: 0,
+            };
+            self.storage.topics.insert(topic);
+            if record.deleted_ns != 0 {
+                self.storage.topics.hide(at, record.deleted_ns);
+                self.storage.topics.add_deleted(at);
+            }
+        }
+        let index = self.storage.topics.find_id(record.id).expect("it was just inserted");
+        self.storage.topics.restore_ttl_history(index, &record.lifetimes, &mut self.storage.clock);
+        if record.config.has_retention() {
+            self.retention.add_topic(index);
+        }
+    }
+}
+
+impl Storage {
+    /// Rewinds a partition's end to `to`, to accept offsets that recovery skipped or that are below
+    /// the start offset.
+    fn rewind_partition(&mut self, handle: u32, to: u64) {
+        let part = &mut self.partitions[handle];
+        let skipped = part.end - part.low.max(to);
+        let is_below_start_offset = to < part.low;
+        (part.low, part.end, part.visible) = (part.low.min(to), to, part.visible.min(to));
+        self.partitions
+            .expiry
+            .set_unreadable(handle, self.partitions.expiry.unreadable_count(handle).saturating_sub(skipped));
+        self.recovered.set_restored_end(handle, to);
+        if is_below_start_offset {
+            self.disk.mark_start_dirty(handle);
+        }
+    }
+
+    /// Validates an internal-topic batch, which window sealing later trusts, and returns its topic
+    /// records and start offsets.
+    fn read_internal_batch(
+        &self,
+        kind: u8,
+        batch: &[u8],
+    ) -> Result<(Vec<TopicRecord>, Vec<StartOffset>), Problem> {
+        let (mut scratch, mut topics, mut starts) = (Vec::new(), Vec::new(), Vec::new());
+        for record in batch::records(batch, &mut scratch)? {
+            let record = record?;
+            let (key, value) = (record.key.unwrap_or_default(), record.value.unwrap_or_default());
+            // Recovery recognizes topic records by their key.
+            let is_topic = TopicRecord::has_key(key);
+            let topic = if is_topic { TopicRecord::decode(key, value) } else { None };
+            let is_sound = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= state_bytes_max(kind);
+            if !is_sound || is_topic != (kind == KIND_TOPICS) || is_topic != topic.is_some() {
+                return Err(Problem::new(
+                    Code::InvalidBatch,
+                    format!("invalid internal record of kind {kind}"),
+                ));
+            }
+            self.disk.require_format_for_state(value.len());
+            topics.extend(topic);
+            starts.extend(StartOffset::decode(key, record.value));
+        }
+        Ok((topics, starts))
+    }
+}

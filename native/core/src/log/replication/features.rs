@@ -1,0 +1,16 @@
+//! The features that depend on the versions of the cluster's members.
+
+/// What the versions of the cluster's members allow.
+#[derive(Default)]
+pub struct Features {
+    /// Whether the `quorum` level is enabled: all members support it, and nodes that do not can no
+    /// longer join.
+    pub takes_quorum: bool,
+    /// Whether a client requested `quorum` before it was enabled.
+    pub misses_quorum: bool,
+    /// Whether a member of the cluster runs a version that ignores delays.
+    pub has_members_without_delays: bool,
+    /// Whether a member of the cluster is below feature level 9. It cannot read extended batches
+    /// or a topic's Kafka settings, and ignores replicated start offsets.
+    pub has_members_below_level_9: bool,
+}

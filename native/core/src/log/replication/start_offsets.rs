@@ -1,0 +1,148 @@
+//! Replicates log start offsets, so that removed records do not return through another replica.
+//!
+//! A partition's leader proposes a start offset as a record in the partition's slot. Every replica,
+//! the leader included, applies it once it commits. The record is in `$sys.subscriptions`, so
+//! checkpoints, snapshots and backups carry it. See `docs/design/replication.md`.
+
+use super::leadership::Place;
+use super::Replication;
+use crate::log::partitions::Partitions;
+use crate::log::storage::Storage;
+use crate::log::topics::internal::START_OFFSET;
+use crate::log::topics::Topics;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Partitions per sweep that are checked for a start offset that the other replicas lack.
+const CHECKED_PARTS_MAX: usize = 65_536;
+
+/// A partition and its log start offset.
+#[derive(Clone, Copy)]
+pub(crate) struct StartOffset {
+    pub topic_id: u64,
+    pub partition: u16,
+    pub offset: u64,
+}
+
+impl StartOffset {
+    /// Decodes a `$sys.subscriptions` record. Returns `None` for a deletion or another key type.
+    pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Option<Self> {
+        let [b'/', _, _, START_OFFSET, fields @ ..] = key else { return None };
+        let (topic_id, partition) = fields.get(8..)?.split_first_chunk()?;
+        Some(Self {
+            topic_id: u64::from_be_bytes(*topic_id),
+            partition: u16::from_be_bytes(partition.try_into().ok()?),
+            offset: u64::from_le_bytes(value?.try_into().ok()?),
+        })
+    }
+}
+
+/// The start offsets that are not committed yet.
+#[derive(Default)]
+pub(crate) struct StartOffsets {
+    /// Offsets to append at the end of this tick, by topic id and partition.
+    proposed: BTreeMap<(u64, u16), u64>,
+    /// Per slot, the uncommitted records with their sequences, in log order.
+    uncommitted: BTreeMap<u16, VecDeque<(u64, StartOffset)>>,
+
+    /// The handle at which the next sweep resumes.
+    check_from: usize,
+}
+
+impl StartOffsets {
+    /// Registers a record that was appended to `slot` with this sequence.
+    pub(crate) fn track(&mut self, slot: u16, sequence: u64, start: StartOffset) {
+        self.uncommitted.entry(slot).or_default().push_back((sequence, start));
+    }
+
+    /// Takes the next offset that was proposed in this tick, with its topic id and partition.
+    #[inline]
+    pub(crate) fn pop_proposed(&mut self) -> Option<((u64, u16), u64)> {
+        self.proposed.pop_first()
+    }
+
+    /// Returns whether any record is waiting for its commit.
+    #[inline]
+    pub(crate) fn has_uncommitted(&self) -> bool {
+        !self.uncommitted.is_empty()
+    }
+
+    /// Forgets the records of a slot that was truncated from sequence `from`.
+    pub(crate) fn truncate(&mut self, slot: u16, from: u64) {
+        if let Some(records) = self.uncommitted.get_mut(&slot) {
+            records.retain(|(sequence, _)| *sequence < from);
+        }
+    }
+}
+
+impl Replication {
+    /// Returns whether a partition's retention takes effect only through committed records. That
+    /// requires feature level 9 on all members.
+    pub(crate) fn replicates_start(&self, handle: u32, partitions: &Partitions) -> bool {
+        self.is_replicated(partitions[handle].slot) && !self.features.has_members_below_level_9
+    }
+
+    /// Returns whether this node leads a partition and knows all its committed start offsets.
+    pub(crate) fn decides_start(&self, handle: u32, partitions: &Partitions) -> bool {
+        let slot = partitions[handle].slot;
+        self.replicates_start(handle, partitions)
+            && self.leadership.leader_of(slot) == Place::Here
+            && self.check_leads(slot).is_ok()
+            && self.is_current(slot)
+    }
+
+    /// Returns the highest start offset of a partition that is in the log, committed or not.
+    pub(crate) fn recorded_start(&self, handle: u32, topics: &Topics, partitions: &Partitions) -> u64 {
+        let part = &partitions[handle];
+        let id = (topics.get(part.topic).id, part.number);
+        let mut records = self.start_offsets.uncommitted.get(&part.slot).into_iter().flatten().rev();
+        let newest = records.find(|(_, start)| (start.topic_id, start.partition) == id);
+        newest.map_or(0, |(_, start)| start.offset).max(part.committed_start)
+    }
+
+    /// Queues a start offset for replication, if this node leads the partition and it is new.
+    pub(crate) fn propose_start(&mut self, handle: u32, offset: u64, storage: &mut Storage) {
+        let part = &storage.partitions[handle];
+        if offset <= part.committed_start || !self.decides_start(handle, &storage.partitions) {
+            return;
+        }
+        let id = (storage.topics.get(part.topic).id, part.number);
+        let proposed = self.start_offsets.proposed.entry(id).or_default();
+        *proposed = offset.max(*proposed);
+        storage.disk.touch();
+    }
+
+    /// Proposes the start offsets that advanced here without a record, before this node became
+    /// leader or while the cluster had an older member.
+    pub(crate) fn propose_unrecorded_starts(&mut self, storage: &mut Storage) {
+        if !self.has_replicas() {
+            return;
+        }
+        let first = self.start_offsets.check_from;
+        let end = storage.partitions.handles().len().min(first + CHECKED_PARTS_MAX);
+        for handle in (first..end).map(|at| at as u32) {
+            let part = &storage.partitions[handle];
+            // Unused handles still name their previous topic.
+            if part.low > part.committed_start
+                && storage.topics.find_partition(storage.topics.get(part.topic).id, part.number)
+                    == Some(handle)
+            {
+                self.propose_start(handle, part.low, storage);
+            }
+        }
+        self.start_offsets.check_from = if end == storage.partitions.handles().len() { 0 } else { end };
+    }
+
+    /// Takes the start offsets whose records have committed.
+    pub(crate) fn take_committed_starts(&mut self) -> Vec<StartOffset> {
+        let (mut uncommitted, mut committed) =
+            (std::mem::take(&mut self.start_offsets.uncommitted), Vec::new());
+        uncommitted.retain(|slot, records| {
+            let end = self.position(*slot).map_or(u64::MAX, |position| position.committed);
+            let count = records.partition_point(|(sequence, _)| *sequence < end);
+            committed.extend(records.drain(..count).map(|(_, start)| start));
+            !records.is_empty()
+        });
+        self.start_offsets.uncommitted = uncommitted;
+        committed
+    }
+}

@@ -1,0 +1,203 @@
+//! Computes how far partitions exceed their retention limits.
+
+use super::plan::Plan;
+use super::Retention;
+use crate::log::clock::seconds;
+use crate::log::partitions::excess::Excess;
+use crate::log::replication::Replication;
+use crate::log::storage::Storage;
+use crate::log::topics::config::CleanupPolicy;
+
+/// A partition whose byte limit is a minimum always exceeds it by part of a batch. An excess up to
+/// this fraction of the limit is ignored, so that maintenance does not examine it on every run.
+const MINIMUM_SLACK_SHARE: u64 = 16;
+
+/// A partition whose oldest data on disk or in the cloud exceeds its retention limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Overdue {
+    /// Id of the topic.
+    pub topic_id: u64,
+    /// Partition number.
+    pub partition: u16,
+    /// Log start offset: the first offset that may still be read.
+    pub low: u64,
+    /// First offset that is in memory.
+    pub end: u64,
+    /// Remove batches appended before this time, ns since the Unix epoch.
+    pub before_ns: i64,
+    /// Bytes to remove, in whole batches.
+    pub bytes: u64,
+    /// Number of readable records to remove, oldest first.
+    pub records: u64,
+    /// Offset after the cloud-only data, or 0 if there is none.
+    pub cold_end: u64,
+}
+
+impl Retention {
+    /// Discards the plans of the previous [`Log::overdue`] call.
+    pub(crate) fn clear_plans(&mut self) {
+        self.plans.clear();
+    }
+
+    /// Finds the partitions for [`Log::overdue`], once expiry has caught up.
+    pub(crate) fn find_overdue(
+        &mut self,
+        count_max: usize,
+        now_ns: i64,
+        storage: &Storage,
+        replication: &Replication,
+    ) -> Vec<Overdue> {
+        let (mut found, count) = (Vec::new(), self.topics.len());
+        let (first, first_part) = self.overdue_from;
+        for step in 0..=count {
+            let at = (first + step) % count.max(1);
+            let Some(&index) = self.topics.get(at) else { break };
+            let parts_count = storage.topics.get(index).parts.as_slice().len();
+            let numbers = match step {
+                0 => first_part.min(parts_count)..parts_count,
+                last if last == count => 0..first_part.min(parts_count),
+                _ => 0..parts_count,
+            };
+            for number in numbers {
+                let handle = storage.topics.get(index).parts.as_slice()[number];
+                let Some(due) = self.overdue_partition(handle, now_ns, storage, replication) else {
+                    continue;
+                };
+                if found.len() == count_max {
+                    self.overdue_from = (at, number);
+                    return found;
+                }
+                found.push(due);
+            }
+        }
+        found
+    }
+
+    /// Checks one partition. If its leader has to propose the removal, starts a plan for that.
+    fn overdue_partition(
+        &mut self,
+        handle: u32,
+        now_ns: i64,
+        storage: &Storage,
+        replication: &Replication,
+    ) -> Option<Overdue> {
+        let part = &storage.partitions[handle];
+        let oldest = [part.in_cloud(), part.moved].into_iter().find(|held| held.records > 0)?;
+        let direct =
+            Some(self.excess(handle, now_ns, storage, replication)).filter(|excess| !excess.is_none());
+        let is_proposal = direct.is_none();
+        let Excess { before_ns, bytes, records, .. } =
+            direct.or_else(|| self.excess_to_propose(handle, now_ns, storage, replication))?;
+        if oldest.oldest_ns >= before_ns && bytes == 0 && records == 0 {
+            return None;
+        }
+        if is_proposal {
+            self.plans.insert(handle, Plan::new(part.low));
+        }
+        let part = &storage.partitions[handle];
+        Some(Overdue {
+            topic_id: storage.topics.get(part.topic).id,
+            partition: part.number,
+            low: part.low,
+            end: part.memory_start(),
+            before_ns,
+            bytes,
+            records,
+            cold_end: part.cold_end(),
+        })
+    }
+
+    /// Returns what this replica may remove from a partition now: the records below a purge or a
+    /// committed start offset, and otherwise, without replication, those that exceed the limits.
+    pub(super) fn excess(
+        &self,
+        handle: u32,
+        now_ns: i64,
+        storage: &Storage,
+        replication: &Replication,
+    ) -> Excess {
+        let part = &storage.partitions[handle];
+        let purged = replication
+            .purged_end(handle, part.low, &storage.topics, &storage.partitions)
+            .filter(|_| replication.knows_config(part.topic, &storage.topics, &storage.partitions));
+        let end = part.start_offset().max(purged.unwrap_or_default());
+        if end > part.low {
+            Excess { before_ns: i64::MAX, end, ..Excess::default() }
+        } else if replication.replicates_start(handle, &storage.partitions) {
+            Excess::default()
+        } else {
+            self.excess_over_limits(handle, now_ns, storage, replication)
+        }
+    }
+
+    /// Computes how far a partition exceeds its retention limits.
+    ///
+    /// The count and byte limits exclude records that may have just expired and records that are
+    /// not yet visible. The latter could be truncated, so they must not displace acknowledged
+    /// records.
+    pub(super) fn excess_over_limits(
+        &self,
+        handle: u32,
+        now_ns: i64,
+        storage: &Storage,
+        replication: &Replication,
+    ) -> Excess {
+        let part = &storage.partitions[handle];
+        let topic = storage.topics.get(part.topic);
+        let Some(config) = topic.config.as_deref().filter(|_| topic.deleted_ns == 0) else {
+            return Excess::default();
+        };
+        // The retention settings may be stale while the topic's metadata slot is catching up.
+        let end = if replication.knows_config(part.topic, &storage.topics, &storage.partitions) {
+            self.held_from(handle, &storage.topics, &storage.partitions, replication).min(part.visible)
+        } else {
+            0
+        };
+        if end <= part.low || config.cleanup_policy == CleanupPolicy::Compact {
+            return Excess::default();
+        }
+        let age = config.retention_age_s;
+        let mut excess = Excess { end, ..Excess::default() };
+        if age > 0 {
+            excess.before_ns = storage.clock.downtime.kept_since(now_ns, seconds(age));
+        }
+        if (config.retention_bytes > 0 || config.retention_count > 0)
+            && !storage.partitions.expiry.is_behind(now_ns)
+        {
+            let ending = storage.partitions.expiry.expiring_this_second(
+                handle,
+                part.cold.as_ref().map_or(0, |cold| cold.number),
+                now_ns,
+            );
+            let over = |have: u64, bound: u64| if bound > 0 { have.saturating_sub(bound) } else { 0 };
+            let bytes = part.bytes.saturating_sub(part.hidden_bytes);
+            excess.bytes = over(bytes.saturating_sub(ending.bytes), config.retention_bytes);
+            excess.is_bytes_maximum = config.kafka.as_ref().is_some_and(|kafka| kafka.is_retention_minimum);
+            if excess.is_bytes_maximum && excess.bytes <= config.retention_bytes / MINIMUM_SLACK_SHARE {
+                excess.bytes = 0;
+            }
+            excess.records = over(
+                storage.partitions.visible_records(handle).saturating_sub(ending.records),
+                config.retention_count,
+            );
+        }
+        excess
+    }
+
+    /// Returns how far a led partition exceeds its limits, or `None` unless this node should
+    /// propose a start offset. The previous proposal must have been applied first.
+    pub(super) fn excess_to_propose(
+        &self,
+        handle: u32,
+        now_ns: i64,
+        storage: &Storage,
+        replication: &Replication,
+    ) -> Option<Excess> {
+        let is_ready = replication.decides_start(handle, &storage.partitions)
+            && replication.recorded_start(handle, &storage.topics, &storage.partitions)
+                <= storage.partitions[handle].low;
+        is_ready
+            .then(|| self.excess_over_limits(handle, now_ns, storage, replication))
+            .filter(|excess| !excess.is_none())
+    }
+}

@@ -1,0 +1,279 @@
+//! Retention: decides which records exceed their topic's limits, and removes them.
+//!
+//! Retention never lowers the log start offset. Without replication it removes records directly. A
+//! replicated partition's leader instead proposes a start offset (`plan`), and every replica removes
+//! the records once it commits. Start with `limits`.
+
+pub(super) mod compaction;
+pub(super) mod holds;
+pub(super) mod limits;
+pub(super) mod plan;
+
+use super::partitions::cloud_range::ColdRange;
+use super::partitions::expiry_schedule::Expiring;
+use super::partitions::partition::Tier;
+use super::partitions::stored_batch::{Lifespans, StoredBatch};
+use super::partitions::Partitions;
+use super::replication::start_offsets::StartOffset;
+use super::replication::Replication;
+use super::storage::Storage;
+use super::topics::Topics;
+use hashbrown::HashMap;
+use holds::Holds;
+use plan::Plan;
+
+/// The state of retention enforcement.
+#[derive(Default)]
+pub struct Retention {
+    /// The topics that maintenance visits, because they may have records to remove.
+    topics: Vec<u32>,
+    holds: Holds,
+    /// Plans for the partitions that the last `Log::overdue` call returned, by handle.
+    plans: HashMap<u32, Plan>,
+    /// Where the next `Log::overdue` call resumes: an index into `topics` and a partition number.
+    overdue_from: (usize, usize),
+    /// Index into `topics` at which the next sweep resumes.
+    sweep_from: usize,
+}
+
+impl Retention {
+    /// Makes maintenance visit a topic.
+    pub(super) fn add_topic(&mut self, index: u32) {
+        if !self.topics.contains(&index) {
+            self.topics.push(index);
+        }
+    }
+
+    /// Like [`Retention::add_topic`], without the search, for a topic that was just created.
+    pub(super) fn add_new_topic(&mut self, index: u32) {
+        self.topics.push(index);
+    }
+
+    /// Stops visiting a topic.
+    pub(super) fn remove_topic(&mut self, index: u32) {
+        self.topics.retain(|at| *at != index);
+    }
+
+    /// Returns the topic at which the sweep continues, or `None` after the last.
+    pub(super) fn next_to_sweep(&self) -> Option<u32> {
+        self.topics.get(self.sweep_from).copied()
+    }
+
+    /// Moves the sweep to the next topic.
+    pub(super) fn advance_sweep(&mut self) {
+        self.sweep_from += 1;
+    }
+
+    /// Restarts the sweep, and stops visiting the topics that have nothing left to remove.
+    pub(super) fn finish_sweep(&mut self, topics: &Topics, partitions: &Partitions) {
+        self.sweep_from = 0;
+
+        self.topics.retain(|&topic| {
+            let mut parts = topics.get(topic).parts.as_slice().iter().map(|handle| &partitions[*handle]);
+            topics.has_limits(topic) || parts.any(|part| part.low < part.committed_start)
+        });
+    }
+
+    /// Stops visiting the topics that were purged.
+    pub(super) fn drop_purged(&mut self, topics: &Topics) {
+        self.topics.retain(|topic| topics.get(*topic).id != 0);
+    }
+
+    /// Removes what a partition no longer retains from memory. The leader of a replicated partition
+    /// then proposes the next start offset.
+    pub(super) fn retire_in_memory(
+        &self,
+        handle: u32,
+        now_ns: i64,
+        storage: &mut Storage,
+        replication: &mut Replication,
+    ) {
+        let part = &storage.partitions[handle];
+        if part.moved.records > 0 || part.in_cloud().records > 0 {
+            return; // the oldest data is evicted, so `Log::overdue` handles it
+        }
+        loop {
+            let part = &storage.partitions[handle];
+            let start = storage
+                .partitions
+                .plan_in_memory(
+                    handle,
+                    self.excess(handle, now_ns, storage, replication),
+                    &storage.topics,
+                    &storage.memory,
+                )
+                .max(part.start_offset());
+            if start == part.low {
+                break;
+            }
+            let removed_bytes = storage.retire_below(handle, start, replication);
+            if storage.memory.is_pinned(storage.partitions[handle].topic, &storage.topics) {
+                storage.memory.unpin(removed_bytes);
+            }
+        }
+        if let Some(excess) = self.excess_to_propose(handle, now_ns, storage, replication) {
+            replication.propose_start(
+                handle,
+                storage.partitions.plan_in_memory(handle, excess, &storage.topics, &storage.memory),
+                storage,
+            );
+        }
+    }
+
+    /// Applies the byte and count limits to a partition with newly visible records.
+    pub(super) fn retire_after_visible(
+        &self,
+        handle: u32,
+        storage: &mut Storage,
+        replication: &mut Replication,
+    ) {
+        let config = storage.topics.get(storage.partitions[handle].topic).config.as_deref();
+        if config.is_some_and(|config| config.retention_bytes > 0 || config.retention_count > 0) {
+            self.retire_in_memory(handle, storage.clock.now_ns(), storage, replication);
+        }
+    }
+
+    /// Removes or plans to remove the excess from disk batches. See [`Log::retire_stored`].
+    pub(super) fn retire_stored_batches(
+        &mut self,
+        batches: &[StoredBatch],
+        lifespans: &Lifespans,
+        storage: &mut Storage,
+        replication: &mut Replication,
+    ) -> bool {
+        if let Some(handle) =
+            batches.first().and_then(|it| self.planned_partition(it.topic_id, it.partition, &storage.topics))
+        {
+            return self.plan_stored(handle, batches, lifespans, storage, replication);
+        }
+        for batch in batches {
+            let Some(handle) = storage.topics.find_partition(batch.topic_id, batch.partition) else {
+                return false;
+            };
+            let part = &storage.partitions[handle];
+            if batch.end() <= part.low {
+                continue;
+            }
+            let is_stored = batch.base < part.memory_start() && part.cold.is_none();
+            if !is_stored {
+                return false;
+            }
+            if self.excess(handle, storage.clock.now_ns(), storage, replication).is_none() {
+                storage.partitions[handle].moved.raise_oldest(batch.append_ns);
+                return false;
+            }
+            // Offsets missing from the index count toward the excess, so remove them first.
+            storage.partitions.counters.retired_records +=
+                storage.trim_disk(handle, batch, lifespans, batch.base, replication);
+            let excess = self.excess(handle, storage.clock.now_ns(), storage, replication);
+            let part = &storage.partitions[handle];
+            let weight = storage.partitions.usage_of(handle, batch, lifespans, part.low, &storage.topics);
+            let is_newest = weight.records >= storage.partitions.visible_records(handle);
+            let live = Expiring { records: weight.records, bytes: weight.bytes };
+            let to = if excess.takes(batch.append_ns, live, is_newest) {
+                batch.end()
+            } else if excess.records > 0 {
+                storage.partitions.stored_offset_after(
+                    handle,
+                    batch,
+                    lifespans,
+                    part.low,
+                    excess.records,
+                    &storage.topics,
+                )
+            } else {
+                part.low
+            };
+            let to = to.min(excess.end);
+            storage.partitions.counters.retired_records +=
+                storage.trim_disk(handle, batch, lifespans, to, replication);
+            storage.partitions[handle].moved.raise_oldest(batch.append_ns);
+            if to < batch.end() {
+                return false;
+            }
+            storage.partitions.mark_oldest_stale(handle, Tier::Disk);
+        }
+        true
+    }
+
+    /// Removes or plans to remove the excess from cloud ranges. See [`Log::retire_cloud`].
+    pub(super) fn retire_cloud_ranges(
+        &mut self,
+        ranges: &[ColdRange],
+        storage: &mut Storage,
+        replication: &mut Replication,
+    ) -> bool {
+        if let Some(handle) =
+            ranges.first().and_then(|it| self.planned_partition(it.topic_id, it.partition, &storage.topics))
+        {
+            return self.plan_cloud(handle, ranges, storage, replication);
+        }
+        for range in ranges {
+            let Some((handle, low)) = storage.partitions.reaches_cloud_prefix(range, &storage.topics) else {
+                continue;
+            };
+            let excess = self.excess(handle, storage.clock.now_ns(), storage, replication);
+            let held = storage.partitions.live_from(handle, range, low);
+            let is_newest = held.records >= storage.partitions.visible_records(handle);
+            let to = range.start_after(low, held, &excess, is_newest);
+            storage.partitions.counters.retired_records +=
+                storage.trim_cloud_range(handle, range, to, replication);
+            storage.partitions.notify_if_trimmed(handle, low);
+            if to < range.end {
+                if let Some(cold) = &mut storage.partitions[handle].cold {
+                    cold.held.raise_oldest(range.oldest_ns);
+                }
+                return false;
+            }
+        }
+        ranges.last().is_some_and(|last| {
+            storage.partitions.has_cloud_prefix(last.topic_id, last.partition, &storage.topics)
+        })
+    }
+
+    /// Applies the start offset records that have committed since the last call.
+    #[inline]
+    pub(super) fn apply_committed_starts(&mut self, storage: &mut Storage, replication: &mut Replication) {
+        if replication.start_offsets.has_uncommitted() {
+            self.apply_committed_records(storage, replication);
+        }
+    }
+
+    fn apply_committed_records(&mut self, storage: &mut Storage, replication: &mut Replication) {
+        for start in replication.take_committed_starts() {
+            let Some(handle) = storage.topics.find_partition(start.topic_id, start.partition) else {
+                continue;
+            };
+            let previous = storage.partitions[handle].start_offset();
+            storage.partitions[handle].raise_committed_start(start.offset);
+            self.retire_in_memory(handle, storage.clock.now_ns(), storage, replication);
+            self.schedule_removal(handle, &storage.topics, &storage.partitions);
+            storage.partitions.notify_if_trimmed(handle, previous);
+        }
+    }
+
+    /// Loads a committed `$sys.subscriptions` record from a checkpoint or a snapshot, if it is a
+    /// start offset.
+    pub(super) fn restore_start(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        topics: &Topics,
+        partitions: &mut Partitions,
+    ) {
+        let Some(start) = StartOffset::decode(key, value) else { return };
+        if let Some(handle) = topics.find_partition(start.topic_id, start.partition) {
+            partitions[handle].raise_committed_start(start.offset);
+            self.schedule_removal(handle, topics, partitions);
+        }
+    }
+
+    /// Makes maintenance visit a partition that still stores records below its committed start
+    /// offset, even if its topic has no retention limit.
+    fn schedule_removal(&mut self, handle: u32, topics: &Topics, partitions: &Partitions) {
+        let part = &partitions[handle];
+        if part.low < part.committed_start && !topics.has_limits(part.topic) {
+            self.add_topic(part.topic);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Rebuilds cloud totals, producer state and offsets at startup.
+
+use super::Storage;
+use crate::disk::ProducerEntry;
+use crate::log::clock::millis;
+use crate::log::dedup::producers::Producer;
+use crate::log::partitions::cloud_range::ColdRange;
+use crate::log::partitions::partition::Tier;
+use crate::log::replication::Replication;
+
+impl Storage {
+    /// Recovers a partition's cloud totals from its ascending ranges in one segment.
+    ///
+    /// Call this after restoring topics and start offsets, and before disk batches. Unknown topics
+    /// and ranges already seen are ignored. `end_lsn` is an upper bound on the data's original
+    /// LSNs.
+    pub fn restore_cloud(&mut self, ranges: &[ColdRange], end_lsn: u64) {
+        for range in ranges {
+            self.restore_range(range, end_lsn);
+        }
+        let ([first, ..], Some(last)) = (ranges, ranges.last()) else { return };
+        let Some(handle) = self.topics.find_partition(first.topic_id, first.partition) else { return };
+        // Every range carries the append time of the first record, which may be gone.
+        if (first.first + 1..last.end).contains(&self.partitions[handle].low) {
+            self.partitions.mark_oldest_stale(handle, Tier::Cloud);
+        }
+    }
+
+    fn restore_range(&mut self, range: &ColdRange, end_lsn: u64) {
+        self.clock.advance(range.newest_ns);
+        let Some(handle) = self.topics.find_partition(range.topic_id, range.partition) else { return };
+        if !self.disk.has_disk() {
+            return;
+        }
+        self.recovered.note_newest(handle, end_lsn);
+        self.partitions.add_cloud_range(handle, range, &self.topics);
+    }
+
+    /// Restores producer state from the window starting at `first_lsn`. Call this after
+    /// [`Storage::finish_restore`].
+    pub fn restore_producer(&mut self, first_lsn: u64, entry: &ProducerEntry, replication: &Replication) {
+        let Some(part) = self.topics.find_partition(entry.topic_id, entry.partition) else { return };
+        let lsn = first_lsn + u64::from(entry.lsn_rel);
+        let may_have_lost =
+            self.recovered.may_have_lost(lsn, self.level_of(self.partitions[part].topic, replication));
+        let producer = Producer { id: entry.producer_id, epoch: entry.epoch, sequence: entry.sequence };
+        let count = i32::try_from(entry.records).expect("records_max is below 2^31");
+        let append_ms = millis(entry.append_ns);
+        self.partitions.producers(part).restore(producer, count, entry.base, append_ms, may_have_lost);
+    }
+
+    /// Finishes recovery. Returns the id of a topic that has batches but no record, if there is
+    /// one.
+    ///
+    /// `unclean` lists (log end LSN, count) for unclean shutdowns. `memory` topics may have lost
+    /// visible records then, so their offsets jump ahead. `corrupt_lsns` lists the ends of corrupt
+    /// ranges, which could belong to any partition without a later batch. A follower still accepts
+    /// skipped offsets from its leader (`replication/apply.rs`).
+    pub fn finish_restore(
+        &mut self,
+        unclean: &[(u64, u64)],
+        corrupt_lsns: &[u64],
+        replication: &Replication,
+    ) -> Option<u64> {
+        if !self.disk.has_disk() {
+            return None;
+        }
+        let levels: Vec<_> =
+            self.partitions.iter().map(|part| self.level_of(part.topic, replication)).collect();
+        self.recovered.jump_lost_offsets(unclean, corrupt_lsns, &levels, &mut self.partitions)
+    }
+
+    /// Reapplies the persisted start offsets after replay, capped at each partition's end.
+    pub(crate) fn restore_start_offsets(&mut self, replication: &mut Replication) {
+        for (handle, low) in self.recovered.take_replayed_starts(&self.topics, &self.partitions) {
+            self.retire_below(handle, low.min(self.partitions[handle].end), replication);
+            let part = &mut self.partitions[handle];
+            part.visible = part.visible.max(part.low);
+        }
+    }
+}

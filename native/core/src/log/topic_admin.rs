@@ -1,0 +1,371 @@
+//! Creates, configures, deletes, undeletes and purges topics.
+//!
+//! A topic whose name was reused can be restored under the name that `ids::restored_name` builds.
+//! Both names hash to the same slots and all tiers address data by topic id, so no message moves.
+//!
+//! A purge stores an offset per partition in the topic's record. Once that record is committed,
+//! every replica applies the offsets as a retention limit that overrides retention holds.
+
+use super::clock::seconds;
+use super::partitions::partition::NOT_PENDING;
+use super::replication::leadership::Place;
+use super::topics::config::{check_config, Config};
+use super::topics::internal::INTERNAL_ID_MAX;
+use super::topics::{name_hash, Parts, Topic};
+use super::Log;
+use crate::ids;
+use crate::limits::TOPIC_BYTES_MAX;
+use crate::problem::{Code, Problem};
+
+/// The outcome of [`Log::put_topic`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Put {
+    /// The topic is new.
+    Created,
+    /// The topic existed with another configuration.
+    Updated,
+    /// Nothing changed.
+    Same,
+}
+
+pub(super) fn id_text(topic_id: u64) -> String {
+    String::from_utf8_lossy(&ids::topic_id_text(topic_id)).into_owned()
+}
+
+impl Log {
+    /// Returns the index of the topic to publish to, auto-creating it if allowed. After publishing
+    /// to a new topic, call [`Log::finish_auto_create`].
+    ///
+    /// # Errors
+    /// `invalid_topic`, `topic_not_found` (auto-creation is off), `too_many_requests` (topic
+    /// limit).
+    pub fn topic_to_publish(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
+        match self.publishable(name)? {
+            Some(topic) => Ok(topic),
+            None => self.create(name, None, now_ns),
+        }
+    }
+
+    /// Index of the topic a publish would go to; `None` when it would be created.
+    ///
+    /// # Errors
+    /// `invalid_topic`, `topic_not_found` (creation off).
+    pub fn publishable(&mut self, name: &[u8]) -> Result<Option<u32>, Problem> {
+        if let Some(topic) = self.topic(name) {
+            return Ok(Some(topic));
+        }
+        ids::valid_topic(name)?;
+        if !self.storage.setup.auto_create {
+            let name = String::from_utf8_lossy(name);
+            let detail =
+                format!("topic {name} does not exist and auto_create_topics is off; create it first");
+            return Err(Problem::new(Code::TopicNotFound, detail));
+        }
+        Ok(None)
+    }
+
+    fn create(&mut self, name: &[u8], config: Option<Box<Config>>, now_ns: i64) -> Result<u32, Problem> {
+        self.replication.check_topic_leader(name)?;
+        let bound = self.storage.setup.topics_max;
+        if self.storage.topics.known() >= bound {
+            return Err(Problem::new(
+                Code::TooManyRequests,
+                format!("the node has reached its limit of topics_max {bound} topics"),
+            ));
+        }
+        let id = loop {
+            let id = ids::topic_id(name, self.next_random());
+            if id > INTERNAL_ID_MAX && self.storage.topics.find_id(id).is_none() {
+                break id;
+            }
+        };
+        let count = config.as_ref().map_or(1, |c| c.partitions);
+        let at = self.storage.topics.next_index();
+        let parts = self.storage.add_partitions(at, name, 0..count);
+        let parts =
+            if let [one] = parts[..] { Parts::One(one) } else { Parts::Many(parts.into_boxed_slice()) };
+        if config.as_ref().is_some_and(|c| c.has_retention()) {
+            self.retention.add_new_topic(at);
+        }
+        let created_ns = self.storage.topics.creation_ns(now_ns);
+        let topic = Topic { name: name.into(), id, parts, config, created_ns, deleted_ns: 0 };
+        let index = self.storage.topics.insert(topic);
+        debug_assert_eq!(index, at);
+        self.storage.topics.announce(index);
+        self.storage.topics.set_unrecorded(index);
+        Ok(index)
+    }
+
+    /// Creates a topic or changes its configuration.
+    ///
+    /// # Errors
+    /// `invalid_topic`, `invalid_member`, or `topic_conflict` if the change cannot be applied
+    /// (fewer partitions, too many TTL changes).
+    pub fn put_topic(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Result<Put, Problem> {
+        ids::valid_topic(name)?;
+        check_config(config)?;
+        self.replication.check_topic_leader(name)?;
+        if config.kafka.is_some() {
+            self.storage.admit_extended("a topic's Kafka settings", &self.replication.features)?;
+        }
+        self.storage.dedup.note_window(config.dedup_window_s);
+        let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
+        let Some(index) = self.topic(name) else {
+            let index = self.create(name, boxed, now_ns)?;
+            self.storage.record_topic(index, now_ns, &mut self.replication);
+            return Ok(Put::Created);
+        };
+        let old = self.storage.topics.get(index).config();
+        if old == *config {
+            return Ok(Put::Same);
+        }
+        if config.partitions < old.partitions {
+            let detail =
+                format!("topic has {} partitions and cannot shrink to {}", old.partitions, config.partitions);
+            return Err(Problem::new(Code::TopicConflict, detail).at("/partitions"));
+        }
+        if config.cleanup_policy.compacts() && !old.cleanup_policy.compacts() {
+            self.admit_compaction(index, config, now_ns)?;
+        }
+        if old.ttl_s != config.ttl_s {
+            self.seal(self.storage.clock.now_ns());
+            self.storage.topics.admit_ttl(index, self.storage.oldest_append_ns(index, &self.replication))?;
+        }
+        if old.discard_new != config.discard_new && !self.storage.disk.has_disk() {
+            self.seal(now_ns);
+            let held = self.storage.partitions.topic_bytes(index, &self.storage.topics);
+            let bound = self.storage.memory.pinned_bytes_max();
+            if config.discard_new && self.storage.memory.pinned_bytes() + held > bound {
+                let pinned = self.storage.memory.pinned_bytes();
+                let detail = format!(
+                    "topic holds {held} bytes and topics with discard=new hold {pinned}; the limit is {bound}, half of the memory tier"
+                );
+                return Err(Problem::new(Code::TopicConflict, detail).at("/discard"));
+            }
+            if config.discard_new {
+                self.storage.memory.pin(held);
+            } else {
+                self.storage.memory.unpin(held);
+            }
+        }
+        self.storage.note_change(index, &self.replication);
+        if old.ttl_s != config.ttl_s {
+            self.storage.topics.change_ttl(
+                index,
+                old.ttl_s,
+                config.ttl_s,
+                self.storage.oldest_append_ns(index, &self.replication).is_some(),
+                &mut self.storage.clock,
+            );
+        }
+        if config.partitions > old.partitions {
+            self.seal(now_ns);
+            self.storage.topics.record_growth(index, config.ttl_s, now_ns, &mut self.storage.clock);
+            self.storage.grow_partitions(index, config.partitions);
+            self.storage.topics.announce(index);
+        }
+        if config.has_retention() {
+            self.retention.add_topic(index);
+        }
+        self.storage.topics.get_mut(index).config = boxed;
+        self.storage.record_topic(index, now_ns, &mut self.replication);
+        self.apply_retention(index, now_ns);
+        Ok(Put::Updated)
+    }
+
+    /// Checks that `config` may enable compaction on an existing topic. If a key's latest record
+    /// expired before an older one, the older value would reappear.
+    fn admit_compaction(&mut self, topic: u32, config: &Config, now_ns: i64) -> Result<(), Problem> {
+        self.seal(now_ns);
+        self.expire(now_ns);
+        let handles = self.storage.topics.get(topic).parts.as_slice();
+        if config.ttl_s == 0
+            && !self.storage.partitions.expiry.has_pending(&handles.iter().copied().collect())
+        {
+            return Ok(());
+        }
+        let detail = "cannot enable compaction while the topic or its messages have a TTL, because replaced \
+                      and deleted values could reappear; set ttl_s to 0 and wait for those messages to \
+                      expire, or use a new topic";
+        Err(Problem::new(Code::TopicConflict, detail).at("/cleanup_policy"))
+    }
+
+    /// Completes auto-creation after a publish. Logs the topic record if the topic is in use.
+    /// Otherwise removes the topic and returns `false`, so a rejected publish leaves nothing
+    /// behind.
+    pub fn finish_auto_create(&mut self, index: u32, now_ns: i64) -> bool {
+        let handles = self.storage.topics.get(index).parts.as_slice().to_vec();
+        let is_used = |h: &u32| {
+            let part = &self.storage.partitions[*h];
+            part.end > 0 || part.watchers > 0 || part.pending != NOT_PENDING
+        };
+        if handles.iter().any(is_used) {
+            if self.storage.topics.unrecorded() == Some(index) {
+                self.storage.record_topic(index, now_ns, &mut self.replication);
+            }
+            return true;
+        }
+        self.roll_back_creation(index);
+        false
+    }
+
+    /// Rolls back the creation of an empty topic.
+    pub(super) fn roll_back_creation(&mut self, index: u32) {
+        let name = self.storage.topics.get(index).name.clone();
+        self.routes.remove(&name, name_hash(&name));
+        self.storage.topics.hide(index, 1);
+        let parts = self.storage.partitions.purge_topic(index, &mut self.storage.topics);
+        self.storage.partitions.release_handles(parts);
+        self.storage.topics.forget_created(index);
+        self.storage.topics.clear_unrecorded(index);
+        self.retention.remove_topic(index);
+    }
+
+    /// Soft-deletes a topic, or returns `false` if it does not exist. Messages that are still
+    /// stored can be restored within the grace period; for `discard=new`, only as many as fit.
+    pub fn delete_topic(&mut self, name: &[u8], now_ns: i64) -> bool {
+        let now_ns = self.storage.clock.advance(now_ns);
+        self.seal(now_ns);
+        let Some(index) = self.topic(name) else { return false };
+        self.storage.note_change(index, &self.replication);
+        if self.storage.memory.is_pinned(index, &self.storage.topics) {
+            self.storage.memory.unpin(self.storage.partitions.topic_bytes(index, &self.storage.topics));
+        }
+        self.storage.partitions.count_as_deleted(index, &self.storage.topics);
+        self.storage.topics.hide(index, now_ns);
+        self.storage.record_topic(index, now_ns, &mut self.replication);
+        self.storage.topics.add_deleted(index);
+        self.storage.partitions.wake_topic(index, &self.storage.topics);
+        true
+    }
+
+    /// Restores the deleted topic `topic_id`, by default the one of this name that was deleted
+    /// last, and returns its index. With `may_rename`, a topic whose name is in use gets another
+    /// name.
+    ///
+    /// # Errors
+    /// `topic_not_found` if no such topic is within its grace period, `topic_conflict` if the name
+    /// is in use.
+    pub fn undelete(&mut self, name: &[u8], topic_id: Option<u64>, may_rename: bool) -> Result<u32, Problem> {
+        let index = self.storage.find_deleted(name, topic_id, &self.replication)?;
+        let name = self.choose_name(name, self.storage.topics.get(index).id, may_rename)?;
+        self.storage.note_change(index, &self.replication);
+        self.storage.topics.rename(index, &name);
+        self.storage.topics.unhide(index);
+        self.storage.topics.remove_deleted(index);
+        self.storage.record_topic(index, self.storage.clock.now_ns(), &mut self.replication);
+        self.storage.partitions.count_as_live(index, &self.storage.topics);
+        if self.storage.memory.is_pinned(index, &self.storage.topics) {
+            self.storage.trim_deleted_topic(
+                index,
+                self.storage.memory.pinned_bytes_max().saturating_sub(self.storage.memory.pinned_bytes()),
+                &mut self.replication,
+            );
+            self.storage.memory.pin(self.storage.partitions.topic_bytes(index, &self.storage.topics));
+        }
+        if self.storage.topics.get(index).config().has_retention() {
+            self.retention.add_topic(index);
+        }
+        // Streams that were opened after the deletion do not have the topic yet.
+        self.storage.topics.announce(index);
+        self.storage.partitions.wake_topic(index, &self.storage.topics);
+        Ok(index)
+    }
+
+    fn choose_name(&mut self, name: &[u8], topic_id: u64, may_rename: bool) -> Result<Vec<u8>, Problem> {
+        if self.topic(name).is_none() {
+            return Ok(name.to_vec());
+        }
+        let other = ids::restored_name(name, topic_id);
+        let is_available = other.len() <= TOPIC_BYTES_MAX && self.topic(&other).is_none();
+        if is_available && may_rename {
+            return Ok(other);
+        }
+        let (name, other, id) =
+            (String::from_utf8_lossy(name), String::from_utf8_lossy(&other), id_text(topic_id));
+        let advice = if is_available {
+            format!("retry with rename=true (sprawlctl: --rename) to restore it as {other} and keep both")
+        } else {
+            format!(
+                "{other} is in use or longer than {TOPIC_BYTES_MAX} bytes, so save and delete the current topic, then \
+                 retry with topic_id={id}"
+            )
+        };
+        let detail =
+            format!("cannot undelete topic {name} (id {id}): another topic now has that name; {advice}");
+        Err(Problem::new(Code::TopicConflict, detail))
+    }
+
+    /// Removes the messages below `offsets`, which is indexed by partition number. The offsets must
+    /// not exceed the committed ends at the partitions' leaders.
+    ///
+    /// # Errors
+    /// `no_leader` or `topic_not_found`.
+    pub fn purge_messages(&mut self, name: &[u8], offsets: &[u64]) -> Result<(), Problem> {
+        self.replication.check_topic_leader(name)?;
+        let index = self.topic(name).ok_or_else(|| {
+            let name = String::from_utf8_lossy(name);
+            Problem::new(Code::TopicNotFound, format!("topic {name} does not exist"))
+        })?;
+        let mut config = self.storage.topics.get(index).config();
+        config.purged_below.resize(config.partitions as usize, 0);
+        for (purged, offset) in config.purged_below.iter_mut().zip(offsets) {
+            *purged = (*purged).max(*offset);
+        }
+        self.put_topic(name, &config, self.storage.clock.now_ns())?;
+        self.apply_retention(index, self.storage.clock.now_ns());
+        self.storage.partitions.wake_topic(index, &self.storage.topics);
+        Ok(())
+    }
+
+    /// Removes all messages of the deleted topics with this name, or of the one with `topic_id`,
+    /// and ends their grace period. Returns the index of the one that was created last.
+    ///
+    /// # Errors
+    /// `no_leader` or `topic_not_found`.
+    pub fn purge_deleted(&mut self, name: &[u8], topic_id: Option<u64>) -> Result<u32, Problem> {
+        self.replication.check_topic_leader(name)?;
+        let found: Vec<u32> = self.storage.topics.deleted_topics(name, topic_id).collect();
+        for &index in &found {
+            if !self.storage.topics.get(index).is_purged() {
+                self.end_grace_period(index);
+            }
+        }
+        found.into_iter().max_by_key(|index| self.storage.topics.get(*index).created_ns).ok_or_else(|| {
+            let name = String::from_utf8_lossy(name);
+            let detail = format!("no deleted topic {name} was found; GET /v1/topics?deleted=true lists them");
+            Problem::new(Code::TopicNotFound, detail)
+        })
+    }
+
+    fn end_grace_period(&mut self, index: u32) {
+        self.storage.note_change(index, &self.replication);
+        // Older versions also reject the undelete of such a topic, and forget it soon.
+        let expired_ns =
+            (self.storage.clock.now_ns() - seconds(self.storage.setup.delete_grace_s + 1)).max(1);
+        let topic = self.storage.topics.get_mut(index);
+        topic.deleted_ns = topic.deleted_ns.min(expired_ns);
+        let config = topic.config.get_or_insert_default();
+        config.purged_below = vec![u64::MAX; config.partitions as usize];
+        self.storage.record_topic(index, self.storage.clock.now_ns(), &mut self.replication);
+        self.retention.add_topic(index);
+        self.apply_retention(index, self.storage.clock.now_ns());
+    }
+
+    /// Returns whether this node leads every partition of a topic, or partition 0 if the topic does
+    /// not exist.
+    pub fn leads_topic(&mut self, name: &[u8]) -> bool {
+        self.replication.leadership.leads_all()
+            || match self.topic(name) {
+                Some(topic) => self
+                    .storage
+                    .topics
+                    .get(topic)
+                    .parts
+                    .as_slice()
+                    .iter()
+                    .all(|part| self.replication.leadership.leads(*part, &self.storage.partitions)),
+                None => self.replication.leadership.leader_of(ids::slot_of(name, 0)) == Place::Here,
+            }
+    }
+}

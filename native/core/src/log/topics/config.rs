@@ -1,0 +1,185 @@
+//! A topic's settings, their validation, and the rules that they impose on records.
+
+use super::kafka_config::KafkaConfig;
+use crate::limits::PARTITIONS_MAX;
+use crate::log::disk::level::Level;
+use crate::partitioner::Partitioner;
+use crate::problem::{Code, Problem};
+use std::sync::Arc;
+
+/// How a topic's old records are removed. The numbers are stored in its topic record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CleanupPolicy {
+    /// By the retention limits.
+    Delete = 0,
+    /// By key compaction. The retention limits are ignored.
+    Compact = 1,
+    /// By both.
+    CompactDelete = 2,
+}
+
+impl CleanupPolicy {
+    /// Every policy, in the order of the numbers.
+    pub const ALL: [Self; 3] = [Self::Delete, Self::Compact, Self::CompactDelete];
+
+    /// Returns the name used in topic settings.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Delete => "delete",
+            Self::Compact => "compact",
+            Self::CompactDelete => "compact,delete",
+        }
+    }
+
+    /// Returns whether the policy includes key compaction.
+    #[must_use]
+    pub fn compacts(self) -> bool {
+        self != Self::Delete
+    }
+}
+
+/// Rejects a record that a compacted topic cannot store.
+pub(crate) fn check_compactable(key: Option<&[u8]>, ttl_s: Option<u32>, code: Code) -> Result<(), Problem> {
+    if key.is_none() {
+        return Err(Problem::new(code, "a message in a compacted topic needs a key"));
+    }
+    // If the newest record expired first, an older one would become the key's value again.
+    if ttl_s.is_some_and(|ttl_s| ttl_s > 0) {
+        return Err(Problem::new(
+            code,
+            "a message in a compacted topic cannot have its own TTL; set the topic's ttl_s",
+        ));
+    }
+    Ok(())
+}
+
+/// Topic configuration. Zero means unlimited for the TTL and the retention limits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// Partitions, 1 to 1,024.
+    pub partitions: u32,
+    /// Durability level. `None` uses the node's default.
+    pub level: Option<Level>,
+    /// Default message TTL in seconds.
+    pub ttl_s: u64,
+    /// Maximum message age in seconds, measured from append time.
+    pub retention_age_s: u64,
+    /// Bytes kept per partition.
+    pub retention_bytes: u64,
+    /// Messages kept per partition.
+    pub retention_count: u64,
+    /// Reject publishes when the last tier is full.
+    pub discard_new: bool,
+    /// Drop the oldest messages when the last tier is full. With a disk tier, the default is to
+    /// reject.
+    pub discard_old: bool,
+    /// How long idempotency keys are remembered, in seconds.
+    pub dedup_window_s: u64,
+    /// Largest payload.
+    pub message_bytes_max: u64,
+    /// The offset below which each partition was purged. Empty if the topic was never purged.
+    pub purged_below: Vec<u64>,
+    /// The hash that maps keys to partitions.
+    pub partitioner: Partitioner,
+    /// How old records are removed.
+    pub cleanup_policy: CleanupPolicy,
+    /// Whether an earlier policy included compaction.
+    pub was_compacted: bool,
+    /// Seconds for which a tombstone outlives the older records of its key.
+    pub tombstone_retention_s: u64,
+    /// Minimum age in seconds at which a record takes part in compaction.
+    pub min_compaction_lag_s: u64,
+    /// The settings that follow Kafka's topic configuration, or `None` if they are the default.
+    pub kafka: Option<Arc<KafkaConfig>>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            partitions: 1,
+            level: None,
+            ttl_s: 0,
+            retention_age_s: 0,
+            retention_bytes: 0,
+            retention_count: 0,
+            discard_new: false,
+            discard_old: false,
+            dedup_window_s: 600,
+            message_bytes_max: crate::limits::PAYLOAD_BYTES_MAX as u64,
+            purged_below: Vec::new(),
+            partitioner: Partitioner::Xxh3,
+            cleanup_policy: CleanupPolicy::Delete,
+            was_compacted: false,
+            tombstone_retention_s: 86_400,
+            min_compaction_lag_s: 0,
+            kafka: None,
+        }
+    }
+}
+
+impl Config {
+    /// Returns whether the topic rejects publishes when storage is full, instead of dropping its
+    /// oldest messages.
+    #[must_use]
+    pub fn discards_new(&self, has_disk: bool) -> bool {
+        self.discard_new || (has_disk && !self.discard_old)
+    }
+
+    /// Returns whether records get their append time as their timestamp.
+    #[must_use]
+    pub fn uses_append_time(&self) -> bool {
+        self.kafka.as_ref().is_some_and(|kafka| kafka.uses_append_time)
+    }
+
+    /// Returns whether compaction may have removed records, under this policy or an earlier one.
+    #[must_use]
+    pub fn is_sparse(&self) -> bool {
+        self.was_compacted || self.cleanup_policy.compacts()
+    }
+
+    /// Returns whether an age, byte or count limit is set, or messages were purged or compacted.
+    #[must_use]
+    pub fn has_retention(&self) -> bool {
+        self.retention_age_s > 0
+            || self.retention_bytes > 0
+            || self.retention_count > 0
+            || !self.purged_below.is_empty()
+            || self.is_sparse()
+    }
+}
+
+/// Validates a topic configuration.
+///
+/// # Errors
+/// `invalid_member`, with the field, its limit and its value.
+pub fn check_config(config: &Config) -> Result<(), Problem> {
+    let bad = |detail: String, at: &str| Err(Problem::new(Code::InvalidMember, detail).at(at));
+    if config.partitions == 0 || config.partitions > PARTITIONS_MAX {
+        return bad(
+            format!("partitions is {}, outside 1 to partitions_max {PARTITIONS_MAX}", config.partitions),
+            "/partitions",
+        );
+    }
+    let bytes_max = crate::limits::PAYLOAD_BYTES_MAX as u64;
+    if config.message_bytes_max == 0 || config.message_bytes_max > bytes_max {
+        let value = config.message_bytes_max;
+        return bad(
+            format!("max_message_bytes is {value}, outside 1 to payload_bytes_max {bytes_max}"),
+            "/max_message_bytes",
+        );
+    }
+    let seconds = crate::limits::TTL_S_MAX;
+    for (value, at) in [
+        (config.ttl_s, "/ttl_s"),
+        (config.retention_age_s, "/retention/age_s"),
+        (config.dedup_window_s, "/dedup_window_s"),
+        (config.tombstone_retention_s, "/tombstone_retention_s"),
+        (config.min_compaction_lag_s, "/min_compaction_lag_s"),
+    ] {
+        if value > seconds {
+            return bad(format!("{value} seconds exceed ttl_s_max {seconds}"), at);
+        }
+    }
+    config.kafka.as_deref().map_or(Ok(()), KafkaConfig::check)
+}

@@ -1,0 +1,533 @@
+//! The topic table: name and id to topic, topic to partitions.
+
+pub(super) mod config;
+pub(super) mod internal;
+pub(super) mod kafka_config;
+pub(super) mod new_record;
+pub(super) mod record;
+pub(super) mod ttl_history;
+
+use crate::ids::{self, original_name, slot_of};
+use crate::problem::{Code, Problem};
+use config::Config;
+use hashbrown::HashTable;
+use internal::State;
+use new_record::{NewRecord, Options};
+use record::TopicRecord;
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Handles of a topic's partitions. Most topics have one.
+pub enum Parts {
+    /// The only partition.
+    One(u32),
+    /// By partition number.
+    Many(Box<[u32]>),
+}
+
+impl Parts {
+    /// All handles by partition number.
+    #[must_use]
+    pub fn as_slice(&self) -> &[u32] {
+        match self {
+            Self::One(part) => std::slice::from_ref(part),
+            Self::Many(parts) => parts,
+        }
+    }
+}
+
+/// One topic.
+pub struct Topic {
+    /// Its name.
+    pub name: Box<[u8]>,
+    /// 64 random bits; 0 only in a free entry.
+    pub id: u64,
+    /// Its partitions.
+    pub parts: Parts,
+    /// The configuration, or `None` if it is the default.
+    pub config: Option<Box<Config>>,
+    /// Creation time, ns since the Unix epoch.
+    pub created_ns: i64,
+    /// When it was deleted, or 0.
+    pub deleted_ns: i64,
+}
+
+impl Topic {
+    /// Its configuration by value.
+    #[must_use]
+    pub fn config(&self) -> Config {
+        self.config.as_deref().cloned().unwrap_or_default()
+    }
+
+    /// Returns whether the topic was deleted and then purged, so that it cannot be undeleted.
+    #[must_use]
+    pub fn is_purged(&self) -> bool {
+        self.config.as_deref().is_some_and(|config| config.purged_below.first() == Some(&u64::MAX))
+    }
+
+    /// Returns whether the name has the suffix that a renaming undelete adds.
+    #[must_use]
+    pub fn has_restored_name(&self) -> bool {
+        original_name(&self.name).len() < self.name.len()
+    }
+
+    /// Its name as text.
+    #[must_use]
+    pub fn name_str(&self) -> &str {
+        std::str::from_utf8(&self.name).unwrap_or_default()
+    }
+}
+
+/// A topic's creation time and id: a sort key that is stable across nodes and restarts.
+pub type Creation = (i64, u64);
+
+/// The topic table. An index is reused after its topic is purged, so callers that keep an index
+/// must also keep the topic id.
+#[derive(Default)]
+pub struct Topics {
+    entries: Vec<Topic>,
+    free: Vec<u32>,
+    by_name: HashTable<u32>,
+    by_id: HashTable<u32>,
+    by_creation: BTreeSet<Creation>,
+    /// The slot of each topic's record, and its index.
+    by_slot: BTreeSet<(u16, u32)>,
+    restored: BTreeSet<u32>,
+    live: usize,
+    /// The deleted topics that are not yet purged.
+    deleted: Vec<u32>,
+    /// Topics created, grown or undeleted since readers were last told.
+    created: Vec<u32>,
+    /// A newly created topic whose record is not yet in the log.
+    unrecorded: Option<u32>,
+    /// The id and previous record of a topic whose change is about to be logged, kept for rollback.
+    changed: Option<Box<(u64, Option<TopicRecord>)>>,
+    /// TTL history per topic, as (effective from, seconds). It is also stored in the topic record.
+    ttl_histories: hashbrown::HashMap<u32, Vec<(i64, u64)>>,
+}
+
+/// Hash of a topic's name, as the route cache uses it.
+#[must_use]
+pub fn name_hash(name: &[u8]) -> u64 {
+    xxh3_64(name)
+}
+
+impl Topics {
+    /// Topics that are not deleted.
+    #[must_use]
+    pub fn live(&self) -> usize {
+        self.live
+    }
+
+    /// Returns the number of topics, including deleted topics that are not yet purged.
+    #[must_use]
+    pub fn known(&self) -> usize {
+        self.entries.len() - self.free.len()
+    }
+
+    /// Index of the topic that is inserted next.
+    #[must_use]
+    pub fn next_index(&self) -> u32 {
+        let end = || u32::try_from(self.entries.len()).expect("topics are bounded below 2^32");
+        self.free.last().copied().unwrap_or_else(end)
+    }
+
+    /// Returns the table size, including deleted and free entries.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether there never was a topic.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The topic at an index.
+    #[must_use]
+    pub fn get(&self, index: u32) -> &Topic {
+        &self.entries[index as usize]
+    }
+
+    /// The topic at an index, to change.
+    pub fn get_mut(&mut self, index: u32) -> &mut Topic {
+        &mut self.entries[index as usize]
+    }
+
+    /// Index of a live topic by name.
+    #[must_use]
+    pub fn find(&self, name: &[u8], hash: u64) -> Option<u32> {
+        self.by_name.find(hash, |&at| *self.entries[at as usize].name == *name).copied()
+    }
+
+    /// Index of a topic by id, deleted ones included.
+    #[must_use]
+    pub fn find_id(&self, id: u64) -> Option<u32> {
+        self.by_id.find(id, |&at| self.entries[at as usize].id == id).copied()
+    }
+
+    /// Returns a creation time for a new topic that is later than that of every known topic.
+    #[must_use]
+    pub fn creation_ns(&self, now_ns: i64) -> i64 {
+        self.by_creation.last().map_or(now_ns, |(newest_ns, _)| now_ns.max(newest_ns.saturating_add(1)))
+    }
+
+    /// Iterates over topics in creation order, starting after `after` and including deleted topics.
+    pub fn created_after(&self, after: Option<Creation>) -> impl Iterator<Item = &Topic> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let found = self.by_creation.range((start, Bound::Unbounded));
+        found.map(|(_, id)| self.get(self.find_id(*id).expect("the creation index lists only known topics")))
+    }
+
+    /// Returns the indexes of the topics whose records are in `slot`, including deleted topics.
+    pub fn in_slot(&self, slot: u16) -> impl Iterator<Item = u32> + '_ {
+        self.by_slot.range((slot, 0)..=(slot, u32::MAX)).map(|(_, index)| *index)
+    }
+
+    /// Adds a live topic; its name and id must be new.
+    pub fn insert(&mut self, topic: Topic) -> u32 {
+        debug_assert!(self.find_id(topic.id).is_none());
+        let at = self.next_index();
+        let (hash, id) = (name_hash(&topic.name), topic.id);
+        self.by_creation.insert((topic.created_ns, id));
+        self.by_slot.insert((slot_of(&topic.name, 0), at));
+        if topic.has_restored_name() {
+            self.restored.insert(at);
+        }
+        if self.free.pop().is_some() {
+            self.entries[at as usize] = topic;
+        } else {
+            self.entries.push(topic);
+        }
+        let entries = &self.entries;
+        self.by_name.insert_unique(hash, at, |&i| name_hash(&entries[i as usize].name));
+        self.by_id.insert_unique(id, at, |&i| entries[i as usize].id);
+        self.live += 1;
+        at
+    }
+
+    /// Marks a topic as deleted and frees its name. Its id and partitions remain until
+    /// [`Topics::purge`].
+    pub fn hide(&mut self, index: u32, now_ns: i64) {
+        let hash = name_hash(&self.entries[index as usize].name);
+        if let Ok(slot) = self.by_name.find_entry(hash, |&at| at == index) {
+            slot.remove();
+            self.live -= 1;
+            self.entries[index as usize].deleted_ns = now_ns.max(1);
+        }
+    }
+
+    /// Renames a live or hidden topic. The new name must hash to the same slots.
+    pub fn rename(&mut self, index: u32, name: &[u8]) {
+        if *self.get(index).name == *name {
+            return;
+        }
+        let is_live = self.get(index).deleted_ns == 0;
+        self.hide(index, 1);
+        self.get_mut(index).name = name.into();
+        if self.get(index).has_restored_name() {
+            self.restored.insert(index);
+        } else {
+            self.restored.remove(&index);
+        }
+        if is_live {
+            self.unhide(index);
+        }
+    }
+
+    /// Returns the indexes of the topics for which [`Topic::has_restored_name`] holds.
+    pub fn restored(&self) -> impl Iterator<Item = &u32> {
+        self.restored.iter()
+    }
+
+    /// Makes a hidden topic live. Recovery applies records in id order, so until it ends another
+    /// topic may still have the same name.
+    pub fn unhide(&mut self, index: u32) {
+        let hash = name_hash(&self.entries[index as usize].name);
+        self.entries[index as usize].deleted_ns = 0;
+        let entries = &self.entries;
+        self.by_name.insert_unique(hash, index, |&i| name_hash(&entries[i as usize].name));
+        self.live += 1;
+    }
+
+    /// Purges a deleted topic, frees its entry and returns its partition handles.
+    pub fn purge(&mut self, index: u32) -> Parts {
+        let Topic { id, created_ns, .. } = self.entries[index as usize];
+        if let Ok(slot) = self.by_id.find_entry(id, |&at| at == index) {
+            slot.remove();
+            self.by_creation.remove(&(created_ns, id));
+            self.restored.remove(&index);
+            self.by_slot.remove(&(slot_of(&self.entries[index as usize].name, 0), index));
+            self.free.push(index);
+        }
+        let topic = &mut self.entries[index as usize];
+        topic.id = 0;
+        topic.name = Box::default();
+        topic.config = None;
+        std::mem::replace(&mut topic.parts, Parts::Many(Box::default()))
+    }
+}
+
+impl Topics {
+    /// Returns the deleted topics that are not yet purged.
+    #[must_use]
+    pub fn deleted(&self) -> &[u32] {
+        &self.deleted
+    }
+
+    /// Returns the topics that [`Topics::take_created_topics`] would return.
+    pub(super) fn created(&self) -> &[u32] {
+        &self.created
+    }
+
+    /// Returns the new topic whose record is not yet in the log, if there is one.
+    #[inline]
+    pub(super) fn unrecorded(&self) -> Option<u32> {
+        self.unrecorded
+    }
+
+    /// Returns the slot of a topic's partition 0, even if this node does not know the topic.
+    #[must_use]
+    pub fn slot_of_id(&self, topic_id: u64) -> u16 {
+        match self.find_id(topic_id) {
+            Some(index) => ids::slot_of(&self.get(index).name, 0),
+            None => ids::slot_of_topic_id(topic_id),
+        }
+    }
+
+    /// Returns a partition's handle, unless its topic is unknown or purged.
+    #[must_use]
+    pub fn find_partition(&self, topic_id: u64, number: u16) -> Option<u32> {
+        let topic = self.find_id(topic_id)?;
+        self.get(topic).parts.as_slice().get(number as usize).copied()
+    }
+
+    /// Returns whether the topic `id` was deleted or its table index now belongs to another topic.
+    #[must_use]
+    pub fn is_deleted(&self, topic: u32, id: u64) -> bool {
+        let entry = self.get(topic);
+        entry.deleted_ns != 0 || entry.id != id
+    }
+
+    /// Returns whether a topic's policy includes key compaction.
+    #[inline]
+    pub(super) fn compacts(&self, topic: u32) -> bool {
+        self.get(topic).config.as_deref().is_some_and(|config| config.cleanup_policy.compacts())
+    }
+
+    /// Returns whether compaction may have removed records from a topic.
+    #[must_use]
+    pub fn may_have_compacted(&self, topic: u32) -> bool {
+        self.get(topic).config.as_deref().is_some_and(Config::is_sparse)
+    }
+
+    /// Returns whether a topic's own record calls for the removal of messages.
+    pub(super) fn has_limits(&self, topic: u32) -> bool {
+        let topic = self.get(topic);
+        let has_retention = topic.config.as_deref().is_some_and(Config::has_retention);
+        (topic.deleted_ns == 0 && has_retention) || topic.is_purged()
+    }
+
+    /// Builds a record from a topic's current state.
+    pub(super) fn topic_record(&self, index: u32) -> TopicRecord {
+        let topic = self.get(index);
+        TopicRecord {
+            id: topic.id,
+            name: topic.name.clone(),
+            config: topic.config(),
+            created_ns: topic.created_ns,
+            deleted_ns: topic.deleted_ns,
+            lifetimes: self.recorded_ttl_history(index),
+        }
+    }
+
+    /// Returns the encoded key and value of a topic's current record, or `None` for an unknown id.
+    #[must_use]
+    pub fn topic_state(&self, id: u64) -> Option<([u8; 8], Vec<u8>)> {
+        let index = self.find_id(id)?;
+        Some((id.to_be_bytes(), self.topic_record(index).encode()))
+    }
+
+    /// Returns a topic's configured partition count, or 0 if it is unknown.
+    pub(super) fn partition_count(&self, topic_id: u64) -> u32 {
+        self.find_id(topic_id).map_or(0, |index| self.get(index).config().partitions)
+    }
+
+    /// Returns whether a topic record has fewer partitions than the known one, and is thus older.
+    pub(super) fn is_outgrown(&self, (key, value): &State) -> bool {
+        let record = value.as_ref().and_then(|value| TopicRecord::decode(key, value));
+        record.is_some_and(|record| record.config.partitions < self.partition_count(record.id))
+    }
+
+    /// Whether a topic has more partitions than it had.
+    pub(super) fn is_wider(&self, (id, before): &(u64, Option<TopicRecord>)) -> bool {
+        let now = self.find_id(*id).map_or(0, |index| self.get(index).parts.as_slice().len());
+        before.as_ref().map_or(0, |before| before.config.partitions as usize) < now
+    }
+
+    /// Lists the deleted topics with this name, or the one with `topic_id`.
+    pub(super) fn deleted_topics<'a>(
+        &'a self,
+        name: &'a [u8],
+        topic_id: Option<u64>,
+    ) -> impl Iterator<Item = u32> + 'a {
+        self.deleted.iter().copied().filter(move |index| {
+            let topic = self.get(*index);
+            match topic_id {
+                Some(id) => {
+                    topic.id == id && (*topic.name == *name || ids::original_name(&topic.name) == name)
+                }
+                None => *topic.name == *name,
+            }
+        })
+    }
+
+    /// Returns the topics created, grown or undeleted since the last call, so that readers can pick
+    /// them up.
+    pub fn take_created_topics(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.created)
+    }
+
+    /// Queues a created, grown or undeleted topic for [`Topics::take_created_topics`].
+    pub(super) fn announce(&mut self, index: u32) {
+        self.created.push(index);
+    }
+
+    /// Lists a topic as deleted but not yet purged.
+    pub(super) fn add_deleted(&mut self, index: u32) {
+        self.deleted.push(index);
+    }
+
+    /// Removes a topic from the list of deleted topics.
+    pub(super) fn remove_deleted(&mut self, index: u32) {
+        self.deleted.retain(|at| *at != index);
+    }
+
+    /// Removes the listed deleted topics, which must be in list order.
+    pub(super) fn take_deleted(&mut self, topics: &[u32]) {
+        let mut purged = topics.iter().peekable();
+        self.deleted.retain(|at| purged.next_if_eq(&at).is_none());
+    }
+
+    /// Notes that the record of a new topic is not in the log yet.
+    pub(super) fn set_unrecorded(&mut self, index: u32) {
+        self.unrecorded = Some(index);
+    }
+
+    /// Notes that a topic no longer lacks its record.
+    pub(super) fn clear_unrecorded(&mut self, index: u32) {
+        self.unrecorded = self.unrecorded.filter(|at| *at != index);
+    }
+
+    /// Withdraws the announcement of a topic whose creation was rolled back.
+    pub(super) fn forget_created(&mut self, index: u32) {
+        self.created.retain(|at| *at != index);
+    }
+
+    /// Saves the previous record of a topic whose change is about to be logged. `None` keeps a record
+    /// that is already saved, and otherwise means that the topic is new.
+    pub(super) fn set_changed(&mut self, id: u64, before: Option<TopicRecord>) {
+        if before.is_some() || self.changed.as_ref().is_none_or(|changed| changed.0 != id) {
+            self.changed = Some(Box::new((id, before)));
+        }
+    }
+
+    /// Takes what [`Topics::set_changed`] saved.
+    pub(super) fn take_changed(&mut self) -> Vec<(u64, Option<TopicRecord>)> {
+        self.changed.take().into_iter().map(|changed| *changed).collect()
+    }
+
+    /// Returns the partition selected by the explicit number, key, producer or idempotency key, in
+    /// that order. `None` means any partition will do.
+    ///
+    /// # Errors
+    /// `invalid_parameter` if the partition does not exist.
+    pub fn partition_for(
+        &self,
+        topic: u32,
+        record: &NewRecord<'_>,
+        options: &Options,
+    ) -> Result<Option<u32>, Problem> {
+        let parts = self.get(topic).parts.as_slice();
+        let count = u32::try_from(parts.len()).expect("partitions_max is below 2^32");
+        if let Some(number) = options.partition {
+            return parts.get(number as usize).copied().map(Some).ok_or_else(|| {
+                let name = self.get(topic).name_str();
+                let detail = format!("partition {number} of topic {name} does not exist, it has {count}");
+                Problem::new(Code::InvalidParameter, detail)
+            });
+        }
+        if count == 1 {
+            return Ok(Some(parts[0]));
+        }
+        let number = if let Some(key) = record.key {
+            let config = self.get(topic).config.as_deref();
+            config.map(|config| config.partitioner).unwrap_or_default().partition(key, count)
+        } else if let Some(producer) = options.producer {
+            ids::partition_of_key(&producer.id.to_le_bytes(), count)
+        } else if let Some(key) = record.idempotency_key {
+            ids::partition_of_key(key, count)
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(parts[number as usize]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::config::check_config;
+    use super::*;
+
+    fn topic(name: &str, id: u64) -> Topic {
+        let name = name.as_bytes().into();
+        Topic { name, id, parts: Parts::One(0), config: None, created_ns: 1, deleted_ns: 0 }
+    }
+
+    #[test]
+    fn a_deleted_topic_shares_nothing_with_its_successor() {
+        let mut topics = Topics::default();
+        let hash = name_hash(b"a");
+        let first = topics.insert(topic("a", 7));
+        topics.hide(first, 5);
+        assert_eq!((topics.find(b"a", hash), topics.find_id(7), topics.live()), (None, Some(first), 0));
+        let second = topics.insert(topic("a", 8));
+        topics.unhide(first);
+        topics.hide(second, 6);
+        assert_eq!(topics.find(b"a", hash), Some(first));
+        topics.purge(second);
+        assert_eq!((topics.find_id(8), topics.known(), topics.len()), (None, 1, 2));
+        assert_eq!(topics.insert(topic("b", 9)), second);
+        assert_eq!((topics.find_id(9), topics.known(), topics.len()), (Some(second), 2, 2));
+    }
+
+    #[test]
+    fn topics_are_listed_in_creation_order_regardless_of_insertion_order() {
+        let mut topics = Topics::default();
+        for (name, id, created_ns) in [("c", 1, 30), ("a", 2, 10), ("d", 3, 40), ("b", 4, 20)] {
+            topics.insert(Topic { created_ns, ..topic(name, id) });
+        }
+        let names = |topics: &Topics, after| {
+            topics.created_after(after).map(|t| t.name_str().to_owned()).collect::<String>()
+        };
+        assert_eq!((names(&topics, None), names(&topics, Some((20, 4)))), ("abcd".into(), "cd".into()));
+        assert_eq!((topics.creation_ns(40), topics.creation_ns(50)), (41, 50));
+        // A list position stays valid after its topic is purged and the entry is reused.
+        let index = topics.find_id(4).unwrap();
+        topics.hide(index, 60);
+        topics.purge(index);
+        assert_eq!(topics.insert(Topic { created_ns: 50, ..topic("e", 5) }), index);
+        assert_eq!((names(&topics, None), names(&topics, Some((20, 4)))), ("acde".into(), "cde".into()));
+    }
+
+    #[test]
+    fn invalid_config_error_names_the_field_and_limit() {
+        let config = Config { partitions: 2000, ..Config::default() };
+        let problem = check_config(&config).unwrap_err();
+        assert_eq!(problem.location, "/partitions");
+        assert!(problem.detail.contains("2000") && problem.detail.contains("1024"));
+        assert!(check_config(&Config::default()).is_ok());
+    }
+}
