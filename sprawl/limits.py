@@ -126,7 +126,7 @@ DISK_VALUE_BYTES_MAX: Final = 65_520
 JOURNAL_RECORD_BYTES_MAX: Final = 64 * KIB
 # Bytes of log that one window covers: its entries hold positions in 32 bits with room to spare.
 WINDOW_BYTES_MAX: Final = 1 * GIB
-# Bytes of the state of one topic as `$sys.topics` holds it: it fits into one value of a snapshot.
+# Bytes of the state of one topic as `$sys.topics` holds it: it fits into one value of an index section.
 TOPIC_STATE_BYTES_MAX: Final = 60 * KIB
 # TTL history entries of a topic, 16 bytes each. A further change of `ttl_s` is rejected.
 TTL_HISTORY_MAX: Final = 1024
@@ -591,7 +591,7 @@ LOST_SEQUENCES: Final = 1 << 24
 # --- Worker process. ---
 
 # Threads of the worker process, and how many of them background work may hold: the rest is kept for
-# cold reads.
+# cloud reads.
 WORKER_THREADS_COUNT: Final = 6
 WORKER_BACKGROUND_MAX: Final = 4
 # Outstanding worker requests; one more is 503 `busy`.
@@ -820,14 +820,14 @@ MANIFEST_PART_BYTES: Final = 24 * KIB
 MANIFEST_BATCH_BYTES: Final = 512 * KIB
 # Bytes of manifests that are kept in memory for look-ups.
 CATALOGUE_BYTES: Final = 16 * MIB
-# Bytes of row groups and footers that are kept of what cold reads fetched.
+# Bytes of row groups and footers that are kept of what cloud reads fetched.
 COLD_CACHE_BYTES: Final = 32 * MIB
 # Segments that one page of a read goes through.
 COLD_SEGMENTS_MAX: Final = 64
-# Bytes that one request of a cold read asks for (one row group at least), and requests at once.
+# Bytes that one request of a cloud read asks for (one row group at least), and requests at once.
 COLD_FETCH_BYTES: Final = 8 * MIB
 COLD_FETCHES_MAX: Final = 4
-# Seconds that a cold read waits for the object store.
+# Seconds that a cloud read waits for the object store.
 COLD_TIMEOUT_S: Final = 10.0
 # Bytes a second that uploads take at most, unless it is set.
 CLOUD_UPLOAD_BYTES_PER_S: Final = 256 * MIB
@@ -1052,13 +1052,13 @@ CONTROL_COMMAND_BYTES_MAX: Final = 256 * KIB
 # Command bytes at which a frame is closed. Above the largest command, and low enough that small
 # commands, which double in size when encoded, still fit.
 CONTROL_BATCH_BYTES_MAX: Final = 288 * KIB
-# Bytes of a snapshot that one frame holds.
+# Bytes of a Raft snapshot that one frame holds.
 CONTROL_CHUNK_BYTES: Final = 256 * KIB
-# Bytes of a whole snapshot: 1,024 members and 4,096 slots take a quarter of it.
+# Bytes of a whole Raft snapshot: 1,024 members and 4,096 slots take a quarter of it.
 CONTROL_SNAPSHOT_BYTES_MAX: Final = 4 * MIB
-# Bytes of the journal at which a snapshot is made early.
+# Bytes of the journal at which a Raft snapshot is made early.
 CONTROL_JOURNAL_BYTES_COMPACT: Final = 8 * MIB
-# Bytes of the journal above which commands wait until a snapshot has made it shorter.
+# Bytes of the journal above which commands wait until a Raft snapshot has shortened it.
 CONTROL_JOURNAL_BYTES_MAX: Final = 64 * MIB
 # Command results kept to deduplicate retries.
 CONTROL_OUTCOMES_MAX: Final = 4_096

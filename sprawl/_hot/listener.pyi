@@ -8,7 +8,7 @@ from typing_extensions import disjoint_base
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Page
 from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import Host, OpenStream
+from sprawl.edge.transport.interfaces import OpenStream, RequestHandler
 from sprawl.log.read.pages import Want
 
 @disjoint_base
@@ -18,7 +18,7 @@ class Listener:
     def __init__(
         self,
         engine: object,
-        host: Host,
+        host: RequestHandler,
         loop: asyncio.AbstractEventLoop,
         *,
         caps: ConnectionCaps,

@@ -88,7 +88,7 @@ class StoredMessage(TypedDict):
 
 
 class Stats(TypedDict):
-    """A consistent snapshot of the node's counters, gauges and latency histograms.
+    """A consistent reading of the node's counters, gauges and latency histograms.
 
     ``histograms`` has one list per stage (``metrics.registry.STAGES``). Entry i counts durations in
     nanoseconds with ``2**(i-1) <= d < 2**i``; entry 0 counts zeros and the last entry has no upper

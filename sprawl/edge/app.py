@@ -255,9 +255,9 @@ def _check_strict(endpoint: Endpoint, request: Request, body: bytes) -> None:
     is_open = endpoint.name == "check_read"  # header.<name>= filters are open-ended
     for name in request.query_params:
         if name not in known and not (is_open and name.startswith("header.")):
-            shown = ", ".join(sorted(known)) or "none"
+            allowed = ", ".join(sorted(known)) or "none"
             raise InvalidRequest(
-                f"unknown parameter {name[:64]!r}; allowed parameters: {shown}",
+                f"unknown parameter {name[:64]!r}; allowed parameters: {allowed}",
                 code="invalid_parameter",
             )
     if body and endpoint.request is None:

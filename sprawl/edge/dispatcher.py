@@ -26,8 +26,8 @@ from sprawl.edge.request.problems import error_response, request_ids
 from sprawl.edge.streams.pull_fast_path import PullFastPath
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
-from sprawl.edge.transport.asgi import AsgiHost
-from sprawl.edge.transport.interfaces import ColdRequest, Connection, Spawn, Watcher
+from sprawl.edge.transport.asgi import AsgiServer
+from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn, Watcher
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
@@ -46,7 +46,7 @@ class Dispatcher:
     """Dispatches one port's Python-handled requests and tracks its open WebSockets."""
 
     def __init__(
-        self, asgi: AsgiHost, context: Context, *, spawn: Spawn, loop: asyncio.AbstractEventLoop
+        self, asgi: AsgiServer, context: Context, *, spawn: Spawn, loop: asyncio.AbstractEventLoop
     ) -> None:
         broker = context.broker
         self._asgi = asgi
@@ -81,7 +81,7 @@ class Dispatcher:
         """Provide the reader notifications that topic WebSockets need."""
         self._watcher = watcher
 
-    def request(self, protocol: Connection, request: ColdRequest) -> None:
+    def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Handle a request on the pull fast path if possible, else in the ASGI application."""
         if self._is_health_port or not self._fast_path.handle(protocol, request):
             self._asgi.request(protocol, request)
@@ -96,7 +96,7 @@ class Dispatcher:
         if not self._fast_path.disconnected(protocol):
             self._asgi.ended(protocol)
 
-    def upgrade(self, protocol: Connection, request: ColdRequest) -> None:
+    def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:
         """Open a WebSocket on a topic or subscription, or send an error response."""
         path = request.path.partition("?")[0]
         topic, subscription = _STREAM.fullmatch(path), _PULL.fullmatch(path)
@@ -131,8 +131,8 @@ class Dispatcher:
     def _open(
         self,
         protocol: Connection,
-        request: ColdRequest,
-        application: Callable[[ColdRequest, dict[str, str]], WebSocketApplication],
+        request: ParsedRequest,
+        application: Callable[[ParsedRequest, dict[str, str]], WebSocketApplication],
     ) -> None:
         if self._is_draining:
             raise Unavailable("the node is stopping", code="draining", retry_after_s=1)
@@ -161,7 +161,7 @@ class Dispatcher:
         self,
         topic: str,
         protocol: Connection,
-        request: ColdRequest,
+        request: ParsedRequest,
         headers: dict[str, str],
     ) -> WebSocketApplication:
         assert self._watcher is not None, "attach is called before the port opens"
@@ -190,13 +190,18 @@ class Dispatcher:
     def _consumer(
         self,
         subscription: str,
-        request: ColdRequest,  # noqa: ARG002 # limits arrive as credit commands
+        request: ParsedRequest,  # noqa: ARG002 # limits arrive as credit commands
         headers: dict[str, str],  # noqa: ARG002
     ) -> WebSocketApplication:
         return SubscriptionSocket(self._pulls, self._acks, subscription, spawn=self._spawn)
 
     def _reject(
-        self, protocol: Connection, request: ColdRequest, error: SprawlError, *, closes: bool = True
+        self,
+        protocol: Connection,
+        request: ParsedRequest,
+        error: SprawlError,
+        *,
+        closes: bool = True,
     ) -> None:
         path = request.path[:1024]
         response = error_response(error, "problem", instance=path, request_id=next(self._ids))
@@ -210,7 +215,7 @@ class Dispatcher:
         protocol.finish(closes)
 
 
-def _handshake_warnings(request: ColdRequest, handler: WebSocketApplication) -> list[str]:
+def _handshake_warnings(request: ParsedRequest, handler: WebSocketApplication) -> list[str]:
     warnings = unused_headers(request.headers)
     if isinstance(handler, SubscriptionSocket):
         query = parse_qs(request.query.decode("latin-1"))

@@ -13,19 +13,19 @@ from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.client.http import Connection
-from sprawl.edge.access.authentication import Gate
+from sprawl.edge.access.authentication import GuardFactory
 from sprawl.edge.access.cors import CorsConnection, with_preflights
-from sprawl.edge.access.health_port import HealthGate
+from sprawl.edge.access.health_port import HealthPortGuards
 from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.dispatcher import Dispatcher
 from sprawl.edge.legacy.node import status_of
 from sprawl.edge.request.call import Context, ListenerStats
 from sprawl.edge.services import Services
-from sprawl.edge.transport.asgi import AsgiHost
+from sprawl.edge.transport.asgi import AsgiServer
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.interfaces import Listener, NewListener, Spawn
 from sprawl.edge.transport.loopback import loopback_connector
-from sprawl.edge.transport.probe_reserve import Reserve
+from sprawl.edge.transport.probe_reserve import ProbeReserve
 from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.edge.transport.tls_handshakes import TlsAcceptor
 from sprawl.limits import (
@@ -67,11 +67,11 @@ class EdgeServer:
         self._cors_origins = cors_origins
         self._acceptor: TlsAcceptor | None = None
         self._addresses = LocalAddresses()
-        self._gate = Gate(broker.authenticator, view.node_id, view.now_ns)
+        self._guards = GuardFactory(broker.authenticator, view.node_id, view.now_ns)
         self._health_caps = ConnectionCaps(
             HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX, evictable_s=0
         )
-        self._reserve = Reserve(lambda: bytes(status_of(view).body), view.now_ns)
+        self._reserve = ProbeReserve(lambda: bytes(status_of(view).body), view.now_ns)
         self._ports: list[_Port] = []
         self._timers: list[asyncio.Task[None]] = []
 
@@ -107,8 +107,8 @@ class EdgeServer:
             self._spawn("edge.tick", self._tick()),
             self._spawn("edge.keep-alive", self._keep_alive()),
         ]
-        if self._gate.sessions is not None:
-            self._timers.append(self._spawn("edge.sessions", self._gate.sessions.run()))
+        if self._guards.sessions is not None:
+            self._timers.append(self._spawn("edge.sessions", self._guards.sessions.run()))
         if self._certificate is not None:
             self._timers.append(self._spawn("edge.certificate", self._certificate.watch()))
 
@@ -119,7 +119,7 @@ class EdgeServer:
             self._broker,
             main.listener,
             self._caps,
-            self._gate.sessions,
+            self._guards.sessions,
             self._certificate,
             self._addresses.client_address,
         )
@@ -182,7 +182,7 @@ class EdgeServer:
             cors_origins=() if is_health_port else self._cors_origins,
         )
         number = self._view.health_port if is_health_port else self._view.http_port
-        asgi = AsgiHost(
+        asgi = AsgiServer(
             with_preflights(build_app(context), context.cors_origins),
             spawn=self._spawn,
             now_ns=self._view.now_ns,
@@ -194,10 +194,12 @@ class EdgeServer:
         listener = self._new_listener(
             self._broker.engine, dispatcher, self._loop, caps=caps, is_hot=not is_health_port
         )
-        gate: Gate | HealthGate = self._gate
+        guards: GuardFactory | HealthPortGuards = self._guards
         if is_health_port and self._certificate is not None:
-            gate = HealthGate(self._gate, requires_client=self._certificate.requires_client)
-        listener.use_guards(gate.new_guard)
+            guards = HealthPortGuards(
+                self._guards, requires_client=self._certificate.requires_client
+            )
+        listener.use_guards(guards.new_guard)
         dispatcher.attach(listener)
         port = _Port(listener, dispatcher)
         self._ports.append(port)

@@ -341,21 +341,21 @@ def families(
     yield from _scaling(scaling)
 
 
-def _scaling(snapshot: ScalingStats | None) -> Iterator[Family]:
-    if snapshot is None:
+def _scaling(scaling: ScalingStats | None) -> Iterator[Family]:
+    if scaling is None:
         # Declare the metrics without samples, because zeros would look like measurements.
         for metric in (_ADJUSTMENTS, _THRESHOLDS, _RECOMMENDATIONS, _OSCILLATIONS, _ADVICE):
             yield Family(metric, ())
         return
     for metric, count in (
-        (_ADJUSTMENTS, snapshot.adjustment_count),
-        (_RECOMMENDATIONS, snapshot.recommendation_count),
-        (_OSCILLATIONS, snapshot.oscillation_count),
+        (_ADJUSTMENTS, scaling.adjustment_count),
+        (_RECOMMENDATIONS, scaling.recommendation_count),
+        (_OSCILLATIONS, scaling.oscillation_count),
     ):
         yield Family(metric, (Sample("_total", (), count),))
     for metric, label, values in (
-        (_THRESHOLDS, "threshold", snapshot.thresholds),
-        (_ADVICE, "resource", snapshot.advice),
+        (_THRESHOLDS, "threshold", scaling.thresholds),
+        (_ADVICE, "resource", scaling.advice),
     ):
         samples = (Sample("", ((label, name),), value) for name, value in values.items())
         yield Family(metric, tuple(samples))
@@ -380,26 +380,26 @@ def _stages(stats: Mapping[str, object]) -> Iterator[Family]:
     for stage in STAGES:
         if stage not in _section(stats, "histograms"):
             continue
-        snapshot = histogram(stats, stage)
+        latencies = histogram(stats, stage)
         metric = Metric(
             f"sprawl_{stage}_seconds", "histogram", f"duration of one {stage}", "seconds"
         )
-        yield Family(metric, tuple(_buckets(snapshot)))
+        yield Family(metric, tuple(_buckets(latencies)))
 
 
-def _buckets(snapshot: Histogram) -> Iterator[Sample]:
+def _buckets(latencies: Histogram) -> Iterator[Sample]:
     seen = 0
     # The last bucket is unbounded and is reported as +Inf.
-    for index, count in enumerate(snapshot.counts[:-1]):
+    for index, count in enumerate(latencies.counts[:-1]):
         seen += count
         if 10 <= index <= 34:
             # Export 1 µs to 17 s. Durations are integers, so 2**index - 1 is the inclusive bound.
             yield Sample("_bucket", (("le", repr((2**index - 1) / 1e9)),), seen)
-    yield Sample("_bucket", (("le", "+Inf"),), snapshot.count)
-    if snapshot.sum_ns is not None:
+    yield Sample("_bucket", (("le", "+Inf"),), latencies.count)
+    if latencies.sum_ns is not None:
         # OpenMetrics requires _count and _sum to appear together.
-        yield Sample("_count", (), snapshot.count)
-        yield Sample("_sum", (), snapshot.sum_ns / 1e9)
+        yield Sample("_count", (), latencies.count)
+        yield Sample("_sum", (), latencies.sum_ns / 1e9)
 
 
 def _single(metric: Metric, value: float) -> Family:

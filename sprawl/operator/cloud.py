@@ -26,7 +26,7 @@ def cloud_variables(cluster: Cluster) -> dict[str, str]:
     """Return the cloud tier's variables, except keys. Raises ReconcileError for an invalid spec."""
     if not (cloud := cluster.spec.get("cloud")):
         return {}
-    place = _parse_place(cloud)
+    location = _parse_location(cloud)
     values = {"SPRAWL_STORAGE_CLOUD_ENABLED": "true"}
     for key in ("endpoint", "bucket", "region", "credentials"):
         if key in cloud:
@@ -37,7 +37,7 @@ def cloud_variables(cluster: Cluster) -> dict[str, str]:
             raise _invalid("credentialsEndpoint must be an http(s) URL without a user or a query")
         values[_ENDPOINT] = cloud["credentialsEndpoint"]
     if cloud["credentials"] == "web-identity":
-        return _web_identity(cluster, place, given) | values
+        return _web_identity(cluster, location, given) | values
     if cloud["credentials"] == "instance-role" and _ENDPOINT not in given | values.keys():
         raise _invalid("instance-role requires credentialsEndpoint, the metadata service's URL")
     return values
@@ -48,12 +48,12 @@ def needs_token(cluster: Cluster) -> bool:
     return _TOKEN_VARIABLE in cloud_variables(cluster)
 
 
-def _web_identity(cluster: Cluster, place: StoreLocation, given: set[str]) -> dict[str, str]:
+def _web_identity(cluster: Cluster, location: StoreLocation, given: set[str]) -> dict[str, str]:
     """Return the defaults for STS. ``given`` has the names of the variables in ``spec.env``."""
-    cloud, is_amazon = cluster.spec["cloud"], is_amazon_s3(place.host)
-    domain = "amazonaws.com.cn" if place.region.startswith("cn-") else "amazonaws.com"
+    cloud, is_amazon = cluster.spec["cloud"], is_amazon_s3(location.host)
+    domain = "amazonaws.com.cn" if location.region.startswith("cn-") else "amazonaws.com"
     # MinIO and Ceph serve STS at their S3 endpoint.
-    sts = f"https://sts.{place.region}.{domain}" if is_amazon else place.url
+    sts = f"https://sts.{location.region}.{domain}" if is_amazon else location.url
     values = {} if _ENDPOINT in given else {_ENDPOINT: sts}
     if "roleArn" in cloud:
         return values | {_ROLE: cloud["roleArn"], _TOKEN_VARIABLE: TOKEN_FILE}
@@ -69,7 +69,7 @@ def _web_identity(cluster: Cluster, place: StoreLocation, given: set[str]) -> di
     return values
 
 
-def _parse_place(cloud: Json) -> StoreLocation:
+def _parse_location(cloud: Json) -> StoreLocation:
     try:
         # Only the location is parsed here, so any keys will do.
         keys = dict.fromkeys(("access_key", "secret_key"), "unused")

@@ -6,19 +6,23 @@ are not used, because their finalizers would block deletions while the operator 
 
 import asyncio
 import logging
+import ssl
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
+from dataclasses import asdict
 from typing import Any, Final
 
 import aiohttp
+import httpx2
 import kopf
-from lightkube import ApiError, AsyncClient
+from lightkube import ApiError, AsyncClient, ConfigError, KubeConfig
+from lightkube.config.client_adapter import verify_cluster
 
 from sprawl.operator import clusters, entities
 from sprawl.operator.kube import Kube
-from sprawl.operator.login import api_client, watch_credentials
 from sprawl.operator.model import GROUP, VERSION, ReconcileError
 from sprawl.operator.status import Condition, report
+from sprawl.tls import normalize_verification
 
 _log: Final = logging.getLogger("sprawl.operator")
 
@@ -125,3 +129,25 @@ async def run(
             namespaces=namespaces,
             liveness_endpoint=liveness_url,
         )
+
+
+class _ConnectionInfo(kopf.ConnectionInfo):
+    def as_ssl_context(self) -> ssl.SSLContext:
+        return normalize_verification(super().as_ssl_context())
+
+
+def watch_credentials(kubeconfig: str | None, **arguments: Any) -> kopf.ConnectionInfo | None:
+    """Return kopf's credentials. With ``kubeconfig``, $KUBECONFIG must name the same file."""
+    login = kopf.login_with_kubeconfig if kubeconfig else kopf.login_with_service_account
+    found = login(**arguments)
+    return _ConnectionInfo(**asdict(found)) if found else None
+
+
+def api_client(kubeconfig: str | None) -> AsyncClient:
+    """Return a client. Without ``kubeconfig``, it uses the pod's service account."""
+    source = KubeConfig.from_file(kubeconfig) if kubeconfig else KubeConfig.from_service_account()
+    config = source.get()
+    if config is None or config.user is None:
+        raise ConfigError("the current context has no user")
+    context = normalize_verification(verify_cluster(config.cluster, config.user, config.abs_file))
+    return AsyncClient(config, transport=httpx2.AsyncHTTPTransport(verify=context))

@@ -89,11 +89,6 @@ class Predictor:
         self._saved_ns = now_ns()
 
     @property
-    def worker_pid(self) -> int | None:
-        """The worker's process ID, or None if it is not running."""
-        return self._worker.pid
-
-    @property
     def trained(self) -> Mapping[str, bool]:
         """Whether each resource has a model."""
         return {name: name in self._model_info or name in self._saved_models for name in RESOURCES}

@@ -13,8 +13,8 @@ import onnxruntime
 
 from sprawl.errors import DiskFull, ModelDamaged
 from sprawl.limits import PREDICTOR_MODEL_BYTES_MAX
-from sprawl.predictor.graph import INPUT, OUTPUTS, validate_model
 from sprawl.predictor.models import Floats
+from sprawl.predictor.onnx_model import INPUT, OUTPUTS, validate_model
 from sprawl.predictor.storage import write_atomically
 
 

@@ -10,8 +10,8 @@ import numpy as np
 
 from sprawl.errors import Conflict
 from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
-from sprawl.predictor.graph import serialize_model
 from sprawl.predictor.models import Floats
+from sprawl.predictor.onnx_model import serialize_model
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.selection import select_forecaster, warmup_forecaster
 

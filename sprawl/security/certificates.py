@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import StartError
 from sprawl.pem import PemError, load_authorities, load_key_pair
-from sprawl.security import handshake
+from sprawl.security import certificate_check
 from sprawl.tls import peer_context
 
 _CHAIN, _KEY, _AUTHORITY = "tls.crt", "tls.key", "ca.crt"
@@ -79,14 +79,14 @@ class Certificates:
         except PemError as error:
             raise _unusable(error) from error
         validity = read_validity(chain.encode())
-        rejection = handshake.try_handshake(*contexts)
-        if rejection and not (may_be_expired and rejection.code == handshake.EXPIRED):
+        rejection = certificate_check.try_handshake(*contexts)
+        if rejection and not (may_be_expired and rejection.code == certificate_check.EXPIRED):
             raise _unusable(self._explain(rejection, validity))
         _, self._warn_at_ns, self.end_ns = validity or (0, 0, 0)
         return contexts
 
-    def _explain(self, rejection: handshake.Rejection, validity: "Validity | None") -> str:
-        if rejection.code == handshake.INVALID_PURPOSE:
+    def _explain(self, rejection: certificate_check.Rejection, validity: "Validity | None") -> str:
+        if rejection.code == certificate_check.INVALID_PURPOSE:
             usage = "clientAuth" if rejection.by_server else "serverAuth"
             return (
                 f"{self.chain} does not allow {usage}, so other nodes would reject it; "

@@ -52,7 +52,7 @@ class Authenticator(Protocol):
     def authenticate_ticket(self, ticket: str, *, redeemed: bool = False) -> Principal | None:
         """Authenticate a browser ticket.
 
-        `redeemed` rechecks the ticket of a stream that is already open: the ticket's own short lifetime no longer
+        `redeemed` rechecks the ticket of a stream that is already open: the ticket's own short TTL no longer
         applies, but the revocation and expiry of the credential that issued it do.
         """
 

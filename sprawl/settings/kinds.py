@@ -7,11 +7,11 @@ import math
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from ipaddress import IPv6Address
 from typing import Final, Literal
 
 from sprawl.errors import SettingsError
 from sprawl.limits import HOST_BYTES_MAX, NODE_ID_BYTES_MAX, SETTING_BYTES_MAX
-from sprawl.settings.origins import normalize_origin
 from sprawl.text import BOOLEANS, clean_path, clean_secret, clean_value, is_quoted
 from sprawl.units import parse_bytes, parse_integer, parse_seconds
 
@@ -42,6 +42,8 @@ CLUSTER_PORT_DEFAULT: Final = 7946
 _CHOICE_ALIASES: Final = {"warn": "warning"}
 _HOST: Final = re.compile(r"[A-Za-z0-9_.:%-]+", re.ASCII)
 _IDENTITY: Final = re.compile(r"[A-Za-z0-9_.:-]+", re.ASCII)
+_ORIGIN: Final = re.compile(r"([a-z][a-z0-9+.-]*)://([\w.-]+|\[[0-9a-f:]+\])(?::([0-9]{1,5}))?/?")
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,8 +97,8 @@ class Setting:
         try:
             value = _PARSERS[self.kind](self, self.clean(text))
         except ValueError as error:
-            shown = "the value" if self.secret else repr(text)
-            raise invalid_setting(source, f"{shown} {error}") from None
+            quoted = "the value" if self.secret else repr(text)
+            raise invalid_setting(source, f"{quoted} {error}") from None
         self._check_bounds(value, source)
         return value
 
@@ -304,3 +306,20 @@ _PARSERS: Final[Mapping[Kind, Callable[[Setting, str], Value]]] = {
     "identity": _identity,
     "label": _label,
 }
+
+
+def normalize_origin(text: str) -> str:
+    """Return ``*`` or ``scheme://host[:port]``. Raise ValueError for anything else."""
+    if text == "*":
+        return text
+    match = _ORIGIN.fullmatch(text.lower())
+    if match is None or int(match[3] or 0) > 65_535:
+        raise ValueError(
+            "is not * or a list of origins such as https://app.example.com; "
+            "each needs a scheme and cannot have a path or a wildcard"
+        )
+    scheme, host, port = match.groups()
+    host = f"[{IPv6Address(host[1:-1])}]" if host[0] == "[" else host.encode("idna").decode()
+    if port is None or int(port) == _DEFAULT_PORTS.get(scheme):
+        return f"{scheme}://{host}"
+    return f"{scheme}://{host}:{int(port)}"

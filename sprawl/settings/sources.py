@@ -260,10 +260,10 @@ def _notices(settings: Settings, environment: Mapping[str, str]) -> list[str]:
 
 
 def _unknown(
-    what: str, shown: str, known: Iterable[str], prefix: str, word: str = ""
+    what: str, spelling: str, known: Iterable[str], prefix: str, word: str = ""
 ) -> SettingsError:
-    hint = _hint(word or shown.lstrip("-"), known, prefix)
-    return SettingsError(f"unknown {what} {shown}{hint}", code="unknown_setting")
+    hint = _hint(word or spelling.lstrip("-"), known, prefix)
+    return SettingsError(f"unknown {what} {spelling}{hint}", code="unknown_setting")
 
 
 def _hint(word: str, known: Iterable[str], prefix: str) -> str:

@@ -8,9 +8,9 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
-from sprawl.cluster.forward.sink import AcceptedSink, Sink
+from sprawl.cluster.forward.sink import Sink
 from sprawl.errors import LinkBroken
 from sprawl.limits import FORWARD_FRAME_BYTES, FORWARD_FRAME_RECORDS, FORWARD_WINDOW_BYTES
 
@@ -20,6 +20,13 @@ _OPEN: Final = struct.Struct("<BBHQ")
 _CREDIT: Final = struct.Struct("<I")
 _END: Final = struct.Struct("<Q")
 _YOURS: Final = 0x80
+
+
+class AcceptedSink(Sink, Protocol):
+    """The sink of a stream that the peer opened."""
+
+    def closed(self) -> None:
+        """Handle a completed close: everything written before ``end`` has been sent."""
 
 
 class Kind(IntEnum):

@@ -7,11 +7,12 @@ from collections.abc import Mapping
 
 import pytest
 
-from sprawl.clock import SECOND_NS, ManualClock, SystemClock
+from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.limits import BALANCE_CHECK_S
 from sprawl.predictor.predictor import WORK_MODULE
 from sprawl.predictor.slots import SlotForecasts
 from sprawl.worker.host import Worker
+from tests.support.fakes.clock import ManualClock
 from tests.support.fakes.load_world import NODES, World
 
 HOT = 4_000

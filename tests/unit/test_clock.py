@@ -4,8 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.clock import SECOND_NS, ManualClock, go_duration, rfc3339
+from sprawl.clock import SECOND_NS, go_duration, rfc3339
 from sprawl.units import parse_nanoseconds
+from tests.support.fakes.clock import ManualClock
 
 
 @pytest.mark.parametrize(

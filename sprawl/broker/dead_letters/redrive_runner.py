@@ -6,9 +6,10 @@ import math
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from itertools import product, starmap
 from typing import Final
 
-from sprawl.broker.dead_letters.reader import belongs_to, check_source, remove_handled
+from sprawl._native import pattern_covers
 from sprawl.broker.dead_letters.redrive_ledger import (
     Job,
     JobSpec,
@@ -21,8 +22,11 @@ from sprawl.broker.dead_letters.redrive_ledger import (
 )
 from sprawl.broker.dead_letters.redrive_store import RedriveStore
 from sprawl.broker.messages.read import PartitionPage, read_partition
+from sprawl.broker.operations.requests import PurgeTopic
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.names import subscribed_names
 from sprawl.broker.topics.stats import leader_offsets
+from sprawl.client.message import Message
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge
@@ -144,7 +148,7 @@ class JobRunner:
             if job.spec.action == "purge":
                 await self._save(ledger)
                 for scan in job.scans:
-                    await remove_handled(self._router, self._live.name, ledger, scan)
+                    await _remove_handled(self._router, self._live.name, ledger, scan)
         except SprawlError as error:
             job.error = error.detail
             if error.retryable or error.code in _TEMPORARY or self._ledger is None:
@@ -188,11 +192,11 @@ class JobRunner:
                 return
             is_new, is_own = (
                 message.offset not in marks.handled,
-                belongs_to(message, self._live.name),
+                _belongs_to(message, self._live.name),
             )
             if is_new and (not is_own or job.spec.filter.matches(message)):
                 if is_own and action == "redrive":
-                    check_source(message, self._live)
+                    _check_source(message, self._live)
                     self._store.copy(message)
                 job.messages += is_own
                 marks.add(action, span.next, message.offset + 1)
@@ -231,3 +235,44 @@ async def _wait(event: asyncio.Event, timeout_s: float | None) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()
+
+
+def _belongs_to(message: Message, subscription: str) -> bool:
+    """Return True if a message is a dead letter of this subscription."""
+    return (b"dead-letter-subscription", subscription.encode()) in message.raw_headers
+
+
+def _check_source(letter: Message, live: LiveSubscription) -> None:
+    """Raise Conflict unless the subscription still reads the topic that a dead letter came from.
+
+    Consumers need rights only on the current topics, so they must not receive any other.
+    """
+    # Any publisher to the dead-letter topic can set the header, so it may not be UTF-8.
+    topic = letter.headers.get("dead-letter-topic", "").encode(errors="replace").decode()
+    pairs = product(live.config.topics, subscribed_names(topic))
+    if topic and not any(starmap(pattern_covers, pairs)):
+        raise Conflict(
+            f"dead letter {letter.id} is from a topic that the subscription no longer reads; "
+            "add the topic again, purge its dead letters, or filter the redrive by topic"
+        )
+
+
+async def _remove_handled(
+    router: OperationRouter, subscription: str, ledger: Ledger, scan: TopicScan
+) -> None:
+    """Purge each partition up to its first message that is unhandled or not the subscription's."""
+
+    async def first_kept(span: Span) -> int:
+        offset = span.start
+        end = ledger.marks(scan.topic_id, span.partition).handled.next_missing(offset)
+        while offset < end:
+            page = await read_partition(router, scan.topic, span.partition, offset)
+            foreign = (one.offset for one in page.messages if not _belongs_to(one, subscription))
+            end = min(end, next(foreign, end)) if page.next_offset > offset else offset
+            offset = page.next_offset
+        return end
+
+    with suppress(NotFound):
+        below = [await first_kept(span) for span in scan.spans]
+        if below != [span.start for span in scan.spans]:
+            await router.run(PurgeTopic(scan.topic, scan.topic_id, below))

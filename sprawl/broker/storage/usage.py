@@ -89,8 +89,8 @@ def store_report(
         # Without a disk tier, evicted messages are in an unsynced file and count as memory.
         moved = 0
         used_bytes = max(used_bytes, sum(t["tiers"]["memory"]["bytes"] for t in topics))
-    cold = gauge(stats, "cold_messages")
-    in_memory = count - moved - cold
+    cloud_only = gauge(stats, "cold_messages")
+    in_memory = count - moved - cloud_only
     memory = TierReport(
         message_count=in_memory,
         # The log also contains topic metadata. Report 0 if there are no messages.
@@ -111,7 +111,7 @@ def store_report(
         on_disk = TierReport(
             message_count=moved,
             used_bytes=max(0, gauge(stats, "memory_tail") - gone_bytes),
-            stored_count=count - cold - gauge(stats, "unsynced_messages"),
+            stored_count=count - cloud_only - gauge(stats, "unsynced_messages"),
             stored_bytes=disk_stats.used_bytes,
             capacity_bytes=disk_bytes_max,
             topics=tuple(t["name"] for t in public if _has_messages(t, "disk")),
@@ -125,15 +125,15 @@ def store_report(
     if cloud is not None:
         segments = cloud.stats()
         in_cloud = TierReport(
-            message_count=cold,
+            message_count=cloud_only,
             used_bytes=segments.stored_bytes,
-            stored_count=cold,
+            stored_count=cloud_only,
             stored_bytes=segments.stored_bytes,
             capacity_bytes=0,
             topics=tuple(t["name"] for t in public if _has_messages(t, "cloud")),
             **_times(
                 [t["tiers"]["cloud"] for t in topics if "cloud" in t["tiers"]],
-                cold,
+                cloud_only,
                 (segments.oldest_ns, segments.newest_ns),
                 is_whole=is_whole,
             ),

@@ -10,7 +10,7 @@ from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import nodes_option, output_option
 from sprawl.cli.ctl.responses import list_field, read
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
 
 _BARS: Final = "▁▂▃▄▅▆▇█"

@@ -12,7 +12,7 @@ from sprawl.cli.ctl.arguments import normalize_arguments
 from sprawl.cli.ctl.backup import backup
 from sprawl.cli.ctl.bench import bench
 from sprawl.cli.ctl.cluster import cluster, slots
-from sprawl.cli.ctl.commands import RootGroup, resolve
+from sprawl.cli.ctl.command_lookup import RootGroup, resolve
 from sprawl.cli.ctl.completion import completion
 from sprawl.cli.ctl.diagnose import diagnose
 from sprawl.cli.ctl.dlq import dlq
@@ -25,7 +25,7 @@ from sprawl.cli.ctl.output import print_stderr
 from sprawl.cli.ctl.pub import pub
 from sprawl.cli.ctl.publish import publish
 from sprawl.cli.ctl.pull import pull
-from sprawl.cli.ctl.run import CommandExit
+from sprawl.cli.ctl.runner import CommandExit
 from sprawl.cli.ctl.secure import secure
 from sprawl.cli.ctl.selftest import selftest
 from sprawl.cli.ctl.sub import sub

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from sprawl.cli.ctl.commands import resolve
+from sprawl.cli.ctl.command_lookup import resolve
 from sprawl.text import BOOLEANS
 
 

@@ -15,10 +15,10 @@ import click
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
+from sprawl.cli.ctl.bucket_options import bucket_options
 from sprawl.cli.ctl.options import nodes_option, output_option
-from sprawl.cli.ctl.run import CommandExit
-from sprawl.cli.ctl.source import bucket_options
-from sprawl.cli.ctl.target import target_options
+from sprawl.cli.ctl.restore_options import target_options
+from sprawl.cli.ctl.runner import CommandExit
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFailed
 
@@ -101,7 +101,7 @@ def restore(
     from sprawl._native import __version__
     from sprawl.backup.archive import read_manifest
     from sprawl.backup.restore import restore_log
-    from sprawl.cli.ctl.offline import Source
+    from sprawl.cli.ctl.bucket_commands import Source
     from sprawl.node.restore import restoring
 
     target = Path(path or f"./data/{bind_port}")
@@ -113,7 +113,7 @@ def restore(
                     "this backup has messages in the cloud tier; name the object store to restore "
                     "them to with --s3-endpoint or MINIO_ENDPOINT"
                 )
-            bucket, _ = Source(from_=None, cluster_id="", **store).place()
+            bucket, _ = Source(from_=None, cluster_id="", **store).locate()
         cluster_id, clock = secrets.token_hex(16), SystemClock()
         with restoring(str(target), bind_port, node_id, cluster_id, __version__, clock) as restored:
             staging, identity = restored

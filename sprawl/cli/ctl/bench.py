@@ -15,7 +15,7 @@ import click
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.load import (
+from sprawl.cli.ctl.bench_clients import (
     PAYLOAD_HEADER,
     DeliveryChecker,
     Plan,
@@ -25,7 +25,7 @@ from sprawl.cli.ctl.load import (
     Workers,
 )
 from sprawl.cli.ctl.options import Duration, Size, nodes_option, output_option
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])

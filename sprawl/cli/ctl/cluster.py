@@ -12,7 +12,7 @@ from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.members import Member, members, rows
 from sprawl.cli.ctl.options import confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.responses import list_field, read
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
 from sprawl.errors import BadAnswer, NotFound
 from sprawl.limits import MIB
@@ -205,11 +205,11 @@ def decommission(
 
 
 async def _wait_until_empty(client: Client, node_id: str) -> None:
-    shown = 0
+    reported = 0
     while left := sum(one.replicas for one in await members(client) if one.node_id == node_id):
-        if left != shown:
+        if left != reported:
             out.print_stderr(f"{left} slots left on {node_id}")
-        shown = left
+        reported = left
         await asyncio.sleep(1)
 
 

@@ -7,7 +7,7 @@ import click
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import nodes_option, output_option
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
 from sprawl.errors import BadAnswer, SprawlError
 

@@ -12,7 +12,7 @@ from sprawl.cli.ctl import dlq_jobs
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.message import fetch_message, get
 from sprawl.cli.ctl.options import Range, confirm, nodes_option, output_option, yes_options
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client, Message
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.timestamps import format_timestamp

@@ -13,7 +13,7 @@ from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.message import fetch_message
 from sprawl.cli.ctl.options import Choice, confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.pub import header
-from sprawl.cli.ctl.run import run_with
+from sprawl.cli.ctl.runner import run_with
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
 from sprawl.errors import NotFound

@@ -1,6 +1,7 @@
 """``sprawlctl health`` and ``doctor``: check nodes and report the problems of their cluster."""
 
 import re
+from collections import defaultdict
 from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
@@ -10,13 +11,11 @@ from msgspec import Struct, structs
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.fencing_check import fencing_warning
 from sprawl.cli.ctl.options import nodes_option, output_option
 from sprawl.cli.ctl.responses import read
-from sprawl.cli.ctl.rules_check import compare_rules
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
-from sprawl.errors import SprawlError
+from sprawl.errors import Conflict, SprawlError
 
 _PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
 _TOPIC_ID: Final = re.compile(r"topic id ([a-z2-7]{13})")
@@ -154,8 +153,8 @@ class _Report:
             return
         out.rows(self._rows, output)
         for one in problems:
-            place = "" if one.node_id is None else f" on {one.node_id}"
-            text = f"\n{one.severity.upper()} {one.code}{place}: {one.detail}\n  {one.action}"
+            where = "" if one.node_id is None else f" on {one.node_id}"
+            text = f"\n{one.severity.upper()} {one.code}{where}: {one.detail}\n  {one.action}"
             out.line(out.escaped(text))
 
 
@@ -201,3 +200,57 @@ async def _run_checks(nodes: tuple[str, ...], output: str, *, is_thorough: bool)
                 await report.check_cluster(url, client)
     report.print(output)
     return report.status
+
+
+class _Tier(Struct):
+    warning: str | None = None
+
+
+class _Tiers(Struct):
+    tiers: tuple[_Tier, ...] = ()
+
+
+async def fencing_warning(client: Client) -> str:
+    """Return the node's warning that bucket fencing is not atomic, or an empty string."""
+    try:
+        tiers = read(await client.get("/v1/tiers"), _Tiers).tiers
+    except SprawlError:
+        # The check of /store reports a node that does not describe its tiers.
+        return ""
+    return next((tier.warning for tier in tiers if tier.warning), "")
+
+
+class _Load(Struct):
+    rules_digest: str = ""
+
+
+class _Member(Struct):
+    node_id: str
+    load: _Load | None = None
+
+
+class _Membership(Struct):
+    members: list[_Member]
+
+
+def compare_rules(cluster: object) -> str:
+    """Describe the rules in a ``/v1/cluster?load`` response, or return "" if there are none.
+
+    Raises Conflict if they differ between members.
+    """
+    members = read(cluster, _Membership).members
+    groups = defaultdict[str, list[str]](list)
+    for member in members:
+        if member.load is not None:
+            groups[member.load.rules_digest].append(member.node_id)
+    if not any(groups):
+        return ""
+    parts = [f"{key or 'no authentication'} on {', '.join(ids)}" for key, ids in groups.items()]
+    if silent := [member.node_id for member in members if member.load is None]:
+        parts.append(f"no response from {', '.join(silent)}")
+    if len(groups) > 1:
+        raise Conflict(
+            f"access rules differ: {'; '.join(parts)}; "
+            "give every node the same auth file and JWT settings"
+        )
+    return "; ".join(parts)

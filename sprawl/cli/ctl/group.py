@@ -8,7 +8,7 @@ import click
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.responses import list_field, read
-from sprawl.cli.ctl.run import run_with
+from sprawl.cli.ctl.runner import run_with
 from sprawl.client import Client
 from sprawl.client.urls import path_segment
 

@@ -7,7 +7,7 @@ from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.escapes import escape_line
 from sprawl.cli.ctl.options import nodes_option, output_option
-from sprawl.cli.ctl.run import run, run_with
+from sprawl.cli.ctl.runner import run, run_with
 from sprawl.cli.ctl.sub import message_row, show
 from sprawl.client import Client, Message
 from sprawl.client import message as wire

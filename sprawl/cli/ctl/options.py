@@ -1,5 +1,6 @@
 """Options and parameter types shared by the commands."""
 
+import functools
 import os
 import re
 import sys
@@ -8,17 +9,23 @@ from typing import Any, Final, TypeVar, cast
 
 import click
 
-from sprawl.cli.ctl.credentials import credential_options
 from sprawl.cli.ctl.escapes import escape_line
 from sprawl.client.address import parse_all
-from sprawl.client.credentials import Credentials
-from sprawl.errors import SprawlError
+from sprawl.client.credentials import Credentials, default_credentials, resolve_credentials
+from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.text import clean_value
 from sprawl.units import parse_bytes, parse_seconds
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 DEFAULT_NODE: Final = "http://localhost:8080"
+# In the order of the arguments of ``resolve_credentials``.
+_OPTIONS: Final = (
+    ("--token", "SPRAWL_TOKEN", "TOKEN", "Bearer token; visible in ps, so prefer"),
+    ("--ca-file", "SPRAWL_CA_FILE", "FILE", "CA certificates for https. Also"),
+    ("--cert-file", "SPRAWL_CERT_FILE", "FILE", "Client certificate. Also"),
+    ("--key-file", "SPRAWL_KEY_FILE", "FILE", "Key of the client certificate. Also"),
+)
 
 
 def _parse(
@@ -210,3 +217,26 @@ def confirm(prompt: str) -> bool:
     if not sys.stdin.isatty():
         raise click.UsageError("cannot prompt without a terminal; use --yes or --dry-run")
     return click.confirm(escape_line(prompt), err=True)
+
+
+def credential_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options, and apply them to every client that the command creates."""
+
+    @functools.wraps(command)
+    def run(*args: Any, **options: Any) -> Any:
+        values = [options.pop(variable.lower()) for _, variable, _, _ in _OPTIONS]
+        try:
+            credentials = resolve_credentials(*values)
+            # Some commands create one client per URL, and none of those sees the whole list.
+            if len(options["nodes"]) > 1:
+                credentials.reject_downgrade(options["nodes"])
+        except InvalidRequest as error:
+            raise click.UsageError(error.detail) from None
+        with default_credentials(credentials):
+            return command(*args, **options)
+
+    for flag, variable, metavar, text in reversed(_OPTIONS):
+        click.option(
+            flag, variable.lower(), envvar=variable, metavar=metavar, help=f"{text} {variable}."
+        )(run)
+    return run

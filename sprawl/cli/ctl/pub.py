@@ -12,7 +12,7 @@ from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.encryption import encrypt_option
 from sprawl.cli.ctl.options import Duration, WholeSeconds, nodes_option, output_option
 from sprawl.cli.ctl.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client, Outgoing
 from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption

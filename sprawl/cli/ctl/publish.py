@@ -30,7 +30,7 @@ from sprawl.cli.ctl.options import (
     topic_option,
 )
 from sprawl.cli.ctl.output import print_stderr
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client.address import parse
 from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
@@ -248,11 +248,11 @@ def _is_retryable(error: SprawlError) -> bool:
 
 def _notice(error: SprawlError, wait_s: float, retry: int) -> str:
     pause = f"{wait_s * 1000:g}ms" if wait_s < 1 else f"{wait_s:g}s"
-    place = f"retrying in {pause}... ({retry}/{RETRIES_MAX})"
+    progress = f"retrying in {pause}... ({retry}/{RETRIES_MAX})"
     if isinstance(error, ConnectionFailed):
-        return f"Connection error, {place}: {error.detail}"
+        return f"Connection error, {progress}: {error.detail}"
     if isinstance(error, Timeout):
         return (
             f"Request timed out, retrying with longer timeout in {pause}... ({retry}/{RETRIES_MAX})"
         )
-    return f"Server busy, {place}"
+    return f"Server busy, {progress}"

@@ -10,7 +10,7 @@ import click
 
 from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import Duration, nodes_option, output_option
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.cli.ctl.sub import Printer
 from sprawl.client import Client
 from sprawl.client.encryption import Encryption

@@ -13,7 +13,7 @@ import click
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import nodes_option, output_option, topic_option
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client, Receipt
 from sprawl.errors import SprawlError
 

@@ -9,7 +9,7 @@ from sprawl.cli.ctl import output
 from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.escapes import escape_line
 from sprawl.cli.ctl.options import Range, nodes_option, output_option
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client, LeasedMessage, Message
 from sprawl.client.encryption import Encryption
 from sprawl.client.timestamps import format_timestamp
@@ -161,5 +161,5 @@ def show(message: Message, form: str) -> None:
     else:
         key = "" if message.key is None else f" {message.key.decode(errors='backslashreplace')}"
         text = message.data.decode(errors="replace")
-        place = f"{message.topic}/{message.partition}@{message.offset}"
-        output.line(f"[{place}{escape_line(key)}] {text}")
+        position = f"{message.topic}/{message.partition}@{message.offset}"
+        output.line(f"[{position}{escape_line(key)}] {text}")

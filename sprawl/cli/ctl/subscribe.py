@@ -15,7 +15,7 @@ import click
 from sprawl.cli.ctl import exits, output
 from sprawl.cli.ctl.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.options import nodes_option, output_option, topic_option
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.cli.ctl.sub import show
 from sprawl.client import Client, Message, Reader
 from sprawl.client.encryption import Encryption

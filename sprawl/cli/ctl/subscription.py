@@ -8,14 +8,14 @@ import click
 import msgspec
 
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.delete import delete_all
+from sprawl.cli.ctl.deletion import delete_all
 from sprawl.cli.ctl.options import (
     Range,
     nodes_option,
     output_option,
     yes_options,
 )
-from sprawl.cli.ctl.run import run_with
+from sprawl.cli.ctl.runner import run_with
 from sprawl.cli.ctl.subscription_config import (
     config_options,
     current_options,
@@ -38,10 +38,10 @@ def _show(
     output: str,
     work: Callable[[Subscriptions], Coroutine[Any, Any, SubscriptionDetails]],
 ) -> None:
-    async def shown(client: Client) -> None:
+    async def print_result(client: Client) -> None:
         out.record(msgspec.to_builtins(await work(client.subscriptions())), output)
 
-    run_with(nodes, shown)
+    run_with(nodes, print_result)
 
 
 @subscription.command("ls")

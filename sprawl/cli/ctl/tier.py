@@ -11,15 +11,15 @@ import click
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
+from sprawl.cli.ctl.bucket_options import source_options
 from sprawl.cli.ctl.options import (
     Choice,
     nodes_option,
     output_option,
 )
 from sprawl.cli.ctl.responses import list_field, query_nodes
-from sprawl.cli.ctl.run import run
-from sprawl.cli.ctl.source import source_options
-from sprawl.cli.ctl.target import target_options
+from sprawl.cli.ctl.restore_options import target_options
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
 from sprawl.errors import BadAnswer
 
@@ -144,11 +144,11 @@ def fork(nodes: tuple[str, ...], output: str) -> None:
 @tier.command("verify")
 @source_options
 @output_option
-def verify(output: str, **place: Any) -> None:
+def verify(output: str, **bucket: Any) -> None:
     """Check a bucket's integrity; exit 1 if it has faults."""
-    from sprawl.cli.ctl.offline import Source, show_verified
+    from sprawl.cli.ctl.bucket_commands import Source, show_verified
 
-    show_verified(Source(**place), output)
+    show_verified(Source(**bucket), output)
 
 
 @tier.command("restore")
@@ -157,29 +157,29 @@ def verify(output: str, **place: Any) -> None:
 @click.option("--skip-damaged", is_flag=True, help="Skip and report unreadable objects.")
 @output_option
 def restore(
-    path: str, bind_port: int, node_id: str, skip_damaged: bool, output: str, **place: Any
+    path: str, bind_port: int, node_id: str, skip_damaged: bool, output: str, **bucket: Any
 ) -> None:
     """Create a node's data directory from a bucket.
 
     No messages are downloaded. Messages that were never uploaded are lost: the recovery point is
     the append time of the newest uploaded message.
     """
-    from sprawl.cli.ctl.offline import Source, show_restored
+    from sprawl.cli.ctl.bucket_commands import Source, show_restored
 
     chosen = path or f"./data/{bind_port}"
-    show_restored(Source(**place), chosen, bind_port, node_id, output, skips=skip_damaged)
+    show_restored(Source(**bucket), chosen, bind_port, node_id, output, skips=skip_damaged)
 
 
 @tier.command("query")
 @click.argument("sql")
 @source_options
 @output_option
-def query(sql: str, output: str, **place: Any) -> None:
+def query(sql: str, output: str, **bucket: Any) -> None:
     """Run a SELECT on a bucket's `messages` view.
 
     Requires DuckDB: run pip install '.[sql]' in a checkout. Bytes are shown as text if they are
     valid UTF-8, otherwise as {"base64": …}. Quote "offset", which is an SQL keyword.
     """
-    from sprawl.cli.ctl.offline import Source, show_rows
+    from sprawl.cli.ctl.bucket_commands import Source, show_rows
 
-    show_rows(Source(**place), sql, output)
+    show_rows(Source(**bucket), sql, output)

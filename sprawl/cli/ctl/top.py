@@ -11,7 +11,7 @@ from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.members import Load, Member, members
 from sprawl.cli.ctl.options import Duration, nodes_option, output_option
-from sprawl.cli.ctl.run import run
+from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
 from sprawl.limits import MIB
 
@@ -37,16 +37,16 @@ def top(interval: float, count: int | None, nodes: tuple[str, ...], output: str)
     """Watch the load of each cluster member."""
 
     async def work() -> int:
-        shown = 0
+        printed = 0
         async with Client(nodes) as client:
             before = {member.node_id: member.load for member in await members(client)}
             with out.live_rows(output) as show:
-                while count is None or shown < count:
+                while count is None or printed < count:
                     await asyncio.sleep(interval)
                     found = await members(client)
                     show([_row(member, before.get(member.node_id)) for member in found])
                     before = {member.node_id: member.load for member in found}
-                    shown += 1
+                    printed += 1
         return exits.OK
 
     run(work())

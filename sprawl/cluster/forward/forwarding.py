@@ -47,11 +47,6 @@ class Forwarding:
         self.relays: Mapping[str, str] = {}
         """Maps each unreachable node to a peer that accepts its requests and forwards them."""
 
-    @property
-    def streams_count(self) -> int:
-        """The number of open streams, incoming and outgoing."""
-        return sum(streams.count for streams in self._peers.values())
-
     def open(
         self, node_id: str, address: str, port: int, hops: int, sink: Sink, identity: str = ""
     ) -> Stream:

@@ -34,10 +34,3 @@ class Sink(Protocol):
 
     def write_resumed(self) -> None:
         """Resume writing: the bytes waiting for credit have fallen to the low-water mark."""
-
-
-class AcceptedSink(Sink, Protocol):
-    """The sink of a stream that the peer opened."""
-
-    def closed(self) -> None:
-        """Handle a completed close: everything written before ``end`` has been sent."""

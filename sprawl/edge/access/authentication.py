@@ -34,7 +34,7 @@ _MISSING: Final = "this node requires a credential; send the header Authorizatio
 _DECODER: Final = msgspec.json.Decoder(Principal)
 
 
-class Gate:
+class GuardFactory:
     """Creates the guards of a node's connections. ``authenticator`` is None if authentication is off."""
 
     def __init__(
@@ -78,9 +78,13 @@ class ConnectionGuard:
     """The caller of one connection. Implements ``sprawl.edge.transport.interfaces.Guard``."""
 
     def __init__(
-        self, gate: Gate, protocol: Protocol, native: Connection, certificate_name: str | None
+        self,
+        guards: GuardFactory,
+        protocol: Protocol,
+        native: Connection,
+        certificate_name: str | None,
     ) -> None:
-        self._gate: Final = gate
+        self._guards: Final = guards
         self._protocol: Final = protocol
         self._native: Final = native
         self._certificate_name: Final = certificate_name
@@ -104,7 +108,7 @@ class ConnectionGuard:
 
     def authenticate(self, is_ticket: bool, value: bytes) -> None:
         """Authenticate the ticket or ``Authorization`` header of the next request, then resume."""
-        assert self._gate.sessions is not None, "a forwarded principal is never replaced"
+        assert self._guards.sessions is not None, "a forwarded principal is never replaced"
         self.close()
         self.principal = ANONYMOUS
         credential = self._credential(is_ticket, value.decode("latin-1"))
@@ -113,13 +117,13 @@ class ConnectionGuard:
         else:
             done = partial(self._on_login, credential)
             attempt = Attempt(credential, done, lambda: self._protocol.is_closing)
-            self._gate.sessions.logins.submit(self._protocol.peer[0], attempt)
+            self._guards.sessions.logins.submit(self._protocol.peer[0], attempt)
 
     def deny(self, request: Request, reason: str, topic: str, wait_ns: int, closes: bool) -> None:
         """Respond to a request that the engine has denied, then resume or close."""
         error = self._denial_error(reason, topic, wait_ns)
         self.record_denial(request.method, request.path, error)
-        self._protocol.write(self._gate.encode_error(error, request))
+        self._protocol.write(self._guards.encode_error(error, request))
         if closes:
             self._protocol.finish(True)
         else:
@@ -138,22 +142,22 @@ class ConnectionGuard:
 
     def meter(self, size: int) -> None:
         """Charge input to the publish quota, and pause a stream that exceeds it."""
-        if wait_ns := self._native.charge_upload(size, self._gate.now_ns()):
+        if wait_ns := self._native.charge_upload(size, self._guards.now_ns()):
             if self._throttle is not None:
                 self._throttle.cancel()
             pause = self._protocol.set_throttled
             pause(True)
-            self._throttle = self._gate.loop.call_later(wait_ns / SECOND_NS, pause, False)
+            self._throttle = self._guards.loop.call_later(wait_ns / SECOND_NS, pause, False)
 
     def revoke(self) -> None:
         """Authenticate the next request again, and end the current one unless it completes soon."""
         self._native.require_login()
-        self._revocation = self._gate.loop.call_later(REVOCATION_GRACE_S, self._end_request)
+        self._revocation = self._guards.loop.call_later(REVOCATION_GRACE_S, self._end_request)
 
     def close(self) -> None:
         """End the session of the current credential."""
-        if self._gate.sessions is not None:
-            self._gate.sessions.close(self)
+        if self._guards.sessions is not None:
+            self._guards.sessions.close(self)
         if self._revocation is not None:
             self._revocation.cancel()
 
@@ -166,7 +170,7 @@ class ConnectionGuard:
         return Credential("token", token.strip()) if token and scheme.lower() == "bearer" else None
 
     def _on_login(self, credential: Credential, result: Principal | SprawlError) -> None:
-        assert self._gate.sessions is not None
+        assert self._guards.sessions is not None
         if isinstance(result, SprawlError):
             self._reject_login(result)
             return
@@ -174,7 +178,7 @@ class ConnectionGuard:
         if self.on_accepted is not None:
             self.on_accepted(result)
         try:
-            grant = self._gate.sessions.open(self, credential, result)
+            grant = self._guards.sessions.open(self, credential, result)
         except RateLimited as error:
             self._reject_login(error, closes=True)
             return
@@ -190,7 +194,7 @@ class ConnectionGuard:
     def _resume(self) -> None:
         # Resuming parses the next pipelined request, which may lead back here without limit.
         if self._is_resuming:
-            self._gate.loop.call_soon(self._resume)
+            self._guards.loop.call_soon(self._resume)
             return
         self._is_resuming = True
         try:
@@ -221,7 +225,7 @@ class ConnectionGuard:
         self.record_denial("-", "-", error)
         if isinstance(socket := self._protocol.handler, WebSocket):
             socket.close(_POLICY_VIOLATION, _REVOKED)
-        self._protocol.terminate(self._gate.encode_error(error, None))
+        self._protocol.terminate(self._guards.encode_error(error, None))
 
 
 @lru_cache(maxsize=LOGIN_CACHE_MAX)

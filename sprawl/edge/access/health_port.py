@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl._hot.protocol import Protocol
 from sprawl._native import Connection
-from sprawl.edge.access.authentication import ConnectionGuard, Gate
+from sprawl.edge.access.authentication import ConnectionGuard, GuardFactory
 from sprawl.security.principal import Principal
 
 _UNVERIFIED: Final = Principal(name="", monitor=True)
@@ -15,14 +15,14 @@ _UNVERIFIED: Final = Principal(name="", monitor=True)
 _log: Final = logging.getLogger("sprawl.auth")
 
 
-class HealthGate:
+class HealthPortGuards:
     """Creates the guards of a TLS node's health port.
 
     ``requires_client`` means that a client certificate is the node's only access check.
     """
 
-    def __init__(self, gate: Gate, *, requires_client: bool) -> None:
-        self._gate: Final = gate
+    def __init__(self, guards: GuardFactory, *, requires_client: bool) -> None:
+        self._guards: Final = guards
         self._requires_client: Final = requires_client
         self._has_warned = False
 
@@ -30,10 +30,10 @@ class HealthGate:
         self, protocol: Protocol, native: Connection, transport: asyncio.BaseTransport
     ) -> ConnectionGuard | None:
         """Return the guard of a new connection, or None if its requests are not restricted."""
-        if (guard := self._gate.new_guard(protocol, native, transport)) is not None:
+        if (guard := self._guards.new_guard(protocol, native, transport)) is not None:
             guard.on_accepted = self._warn
         elif self._requires_client:
-            guard = ConnectionGuard(self._gate, protocol, native, None)
+            guard = ConnectionGuard(self._guards, protocol, native, None)
             guard.trust(_UNVERIFIED)
         return guard
 

@@ -7,11 +7,11 @@ documentation and for 405 responses.
 from typing import Final
 
 from sprawl.edge.endpoints import (
+    dead_letters,
     groups,
     legacy_api,
-    operations,
+    nodes,
     predictor,
-    recovery,
     subscriptions,
     topics,
 )
@@ -19,10 +19,10 @@ from sprawl.edge.endpoints.endpoint import Endpoint
 
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *topics.endpoints(),
-    *operations.endpoints(),
+    *nodes.endpoints(),
     *subscriptions.endpoints(),
     *groups.endpoints(),
-    *recovery.endpoints(),
+    *dead_letters.endpoints(),
     *legacy_api.endpoints(),
     *predictor.endpoints(),
 )

@@ -2,8 +2,7 @@
 
 from collections.abc import Iterator
 
-from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import PAGE, integer
+from sprawl.edge.endpoints.endpoint import PAGE, Endpoint, Parameter, integer
 from sprawl.edge.schemas.groups import ConsumerGroup, GroupPage
 from sprawl.edge.v1 import groups
 from sprawl.limits import SLOTS_COUNT

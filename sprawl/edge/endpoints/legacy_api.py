@@ -2,8 +2,15 @@
 
 from collections.abc import Iterator
 
-from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import PAGE, PARTITION, PUBLISH_ERRORS, integer, legacy_endpoint
+from sprawl.edge.endpoints.endpoint import (
+    PAGE,
+    PARTITION,
+    PUBLISH_ERRORS,
+    Endpoint,
+    Parameter,
+    integer,
+    legacy_endpoint,
+)
 from sprawl.edge.legacy import (
     groups,
     metrics,
@@ -11,7 +18,6 @@ from sprawl.edge.legacy import (
     store,
     subscriptions,
 )
-from sprawl.edge.legacy import messages as legacy_messages
 from sprawl.edge.legacy import topics as legacy_topics
 from sprawl.edge.schemas import legacy
 from sprawl.limits import (
@@ -149,7 +155,7 @@ def endpoints() -> Iterator[Endpoint]:
         "Get a message by id.",
         legacy.OriginalMessage,
         permission="read",
-        handler=legacy_messages.get,
+        handler=legacy_topics.get_message,
         errors=("message_not_found", "message_expired"),
     )
     yield legacy_endpoint(

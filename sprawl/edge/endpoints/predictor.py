@@ -5,11 +5,9 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import legacy_endpoint
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, legacy_endpoint
 from sprawl.edge.legacy import (
     predictor,
-    thresholds,
 )
 from sprawl.edge.schemas import legacy
 from sprawl.predictor.resources import RESOURCES
@@ -96,7 +94,7 @@ def endpoints() -> Iterator[Endpoint]:
             "Show the scaling thresholds.",
             legacy.Thresholds,
             permission="monitor",
-            handler=thresholds.get,
+            handler=predictor.get_thresholds,
             errors=("not_available",),
         )
         for method in ("PUT", "POST"):
@@ -107,7 +105,7 @@ def endpoints() -> Iterator[Endpoint]:
                 "Update scaling thresholds atomically.",
                 legacy.ThresholdsDone,
                 permission="admin",
-                handler=thresholds.put,
+                handler=predictor.put_thresholds,
                 request=legacy.ThresholdsChange,
                 errors=("bad_json", "invalid_member", "not_available"),
             )
@@ -118,7 +116,7 @@ def endpoints() -> Iterator[Endpoint]:
             "Reload the thresholds file.",
             legacy.ThresholdsDone,
             permission="admin",
-            handler=thresholds.reload,
+            handler=predictor.reload_thresholds,
             errors=("not_found", "bad_json", "invalid_member", "unavailable", "not_available"),
         )
     yield legacy_endpoint(

@@ -2,8 +2,7 @@
 
 from collections.abc import Iterator
 
-from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import PAGE, TICKET, integer
+from sprawl.edge.endpoints.endpoint import PAGE, TICKET, Endpoint, Parameter, integer
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.v1 import subscriptions as v1_subscriptions
 from sprawl.limits import (

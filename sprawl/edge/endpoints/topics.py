@@ -5,8 +5,15 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
-from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import PAGE, PARTITION, PUBLISH_ERRORS, TICKET, integer
+from sprawl.edge.endpoints.endpoint import (
+    PAGE,
+    PARTITION,
+    PUBLISH_ERRORS,
+    TICKET,
+    Endpoint,
+    Parameter,
+    integer,
+)
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.fields import Binary

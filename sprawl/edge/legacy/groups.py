@@ -69,9 +69,9 @@ async def put(call: Call) -> Response:
         name, topics, consumers, metadata, registered_count=count
     )
     # Build the response first: the group may change, move or be deleted during the wait.
-    shown = _describe(call, _groups(call, name).get(name))
+    group = _describe(call, _groups(call, name).get(name))
     await call.broker.wait_propagated()
-    return json_response(shown, 201 if outcome == "created" else 200)
+    return json_response(group, 201 if outcome == "created" else 200)
 
 
 def get(call: Call) -> Response:
@@ -214,7 +214,7 @@ def _number(fields: dict[str, object], name: str, maximum: int) -> int | None:
 
 
 def _invalid_field(name: str, wanted: str, value: object) -> InvalidRequest:
-    shown = repr(value)[:64]
+    excerpt = repr(value)[:64]
     return InvalidRequest(
-        f"{name} must be {wanted}, not {shown}", code="invalid_member", location=f"/{name}"
+        f"{name} must be {wanted}, not {excerpt}", code="invalid_member", location=f"/{name}"
     )

@@ -17,6 +17,7 @@ from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.predictor import Predictor
 from sprawl.predictor.resources import RESOURCES
+from sprawl.predictor.thresholds import ROWS
 from sprawl.security import rights
 
 # How long a training request waits for enough samples just after startup.
@@ -32,6 +33,7 @@ _ENDPOINTS: Final = (
     "/ai/train",
     "/ai/thresholds",
 )
+_WRITABLE: Final = {name for row in ROWS.values() for name in (row.name, row.camel)}
 
 
 def overview(call: Call) -> Response:
@@ -240,3 +242,27 @@ def _lookback_s(hours: object) -> int | None:
             location="/lookback",
         )
     return int(hours * 3600)  # type: ignore[operator]
+
+
+def get_thresholds(call: Call) -> Response:
+    """Return the scaling thresholds in snake case, and outside ``/api`` in camel case too."""
+    thresholds = require_predictor(call).scaling.thresholds
+    has_both = not call.url_path.startswith("/api/")
+    return json_response(
+        thresholds.to_response(rfc3339(thresholds.updated_ns), both_casings=has_both)
+    )
+
+
+def put_thresholds(call: Call) -> Response:
+    """Update the scaling thresholds named in the body, atomically."""
+    thresholds = require_predictor(call).scaling.thresholds
+    thresholds.change(parse_fields(call, _WRITABLE), call.view.now_ns())
+    return json_response({"message": "Thresholds updated successfully", "status": "success"})
+
+
+async def reload_thresholds(call: Call) -> Response:
+    """Reload the scaling thresholds file."""
+    await require_predictor(call).scaling.reload()
+    return json_response(
+        {"message": "Threshold configuration reload triggered", "status": "success"}
+    )

@@ -1,4 +1,4 @@
-"""Handlers for ``GET /topics`` and ``GET /topics/{topic}``."""
+"""Handlers for ``GET /topics``, ``GET /topics/{topic}`` and ``GET /messages/{id}``."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -9,8 +9,9 @@ from sprawl._native import slot_of
 from sprawl.broker.engine import TopicSummary, UsageByTier
 from sprawl.broker.topics.lookup import find_topic, topics_page
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic, totals
+from sprawl.client.timestamps import format_timestamp
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
 from sprawl.edge.request.query import integer
 from sprawl.limits import TOPICS_LEGACY_PAGE_MAX, TOPICS_PAGE_MAX
 from sprawl.security import rights
@@ -87,3 +88,23 @@ def _coldest(tiers: UsageByTier) -> str:
     if "cloud" in tiers and tiers["cloud"]["records"] > 0:
         return "cloud"
     return "disk" if "disk" in tiers and tiers["disk"]["records"] > 0 else "memory"
+
+
+async def get_message(call: Call) -> Response:
+    """Return one message by its broker-assigned or publisher-assigned id."""
+    asked = call.path["id"]
+    found = await call.find_message(asked)
+    stored = found.stored
+    return json_response(
+        {
+            "id": asked,
+            "topic": stored["topic"],
+            **text_or_base64(stored["payload"]),
+            "timestamp": format_timestamp(stored["timestamp_ms"]),
+            "ttl": stored["ttl_s"] or 0,
+            "partition": found.partition,
+            "offset": found.offset,
+            "storage_tier": found.tier,
+            "message_id": found.message_id,
+        }
+    )

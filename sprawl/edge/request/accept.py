@@ -25,7 +25,7 @@ def _quality(offer: str, ranges: Sequence[tuple[str, float]]) -> float:
 
 def _ranges(accept: str) -> Iterator[tuple[str, float]]:
     for part in accept.split(","):
-        name, *parameters = (piece.strip().lower() for piece in part.split(";"))
+        name, *parameters = (item.strip().lower() for item in part.split(";"))
         if not name:
             continue
         quality = 1.0

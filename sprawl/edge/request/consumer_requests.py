@@ -1,4 +1,4 @@
-"""Translate pull and ack requests to broker calls, and pull results to JSON.
+"""Translate pull, ack and credit requests to broker calls, and pull results to JSON.
 
 The HTTP handlers, the pull fast path and the subscription WebSocket share these functions.
 """
@@ -6,13 +6,15 @@ The HTTP handlers, the pull fast path and the subscription WebSocket share these
 from functools import lru_cache
 
 import orjson
-from msgspec import UNSET
+from msgspec import UNSET, to_builtins
 
+from sprawl._native import Credit
 from sprawl.broker.subscriptions.acks import AckCommand
 from sprawl.broker.subscriptions.pull import Consumer, Pulls
 from sprawl.delivery.rpc.messages import Form
 from sprawl.delivery.subscriptions.consumer import PulledBatch
-from sprawl.edge.schemas.requests import Ack, Extend, Nack, Pull, Term
+from sprawl.edge.request.json_body import convert
+from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, Nack, Pull, Term
 from sprawl.errors import InvalidRequest
 
 
@@ -73,3 +75,16 @@ def _topic_field(topics: tuple[str, ...]) -> bytes:
     if len(topics) != 1 or "*" in topics[0] or ">" in topics[0]:
         return b""
     return b',"topic":' + orjson.dumps(topics[0])
+
+
+def grant_credit(credit: Credit, value: object) -> None:
+    """Add the messages and bytes in a WebSocket client's command to its flow-control ``credit``.
+
+    Raises InvalidRequest, changing nothing, if ``value`` is not a valid ``credit`` command.
+    """
+    amounts = to_builtins(convert(value, CreditGrant, "/credit"))
+    if not amounts:
+        raise InvalidRequest(
+            "credit must have messages or bytes", code="missing_member", location="/credit"
+        )
+    credit.grant(**amounts)

@@ -18,7 +18,7 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.request.consumer_requests import encode_pull_response, open_consumer
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.requests import Pull
-from sprawl.edge.transport.interfaces import ColdRequest, Connection, Spawn
+from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
 from sprawl.edge.transport.response_headers import DateCache, encode_json_response
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import KNOWN_PULL_BYTES_MAX, KNOWN_PULLS_MAX
@@ -34,8 +34,8 @@ class PullFastPath:
         acks: Acks,
         *,
         spawn: Spawn,
-        reject: Callable[[Connection, ColdRequest, SprawlError], None],
-        fallback: Callable[[Connection, ColdRequest], None],
+        reject: Callable[[Connection, ParsedRequest, SprawlError], None],
+        fallback: Callable[[Connection, ParsedRequest], None],
         now_ns: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
@@ -52,7 +52,7 @@ class PullFastPath:
         self.reject: Final = reject
         self.waiting: Final[dict[Connection, PendingPull]] = {}
 
-    def handle(self, connection: Connection, request: ColdRequest) -> bool:
+    def handle(self, connection: Connection, request: ParsedRequest) -> bool:
         """Take responsibility for a request. Return False if the application must handle it."""
         call = request.consumer_call
         # Finishing a response dispatches the next pipelined request synchronously. Handling that
@@ -88,7 +88,7 @@ class PullFastPath:
         finally:
             self._is_finishing = was_finishing
 
-    def _ack(self, connection: Connection, request: ColdRequest, name: str) -> None:
+    def _ack(self, connection: Connection, request: ParsedRequest, name: str) -> None:
         def done(result: bytes | SprawlError) -> None:
             if isinstance(result, SprawlError):
                 self.reject(connection, request, result)
@@ -99,7 +99,7 @@ class PullFastPath:
         if live is None or not self._acks.ack_json(live, request.body, done):
             self._fallback(connection, request)
 
-    def _pull(self, connection: Connection, request: ColdRequest, name: str) -> bool:
+    def _pull(self, connection: Connection, request: ParsedRequest, name: str) -> bool:
         live = self._subscriptions.table.get(name)
         if live.config.ack != "explicit":
             # The other ack modes need work before or after the response is written.
@@ -162,7 +162,7 @@ class _HttpPull(PendingPull):
         self,
         path: PullFastPath,
         connection: Connection,
-        request: ColdRequest,
+        request: ParsedRequest,
         scheduler: PullScheduler,
         live: LiveSubscription,
         ask: PullOptions,

@@ -18,10 +18,9 @@ from sprawl._native import Credit
 from sprawl.broker.subscriptions.acks import Acks, Applied
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.subscriptions.consumer import STALLED
-from sprawl.edge.request.consumer_requests import ack_command
+from sprawl.edge.request.consumer_requests import ack_command, grant_credit
 from sprawl.edge.request.json_body import convert, parse, unknown_field
 from sprawl.edge.schemas.requests import ACK_REQUESTS
-from sprawl.edge.streams.credit import grant
 from sprawl.edge.transport.interfaces import Spawn
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import InvalidRequest, SprawlError, Unavailable
@@ -176,7 +175,7 @@ class SubscriptionSocket:
             )
         ((name, value),) = command.items()
         if name == "credit":
-            grant(self._credit, value)
+            grant_credit(self._credit, value)
             self._update_flow()
             return None
         if name not in ACK_REQUESTS:

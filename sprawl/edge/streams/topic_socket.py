@@ -20,8 +20,8 @@ import orjson
 from sprawl._native import Credit
 from sprawl.broker.engine import Engine, Reader
 from sprawl.client.http import Connection, Request, Response
+from sprawl.edge.request.consumer_requests import grant_credit
 from sprawl.edge.request.json_body import parse, unknown_field
-from sprawl.edge.streams.credit import grant
 from sprawl.edge.transport.interfaces import Guard, Watcher
 from sprawl.edge.transport.loopback import Connect
 from sprawl.edge.transport.websocket import WebSocket
@@ -144,7 +144,7 @@ class TopicSocket:
             )
         ((name, value),) = command.items()
         if name == "credit":
-            grant(self._credit, value)
+            grant_credit(self._credit, value)
             self._pump()
         elif name == "publish":
             self._publish(value)

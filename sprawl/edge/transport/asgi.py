@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-from sprawl.edge.transport.interfaces import ColdRequest, Connection, Spawn
+from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
 from sprawl.edge.transport.response_headers import LAST_CHUNK, DateCache, chunk, head
 
 Scope = MutableMapping[str, Any]
@@ -28,7 +28,7 @@ GUARD: Final = "sprawl.guard"
 _log: Final = logging.getLogger("sprawl.edge")
 
 
-class AsgiHost:
+class AsgiServer:
     """Runs an ASGI application, with one task per request."""
 
     def __init__(
@@ -46,7 +46,7 @@ class AsgiHost:
         """The number of requests in progress."""
         return len(self._running)
 
-    def request(self, protocol: Connection, request: ColdRequest) -> None:
+    def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Start a task that handles ``request``."""
         exchange = _Exchange(protocol, request, self._dates.at(self._now_ns()))
         task = self._spawn("edge.request", self._run(exchange))
@@ -89,7 +89,7 @@ class AsgiHost:
 class _Exchange:
     """Translates one request and its response to and from ASGI messages."""
 
-    def __init__(self, connection: Connection, request: ColdRequest, date: bytes) -> None:
+    def __init__(self, connection: Connection, request: ParsedRequest, date: bytes) -> None:
         self._connection = connection
         self._request = request
         self._date = date
@@ -241,7 +241,7 @@ class _Exchange:
         self._connection.finish(self._should_close or self._is_interrupted)
 
 
-def _should_close(request: ColdRequest) -> bool:
+def _should_close(request: ParsedRequest) -> bool:
     tokens = {
         token.strip().lower()
         for name, value in request.headers

@@ -1,7 +1,7 @@
 """The interfaces between the compiled protocol (``sprawl._hot``) and the Python edge.
 
-The compiled protocol parses every request. It passes those that it does not serve natively ("cold"
-requests) to a ``Host``, one at a time per connection: the next pipelined request waits for
+The compiled protocol parses every request. It passes those that it does not serve natively (the slow
+path) to a ``RequestHandler``, one at a time per connection: the next pipelined request waits for
 ``finish``. Nothing may be written after ``finish`` or ``close``.
 """
 
@@ -20,7 +20,7 @@ Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named task under the node's supervision."""
 
 
-class ColdRequest(Protocol):
+class ParsedRequest(Protocol):
     """A parsed request for Python to handle. Its body is complete and within the size limits."""
 
     @property
@@ -152,13 +152,13 @@ class Connection(Protocol):
         """Abort an unresponsive client's connection, including at a node that forwards for it."""
 
 
-class Host(Protocol):
+class RequestHandler(Protocol):
     """Handles the requests that the compiled protocol does not serve natively."""
 
-    def request(self, protocol: Connection, request: ColdRequest) -> None:
+    def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Handle a request by calling ``write`` and ``finish``, now or later."""
 
-    def upgrade(self, protocol: Connection, request: ColdRequest) -> None:
+    def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:
         """Handle a WebSocket handshake by calling ``take_over`` or sending an HTTP response."""
 
     def disconnected(self, protocol: Connection) -> None:
@@ -267,7 +267,7 @@ class Listener(Watcher, ReadListener, Protocol):
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
 
     def use_guards(self, new_guard: Callable[..., Guard | None]) -> None:
-        """Restrict connections. ``new_guard`` has the signature of ``Gate.new_guard``."""
+        """Restrict connections. ``new_guard`` has the signature of ``GuardFactory.new_guard``."""
 
     def use_forwarder(self, open_stream: OpenStream) -> None:
         """Set the function that opens forwarding streams to other nodes."""
@@ -323,7 +323,7 @@ class NewListener(Protocol):
     def __call__(
         self,
         engine: object,
-        host: Host,
+        host: RequestHandler,
         loop: asyncio.AbstractEventLoop,
         *,
         caps: ConnectionCaps,

@@ -18,7 +18,7 @@ _PROBE: Final = b"GET /status HTTP/1."
 _HEAD_END: Final = b"\r\n\r\n"
 
 
-class Reserve:
+class ProbeReserve:
     """Briefly holds connections above a port's limit, so that liveness probes still succeed.
 
     ``GET /status`` gets the body that ``status()`` returns. Any other request gets a 503.

@@ -28,7 +28,7 @@ from websockets.protocol import State
 from websockets.server import ServerProtocol
 from websockets.typing import ExtensionParameter, Subprotocol
 
-from sprawl.edge.transport.interfaces import ColdRequest, Connection
+from sprawl.edge.transport.interfaces import Connection, ParsedRequest
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
     BODY_PROGRESS_BYTES_MIN,
@@ -139,7 +139,7 @@ class WebSocket:
         """The negotiated subprotocol, available after ``handshake``."""
         return self._core.subprotocol
 
-    def handshake(self, request: ColdRequest) -> Response:
+    def handshake(self, request: ParsedRequest) -> Response:
         """Build the handshake response, 101 or an error, without sending it.
 
         Raises InvalidRequest for headers that the library cannot parse, such as one above 8 KiB.

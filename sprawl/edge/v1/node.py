@@ -1,5 +1,8 @@
 """Handlers for ``/v1/node``. They never expose a setting that could contain a secret."""
 
+import math
+from typing import Final
+
 from starlette.responses import Response
 
 from sprawl.broker.node_view import ClockState
@@ -7,7 +10,14 @@ from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.clock import SECOND_NS
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.query import choice, integer
+from sprawl.errors import NotAvailable
 from sprawl.metrics.registry import gauge
+from sprawl.predictor.resources import RESOURCES
+from sprawl.predictor.samples import MINUTE, QUARTER, SECOND
+
+HISTORY_STEPS_S: Final = (SECOND, MINUTE, QUARTER)
+HISTORY_COUNT_MAX: Final = 3600
 
 
 def get(call: Call) -> Response:
@@ -67,3 +77,24 @@ def _tier(tier: TierReport) -> dict[str, int]:
         "bytes": tier.used_bytes,
         "capacity_bytes": tier.capacity_bytes,
     }
+
+
+def history(call: Call) -> Response:
+    """Return the predictor's latest measurements of one resource."""
+    resource = choice(call.query, "resource", "message_rate", tuple(RESOURCES))
+    step_s = int(choice(call.query, "step_s", str(MINUTE), tuple(map(str, HISTORY_STEPS_S))))
+    count = integer(call.query, "count", 60, 1, HISTORY_COUNT_MAX)
+    if (predictor := call.broker.predictor) is None:
+        raise NotAvailable("load history needs the predictor, which is off (SPRAWL_ENABLE_AI)")
+    now_s = call.view.now_ns() // SECOND_NS
+    values = predictor.samples.series(resource, step_s, now_s, count)
+    return json_response(
+        {
+            "node_id": call.view.node_id,
+            "resource": resource,
+            "unit": RESOURCES[resource].unit,
+            "start": rfc3339((now_s // step_s - len(values)) * step_s * SECOND_NS),
+            "step_s": step_s,
+            "values": [None if math.isnan(value) else round(value, 2) for value in values],
+        }
+    )

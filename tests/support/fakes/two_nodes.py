@@ -95,6 +95,11 @@ class Node:
     def _send(self, node_id: str, body: bytes) -> bool:
         return self.link.send(self, body)
 
+    @property
+    def streams_count(self) -> int:
+        """Open forwarding streams, incoming and outgoing."""
+        return sum(streams.count for streams in self.forwarding._peers.values())
+
     def records(self) -> int:
         """Messages stored here."""
         return self.engine.stats()["counters"]["messages_received"]

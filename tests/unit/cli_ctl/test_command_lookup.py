@@ -6,7 +6,7 @@ import pytest
 
 from sprawl.cli.ctl import main
 from sprawl.cli.ctl.app import root
-from sprawl.cli.ctl.commands import resolve
+from sprawl.cli.ctl.command_lookup import resolve
 
 
 def test_help_lists_every_command_once_in_a_section(capsys):

@@ -7,7 +7,7 @@ import click
 import pytest
 
 from sprawl.cli.ctl import output
-from sprawl.cli.ctl.histogram import Histogram
+from sprawl.cli.ctl.bench_clients import Histogram
 from sprawl.cli.ctl.options import Duration, Range
 
 

@@ -413,7 +413,7 @@ def test_a_wrong_region_names_the_right_one(store: S3Store, proxy: S3Proxy) -> N
 
 
 def test_puts_of_all_threads_share_the_bandwidth() -> None:
-    from sprawl.clock import ManualClock
+    from tests.support.fakes.clock import ManualClock
 
     clock = ManualClock()
     slept: list[float] = []

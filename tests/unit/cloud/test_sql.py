@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import ManualClock
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.layout import topics_key
 from sprawl.cloud.store.location import parse_location
@@ -16,6 +15,7 @@ from sprawl.cloud.tools import sql
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, StoreUnreachable
 from tests.models import segment
 from tests.models.bucket import CLUSTER, DAY_NS, FolderBucket, filled, topic_record
+from tests.support.fakes.clock import ManualClock
 
 needs_duckdb = pytest.mark.needs("duckdb")
 

@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from sprawl.edge.transport.asgi import BODY, Application, AsgiHost
+from sprawl.edge.transport.asgi import BODY, Application, AsgiServer
 from tests.support.fakes.plain_node import START_NS, PlainConnection, PlainRequest, spawn
 
 Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 DATE = b"Date: Thu, 01 Jan 2026 00:00:00 GMT\r\n"
 
 
-def host_of(application: Application) -> AsgiHost:
-    return AsgiHost(application, spawn=spawn, now_ns=lambda: START_NS, host="h", port=1)
+def host_of(application: Application) -> AsgiServer:
+    return AsgiServer(application, spawn=spawn, now_ns=lambda: START_NS, host="h", port=1)
 
 
 def responding(*pieces: bytes, status: int = 200) -> Application:

@@ -13,7 +13,7 @@ from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import AckSeal, Engine, Reader, Subscription
 from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import Host
+from sprawl.edge.transport.interfaces import RequestHandler
 from sprawl.limits import READ_TOPICS_MAX
 
 NOW_NS: Final = 1_700_000_000 * 1_000_000_000
@@ -32,7 +32,7 @@ class Port:
             node_id="n",
         )
         self.loop = loop
-        host = cast("Host", SimpleNamespace(disconnected=lambda _: None))
+        host = cast("RequestHandler", SimpleNamespace(disconnected=lambda _: None))
         self.listener = Listener(
             self.engine, host, loop, caps=ConnectionCaps(), is_hot=True, time=NodeTime()
         )

@@ -18,7 +18,6 @@ import lmdb
 import pytest
 
 from sprawl._native import build_window
-from sprawl.clock import ManualClock
 from sprawl.errors import Closed, DiskFailed, DiskFull, LogDamaged, StartError
 from sprawl.limits import DISK_VALUE_BYTES_MAX, GIB, LOG_DELETES_MAX, LOG_STRETCH_BYTES, MIB
 from sprawl.log.store.fragments.encoding import FRAGMENT_HEADER_BYTES, cleaned_item
@@ -28,6 +27,7 @@ from sprawl.log.store.payloads import Cleaned, Corruption, LogBytes
 from sprawl.log.store.state_store import encode_counter
 from tests.models.disk import fragment
 from tests.models.log import envelopes
+from tests.support.fakes.clock import ManualClock
 from tests.support.storage.local import open_store
 
 ROOT = Path(__file__).resolve().parents[3]

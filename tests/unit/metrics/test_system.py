@@ -3,8 +3,9 @@
 import gc
 from pathlib import Path
 
-from sprawl.clock import SECOND_NS, ManualClock
+from sprawl.clock import SECOND_NS
 from sprawl.metrics.system import SystemLoad, Trend
+from tests.support.fakes.clock import ManualClock
 
 
 def test_a_sample_measures_this_process(tmp_path: Path) -> None:

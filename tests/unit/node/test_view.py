@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import ManualClock
 from sprawl.node.directory import Directory, open_directory
 from sprawl.node.ports import bind_ports
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.node.wiring.build import build_components
 from sprawl.settings import load, parse_flags
+from tests.support.fakes.clock import ManualClock
 from tests.support.ports import free_ports
 
 SECOND_NS = 1_000_000_000

@@ -13,8 +13,8 @@ import pytest
 from aiohttp import test_utils, web
 from cryptography import x509
 
+from sprawl.operator.controller import api_client, watch_credentials
 from sprawl.operator.kube import Kube
-from sprawl.operator.login import api_client, watch_credentials
 from sprawl.security.authority import create_authority, issue
 
 

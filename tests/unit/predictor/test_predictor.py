@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from sprawl.clock import SECOND_NS, ManualClock, SystemClock
+from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.errors import Unavailable
 from sprawl.predictor.growth import Growth
 from sprawl.predictor.predictor import WORK_MODULE, Predictor
@@ -19,6 +19,7 @@ from sprawl.predictor.samples import MINUTE
 from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.topics import TopicRates
 from sprawl.worker.host import Worker
+from tests.support.fakes.clock import ManualClock
 from tests.support.fakes.plain_node import SAMPLE
 
 START_NS = 1_800_000_000 * SECOND_NS
@@ -94,7 +95,7 @@ async def test_forecast_requires_three_samples(new: New, clock: ManualClock) -> 
     assert refused.value.retry_after_s == 2
     assert await predictor.points(0) == 2
     assert await predictor.advise() == {}
-    assert predictor.worker_pid is None
+    assert predictor._worker.pid is None
     feed_samples(predictor, clock, 1, lambda _: 10)
     found = await predictor.forecast("cpu")
     assert list(found.values) == [10] * 60
@@ -136,8 +137,8 @@ async def test_worker_exit_fails_at_most_one_request(new: New, clock: ManualCloc
     predictor = new()
     feed_samples(predictor, clock, 20 * MINUTE, wave)
     before = await predictor.forecast("cpu")
-    assert predictor.worker_pid is not None
-    os.kill(predictor.worker_pid, signal.SIGKILL)
+    assert predictor._worker.pid is not None
+    os.kill(predictor._worker.pid, signal.SIGKILL)
     try:
         after = await predictor.forecast("cpu")
     except Unavailable:

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Mapping
 import numpy as np
 import pytest
 
-from sprawl.clock import SECOND_NS, ManualClock, SystemClock
+from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.limits import (
     PREDICTOR_SLOT_MINUTES_COUNT,
     PREDICTOR_SLOT_STEPS_COUNT,
@@ -17,6 +17,7 @@ from sprawl.predictor.cycles import peaks
 from sprawl.predictor.predictor import WORK_MODULE
 from sprawl.predictor.slots import SlotForecasts
 from sprawl.worker.host import Worker
+from tests.support.fakes.clock import ManualClock
 
 START_NS = 1_800_000_000 * SECOND_NS
 

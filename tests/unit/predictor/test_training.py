@@ -9,7 +9,6 @@ from onnx import helper
 
 from sprawl.errors import Conflict, DiskFull, ModelDamaged
 from sprawl.limits import PREDICTOR_MODEL_BYTES_MAX
-from sprawl.predictor.graph import append_checksum, serialize_model
 from sprawl.predictor.models import (
     Candidate,
     Fitted,
@@ -19,6 +18,7 @@ from sprawl.predictor.models import (
     fit,
     ridge_candidates,
 )
+from sprawl.predictor.onnx_model import append_checksum, serialize_model
 from sprawl.predictor.selection import fill_gaps, select_forecaster
 from sprawl.predictor.serving import LoadedModel, load, save
 from sprawl.predictor.training import train_model

@@ -8,10 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl.clock import ManualClock
 from sprawl.edge.audit import run_audited
 from sprawl.node.logs import TextFormatter
 from sprawl.security import audit
+from tests.support.fakes.clock import ManualClock
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 
-from sprawl.clock import SECOND_NS, ManualClock, rfc3339
+from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.claims import matches
@@ -14,6 +14,7 @@ from sprawl.security.jwks import KeySet, parse_keys
 from sprawl.security.jwt_verifier import JwtVerifier
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.rules import NO_SUBSCRIPTIONS, hash_token, parse_rules
+from tests.support.fakes.clock import ManualClock
 from tests.support.security.issuer import Issuer
 
 RULES = {

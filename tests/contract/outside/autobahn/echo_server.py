@@ -13,7 +13,7 @@ from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine
 from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import ColdRequest, Connection
+from sprawl.edge.transport.interfaces import Connection, ParsedRequest
 from sprawl.edge.transport.websocket import WebSocket
 
 PATH = "/v1/topics/echo/messages"
@@ -45,11 +45,11 @@ class Echo:
 class EchoHost:
     """Accepts only WebSocket handshakes."""
 
-    def request(self, protocol: Connection, request: ColdRequest) -> None:
+    def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Close the connection."""
         protocol.finish(True)
 
-    def upgrade(self, protocol: Connection, request: ColdRequest) -> None:
+    def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:
         """Start an echo session."""
         socket = WebSocket(protocol, Echo())
         response = socket.handshake(request)

@@ -69,7 +69,7 @@ async def test_event_stream_is_forwarded(pair: Pair, form: str) -> None:
             while text not in await anext(lines):
                 pass
     # A half-closed client may still read, so its disconnect shows only on the next write.
-    while pair.b.forwarding.streams_count > 1:
+    while pair.b.streams_count > 1:
         await pair.http.post(MESSAGES, content=b"more")
 
 
@@ -82,7 +82,7 @@ async def test_a_websocket_passes_both_ways(pair: Pair) -> None:
         while "hello" not in seen:
             seen = str(await socket.recv())
     assert (pair.a.records(), pair.b.records()) == (0, 1)
-    await until(lambda: not pair.a.forwarding.streams_count)
+    await until(lambda: not pair.a.streams_count)
 
 
 async def test_pipelined_publishes_do_not_wait_for_each_other(pair: Pair) -> None:
@@ -170,7 +170,7 @@ async def test_publish_in_flight_on_a_lost_link_has_an_unknown_outcome(pair: Pai
 async def test_publish_waiting_for_credit_is_reported_as_not_sent(pair: Pair) -> None:
     pair.link.has_room = False
     publishing = asyncio.create_task(pair.http.post(MESSAGES, content=b"x"))
-    await until(lambda: pair.a.forwarding.streams_count)
+    await until(lambda: pair.a.streams_count)
     pair.link.down()
     assert (await publishing).json()["code"] == "no_leader"
 
@@ -178,7 +178,7 @@ async def test_publish_waiting_for_credit_is_reported_as_not_sent(pair: Pair) ->
 async def test_new_credit_releases_waiting_requests(pair: Pair) -> None:
     pair.link.has_room = False
     publishing = asyncio.create_task(pair.http.post(MESSAGES, content=b"x"))
-    await until(lambda: pair.a.forwarding.streams_count)
+    await until(lambda: pair.a.streams_count)
     pair.link.make_room()
     assert (await publishing).status_code == 201
 
@@ -372,10 +372,10 @@ async def test_body_larger_than_the_window_is_forwarded_in_chunks(pair: Pair) ->
 async def test_client_disconnect_closes_the_stream_at_the_leader(pair: Pair) -> None:
     _, writer = await pair.connect()
     writer.write(f"GET {MESSAGES}?wait=60 HTTP/1.1\r\nHost: a\r\n\r\n".encode())
-    await until(lambda: pair.b.forwarding.streams_count)
+    await until(lambda: pair.b.streams_count)
     writer.transport.abort()
-    await until(lambda: not pair.b.forwarding.streams_count)
-    assert not pair.a.forwarding.streams_count
+    await until(lambda: not pair.b.streams_count)
+    assert not pair.a.streams_count
 
 
 async def test_leader_without_a_link_is_reached_through_a_relay(pair: Pair) -> None:
@@ -387,7 +387,7 @@ async def test_leader_without_a_link_is_reached_through_a_relay(pair: Pair) -> N
         answer = await pair.http.post(MESSAGES, content=text.encode())
         assert answer.status_code == 201, answer.text
         # The next request is routed afresh.
-        await until(lambda: not pair.b.forwarding.streams_count)
+        await until(lambda: not pair.b.streams_count)
     assert pair.b.records() == 2
     pair.a.forwarding.relays = {}
     refused = await pair.http.post(MESSAGES, content=b"three")

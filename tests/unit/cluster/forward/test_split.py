@@ -59,7 +59,7 @@ async def test_batch_for_two_leaders_gets_one_response(pair: Pair) -> None:
     results = answer.json()["results"]
     assert [result["partition"] for result in results] == partitions_of(messages)
     assert (pair.a.records(), pair.b.records()) == (10, 10)
-    await until(lambda: not pair.a.forwarding.streams_count)
+    await until(lambda: not pair.a.streams_count)
 
 
 async def test_pipelined_publishes_reach_both_leaders_concurrently(pair: Pair) -> None:
@@ -125,7 +125,7 @@ async def test_websocket_publishes_to_both_leaders_with_ordered_acks(pair: Pair)
         answers = [json.loads(await socket.recv()) for _ in range(20)]
     assert [answer["receipt"]["partition"] for answer in answers[::2]] == partitions_of(messages)
     assert all("problem" in answer for answer in answers[1::2])
-    await until(lambda: not pair.a.forwarding.streams_count)
+    await until(lambda: not pair.a.streams_count)
 
 
 async def test_messages_for_a_lost_leader_have_an_unknown_outcome(pair: Pair) -> None:

@@ -1,10 +1,10 @@
-"""The request and response bodies of ``/v1/tickets``."""
+"""The request and response bodies of ``/v1/tickets`` and ``/v1/whoami``."""
 
 from typing import Annotated, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from sprawl.edge.schemas.fields import Time
+from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX, TOPIC_BYTES_MAX
 
 _Name = Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)]
@@ -23,3 +23,27 @@ class IssuedTicket(TypedDict):
 
     ticket: str
     expires: Time
+
+
+class Quotas(TypedDict):
+    """Limits on each node. Zero means unlimited."""
+
+    requests_per_s: Count
+    publish_bytes_per_s: Count
+    connections: Count
+
+
+class Caller(TypedDict):
+    """The caller's rights. If `authentication` is off, `name` is null and `admin` is true."""
+
+    authentication: bool
+    name: str | None
+    admin: bool
+    monitor: bool
+    publish: list[str]
+    read: list[str]
+    describe: list[str]
+    subscriptions: list[str]
+    quotas: Quotas
+    expires: Time | None
+    kafka_address: str | None

@@ -19,7 +19,7 @@ import click
 from sprawl._native import __version__
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.run import CommandExit
+from sprawl.cli.ctl.runner import CommandExit
 from sprawl.clock import SystemClock, rfc3339
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.credential_settings import AuthOptions
@@ -51,18 +51,18 @@ class Source:
     def opened(self) -> Iterator[tuple[Store, Bucket]]:
         """Open the store and the cluster's prefix. Raise UsageError for an invalid location."""
         try:
-            place, named = self.place()
+            location, named = self.locate()
         except SettingsError as error:
             raise click.UsageError(error.detail) from error
-        store, clock = open_store(place), SystemClock()
+        store, clock = open_store(location), SystemClock()
         try:
-            shown = f"{place.url}/{place.bucket}"
-            cluster_id = choose_cluster(store, clock, self.cluster_id or named, shown)
+            label = f"{location.url}/{location.bucket}"
+            cluster_id = choose_cluster(store, clock, self.cluster_id or named, label)
             yield store, Bucket(store, cluster_id, clock)
         finally:
             store.close()
 
-    def place(self) -> tuple[StoreLocation, str]:
+    def locate(self) -> tuple[StoreLocation, str]:
         """Return the bucket and the cluster id that ``--from`` names. Raise SettingsError."""
         endpoint, bucket, cluster_id = self.s3_endpoint, self.s3_bucket, ""
         scheme, _, rest = (self.from_ or "").partition("://")
@@ -71,7 +71,7 @@ class Source:
         elif scheme == "file":
             folder, _, bucket = rest.rstrip("/").rpartition("/")
             endpoint, bucket = f"file://{folder or '/'}", unquote(bucket)
-        place = parse_location(
+        location = parse_location(
             endpoint,
             bucket=bucket,
             region=self.s3_region,
@@ -84,7 +84,7 @@ class Source:
                 environment=os.environ,
             ),
         )
-        return place, cluster_id
+        return location, cluster_id
 
 
 def show_verified(source: Source, output: str) -> None:
@@ -150,13 +150,13 @@ def show_rows(source: Source, query: str, output: str) -> None:
 
 def _format_times(row: Mapping[str, Any]) -> dict[str, object]:
     """Format ``*_ns`` fields as RFC 3339 and drop the suffix. Zero becomes None."""
-    shown: dict[str, object] = {}
+    fields: dict[str, object] = {}
     for name, value in row.items():
         if name.endswith("_ns"):
-            shown[name.removesuffix("_ns")] = rfc3339(value) if value else None
+            fields[name.removesuffix("_ns")] = rfc3339(value) if value else None
         else:
-            shown[name] = value
-    return shown
+            fields[name] = value
+    return fields
 
 
 def _to_json(value: object) -> object:

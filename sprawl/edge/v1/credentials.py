@@ -1,18 +1,25 @@
-"""The handler for ``/v1/tickets``."""
+"""Handlers for ``/v1/tickets`` and ``/v1/whoami``, which concern the caller's own credential."""
+
+from dataclasses import asdict
+from typing import Final
 
 from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.topics.names import check_topic_name, is_pattern
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.json_body import decode
-from sprawl.edge.schemas.tickets import TicketRequest
+from sprawl.edge.schemas.credentials import TicketRequest
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
+from sprawl.security.principal import Principal
+
+_UNRESTRICTED: Final = Principal(name="", admin=True)
 
 
-def create(call: Call) -> Response:
+def create_ticket(call: Call) -> Response:
     """Issue a ticket for a subset of the caller's read rights."""
     request = decode(call.body, TicketRequest)
     authenticator = call.broker.authenticator
@@ -40,3 +47,24 @@ def create(call: Call) -> Response:
     response = json_response({"ticket": ticket, "expires": expires}, 201)
     response.headers["Cache-Control"] = "no-store"
     return response
+
+
+def whoami(call: Call) -> Response:
+    """Return the caller's name, rights and quotas."""
+    principal = call.principal or _UNRESTRICTED
+    expires_s = principal.expires_at_s
+    return json_response(
+        {
+            "authentication": call.principal is not None,
+            "name": principal.name or None,
+            "admin": principal.admin,
+            "monitor": principal.monitor,
+            "publish": principal.publish,
+            "read": principal.read,
+            "describe": principal.describe,
+            "subscriptions": principal.subscriptions,
+            "quotas": asdict(principal.quotas),
+            "expires": None if expires_s is None else rfc3339(int(expires_s) * SECOND_NS),
+            "kafka_address": call.view.kafka_address or None,
+        }
+    )

@@ -7,13 +7,11 @@ from msgspec import Meta
 
 from sprawl.backup.protocol import BackupRequest
 from sprawl.edge.endpoints import openapi
-from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import integer
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.schemas import responses
+from sprawl.edge.schemas.credentials import Caller, IssuedTicket, TicketRequest
 from sprawl.edge.schemas.fields import JsonObject
-from sprawl.edge.schemas.tickets import IssuedTicket, TicketRequest
-from sprawl.edge.schemas.whoami import Caller
-from sprawl.edge.v1 import backup, cluster, history, tickets, whoami
+from sprawl.edge.v1 import backup, cluster, credentials
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
 from sprawl.predictor.resources import RESOURCES
@@ -36,7 +34,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="get_load_history",
         summary="Show this node's measured use of a resource over time.",
         permission="monitor",
-        handler=history.get,
+        handler=v1_node.history,
         parameters=(
             Parameter(
                 "resource",
@@ -45,10 +43,12 @@ def endpoints() -> Iterator[Endpoint]:
             ),
             Parameter(
                 "step_s",
-                Annotated[int, Meta(extra_json_schema={"enum": list(history.STEPS_S)})],
+                Annotated[int, Meta(extra_json_schema={"enum": list(v1_node.HISTORY_STEPS_S)})],
                 "Seconds per value. Defaults to 60.",
             ),
-            Parameter("count", integer(1, history.COUNT_MAX), "Number of values. Defaults to 60."),
+            Parameter(
+                "count", integer(1, v1_node.HISTORY_COUNT_MAX), "Number of values. Defaults to 60."
+            ),
         ),
         responses={200: responses.LoadHistory},
         errors=("invalid_parameter", "not_available"),
@@ -240,7 +240,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="whoami",
         summary="Show the caller's name, rights and quotas.",
         permission="authenticated",
-        handler=whoami.get,
+        handler=credentials.whoami,
         responses={200: Caller},
     )
     yield Endpoint(
@@ -249,7 +249,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="create_ticket",
         summary="Issue a short-lived ticket with which a browser can open streams.",
         permission="authenticated",
-        handler=tickets.create,
+        handler=credentials.create_ticket,
         request=TicketRequest,
         responses={201: IssuedTicket},
         errors=(

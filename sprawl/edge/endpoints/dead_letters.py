@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
-from sprawl.edge.endpoints.shared import integer
+from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.schemas.dead_letters import DeadLetterJob, DeadLetterPage, DeadLetterRequest
 from sprawl.edge.schemas.explain import DeliveryExplanation, Explanation
 from sprawl.edge.v1 import dead_letters, explain
