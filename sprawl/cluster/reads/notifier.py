@@ -33,7 +33,8 @@ class Notifier:
         self._send: Final = send
         self._loop: Final = asyncio.get_running_loop()
         self._watches: Final[dict[Key, _Watch]] = {}
-        self._changed: Final[set[_Watch]] = set()
+        # Ordered, so that the simulation is deterministic.
+        self._changed: Final[dict[_Watch, None]] = {}
 
     def watch(self, node_id: str, targets: Iterable[Target]) -> None:
         """Start or renew a peer's watches."""
@@ -59,7 +60,7 @@ class Notifier:
     def _on_change(self, watch: _Watch) -> None:
         if not self._changed:
             self._loop.call_soon(self._flush)
-        self._changed.add(watch)
+        self._changed[watch] = None
 
     def _flush(self) -> None:
         changes: dict[str, list[tuple[Key, Offsets]]] = defaultdict(list)

@@ -65,7 +65,8 @@ class Watermarks:
         self._listener.schedule_tick()
 
     def _watch(self, keys: Iterable[Key]) -> None:
-        for node_id, targets in self._partitions.route(map(Target, keys)).items():
+        # The engine returns keys in hash order. Sorting keeps the simulation deterministic.
+        for node_id, targets in self._partitions.route(map(Target, sorted(keys))).items():
             self._watched.update((target.key, node_id) for target in targets)
             self._start(self._request(node_id, targets, 0))
 
