@@ -194,17 +194,17 @@ fn everything() -> Vec<u8> {
     all
 }
 
-/// Sends `pieces`, acts as the driver, and returns the bytes that the client would read.
-fn transcript<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+/// Sends `chunks`, acts as the driver, and returns the bytes that the client would read.
+fn transcript<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut client = Client::new();
     let mut all = Vec::new();
-    'pieces: for piece in pieces {
-        let (mut out, mut step) = client.send(piece);
+    'chunks: for chunk in chunks {
+        let (mut out, mut step) = client.send(chunk);
         loop {
             all.append(&mut out);
             match step {
                 Step::More => break,
-                Step::Close => break 'pieces,
+                Step::Close => break 'chunks,
                 Step::Full => {}
                 Step::Authenticate(_) | Step::Deny(_) => panic!("authentication is off"),
                 Step::Cold(request) | Step::Upgrade(request) => {
@@ -272,13 +272,13 @@ proptest! {
     }
 }
 
-fn lines_results(stream: &[u8], pieces: impl Iterator<Item = usize>) -> Vec<Value> {
+fn lines_results(stream: &[u8], sizes: impl Iterator<Item = usize>) -> Vec<Value> {
     let mut client = Client::new();
     let (mut at, mut out) = (0, Vec::new());
-    for size in pieces {
-        let (mut piece, step) = client.send(&stream[at..(at + size).min(stream.len())]);
+    for size in sizes {
+        let (mut sent, step) = client.send(&stream[at..(at + size).min(stream.len())]);
         assert!(matches!(step, Step::More));
-        out.append(&mut piece);
+        out.append(&mut sent);
         at += size;
     }
     let found = responses(&out);
@@ -296,9 +296,9 @@ fn each_ndjson_line_gets_one_result() {
         b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: h\r\nContent-Type: application/x-ndjson\r\n\
         Transfer-Encoding: chunked\r\n\r\n"
             .to_vec();
-    for piece in body.as_bytes().chunks(7) {
-        chunked.extend(format!("{:x}\r\n", piece.len()).bytes());
-        chunked.extend(piece);
+    for chunk in body.as_bytes().chunks(7) {
+        chunked.extend(format!("{:x}\r\n", chunk.len()).bytes());
+        chunked.extend(chunk);
         chunked.extend(b"\r\n");
     }
     chunked.extend(b"0\r\n\r\n");
@@ -431,11 +431,11 @@ fn the_buffer_budget_is_shared_by_all_connections() {
     for connection in &mut connections {
         assert!(matches!(edge.receive(connection, head.as_bytes(), NOW, &mut out), Step::More));
     }
-    let piece = vec![0; 1 << 20];
+    let chunk = vec![0; 1 << 20];
     let mut closed = 0;
     for _ in 0..14 {
         for connection in &mut connections {
-            closed += usize::from(matches!(edge.receive(connection, &piece, NOW, &mut out), Step::Close));
+            closed += usize::from(matches!(edge.receive(connection, &chunk, NOW, &mut out), Step::Close));
             assert!(edge.buffered() <= 64 << 20);
         }
     }

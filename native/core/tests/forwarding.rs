@@ -413,9 +413,9 @@ fn an_ndjson_stream_is_relayed() {
     );
     let line = "{\"payload\":\"x\"}\n";
     let mut seen = String::new();
-    for piece in [head, format!("{:x}\r\n{line}\r\n", line.len()), "0\r\n\r\n".into()] {
-        let (_, forwarded) = pair.send(&piece);
-        assert_eq!(forwarded, piece);
+    for input in [head, format!("{:x}\r\n{line}\r\n", line.len()), "0\r\n\r\n".into()] {
+        let (_, forwarded) = pair.send(&input);
+        assert_eq!(forwarded, input);
         let response = pair.at_b(&forwarded);
         seen += &pair.receive_upstream(&response);
     }
@@ -1001,7 +1001,7 @@ fn labels_track_partitions_and_are_hidden_from_clients() {
         let pair = Pair { client: Connection::new(1, true).forwarded(hops), ..Pair::new() };
         let mut pair = switched(pair, &two_partitions(5, 0));
         let delivered = [label(1), batch_frame(0), label(0), batch_frame(8), label(1)].concat();
-        let seen: Vec<u8> = delivered.chunks(3).flat_map(|piece| raw(&mut pair, piece)).collect();
+        let seen: Vec<u8> = delivered.chunks(3).flat_map(|input| raw(&mut pair, input)).collect();
         assert_eq!(seen, if hops == 0 { [batch_frame(0), batch_frame(8)].concat() } else { delivered });
         let (_, resumed) = pair.fail_over("");
         assert!(resumed.contains(&two_partitions(9, 1)), "{resumed}");

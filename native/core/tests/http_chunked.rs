@@ -6,13 +6,13 @@ use sprawl_core::http::{response, HttpError};
 
 const LIMIT: usize = 1 << 20;
 
-/// Decodes `piece` bytes at a time. Returns the body and bytes consumed, or `None` if incomplete.
-fn decode(bytes: &[u8], piece: usize, limit: usize) -> Result<Option<(Vec<u8>, usize)>, HttpError> {
+/// Decodes `step` bytes at a time. Returns the body and bytes consumed, or `None` if incomplete.
+fn decode(bytes: &[u8], step: usize, limit: usize) -> Result<Option<(Vec<u8>, usize)>, HttpError> {
     let mut decoder = Decoder::new();
     let mut out = Vec::new();
     let mut at = 0;
     while at < bytes.len() {
-        let end = bytes.len().min(at + piece);
+        let end = bytes.len().min(at + step);
         let progress = decoder.decode(&bytes[at..end], &mut out, limit)?;
         at += progress.consumed;
         if progress.done {
@@ -30,7 +30,7 @@ fn accept(text: &str) -> Vec<u8> {
     whole.0
 }
 
-/// Asserts that the body is rejected, both in one piece and byte by byte.
+/// Asserts that the body is rejected, both at once and byte by byte.
 fn reject(bytes: impl AsRef<[u8]>) -> HttpError {
     let bytes = bytes.as_ref();
     let error = decode(bytes, usize::MAX >> 1, LIMIT).expect_err(&String::from_utf8_lossy(bytes));
@@ -210,7 +210,7 @@ proptest! {
     #[test]
     fn encoded_chunks_round_trip(
         chunks in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..300), 0..8),
-        piece in 1_usize..64,
+        step in 1_usize..64,
     ) {
         let mut bytes = Vec::new();
         for chunk in &chunks {
@@ -219,18 +219,18 @@ proptest! {
         response::end_chunks(&mut bytes);
         let length = bytes.len();
         bytes.extend_from_slice(b"next");
-        prop_assert_eq!(decode(&bytes, piece, LIMIT), Ok(Some((chunks.concat(), length))));
+        prop_assert_eq!(decode(&bytes, step, LIMIT), Ok(Some((chunks.concat(), length))));
     }
 
     #[test]
-    fn pieces_do_not_change_the_outcome(
+    fn read_sizes_do_not_change_the_outcome(
         parts in prop::collection::vec(
             prop_oneof!["[0-3]", "\r\n", "[a-z;=: ]", Just("1\r\nx\r\n".to_owned()), Just("0\r\n".to_owned())],
             0..12,
         ),
-        piece in 1_usize..8,
+        step in 1_usize..8,
     ) {
         let bytes = parts.concat().into_bytes();
-        prop_assert_eq!(decode(&bytes, piece, 64), decode(&bytes, 1 << 20, 64));
+        prop_assert_eq!(decode(&bytes, step, 64), decode(&bytes, 1 << 20, 64));
     }
 }

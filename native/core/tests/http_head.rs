@@ -54,7 +54,7 @@ fn a_curl_publish_is_parsed_exactly() {
 }
 
 #[test]
-fn a_head_in_pieces_is_incomplete_until_its_last_byte() {
+fn a_partial_head_is_incomplete_until_its_last_byte() {
     let bytes = b"\r\nGET /topics?limit=3 HTTP/1.1\r\nHost: a\r\nAccept: */*\r\n\r\n";
     for end in 0..bytes.len() {
         assert!(parse(&bytes[..end]).expect("well-formed so far").is_none(), "at {end}");
@@ -451,7 +451,7 @@ fn duplicate_singleton_headers_are_rejected() {
 
 /// Generates nearly valid heads from valid and invalid fragments.
 fn near_head() -> impl Strategy<Value = Vec<u8>> {
-    let piece = prop_oneof![
+    let token = prop_oneof![
         Just("\r\n".to_owned()),
         Just("\n".to_owned()),
         Just("Host: a\r\n".to_owned()),
@@ -466,8 +466,8 @@ fn near_head() -> impl Strategy<Value = Vec<u8>> {
         4 => "(GET|POST|X) /[a-z%?]{0,6} HTTP/1.[01]\r\n(Host: a\r\n)?",
         1 => "[ -~]{0,20}",
     ];
-    (line, prop::collection::vec(piece, 0..6), any::<bool>()).prop_map(|(line, pieces, is_ended)| {
-        (line + &pieces.concat() + if is_ended { "\r\n" } else { "" }).into_bytes()
+    (line, prop::collection::vec(token, 0..6), any::<bool>()).prop_map(|(line, tokens, is_ended)| {
+        (line + &tokens.concat() + if is_ended { "\r\n" } else { "" }).into_bytes()
     })
 }
 

@@ -364,8 +364,8 @@ proptest! {
         let lines = messages(&keys).join("\n") + "\n";
         let mut stream = if is_chunked {
             let mut stream = head(LINES, "Transfer-Encoding: chunked\r\n\r\n").into_bytes();
-            for piece in lines.as_bytes().chunks(97) {
-                response::chunk(&mut stream, piece);
+            for chunk in lines.as_bytes().chunks(97) {
+                response::chunk(&mut stream, chunk);
             }
             response::end_chunks(&mut stream);
             stream

@@ -10,8 +10,8 @@ const STEPS_MAX: usize = 1000;
 
 /// Feeds the input in chunks sized by its first byte, then all at once, and compares the responses.
 pub fn run(data: &[u8]) {
-    let Some((&piece, bytes)) = data.split_first() else { return };
-    let cut = serve(bytes.chunks(usize::from(piece % 64) + 1));
+    let Some((&size, bytes)) = data.split_first() else { return };
+    let cut = serve(bytes.chunks(usize::from(size % 64) + 1));
     let whole = serve(std::iter::once(bytes));
     // NDJSON response chunks and `100 Continue` depend on when the bytes arrive.
     let depends = bytes.windows(6).any(|w| w.eq_ignore_ascii_case(b"ndjson"))
@@ -21,7 +21,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+fn serve<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let setup = Setup {
         memory_bytes_max: 1 << 18,
         chunk_bytes: 1 << 14,
@@ -36,9 +36,9 @@ fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut connection = Connection::new(1, true);
     let mut all = Vec::new();
     let mut is_open = true;
-    for piece in pieces {
+    for chunk in chunks {
         let mut out = Vec::new();
-        let mut step = edge.receive(&mut connection, piece, NOW, &mut out);
+        let mut step = edge.receive(&mut connection, chunk, NOW, &mut out);
         loop {
             assert_eq!(edge.buffered(), connection.held());
             match step {
