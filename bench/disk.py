@@ -147,7 +147,7 @@ def find_offset(folder: Path) -> dict[str, float]:
     from sprawl.clock import SystemClock
     from sprawl.log.index.windows import Windows
     from sprawl.log.recovery.scan import scan_log
-    from sprawl.log.store.boot_records import Starts
+    from sprawl.log.store.boot_records import BootHistory
     from sprawl.log.store.log_store import LogStore
 
     windows_count, each = 1_000, 100
@@ -169,7 +169,7 @@ def find_offset(folder: Path) -> dict[str, float]:
     number = int.from_bytes(_base32(topic_id))
     clock = SystemClock()
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=clock) as store:
-        found = scan_log(store, Starts(number=2, with_log=1, was_clean=True))
+        found = scan_log(store, BootHistory(number=2, last_log_boot=1, was_clean=True))
         windows = Windows(store.index)
         for window in found.windows:
             windows.append(window)

@@ -540,9 +540,9 @@ JOURNAL_PENDING_BYTES_MAX: Final = 256 * KIB
 # Log bytes read in one transaction, so that it ends within about a second.
 LOG_READ_BYTES_MAX: Final = 64 * MIB
 # Chunk size of a sequential log scan.
-LOG_STRETCH_BYTES: Final = 4 * MIB
+LOG_SCAN_BYTES: Final = 4 * MIB
 # Entries per chunk of an index scan.
-INDEX_STRETCH_COUNT: Final = 256
+INDEX_SCAN_COUNT: Final = 256
 # Values deleted in one transaction, so that commits are not kept waiting.
 LOG_DELETES_MAX: Final = 256
 # Queued maintenance jobs of the committer; one more is rejected.
@@ -688,7 +688,7 @@ DOWNTIME_S_MAX: Final = 366 * 86_400
 # Time for which a suspect wall clock must be correct to be trusted again.
 CLOCK_TRUST_S: Final = 5
 # Interval between time records in an idle log. A crash delays retention by up to this long.
-TIME_NOTE_S: Final = 600
+TIME_SAVE_INTERVAL_S: Final = 600
 
 # --- Logs. ---
 

@@ -9,7 +9,7 @@ from sprawl._hot.timing import NodeTime
 from sprawl._native import Page
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.interfaces import OpenStream, RequestHandler
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
 @disjoint_base
 class Listener:
@@ -52,7 +52,7 @@ class Listener:
     def histograms(self) -> dict[str, tuple[list[int], int]]:
         """Return (bucket counts, sum in ns) for each processing stage."""
 
-    def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
+    def read_page(self, want: ReadRequest, done: Callable[[Page | None], None]) -> None:
         """Read a page from a lower tier and call ``done`` with it, or with None on failure."""
 
     def on_replicated(self, woken: list[int]) -> None:
@@ -95,7 +95,7 @@ class Listener:
     def use_disk(
         self,
         wake_committer: Callable[[], None],
-        read_disk: Callable[[Want, Callable[[Page | None], None]], None],
+        read_disk: Callable[[ReadRequest, Callable[[Page | None], None]], None],
     ) -> None:
         """Connect the disk tier.
 

@@ -21,7 +21,7 @@ from sprawl.errors import LogDamaged, NotFound, Unavailable
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.recovery.restore import unapplied_manifest_states
 from sprawl.log.recovery.scan import find_corruption, scan_log
-from sprawl.log.store.boot_records import Starts, start_state
+from sprawl.log.store.boot_records import BootHistory, boot_state
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
 
@@ -91,10 +91,10 @@ class _Backup:
             else:
                 end_lsn = copy_raw_log(self._client, started, store, self._progress)
             make_journal(store.path / JOURNAL_NAME, _START)
-            store.state.put(start_state(_START, end_lsn))
+            store.state.put(boot_state(_START, end_lsn))
         self._progress.start("Checking the log")
         with LogStore(self._folder, disk_bytes_max=0, is_new=False, clock=self._clock) as store:
-            log = scan_log(store, Starts(_START + 1, _START, was_clean=True))
+            log = scan_log(store, BootHistory(_START + 1, _START, was_clean=True))
             catalogue = Catalogue(store)
             if started.has_cloud:
                 store.state.put(unapplied_manifest_states(store, log, catalogue))
@@ -104,7 +104,7 @@ class _Backup:
                 )
             segments = {
                 segment.key: archive.Digest(segment.size, segment.sha256.hex())
-                for _, segment in catalogue.pieces()
+                for _, segment in catalogue.manifest_parts()
             }
             open_build = catalogue.open_build() if started.has_cloud else ""
             (store.path / JOURNAL_NAME).unlink()

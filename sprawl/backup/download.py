@@ -106,7 +106,7 @@ class SlotDownload:
             and decode_counter(name, start_offset) >= batch.base + batch.records
         ):
             return False
-        return self._catalogue.last(batch.slot, batch.topic_id, batch.partition) < batch.base
+        return self._catalogue.last_offset(batch.slot, batch.topic_id, batch.partition) < batch.base
 
     def _advance(self, size_bytes: int) -> None:
         self._progress.advance(size_bytes)

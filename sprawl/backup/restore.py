@@ -21,14 +21,14 @@ from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S
-from sprawl.log.catalogue.segments import (
+from sprawl.log.catalogue.bucket_identity import (
     BINDING_STATE,
     CLUSTER_STATE,
     HISTORY_STATE,
     TAKEOVER_STATE,
     new_history,
 )
-from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
@@ -74,7 +74,7 @@ def _assign_identity(
 
     ``owner`` has the new ids that tie the log to its cloud objects, if it has any.
     """
-    states = start_state(boot_number, manifest.end_lsn)
+    states = boot_state(boot_number, manifest.end_lsn)
     if manifest.object_keys:
         states[HISTORY_STATE] = bytes.fromhex(owner.history)
         states[CLUSTER_STATE] = bytes.fromhex(owner.cluster_id)

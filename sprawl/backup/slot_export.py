@@ -13,13 +13,13 @@ from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
 from sprawl.errors import Unavailable
 from sprawl.limits import SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
 from sprawl.log.catalogue.locator import PartitionLocator
-from sprawl.log.catalogue.segments import (
-    COLD_STATE,
+from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
-    Catalogue,
+    MANIFEST_STATE,
     slot_records,
     states_of_records,
 )
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.publisher_ids import PUBLISHER_ID_STATE, publisher_id_states
 from sprawl.log.checkpoint.records import (
     DEDUP_STATE,
@@ -77,7 +77,7 @@ class SlotExport:
         self._next_lsn = self._end_lsn = self._store.start_lsn()
         if self._frozen:
             self._next_lsn, self._end_lsn = self._frozen[0].first_lsn, self._frozen[-1].end_lsn
-        watermarks = Catalogue(self._store).covers()
+        watermarks = Catalogue(self._store).watermarks()
         self._watermarks = {slot: last for slot, last in watermarks if slot in self._slots}
         self._states = self._all_states()
         return self._watermarks
@@ -181,8 +181,8 @@ class SlotExport:
 
     def _cloud_index(self, slot: int, watermark: int) -> Iterator[_State]:
         """Yield the manifest states up to ``watermark``, as if their data had left the disk."""
-        for name, value in self._store.state.items(COLD_STATE + slot.to_bytes(2, "big")):
-            if MANIFEST_PART_KEY.unpack(name.removeprefix(COLD_STATE))[1] <= watermark:
+        for name, value in self._store.state.items(MANIFEST_STATE + slot.to_bytes(2, "big")):
+            if MANIFEST_PART_KEY.unpack(name.removeprefix(MANIFEST_STATE))[1] <= watermark:
                 yield name, bytes(_LSN_BYTES) + value[_LSN_BYTES:]
         ((_, records),) = slot_records([(slot, 0, 0, watermark)], [])
         yield from states_of_records(records, 0).items()

@@ -11,7 +11,7 @@ from typing import Protocol
 from sprawl._native import Page
 from sprawl.errors import Timeout, Unavailable
 from sprawl.log.index.windows import KeyMatches
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
 FindKey = Callable[[str, int], Awaitable[KeyMatches | None]]
 """Searches the next log windows below a position for an idempotency key.
@@ -31,7 +31,7 @@ class DiskCallbacks(Protocol):
         Passes False after a leader change or timeout. ``is_patient`` disables the timeout.
         """
 
-    def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
+    def read_page(self, want: ReadRequest, done: Callable[[Page | None], None]) -> None:
         """Read the batches that ``want`` describes. Pass them to ``done``, or None on failure."""
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
@@ -98,7 +98,7 @@ class DiskWaits:
         """
         return None if self._find_key is None else await self._find_key(key, below_lsn)
 
-    async def page(self, want: Want) -> Page:
+    async def page(self, want: ReadRequest) -> Page:
         """Read the log page described by ``want``. Raises Unavailable if the read fails."""
         assert self._disk is not None, "attach must be called first"
         read: asyncio.Future[Page | None] = asyncio.get_running_loop().create_future()

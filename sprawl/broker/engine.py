@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Literal, NotRequired, Protocol, TypedDict
 
 from sprawl._native import Page, Slice
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
 
 class TierUsage(TypedDict):
@@ -121,7 +121,7 @@ class Reader(Protocol):
         """The position after the last message returned."""
 
     @property
-    def want(self) -> Want | None:
+    def want(self) -> ReadRequest | None:
         """The page that must be loaded from disk or cloud before the next pull, if any."""
 
     def feed(self, page: Page) -> None:
@@ -243,10 +243,10 @@ class Engine(Protocol):
 
     def message(
         self, topic_id: str, partition: int, offset: int, page: Page | None = None
-    ) -> StoredMessage | Want | None:
+    ) -> StoredMessage | ReadRequest | None:
         """Return a message, or None if it is unknown. Raises Expired if it has aged out.
 
-        Returns a ``Want`` if the message was evicted from memory. Read that page and call again
+        Returns a ``ReadRequest`` if the message was evicted from memory. Read that page and call again
         with ``page``.
         """
 

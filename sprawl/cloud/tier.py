@@ -52,8 +52,8 @@ from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
-from sprawl.log.read.pages import ColdWant, Parts, Want
-from sprawl.log.store.read_pool import Run
+from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
+from sprawl.log.store.read_pool import RunInPool
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -88,8 +88,8 @@ class CloudTier:
         cluster_id: str,
         age_s: float,
         local_bytes_max: int,
-        run: Run,
-        locate: Callable[[Want, int], ColdWant | Parts],
+        run: RunInPool,
+        locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
     ) -> None:
         engine, disk, catalogue, peers = log.engine, log.disk, log.catalogue, membership.peers
         self.place: Final[StoreLocation] = remote.place
@@ -283,7 +283,7 @@ class CloudTier:
 
     async def watermarks(self) -> dict[int, int]:
         """Return the upload watermarks in the local catalogue."""
-        return dict(await asyncio.to_thread(self.catalogue.covers))
+        return dict(await asyncio.to_thread(self.catalogue.watermarks))
 
     def make_room(self, *, ahead_bytes: int = 0) -> None:
         """Free disk space by uploading the oldest sealed log windows, regardless of their age.
@@ -298,9 +298,9 @@ class CloudTier:
             last = next((one for one in windows if one.end_lsn >= until_lsn), windows[-1])
             self.expediter.request(last.end_lsn)
 
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Read the local log entry at an offset for a peer. Empty if it is deleted or corrupt."""
-        return await self._disk.envelope(topic_id, partition, offset)
+        return await self._disk.read_entry(topic_id, partition, offset)
 
     def stats(self) -> CloudStats:
         """Return the status and statistics of the tier."""
@@ -308,7 +308,7 @@ class CloudTier:
         waiting = [w for w in self._windows.all if w.records and w.end_lsn > covered_lsn]
         now_ns = self._now_ns()
         stats = self.reads.stats
-        oldest_ns, newest_ns = self.catalogue.times
+        oldest_ns, newest_ns = self.catalogue.time_range
         fence_reason = self._ownership.fence_reason
         return CloudStats(
             endpoint=self.place.url,
@@ -405,7 +405,7 @@ class CloudTier:
         self.recorder.require_leading(epoch)
         await self._prefix.put(METADATA_KEY, data)
 
-    async def _require_current(self, cold: ColdWant) -> None:
+    async def _require_current(self, cold: CloudReadRequest) -> None:
         """Raise Unavailable if a missing segment was replaced, so that the read is retried.
 
         A replica applies a replacement only when it seals a window.
@@ -419,14 +419,14 @@ class CloudTier:
         if cold.found.key not in await asyncio.to_thread(self.catalogue.segment_keys):
             raise Unavailable(f"{cold.found.key} has been replaced", retry_after_s=1)
 
-    def _skip_expired(self, cold: ColdWant) -> bool:
+    def _skip_expired(self, cold: CloudReadRequest) -> bool:
         """Advance the log start offset past a missing range if it and all older data has expired.
 
         The coordinator can delete an expired segment before this node applies the deletion. Return
         False if the range should still exist.
         """
-        topic_id, partition, *_ = cold.want
-        manifest = SegmentManifest(cold.found.piece)
+        topic_id, partition, *_ = cold.request
+        manifest = SegmentManifest(cold.found.manifest_part)
         ((slot, *_),) = manifest.covers
         now_ns = self._now_ns()
         for found in self.catalogue.ranges(slot, topic_id, partition):

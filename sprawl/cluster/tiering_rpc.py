@@ -121,7 +121,7 @@ class Cloud(Protocol):
     def binding(self) -> Binding:
         """The durable record of which object store bucket this node's log uses."""
 
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Return the batch that starts at ``offset``, or b"" if it is deleted or corrupt."""
 
     @property
@@ -352,7 +352,7 @@ class TieringRpc:
         """Return the upload watermarks that a peer has applied."""
         return _decode_response(await self._call(node_id, _GetWatermarks()), dict[int, int])
 
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Fetch a locally unreadable batch from a peer. Return b"" if no peer has it.
 
         Raises Unavailable if a peer that might have it does not respond.
@@ -401,7 +401,7 @@ class TieringRpc:
         if isinstance(request, _Read):
             if self._cloud is None:
                 return b""
-            return await self._cloud.envelope(request.topic_id, request.partition, request.offset)
+            return await self._cloud.read_entry(request.topic_id, request.partition, request.offset)
         if isinstance(request, _GetBucketStatus):
             return msgspec.msgpack.encode(await self._local_status(request.claim))
         if self._cloud is None:

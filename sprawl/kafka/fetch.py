@@ -8,7 +8,7 @@ from typing import Final
 from sprawl._native import KafkaConnection, KafkaFetch
 from sprawl.edge.services import Services
 from sprawl.kafka.read_ahead import ReadAhead
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
 # Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
 # a slow check keeps it from being repeated for every publish.
@@ -23,7 +23,7 @@ async def complete_fetch(
     """Return the response once it has enough data or its wait has expired."""
     on_disk: set[int] = set()
 
-    async def load(index: int, want: Want) -> bool:
+    async def load(index: int, want: ReadRequest) -> bool:
         """Load a page, and return whether it came from disk."""
         page = await pages.page(want)
         fetch.feed(index, page)

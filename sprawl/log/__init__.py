@@ -1,14 +1,26 @@
-"""The on-disk log: a write-ahead journal in front of LMDB, both written by one committer thread.
+"""The local log: a write-ahead journal in front of LMDB, both written by one committer thread.
 
-Start with ``tier.py``, which wires the components together, and ``startup.py``, which recovers
-them. See docs/design/storage.md.
+Start with ``tier``, which creates the components, and see docs/design/storage.md. Each layer imports
+only from those below it:
 
-Terms: a position (LSN) is a byte offset in this node's log. An entry, or envelope, is a header
-followed by one batch. A fragment, or piece, is one LMDB value of log bytes. A window is a sealed
-range of the log, and its index is also called its block. A state record is a named, checksummed
-value stored beside the log. A low offset is a partition's log start offset.
+| Layer | Subject |
+|---|---|
+| ``startup``, ``snapshot``, ``tiering_source`` | Opening a log; its adapters for replication and the cloud tier |
+| ``tier``, ``export`` | Wiring, start and stop; reading whole slots for snapshots and backups |
+| ``slot_drop``, ``stats`` | Removing a slot that has moved away; statistics |
+| ``compaction`` | Key compaction |
+| ``cleanup`` | Retention, window deletion, cleaning and the disk limit |
+| ``pruning`` | The interface to batches that version 0.1.0 pruned |
+| ``read`` | Reads of messages that have left memory |
+| ``seal``, ``repair`` | Creating windows; replacing corrupt entries with copies from peers |
+| ``open_log`` | The store, threads and integrity checks that the layers above share |
+| ``recovery`` | Verification at startup and in the background, and loading the engine |
+| ``catalogue`` | The record of what is in the cloud tier |
+| ``checkpoint`` | The state that outlives a window |
+| ``index`` | Windows and their indexes |
+| ``store`` | Payloads, indexes and state records on disk; the journal and the committer |
 
-Only ``store.py`` imports lmdb. A commit is one journal record or one transaction and is synced when
-it returns. A read transaction never outlives the call that opened it. An unreadable log is never
-silently replaced by an empty one.
+A position (LSN) is a byte offset in this node's log. An entry is a header followed by one batch. A
+window is a sealed, indexed range of the log. A state record is a named, checksummed value stored
+beside the log. An unreadable log is never silently replaced by an empty one.
 """

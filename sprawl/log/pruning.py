@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 
 from sprawl.log.index.slot_entries import Batch, Envelopes
 from sprawl.log.index.windows import Window
-from sprawl.log.read.pages import ColdWant, Parts, Want
+from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
 from sprawl.log.store.state_store import StateChanges
 from sprawl.model import Slots
 
@@ -47,7 +47,9 @@ class Pruning(Protocol):
     def forget_slots(self, slots: Slots) -> StateChanges:
         """Stop tracking dropped slots. Return the state records to write and to delete."""
 
-    async def fetch_parts(self, want: Want, parts: Parts) -> Parts | ColdWant:
+    async def fetch_parts(
+        self, request: ReadRequest, parts: UnverifiedPage
+    ) -> UnverifiedPage | CloudReadRequest:
         """Complete a consumer's page from peers, or locate its first batch in the bucket."""
 
     async def fetch_entries(self, slot: int, first: int, end: int) -> Envelopes | None:

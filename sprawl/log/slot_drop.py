@@ -15,7 +15,7 @@ from typing import Final
 from sprawl._native import Replicas, dedup_without_partitions
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import DISK_FULL_RETRY_S, STATES_PUT_MAX
-from sprawl.log.catalogue.segments import COLD_STATE, COVER_STATE
+from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, WATERMARK_STATE
 from sprawl.log.checkpoint.records import (
     DEDUP_STATE,
     sequence_states,
@@ -23,7 +23,7 @@ from sprawl.log.checkpoint.records import (
     subscription_states,
     topic_states,
 )
-from sprawl.log.checkpoint.slot_ends import BASE_STATE
+from sprawl.log.checkpoint.slot_ends import SLOT_END_STATE
 from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.compaction.compactor import Compactor
 from sprawl.log.compaction.horizons import horizon_changes, load_horizons
@@ -222,8 +222,8 @@ def checkpoint_changes(
 
 def _keys_of_slot(store: StateStore, slot: int) -> Iterator[bytes]:
     number = slot.to_bytes(2, "big")
-    yield COVER_STATE + number
-    yield from store.names(COLD_STATE + number)
-    yield from store.names(BASE_STATE + number)
+    yield WATERMARK_STATE + number
+    yield from store.names(MANIFEST_STATE + number)
+    yield from store.names(SLOT_END_STATE + number)
     (prefix,) = subscription_states({b"/" + number: b""})
     yield from (name for name in store.names(prefix) if name[len(prefix)] in _UNSHARED_TYPES)

@@ -38,14 +38,14 @@ def open_tier(
         store = LogStore(
             location.path,
             disk_bytes_max=limits.disk_bytes_max,
-            is_new=location.starts.with_log == 0,
+            is_new=location.boots.last_log_boot == 0,
             clock=clock,
             is_volatile=location.is_volatile,
         )
         try:
             recovered = recover_log(store, location, hooks, has_cloud=has_cloud)
         except LogDamaged as error:
-            quarantine_corrupt_log(store, location.starts, clock, error)
+            quarantine_corrupt_log(store, location.boots, clock, error)
         except BaseException:
             store.close()
             raise

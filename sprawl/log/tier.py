@@ -15,7 +15,7 @@ from msgspec import Struct
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import Conflict, SprawlError
-from sprawl.limits import TIME_NOTE_S, WINDOW_BYTES
+from sprawl.limits import TIME_SAVE_INTERVAL_S, WINDOW_BYTES
 from sprawl.log.cleanup.maintenance import LogMaintenance, MakeRoom
 from sprawl.log.cleanup.reclaim import SpaceReclaimer
 from sprawl.log.compaction.compactor import Compactor
@@ -23,15 +23,15 @@ from sprawl.log.compaction.disk import WindowRewriter
 from sprawl.log.open_log import OpenLog, log_task_failure
 from sprawl.log.pruning import Pruning
 from sprawl.log.read.lookups import LogLookups
-from sprawl.log.read.oldest_message import OldestTimes
+from sprawl.log.read.oldest_message import OldestMessageTimes
 from sprawl.log.read.page_reader import PageCallback, PageReader, ReadCloud
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 from sprawl.log.recovery.restore import RecoveredLog
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.seal.sealer import WindowSealer
 from sprawl.log.slot_drop import SlotDropper
 from sprawl.log.stats import DiskStats
-from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.boot_records import boot_state
 
 _log: Final = logging.getLogger("sprawl.log")
 # The memory tier holds at least this many windows, so that it always has something to evict.
@@ -71,7 +71,9 @@ class Listener(Protocol):
         """
 
     def use_disk(
-        self, wake_committer: Callable[[], None], read_disk: Callable[[Want, PageCallback], None]
+        self,
+        wake_committer: Callable[[], None],
+        read_disk: Callable[[ReadRequest, PageCallback], None],
     ) -> None:
         """Register the functions that trigger a commit and read evicted messages."""
 
@@ -114,7 +116,7 @@ class DiskTier(OpenLog):
 
         self.reader: Final = PageReader(self, self.batch_repair, self.pruning.fetch_parts)
         self.lookups: Final = LogLookups(self, self.batch_repair, self.pruning.fetch_entries)
-        self.oldest_times: Final = OldestTimes(self, self.reader.page)
+        self.oldest_times: Final = OldestMessageTimes(self, self.reader.page)
 
         self.maintenance: Final[LogMaintenance] = LogMaintenance(
             self, self.sealer, self.pruning, limits.disk_bytes_max
@@ -177,7 +179,7 @@ class DiskTier(OpenLog):
         """Write the clean-shutdown marker. Return False if the write fails."""
         try:
             self.store.state.put(
-                start_state(self._boot_number, self.stored_lsn())
+                boot_state(self._boot_number, self.stored_lsn())
                 | self.checkpointer.time_state()
                 | self.store.raised_format(self.checkpointer.required_format())
             )
@@ -192,7 +194,9 @@ class DiskTier(OpenLog):
         """Persist node time, seal by age and evict old data from memory. Call every second."""
         if self._listener is None:
             return
-        is_due = self.clock.monotonic_ns() - self._time_saved_at_ns >= TIME_NOTE_S * SECOND_NS
+        is_due = (
+            self.clock.monotonic_ns() - self._time_saved_at_ns >= TIME_SAVE_INTERVAL_S * SECOND_NS
+        )
         if is_due and self.checkpointer.submit_time():
             self._time_saved_at_ns = self.clock.monotonic_ns()
         if self.sealer.seal_if_older(self._limits.seal_age_s):

@@ -8,7 +8,7 @@ from typing import Final
 from sprawl.errors import LogDamaged
 from sprawl.log.cleanup.reclaim import dead_ranges
 from sprawl.log.index.windows import IndexCorrupted, Window
-from sprawl.log.recovery.lost_entries import CORRUPTION_STATE, FLAWED_STATE
+from sprawl.log.recovery.lost_entries import CORRUPTION_STATE, DELETED_CORRUPT_STATE
 from sprawl.log.store.payloads import Range
 from sprawl.log.tier import DiskTier
 from sprawl.model import slots_of
@@ -23,7 +23,7 @@ class TieringSource:
     def __init__(self, tier: DiskTier, verify_entry: Callable[[bytes], object]) -> None:
         self._tier = tier
         self._verify_entry = verify_entry
-        self.durable: Final = tier.synced.wait
+        self.wait_until_synced: Final = tier.synced.wait
         self.put_states: Final = tier.committer.put_states
         self.save_start_offsets: Final = tier.checkpointer.save_start_offsets
         self.release_to_cloud: Final = tier.maintenance.release_to_cloud
@@ -68,11 +68,11 @@ class TieringSource:
 
     async def has_corruption(self) -> bool:
         """Return True if corruption was ever found, so missing data may be lost, not expired."""
-        names = (CORRUPTION_STATE, FLAWED_STATE)
+        names = (CORRUPTION_STATE, DELETED_CORRUPT_STATE)
         is_recorded = await self._tier.pool.run(lambda: any(map(self._tier.store.state.get, names)))
         return is_recorded or self._tier.corruption.count > 0
 
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Return the log entry whose batch starts at ``offset``, or b"" if it is gone or corrupt.
 
         Raise Unavailable if it may be in a part of the log that cannot be sealed yet.

@@ -99,10 +99,10 @@ class Directory(Struct):
     warnings: tuple[str, ...]
     _lock: int
 
-    def record_start(self, *, with_log: bool) -> None:
+    def record_start(self, *, last_log_boot: bool) -> None:
         """Record this boot and whether it uses the log."""
         number = self.identity.boot_counter
-        log_start = number if with_log else self.identity.log_start
+        log_start = number if last_log_boot else self.identity.log_start
         self._save(replace(self.identity, log_start=log_start))
 
     def may_have_announced(self, start: int) -> bool:

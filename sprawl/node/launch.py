@@ -96,7 +96,7 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
         ports = bind_ports(settings)
         stack.callback(ports.close)
         if settings.has_disk:
-            from sprawl.log.catalogue.segments import require_usable
+            from sprawl.log.catalogue.bucket_identity import require_usable
 
             # Check the directory first, because the store check may create a bucket.
             with inspect_directory(settings.directory, settings.bind_port) as (path, _):

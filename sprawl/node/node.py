@@ -104,7 +104,7 @@ class Node:
             _log.log(logging.WARNING if is_asked else logging.DEBUG, shortage)
         components = self._components = self._build(settings, view, self.tasks, self._directory)
         # The log has already recorded this boot, so a crash here leaves it ahead of node.json.
-        self._directory.record_start(with_log=settings.has_disk)
+        self._directory.record_start(last_log_boot=settings.has_disk)
         view.load = SystemLoad(
             self._clock,
             view.disk_path,
@@ -144,7 +144,7 @@ class Node:
             self.tasks.start("log.move", components.cloud.run())
         if components.disk is not None:
             # Started after the cloud tier, which it reads from.
-            self.tasks.start("log.oldest", self._every_second(components.disk.oldest_times.look))
+            self.tasks.start("log.oldest", self._every_second(components.disk.oldest_times.refresh))
             self.tasks.start("log.compact-keys", components.disk.compactor.run())
         new_cluster = components.new_cluster
         if new_cluster is not None and not components.is_alone:

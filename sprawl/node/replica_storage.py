@@ -115,7 +115,7 @@ class ReplicaStorage:
     @property
     def is_corrupt(self) -> bool:
         """Whether corruption has been detected in the local log."""
-        return self._disk.corruption.own_count > 0
+        return self._disk.corruption.repairable_count > 0
 
     @property
     def pruned_slots(self) -> Slots:

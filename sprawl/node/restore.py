@@ -66,7 +66,7 @@ def restoring(
         staging = directory.path / _STAGING_NAME
         try:
             # From here on, startup fails until the complete log is in place.
-            directory.record_start(with_log=True)
+            directory.record_start(last_log_boot=True)
             staging.mkdir()
             yield staging, directory.identity
             write_first_epoch(directory.path, clock.now_ns())

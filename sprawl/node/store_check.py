@@ -21,7 +21,7 @@ from sprawl.cloud.store.client import WORK_MODULE, RemoteStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import LogDamaged, SprawlError, StartError, StoreRefused, StoreUnreachable
 from sprawl.limits import CLOUD_ACCESS_CHECK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CLOUD_REACH_TIMEOUT_S
-from sprawl.log.catalogue.segments import Claim, claim_of
+from sprawl.log.catalogue.bucket_identity import BucketIdentity, read_bucket_identity
 from sprawl.node.directory import inspect_directory
 from sprawl.node.object_store import object_store
 from sprawl.node.tasks import Tasks
@@ -74,7 +74,9 @@ class StoreCheck:
     async def _check(self) -> None:
         settings = self._settings
         with inspect_directory(settings.directory, settings.bind_port) as (path, cluster_id):
-            claim = claim_of(path) if cluster_id else Claim("", has_segments=False)
+            claim = (
+                read_bucket_identity(path) if cluster_id else BucketIdentity("", has_segments=False)
+            )
         place = object_store(settings)
         store = RemoteStore(
             self._worker,

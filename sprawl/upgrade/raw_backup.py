@@ -12,18 +12,18 @@ from sprawl.backup.protocol import Database, Started
 from sprawl.errors import SprawlError
 from sprawl.log.checkpoint.records import subscriptions_state
 from sprawl.log.recovery.replica_status import (
-    FORGOTTEN_STATE,
     INSTALL_STATE,
     LOG_ID_STATE,
+    LOST_LOG_STATE,
     SHARED_REPLICA,
     UNVERIFIED_STATE,
 )
-from sprawl.log.store.boot_records import START_STATE
+from sprawl.log.store.boot_records import BOOT_STATE
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 
 # State records that describe the node itself and are not copied.
 _OWN_STATES: Final = frozenset(
-    {START_STATE, REPLICA_STATE, FORGOTTEN_STATE, UNVERIFIED_STATE, INSTALL_STATE, LOG_ID_STATE}
+    {BOOT_STATE, REPLICA_STATE, LOST_LOG_STATE, UNVERIFIED_STATE, INSTALL_STATE, LOG_ID_STATE}
 )
 
 

@@ -31,7 +31,7 @@ def test_busy_slots_are_rebalanced_under_load(nodes: Nodes) -> None:
             until(lambda: publish(node, topic, number, headers=headers).is_success)  # noqa: B023
             payloads_sent.append(number)
 
-    def is_begun() -> bool:
+    def has_partial_record() -> bool:
         """Request a rebalance through a node that is not the coordinator."""
         publish_some()
         response = httpx.post(f"{three[1].url}/v1/cluster:rebalance", timeout=60)
@@ -43,7 +43,7 @@ def test_busy_slots_are_rebalanced_under_load(nodes: Nodes) -> None:
         members = ask(first, "/v1/cluster")["members"]
         return int(members[0]["leads"])
 
-    until(is_begun)
+    until(has_partial_record)
     until(lambda: 0 < leads() < 4_096)
     assert json.loads(ctl(three[1], "cluster", "drain", "one", "-o", "json").stdout) == {
         "node_id": "one",

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from sprawl.log.catalogue.revision_keys import next_revision_key
+from sprawl.log.catalogue.manifest_records import next_revision_key
 from tests.support.api.backups import create_backup
 from tests.support.api.calls import ask, call
 from tests.support.api.compaction import (

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from sprawl import errors
-from sprawl.log.store.boot_records import LogLocation, Starts
+from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.environment import FOLDER_NAME, Environment
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore
@@ -46,7 +46,7 @@ def _put_all() -> None:
     from sprawl.log.store.committer import Commit
     from sprawl.log.store.write_ahead import EngineSource
 
-    def follow(
+    def wait_for_commit(
         self: EngineSource, signal: CommitSignal, bytes_max: int, timeout_s: float
     ) -> Commit | None:
         commit = self.take_commit(bytes_max)
@@ -54,7 +54,7 @@ def _put_all() -> None:
             signal.wait(timeout_s)
         return commit
 
-    EngineSource.follow = follow  # type: ignore[method-assign]
+    EngineSource.wait_for_commit = wait_for_commit  # type: ignore[method-assign]
 
 
 def _answer_before_sync() -> None:
@@ -179,7 +179,7 @@ def _full_acknowledged() -> None:
     def has_none(self: Journal, size: int) -> bool:
         return False
 
-    Journal.has_room = has_none  # type: ignore[method-assign]
+    Journal.has_space = has_none  # type: ignore[method-assign]
     _ignore(PAYLOAD_STORE, "append", errors.DiskFull)
     _ignore(LogStore, "put_index", errors.DiskFull)
     _ignore(StateStore, "put", errors.DiskFull)
@@ -244,7 +244,7 @@ def _start_empty() -> None:
             return original_open(location, *args, **named)
         except (errors.StartError, errors.LogDamaged):
             shutil.rmtree(location.path / FOLDER_NAME, ignore_errors=True)
-            fresh = Starts(location.starts.number, 0, was_clean=True)
+            fresh = BootHistory(location.boots.number, 0, was_clean=True)
             return original_open(LogLocation(location.path, fresh), *args, **named)
 
     startup.open_tier = emptied

@@ -311,7 +311,7 @@ class _Log:
     async def watermarks(self) -> Mapping[int, int]:
         return {7: 1}
 
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         assert 0 <= topic_id < 1 << 64
         assert 0 <= partition < 1 << 16
         assert 0 <= offset < 1 << 64

@@ -42,7 +42,8 @@ from sprawl.errors import (
     error_for,
 )
 from sprawl.limits import START_OFFSETS_TAKEN_MAX
-from sprawl.log.catalogue.segments import CLUSTER_STATE, HISTORY_STATE, Catalogue
+from sprawl.log.catalogue.bucket_identity import CLUSTER_STATE, HISTORY_STATE
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import (
     start_offset_states,
     states_of_window,
@@ -51,7 +52,7 @@ from sprawl.log.checkpoint.records import (
 )
 from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.windows import Window, Windows, window_of
-from sprawl.log.seal.manifest_apply import learn
+from sprawl.log.seal.manifest_apply import plan_catalogue_update
 from sprawl.log.store.log_store import LogStore
 from sprawl.worker.frames import Body
 from sprawl.worker.work import Call, Response
@@ -215,14 +216,14 @@ class Shelf:
         """Store a sealed log segment, and apply the cloud manifest records in it."""
         window = window_of(header)
         snapshot = (bytes(value) for key, value in items if key[8] == _SNAPSHOT)
-        learned = learn(self.store, self.catalogue, self.windows.all, window, items)
+        learned = plan_catalogue_update(self.store, self.catalogue, self.windows.all, window, items)
         self.store.payloads.append(window.first_lsn, [data])
         self.store.put_index(items)
         for states, deletes in subscription_changes(subscription_records(snapshot), window.end_lsn):
             self.store.state.put(states, deletes)
         if learned is not None:
             self.store.state.put(learned.states, learned.removed)
-            self.catalogue.learn(learned)
+            self.catalogue.apply_update(learned)
         self.windows.append(window)
 
 
@@ -246,7 +247,7 @@ class _Disk:
         """Do nothing, because the simulation never prunes replicas."""
         return nullcontext(())
 
-    async def durable(self, end_lsn: int) -> None:
+    async def wait_until_synced(self, end_lsn: int) -> None:
         self._host.turn()
         while len(self._host.disk.log) < end_lsn:
             await asyncio.sleep(0.01)
@@ -267,7 +268,7 @@ class _Disk:
         head_lsn = self._host.engine.head_lsn()
         try:
             async with asyncio.timeout(_SEAL_S):
-                await self.durable(head_lsn)
+                await self.wait_until_synced(head_lsn)
                 while self._host.disk.sealed_lsn < head_lsn:
                     self._host.seal(1)
                     await asyncio.sleep(0.1)
@@ -275,7 +276,7 @@ class _Disk:
             raise Unavailable("the newest of the log is not committed", retry_after_s=1) from error
         return self._host.disk.sealed_lsn
 
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         raise AssertionError(f"unexpected repair read of offset {offset} in topic {topic_id}")
 
     async def release_to_cloud(self, window: Window, lost: FindLostSpans | None = None) -> None:

@@ -27,7 +27,7 @@ from sprawl.delivery.subscriptions import manager
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import NotFound, Timeout, Unavailable
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 from sprawl.upgrade.subscription_records import UnprefixedRecords
 from tests.sim import slots
 from tests.sim.calls import Calls
@@ -300,7 +300,7 @@ class Delivery:
             self.read_page(want, feed)
         return want is not None
 
-    def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
+    def read_page(self, want: ReadRequest, done: Callable[[Page | None], None]) -> None:
         host = self.host
         page = host.disk.page(want, _BATCHES_MAX)
         host.world.at(host, host.world.rng.randint(*host.disk_ns), done, page)

@@ -22,7 +22,7 @@ from sprawl._native import (
     snapshot_pack,
 )
 from sprawl.log.checkpoint.records import subscription_records
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 from sprawl.model import slot_bits, slots_of
 from tests.models.envelope import HEAD, REST
 
@@ -197,7 +197,7 @@ class Disk:
             found += envelope
         return found, end
 
-    def page(self, want: Want, batches_max: int) -> Page:
+    def page(self, want: ReadRequest, batches_max: int) -> Page:
         """Return a page of a partition's batches that were evicted from memory."""
         topic_id, partition, first, _, end, _ = want
         found: list[bytes] = []

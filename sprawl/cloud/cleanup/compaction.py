@@ -12,15 +12,15 @@ from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import MIB
-from sprawl.log.catalogue.revision_keys import original_key
-from sprawl.log.catalogue.segments import Catalogue, ColdRange
+from sprawl.log.catalogue.manifest_records import original_key
+from sprawl.log.catalogue.segments import Catalogue, CloudRange
 from sprawl.log.compaction.plan import Partition, PartitionId, Plan, require_page
-from sprawl.log.store.read_pool import Run
+from sprawl.log.store.read_pool import RunInPool
 
 _log: Final = logging.getLogger("sprawl.log")
 _REQUEST_BYTES: Final = 8 * MIB
 
-_Ranges = list[tuple[Partition, ColdRange]]
+_Ranges = list[tuple[Partition, CloudRange]]
 
 
 class SegmentRewriter:
@@ -31,7 +31,7 @@ class SegmentRewriter:
         engine: Engine,
         catalogue: Catalogue,
         revisions: Revisions,
-        run: Run,
+        run: RunInPool,
         *,
         peers: Callable[[], Peers | None],
         is_writable: Callable[[], bool],
@@ -58,9 +58,9 @@ class SegmentRewriter:
         await self._revisions.recover()
         led = set(self._engine.led_slots())
         return [
-            one._replace(end=min(one.end, one.cold_end))
+            one._replace(end=min(one.end, one.cloud_end))
             for one in partitions
-            if one.cold_end and one.slots[0] in led
+            if one.cloud_end and one.slots[0] in led
         ]
 
     async def rewrite(self, plan: Plan) -> None:
@@ -109,13 +109,13 @@ class SegmentRewriter:
     async def _recount(self, partitions: Sequence[Partition]) -> None:
         counted = {}
         for partition in partitions:
-            version = partition.cold_end, self._catalogue.changes
-            if not partition.cold_end or self._counted.get(partition.id) == version:
+            version = partition.cloud_end, self._catalogue.changes
+            if not partition.cloud_end or self._counted.get(partition.id) == version:
                 counted[partition.id] = version
                 continue
             totals = await self._run(partial(self._totals, partition))
             if self._engine.recount_cold(
-                partition.id, (partition.start_offset, partition.cold_end), totals
+                partition.id, (partition.start_offset, partition.cloud_end), totals
             ):
                 counted[partition.id] = version
         self._counted = counted
@@ -126,7 +126,7 @@ class SegmentRewriter:
         spans = self._catalogue.spans(partition.slots[0], *partition.id, partition.start_offset)
         for *_, first, last, records, _, _, size, expiry_ns in spans:
             inside = min(
-                records, min(last + 1, partition.cold_end) - max(first, partition.start_offset)
+                records, min(last + 1, partition.cloud_end) - max(first, partition.start_offset)
             )
             if inside > 0:
                 known = totals.get(expiry_ns, (0, 0))

@@ -16,7 +16,7 @@ from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.mover import Listed
 from sprawl.cloud.store.layout import build_name, manifest_key, object_name, topics_key
 from sprawl.cloud.store.objects import ObjectInfo
-from sprawl.log.catalogue.revision_keys import original_key
+from sprawl.log.catalogue.manifest_records import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
 _RELEASED_PER_REQUEST: Final = 50_000

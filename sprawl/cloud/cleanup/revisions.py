@@ -29,8 +29,12 @@ from sprawl.limits import (
     MANIFEST_BATCH_BYTES,
     MANIFEST_PART_BYTES,
 )
-from sprawl.log.catalogue.revision_keys import next_revision_key, original_key
-from sprawl.log.catalogue.segments import MANIFEST_PART_KEY, Record
+from sprawl.log.catalogue.manifest_records import (
+    MANIFEST_PART_KEY,
+    Record,
+    next_revision_key,
+    original_key,
+)
 
 _log: Final = logging.getLogger("sprawl.log")
 

@@ -13,7 +13,7 @@ from sprawl.cloud.plan.interfaces import LocalLog, Records
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.errors import Unavailable
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.catalogue.segments import Record, revision_states
+from sprawl.log.catalogue.manifest_records import Record, revision_states
 
 # Slots appended to before yielding to the event loop.
 _SLOTS_PER_TURN: Final = 32
@@ -102,7 +102,7 @@ class ManifestLog:
                 # Let publishes run between groups of slots.
                 await asyncio.sleep(0)
         ends = {slot: end for slot, _, _, end, _, _ in self._positions(slots)}
-        await self._disk.durable(end_lsn)
+        await self._disk.wait_until_synced(end_lsn)
         while True:
             # A new leader may have replaced the entries with its own.
             if {slot: epoch for slot, epoch, *_ in self._positions(slots)} != epochs:

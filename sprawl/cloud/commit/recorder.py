@@ -48,11 +48,11 @@ from sprawl.errors import (
 from sprawl.limits import (
     MANIFEST_BATCH_BYTES,
 )
-from sprawl.log.catalogue.owner_record import OWNER_KEY
-from sprawl.log.catalogue.revision_keys import original_key
-from sprawl.log.catalogue.segments import (
+from sprawl.log.catalogue.manifest_records import (
     BUILD_KEY,
+    OWNER_KEY,
     Record,
+    original_key,
     slot_records,
     states_of_records,
 )

@@ -10,7 +10,8 @@ from typing import Final
 from sprawl._native import Engine, SegmentManifest, slot_of
 from sprawl.cloud.commit.slot_requests import SlotReport
 from sprawl.limits import MIB, SLOTS_COUNT
-from sprawl.log.catalogue.segments import COLD_STATE, Catalogue
+from sprawl.log.catalogue.manifest_records import MANIFEST_STATE
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
@@ -37,7 +38,7 @@ class Expiry:
 
 def slot_of_part(name: bytes) -> int:
     """Return the slot in the state key of a manifest part."""
-    return int.from_bytes(name.removeprefix(COLD_STATE)[:2], "big")
+    return int.from_bytes(name.removeprefix(MANIFEST_STATE)[:2], "big")
 
 
 def scan_parts(
@@ -51,10 +52,10 @@ def scan_parts(
         scanned.append(slot)
         if slot > next_used:
             with store.state.view() as states:
-                found = states.seek_ge(COLD_STATE + slot.to_bytes(2, "big"), COLD_STATE)
+                found = states.seek_ge(MANIFEST_STATE + slot.to_bytes(2, "big"), MANIFEST_STATE)
                 next_used = SLOTS_COUNT if found is None else slot_of_part(found[0])
         if slot == next_used:
-            parts.update(catalogue.pieces(slot))
+            parts.update(catalogue.manifest_parts(slot))
         if len(parts) >= _PAGE_PARTS:
             break
     return scanned, parts
@@ -80,7 +81,7 @@ def find_expired(engine: Engine, parts: Sequence[SegmentManifest], now_ns: int) 
 def read_covers(catalogue: Catalogue, slots: Sequence[int]) -> dict[int, int]:
     """Return the upload watermarks of those ``slots`` that have one."""
     wanted = set(slots)
-    return {slot: cover for slot, cover in catalogue.covers() if slot in wanted}
+    return {slot: cover for slot, cover in catalogue.watermarks() if slot in wanted}
 
 
 def slot_of_subscription_key(key: bytes) -> int:

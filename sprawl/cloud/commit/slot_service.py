@@ -14,7 +14,8 @@ from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.errors import Unavailable
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.catalogue.segments import COLD_STATE, Record, unapplied_states
+from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, Record
+from sprawl.log.catalogue.segments import unapplied_states
 from sprawl.log.checkpoint.publisher_ids import expired_publisher_id_keys
 
 # A slot without a quorum holds up the coordinator for at most this long.
@@ -108,7 +109,7 @@ class SlotService:
             case requests.CountParts(lasts, part):
                 report.part_counts = await asyncio.to_thread(
                     lambda: {
-                        s: len(catalogue.stored_pieces(s, lasts.get(s, 0), part)) for s in slots
+                        s: len(catalogue.stored_parts(s, lasts.get(s, 0), part)) for s in slots
                     }
                 )
             case requests.GetState(with_offsets):
@@ -148,7 +149,7 @@ class SlotService:
         names = [name for name, part in parts.items() if part.key in released]
         for at in range(0, len(names), STATES_PUT_MAX):
             await self._remove({name: parts[name].key for name in names[at : at + STATES_PUT_MAX]})
-        oldest_ns = self._catalogue.times[0] or self._now_ns()
+        oldest_ns = self._catalogue.time_range[0] or self._now_ns()
         if names := await asyncio.to_thread(
             expired_publisher_id_keys, self._store.state, oldest_ns
         ):
@@ -159,7 +160,7 @@ class SlotService:
         """Delete manifest parts, given as state keys with their segments' keys."""
         tombstones: dict[int, list[tuple[bytes, None]]] = {}
         for name in parts:
-            key = name.removeprefix(COLD_STATE)
+            key = name.removeprefix(MANIFEST_STATE)
             tombstones.setdefault(scans.slot_of_part(name), []).append((key, None))
         await self.log.append(list(tombstones.items()))
         await self._disk.put_states({}, list(parts))

@@ -13,7 +13,7 @@ from sprawl.cloud.plan.scheduler import Scheduler
 from sprawl.cloud.plan.window_queries import Indexes
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import SprawlError
-from sprawl.log.catalogue.segments import CLUSTER_STATE
+from sprawl.log.catalogue.bucket_identity import CLUSTER_STATE
 from sprawl.log.index.windows import IndexCorrupted
 
 

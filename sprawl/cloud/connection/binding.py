@@ -29,14 +29,14 @@ from sprawl.cloud.plan.interfaces import Disk, Peers
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
 from sprawl.errors import ObjectNotFound, SprawlError, Unavailable
-from sprawl.log.catalogue.segments import (
+from sprawl.log.catalogue.bucket_identity import (
     BINDING_STATE,
     CLUSTER_STATE,
     HISTORY_STATE,
     TAKEOVER_STATE,
-    Catalogue,
     new_history,
 )
+from sprawl.log.catalogue.segments import Catalogue
 
 
 class BucketBinding:

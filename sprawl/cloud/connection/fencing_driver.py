@@ -26,7 +26,7 @@ from sprawl.cloud.store.layout import (
     object_name,
 )
 from sprawl.errors import InvalidRequest, SprawlError
-from sprawl.log.catalogue.owner_record import OwnerRecord
+from sprawl.log.catalogue.bucket_identity import OwnerRecord
 
 _log: Final = logging.getLogger("sprawl.log")
 

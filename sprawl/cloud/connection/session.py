@@ -36,11 +36,11 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import CLOUD_OPEN_TIMEOUT_S
-from sprawl.log.catalogue.segments import (
+from sprawl.log.catalogue.bucket_identity import (
     CLUSTER_STATE,
     HISTORY_STATE,
     TAKEOVER_STATE,
-    Held,
+    SplitPositions,
     new_history,
     takeover_state,
 )
@@ -305,7 +305,7 @@ class BucketSession:
             await self._disk.put_states({}, [TAKEOVER_STATE])
             self._predecessor = ""
 
-    async def _require_bucket_not_ahead(self, ends: Held) -> None:
+    async def _require_bucket_not_ahead(self, ends: SplitPositions) -> None:
         """Raise StartError if the bucket has data that this log lacks and a takeover would orphan.
 
         ``ends`` has each slot's last local (epoch, sequence). It is empty for a restored log, which
@@ -338,12 +338,12 @@ class BucketSession:
                 )
             self._checked_builds.add(name)
 
-    def _is_ahead(self, manifest: SegmentManifest, ends: Held) -> bool:
+    def _is_ahead(self, manifest: SegmentManifest, ends: SplitPositions) -> bool:
         """Return whether an upload has entries beyond the local log and its recorded uploads.
 
         ``ends`` has each slot's last local (epoch, sequence).
         """
         return any(
-            last > self._catalogue.cover(slot) and (epoch, last) > ends.get(slot, (0, 0))
+            last > self._catalogue.watermark(slot) and (epoch, last) > ends.get(slot, (0, 0))
             for slot, epoch, _, last in manifest.covers
         )

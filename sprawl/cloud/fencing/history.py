@@ -9,7 +9,7 @@ from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import ObjectExists, ObjectNotFound, StartError
-from sprawl.log.catalogue.segments import Claim
+from sprawl.log.catalogue.bucket_identity import BucketIdentity
 
 CLAIM: Final = re.compile(r"[0-9a-f]{64}")
 """The format of a claim: a cluster id followed by a history id, in hex."""
@@ -17,7 +17,7 @@ CLAIM: Final = re.compile(r"[0-9a-f]{64}")
 _ID_LENGTH: Final = 32
 
 
-async def check_before_start(remote: RemoteStore, cluster_id: str, claim: Claim) -> None:
+async def check_before_start(remote: RemoteStore, cluster_id: str, claim: BucketIdentity) -> None:
     """Check before startup that this log may use the bucket.
 
     ``claim`` is the bucket identity stored in the log. ``cluster_id`` is empty if the data

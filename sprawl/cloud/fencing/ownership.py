@@ -22,7 +22,8 @@ from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.store.layout import PROBE_KEY
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import Unavailable
-from sprawl.log.catalogue.owner_record import OWNER_KEY, OwnerRecord, decode_owner
+from sprawl.log.catalogue.bucket_identity import OwnerRecord, decode_owner
+from sprawl.log.catalogue.manifest_records import OWNER_KEY
 from sprawl.log.store.log_store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")

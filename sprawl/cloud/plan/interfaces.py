@@ -49,7 +49,7 @@ class Disk(Protocol):
     async def has_corruption(self) -> bool:
         """Return whether corruption was found in the log, in this run or an earlier one."""
 
-    async def durable(self, end_lsn: int) -> None:
+    async def wait_until_synced(self, end_lsn: int) -> None:
         """Wait until everything below ``end_lsn`` is on disk."""
 
     async def put_states(self, states: dict[bytes, bytes], deletes: Sequence[bytes] = ()) -> None:
@@ -70,7 +70,7 @@ class Disk(Protocol):
     async def seal_until_now(self) -> int:
         """Seal everything appended so far, once it is committed. Return the sealed end LSN."""
 
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Read the log entry that starts at an offset. Empty if it is deleted or corrupt."""
 
 
@@ -158,5 +158,5 @@ class Peers(Protocol):
     async def watermarks(self, node_id: str) -> Sequences:
         """Return the upload watermarks that a peer has applied, which may be behind."""
 
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Fetch a locally unreadable log entry from a peer. Empty if no peer can read it."""

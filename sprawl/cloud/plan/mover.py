@@ -295,11 +295,6 @@ class Mover:
         until_lsn = min(self._covered_lsn, self._released_lsn)
         return self._windows[0] if self._windows and self._windows[0].end_lsn <= until_lsn else None
 
-    @property
-    def lag_windows(self) -> int:
-        """The number of sealed windows that are still on disk."""
-        return len(self._windows)
-
     def wakes_ns(self, now_ns: int) -> int:
         """Return the latest time at which the driver must send a ``Tick``."""
         if self._in_progress is not None:

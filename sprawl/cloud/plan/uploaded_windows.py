@@ -14,8 +14,8 @@ from sprawl._native import Engine, last_entries
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.window_queries import INTERNAL_TOPIC_ID_MAX
 from sprawl.errors import LogDamaged
-from sprawl.log.catalogue.segments import Catalogue, ColdRange, ColdSpan
-from sprawl.log.checkpoint.records import cut_sequence
+from sprawl.log.catalogue.segments import Catalogue, CloudRange, CloudSpan
+from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.cleanup.retention import indexed_expiry
 from sprawl.log.index.windows import Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore
@@ -75,22 +75,24 @@ class UploadedWindows:
         self._expired = {lsn: expired for lsn, expired in self._expired.items() if lsn in here}
         return end_lsn
 
-    def lost(self, window: Window) -> list[ColdSpan]:
+    def lost(self, window: Window) -> list[CloudSpan]:
         """Return the offset ranges that no tier will have once an uploaded window is deleted.
 
         The leader dropped them without uploading, or has deleted them from the bucket. The log
         start offset must pass them: they may be the only record of where a partition ends, and
         readers would report a missing range at its start as corruption.
         """
-        spans: list[ColdSpan] = []
+        spans: list[CloudSpan] = []
         for slot, of_slot in groupby(self._ends(window), lambda found: found[0]):
             ends = {place: end for _, place, end in of_slot}
-            moved = self._catalogue.moved(slot, ends, cut_sequence(self._store.state, slot))
+            moved = self._catalogue.uploaded_offsets(
+                slot, ends, last_deleted_sequence(self._store.state, slot)
+            )
             missing: dict[Partition, int] = {}
             for place, end in ends.items():
                 if (
                     self._engine.is_sparse(place[0])
-                    and self._catalogue.last(slot, *place) >= end - 1
+                    and self._catalogue.last_offset(slot, *place) >= end - 1
                 ):
                     # Compaction explains the missing offsets, and the bucket has the end offset.
                     continue
@@ -133,7 +135,7 @@ class UploadedWindows:
                 return False
         return True
 
-    def _missing_spans(self, slot: int, ends: Mapping[Partition, int]) -> Iterator[ColdSpan]:
+    def _missing_spans(self, slot: int, ends: Mapping[Partition, int]) -> Iterator[CloudSpan]:
         """Yield each partition's offsets between its last uploaded one and its end in ``ends``.
 
         Partitions that still have older readable records in the bucket are skipped.
@@ -154,7 +156,8 @@ class UploadedWindows:
         """
         now_ns = self._now_ns()
         return not any(
-            self._catalogue.last(slot, *place) >= first or self._has_live_data(slot, place, now_ns)
+            self._catalogue.last_offset(slot, *place) >= first
+            or self._has_live_data(slot, place, now_ns)
             for slot, place, first in self._expired.get(window.first_lsn, ())
         )
 
@@ -182,7 +185,7 @@ class UploadedWindows:
     def _has_all(self, window: Window) -> bool:
         self._expired.pop(window.first_lsn, None)
         newest = newest_sequences(self._store.index, window)
-        behind = {slot for slot, at in newest.items() if self._catalogue.cover(slot) < at}
+        behind = {slot for slot, at in newest.items() if self._catalogue.watermark(slot) < at}
         if not behind:
             return True
         now_ns = self._now_ns()
@@ -190,7 +193,7 @@ class UploadedWindows:
         for slot, place, end in self._ends(window):
             if slot not in behind:
                 continue
-            last = self._catalogue.last(slot, *place)
+            last = self._catalogue.last_offset(slot, *place)
             if last >= end - 1 or not self._engine.is_needed(*place, end):
                 continue
             if self._has_live_data(slot, place, now_ns):
@@ -234,7 +237,7 @@ class UploadedWindows:
         """Return whether the bucket has readable records of a partition, even if also on disk."""
         return self._any_live(place, self._catalogue.ranges(slot, *place), now_ns)
 
-    def _any_live(self, place: Partition, ranges: Iterable[ColdRange], now_ns: int) -> bool:
+    def _any_live(self, place: Partition, ranges: Iterable[CloudRange], now_ns: int) -> bool:
         return any(
             self._engine.is_needed(*place, found.last + 1)
             and not 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns

@@ -11,12 +11,9 @@ from sprawl.cloud.plan.permits import Epochs, Sequences
 from sprawl.limits import (
     SLOTS_COUNT,
 )
-from sprawl.log.catalogue.segments import (
-    Catalogue,
-    Place,
-    window_ends,
-)
-from sprawl.log.checkpoint.records import cut_sequence
+from sprawl.log.catalogue.manifest_records import SlotSequence, window_ends
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.checkpoint.slot_ends import snapshot_end
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore
@@ -53,13 +50,13 @@ class Indexes:
             await self._disk.verify_index(error.window)
             return await asyncio.to_thread(function, *args, **kwargs)
 
-    def window_ends(self, places: Collection[Place]) -> dict[Place, int]:
+    def window_ends(self, places: Collection[SlotSequence]) -> dict[SlotSequence, int]:
         """Map each (slot, sequence) to the end LSN of its sealed log window, or to 0 if none."""
         newest = (
             (window.end_lsn, newest_sequences(self._store.index, window))
             for window in self._windows.all
         )
-        return window_ends(places, partial(cut_sequence, self._store.state), newest)
+        return window_ends(places, partial(last_deleted_sequence, self._store.state), newest)
 
     def sealed_until(self, lasts: Sequences) -> int | None:
         """Return the LSN up to which to upload for each slot to reach its sequence in ``lasts``.
@@ -69,7 +66,8 @@ class Indexes:
         places = [
             (slot, last)
             for slot, last in lasts.items()
-            if last > max(self._catalogue.cover(slot), cut_sequence(self._store.state, slot))
+            if last
+            > max(self._catalogue.watermark(slot), last_deleted_sequence(self._store.state, slot))
         ]
         ends = self.window_ends(places)
         absent = [place for place, end_lsn in ends.items() if not end_lsn]
@@ -83,7 +81,7 @@ class Indexes:
         """Return the oldest window in which some slots are uploaded and others are not."""
         for window in self._windows.all:
             newest = newest_sequences(self._store.index, window)
-            are_covered = {self._catalogue.cover(slot) >= at for slot, at in newest.items()}
+            are_covered = {self._catalogue.watermark(slot) >= at for slot, at in newest.items()}
             if len(are_covered) > 1:
                 return window
         return None
@@ -94,8 +92,12 @@ class Indexes:
         ``lasts`` maps slots to the sequence that their upload should reach. Slots from which
         retention and cleaning have deleted nothing are omitted.
         """
-        behind = (slot for slot, last in lasts.items() if self._catalogue.cover(slot) < last)
-        return {slot: cut for slot in behind if (cut := cut_sequence(self._store.state, slot)) >= 0}
+        behind = (slot for slot, last in lasts.items() if self._catalogue.watermark(slot) < last)
+        return {
+            slot: cut
+            for slot in behind
+            if (cut := last_deleted_sequence(self._store.state, slot)) >= 0
+        }
 
     def fully_deleted(self, lasts: Sequences) -> tuple[dict[int, int], int]:
         """Find the slots whose messages still to be uploaded were all deleted locally.
@@ -133,7 +135,7 @@ class Indexes:
         return {
             slot: newest[slot]
             for slot in sorted({slot for _, slot in self.topics(window.first_lsn)})
-            if slot in slots and self._catalogue.cover(slot) < newest.get(slot, -1)
+            if slot in slots and self._catalogue.watermark(slot) < newest.get(slot, -1)
         }
 
     def topics(self, first_lsn: int) -> set[tuple[int, int]]:

@@ -25,8 +25,8 @@ from sprawl.limits import (
     DISK_PAGE_BYTES,
 )
 from sprawl.log.index.corruption import CorruptRange
-from sprawl.log.read.pages import ColdWant, Parts, Want
-from sprawl.log.store.read_pool import Run
+from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
+from sprawl.log.store.read_pool import RunInPool
 from sprawl.worker.frames import Body
 from sprawl.worker.host import BACKGROUND, URGENT
 from sprawl.worker.work import Response
@@ -71,11 +71,11 @@ class CloudReader:
         store: WorkerCaller,
         prefix: Prefix,
         *,
-        run: Run,
-        locate: Callable[[Want, int], ColdWant | Parts],
+        run: RunInPool,
+        locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
         check_store: Callable[[], Awaitable[str]],
-        skip_expired: Callable[[ColdWant], bool],
-        require_current: Callable[[ColdWant], Awaitable[None]] | None = None,
+        skip_expired: Callable[[CloudReadRequest], bool],
+        require_current: Callable[[CloudReadRequest], Awaitable[None]] | None = None,
     ) -> None:
         self.stats: Final = ReadStats()
         self.corrupt_count = 0
@@ -96,7 +96,7 @@ class CloudReader:
         """The corrupt ranges found since startup, at most ``CORRUPT_RANGES_LISTED_MAX``."""
         return tuple(self._corrupt.values())
 
-    def read(self, want: ColdWant, done: Callable[[Page | None], None]) -> None:
+    def read(self, want: CloudReadRequest, done: Callable[[Page | None], None]) -> None:
         """Read a page of messages from the bucket in the background, and pass it to ``done``.
 
         ``want`` has the offset range and its first segment. ``done`` gets None if the read fails.
@@ -125,17 +125,17 @@ class CloudReader:
         if tasks:
             await asyncio.wait(tasks)
 
-    async def page(self, cold: ColdWant) -> Page:
+    async def page(self, cold: CloudReadRequest) -> Page:
         """Read one page of the offset range in ``cold``, across segments and on to the disk.
 
         The offsets of a missing or corrupt segment become a gap. Raises StoreUnreachable,
         StoreRefused, Timeout or WorkerLost.
         """
         self.stats.reads += 1
-        want, found = cold.want, _PageBuilder([], [], 0)
-        following: ColdWant | Parts = cold
+        want, found = cold.request, _PageBuilder([], [], 0)
+        following: CloudReadRequest | UnverifiedPage = cold
         for _ in range(COLD_SEGMENTS_MAX):
-            if isinstance(following, Parts):
+            if isinstance(following, UnverifiedPage):
                 found.add_disk_parts(following)
                 break
             await self._read_segment(following, found)
@@ -148,7 +148,7 @@ class CloudReader:
             following = await self._run(partial(self._locate, rest, left))
         return await self._run(partial(_page_of, want, found))
 
-    async def _read_segment(self, cold: ColdWant, found: "_PageBuilder") -> None:
+    async def _read_segment(self, cold: CloudReadRequest, found: "_PageBuilder") -> None:
         for bypass_cache in (False, True):
             try:
                 found.add_entries(
@@ -177,7 +177,7 @@ class CloudReader:
             else:
                 return
 
-    def _record_corruption(self, cold: ColdWant, gap: CorruptRange) -> None:
+    def _record_corruption(self, cold: CloudReadRequest, gap: CorruptRange) -> None:
         """Record a corrupt range, counting it once per segment and partition."""
         place = (gap.topic_id, gap.partition, cold.found.first)
         known = self._corrupt.get(place)
@@ -190,10 +190,10 @@ class CloudReader:
             self._corrupt[place] = gap
 
     async def _fetch_entries(
-        self, cold: ColdWant, bytes_max: int, bypass_cache: bool
+        self, cold: CloudReadRequest, bytes_max: int, bypass_cache: bool
     ) -> tuple[Body, int, int]:
         """Read log entries from one segment. Return them, their end offset and the record count."""
-        topic_id, partition, offset, since_ns, _, records_max = cold.want
+        topic_id, partition, offset, since_ns, _, records_max = cold.request
         first = max(offset, cold.found.first)
         request = PageRequest(
             prefix=self._prefix.path,
@@ -207,7 +207,10 @@ class CloudReader:
         )
         async with self._fetch_limit:
             response = await self._store.call(
-                "segments.page", msgspec.to_builtins(request), cold.found.piece, urgency=URGENT
+                "segments.page",
+                msgspec.to_builtins(request),
+                cold.found.manifest_part,
+                urgency=URGENT,
             )
         page = msgspec.convert(response.members, PageResponse)
         self._count(page.requests, page.fetched_bytes)
@@ -259,14 +262,14 @@ class _PageBuilder(msgspec.Struct):
         self.gaps.append((first, end))
         self.end = end
 
-    def add_disk_parts(self, parts: Parts) -> None:
+    def add_disk_parts(self, parts: UnverifiedPage) -> None:
         """Append entries read from disk. If any is corrupt, leave them all to the next read."""
-        if len(parts.sound) == len(parts.data) and not parts.gaps:
-            self.parts += parts.sound
+        if len(parts.present) == len(parts.data) and not parts.gaps:
+            self.parts += parts.present
             self.end = parts.end
 
 
-def _page_of(want: Want, found: _PageBuilder) -> Page:
+def _page_of(want: ReadRequest, found: _PageBuilder) -> Page:
     try:
         parts = [memoryview(part).toreadonly() for part in found.parts]
         return Page(want, found.end, parts, found.gaps, is_cold=True)
@@ -275,8 +278,8 @@ def _page_of(want: Want, found: _PageBuilder) -> Page:
         raise LogDamaged(f"topic id {want[0]:x}, partition {want[1]}: {error}") from error
 
 
-def _gap(cold: ColdWant, error: SprawlError) -> CorruptRange:
-    topic_id, partition, offset, *_ = cold.want
+def _gap(cold: CloudReadRequest, error: SprawlError) -> CorruptRange:
+    topic_id, partition, offset, *_ = cold.request
     end = min(cold.found.last + 1, cold.end)
     first = max(offset, cold.found.first)
     _log.error(

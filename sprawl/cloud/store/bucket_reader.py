@@ -16,7 +16,7 @@ from sprawl.cloud.store.layout import HISTORY_KEY, MANIFESTS_PREFIX, ROOT_PREFIX
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_CHUNK_BYTES, OBJECTS_PAGE_MAX
-from sprawl.log.catalogue.revision_keys import original_key
+from sprawl.log.catalogue.manifest_records import original_key
 
 _MANIFEST: Final = re.compile(
     MANIFESTS_PREFIX + r"day=\d{4}-\d\d-\d\d/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})"

@@ -27,14 +27,12 @@ from sprawl.cloud.store.layout import (
 from sprawl.cloud.tools.restore_topics import merge_topics
 from sprawl.errors import LogDamaged, ObjectDamaged
 from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
-from sprawl.log.catalogue.segments import (
-    COVER_STATE,
-    HISTORY_STATE,
+from sprawl.log.catalogue.bucket_identity import HISTORY_STATE, new_history, takeover_state
+from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
-    new_history,
+    WATERMARK_STATE,
     slot_records,
     states_of_records,
-    takeover_state,
 )
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.checkpoint.records import (
@@ -45,7 +43,7 @@ from sprawl.log.checkpoint.records import (
 )
 from sprawl.log.recovery.lost_entries import corruption_state
 from sprawl.log.recovery.restore import RESTORED_STATE
-from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import encode_counter
 
@@ -109,7 +107,10 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
     found.unfinished_builds, found.partitions = len(unfinished), len(totals.starts)
     _restore_metadata(bucket, states, totals, topics, found, fault)
     states.put(
-        {COVER_STATE + _SLOT.pack(s): encode_counter(last) for s, last in totals.covered.items()}
+        {
+            WATERMARK_STATE + _SLOT.pack(s): encode_counter(last)
+            for s, last in totals.covered.items()
+        }
     )
     # The metadata object also knows the sequences of segments that have been removed since.
     lasts = [
@@ -119,7 +120,7 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
     states.put(sequence_states((slot, last + LOST_SEQUENCES, 0) for slot, last in enumerate(lasts)))
     # A new history id locks out former nodes, which would delete objects unknown to them.
     states.put({HISTORY_STATE: new_history(), **takeover_state(history.history, {})})
-    states.put(start_state(start, 0))
+    states.put(boot_state(start, 0))
     states.flush()
     return found
 

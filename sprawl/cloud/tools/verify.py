@@ -32,7 +32,7 @@ from sprawl.cloud.store.layout import (
 )
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.limits import MANIFEST_BYTES_MAX
-from sprawl.log.catalogue.revision_keys import original_key
+from sprawl.log.catalogue.manifest_records import original_key
 
 _PLACE: Final = struct.Struct(">QH")
 _OFFSET: Final = struct.Struct(">Q")

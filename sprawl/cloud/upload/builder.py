@@ -21,7 +21,7 @@ from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, TOPICS_PREFIX, build_na
 from sprawl.cloud.upload.coordinator_client import HeldPermit
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD_OBJECT_TIMEOUT_S
-from sprawl.log.catalogue.segments import Record, slot_records
+from sprawl.log.catalogue.manifest_records import Record, slot_records
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.index.windows import Window
 from sprawl.log.recovery.scan import corrupt_ranges
@@ -181,7 +181,7 @@ class SegmentBuilder:
         intact: list[bytes] = []
         for topic_id, partition, offset, _, _, length in entries:
             if topic_id > INTERNAL_TOPIC_ID_MAX:
-                data = await peers.envelope(topic_id, partition, offset)
+                data = await peers.read_entry(topic_id, partition, offset)
                 if len(data) == length:
                     intact.append(data)
         _log.warning(
@@ -205,7 +205,7 @@ class SegmentBuilder:
             self._recorder.require_leading(epoch)
             # A standalone node always builds the whole window.
             is_replica = self._disk.is_replica
-            covered = await asyncio.to_thread(self._catalogue.covers) if is_replica else []
+            covered = await asyncio.to_thread(self._catalogue.watermarks) if is_replica else []
             scope = {"covered": covered, "epoch": epoch}
         else:
             scope = {"covered": permit.covered, "epoch": permit.number}

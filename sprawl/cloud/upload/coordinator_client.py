@@ -11,7 +11,7 @@ from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.plan.permits import Epochs, Sequences
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.log.catalogue.segments import Place
+from sprawl.log.catalogue.manifest_records import SlotSequence
 
 T = TypeVar("T")
 
@@ -43,7 +43,7 @@ class HeldPermit(Struct, frozen=True):
 
     number: int
     assignment: Assignment
-    covered: list[Place]
+    covered: list[SlotSequence]
 
 
 class CoordinatorClient:

@@ -137,7 +137,7 @@ class Expediter:
 
     async def _send_request(self, peers: Peers, node_id: str, lasts: Sequences) -> None:
         theirs = await peers.watermarks(node_id)
-        ours = dict(await asyncio.to_thread(self._catalogue.covers))
+        ours = dict(await asyncio.to_thread(self._catalogue.watermarks))
         if any(theirs.get(slot, -1) > ours.get(slot, -1) for slot in lasts):
             # A follower applies manifest records only when it seals a window.
             await self._disk.seal_until_now()

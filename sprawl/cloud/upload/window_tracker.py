@@ -62,7 +62,7 @@ class WindowTracker:
                 return  # The next call reports it, with its index rebuilt.
             # Window boundaries differ between replicas, so replicas rely on ``report_covered``.
             is_covered = not self._disk.is_replica and await asyncio.to_thread(
-                self._catalogue.is_covered, window
+                self._catalogue.is_uploaded, window
             )
             self._reported_lsn = window.end_lsn
             self._mover.receive(plan.Sealed(local_window(window), is_covered=is_covered), now_ns)

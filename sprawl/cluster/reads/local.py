@@ -7,9 +7,9 @@ from sprawl._native import Page, RemoteReads
 from sprawl.cluster.reads.messages import STALE, Describe, Offsets, Result, Target
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BYTES
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
-ReadPage = Callable[[Want], Awaitable[Page | None]]
+ReadPage = Callable[[ReadRequest], Awaitable[Page | None]]
 """Reads a page from the disk or cloud tier. Returns None if that fails."""
 
 
@@ -85,7 +85,7 @@ class LocalPartitions:
             case want:
                 return (await self._load(want)).export()
 
-    async def _load(self, want: Want) -> Page:
+    async def _load(self, want: ReadRequest) -> Page:
         page = None if self._read_page is None else await self._read_page(want)
         if page is None:
             raise Unavailable("the disk tier cannot be read now")

@@ -11,7 +11,7 @@ from sprawl._native import Page, Reader
 from sprawl.cluster.reads.messages import Key, Result, Target
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.cluster.reads.watermarks import Start, Watermarks
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -39,7 +39,7 @@ class RemotePages:
         self._watermarks: Final = watermarks
         self._start: Final = start
         self._wake: Final = wake
-        self._in_flight: Final[dict[Want, _Fetch]] = {}
+        self._in_flight: Final[dict[ReadRequest, _Fetch]] = {}
         self._limits: Final[dict[str | None, asyncio.Semaphore]] = defaultdict(
             lambda: asyncio.Semaphore(_REQUESTS_PER_PEER_MAX)
         )
@@ -59,7 +59,7 @@ class RemotePages:
         return True
 
     async def _request(
-        self, node_id: str | None, targets: list[Target], wants: dict[Key, Want]
+        self, node_id: str | None, targets: list[Target], wants: dict[Key, ReadRequest]
     ) -> None:
         async with self._limits[node_id]:
             results = await self._partitions.read(node_id, targets)
@@ -86,7 +86,7 @@ class RemotePages:
         self._wake()
 
     async def _feed(
-        self, reader: Reader, fetches: dict[Want, _Fetch], done: Callable[[bool], None]
+        self, reader: Reader, fetches: dict[ReadRequest, _Fetch], done: Callable[[bool], None]
     ) -> None:
         await asyncio.wait({fetch.task for fetch in fetches.values()})
         is_lookup = False
@@ -102,7 +102,7 @@ class RemotePages:
         asyncio.get_running_loop().call_soon(done, True)
 
 
-def _target(want: Want) -> Target:
+def _target(want: ReadRequest) -> Target:
     topic_id, partition, offset, since_ns, _, records = want
     if since_ns:
         return Target((topic_id, partition), at_ns=since_ns)

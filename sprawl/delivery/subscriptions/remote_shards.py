@@ -370,16 +370,16 @@ class RemoteShards:
 
         Raises Unavailable if nothing took effect, and Timeout if the result is partial or unknown.
         """
-        is_begun = False
+        has_partial_record = False
 
         async def seek_at(node_id: str | None, led: Slots) -> None:
-            nonlocal is_begun
+            nonlocal has_partial_record
             positions = [position for slot, position in sought if led >> slot & 1]
             for first in range(0, len(positions), SHARD_POSITIONS_MAX):
                 await self._request(
                     node_id, led, Seek(positions[first : first + SHARD_POSITIONS_MAX])
                 )
-                is_begun = True
+                has_partial_record = True
 
         try:
             with self._coordination.seeking():
@@ -390,7 +390,7 @@ class RemoteShards:
                     SHARD_LEADER_WAIT_S,
                 )
         except Unavailable as error:
-            if is_begun:
+            if has_partial_record:
                 raise unknown_outcome_error(error) from error
             raise
 

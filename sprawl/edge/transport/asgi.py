@@ -134,8 +134,8 @@ class _Exchange:
     def is_open(self) -> bool:
         """Whether the response has started and the client can accept more data now."""
         connection = self._connection
-        is_begun = self._is_head_sent and self._has_body and not self._is_finished
-        return is_begun and not connection.is_paused and not connection.is_closing
+        has_partial_record = self._is_head_sent and self._has_body and not self._is_finished
+        return has_partial_record and not connection.is_paused and not connection.is_closing
 
     def write(self, data: bytes) -> None:
         """Append to the response body synchronously, bypassing ``send``."""

@@ -13,7 +13,7 @@ from sprawl._native import Page
 from sprawl.cluster.reads.interfaces import Listener as ReadListener
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.errors import SprawlError
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 from sprawl.security.principal import Principal
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
@@ -256,7 +256,7 @@ class Listener(Watcher, ReadListener, Protocol):
     def use_disk(
         self,
         wake_committer: Callable[[], None],
-        read_disk: Callable[[Want, Callable[[Page | None], None]], None],
+        read_disk: Callable[[ReadRequest, Callable[[Page | None], None]], None],
     ) -> None:
         """Attach the disk tier's callbacks for committing pending writes and reading pages."""
 
@@ -294,7 +294,7 @@ class Listener(Watcher, ReadListener, Protocol):
     def fail_pending_commits(self) -> None:
         """Fail all requests that are waiting for durability, with an unknown outcome."""
 
-    def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
+    def read_page(self, want: ReadRequest, done: Callable[[Page | None], None]) -> None:
         """Read the batches that ``want`` describes. Pass them to ``done``, or None on failure."""
 
     def histograms(self) -> dict[str, tuple[list[int], int]]:

@@ -4,7 +4,7 @@ from itertools import islice
 
 from sprawl._native import Engine, slot_of
 from sprawl.limits import RETIRE_RANGES_MAX
-from sprawl.log.catalogue.segments import Catalogue, ColdRange, ColdSpan
+from sprawl.log.catalogue.segments import Catalogue, CloudRange, CloudSpan
 
 
 class PartitionLocator:
@@ -21,7 +21,7 @@ class PartitionLocator:
 
     def find_cloud_range(
         self, topic_id: int, partition: int, offset: int, since_ns: int
-    ) -> ColdRange | None:
+    ) -> CloudRange | None:
         """Return the partition's first cloud range that ends at or after ``offset``, or None.
 
         If ``since_ns`` is nonzero, ranges appended entirely before that time are skipped.
@@ -32,7 +32,7 @@ class PartitionLocator:
             return None
         return self._catalogue.find(slot, topic_id, partition, offset, since_ns)
 
-    def cloud_range_at(self, topic_id: int, partition: int, offset: int) -> ColdRange | None:
+    def cloud_range_at(self, topic_id: int, partition: int, offset: int) -> CloudRange | None:
         """Return the cloud range that holds ``offset``, or None, also without a cloud tier."""
         if self._catalogue is None:
             return None
@@ -43,7 +43,7 @@ class PartitionLocator:
         """Return whether the cloud tier has a partition's offset."""
         return self.cloud_range_at(topic_id, partition, offset) is not None
 
-    def cloud_spans(self, topic_id: int, partition: int, offset: int) -> list[ColdSpan]:
+    def cloud_spans(self, topic_id: int, partition: int, offset: int) -> list[CloudSpan]:
         """Return up to ``RETIRE_RANGES_MAX`` of the partition's cloud spans from ``offset``.
 
         A span is a group of uploaded records that expire together.

@@ -8,17 +8,18 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from sprawl._native import SegmentManifest
-from sprawl.log.catalogue.owner_record import OWNER_KEY, decode_owner
-from sprawl.log.catalogue.segments import (
+from sprawl.log.catalogue.bucket_identity import decode_owner
+from sprawl.log.catalogue.manifest_records import (
     BUILD_KEY,
-    COLD_STATE,
     MANIFEST_PART_KEY,
-    Catalogue,
+    MANIFEST_STATE,
+    OWNER_KEY,
     Record,
     slot_records,
     states_of_records,
 )
-from sprawl.log.checkpoint.records import cut_sequence
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
@@ -26,18 +27,18 @@ _WINDOW_END_BYTES: Final = 8
 
 
 def export_cloud_index(store: LogStore, catalogue: Catalogue, slot: int) -> Iterator[Record]:
-    """Yield the pieces of a slot that recovery counts in the cloud tier, then their watermark."""
-    cut_lsn, cut = store.start_lsn(), cut_sequence(store.state, slot)
-    cover, exported = catalogue.cover(slot), cut
-    for name, value in store.state.items(COLD_STATE + slot.to_bytes(2, "big")):
-        piece = value[_WINDOW_END_BYTES:]
-        ((_, _, first, last),) = SegmentManifest(piece).covers
-        if first <= cut or int.from_bytes(value[:_WINDOW_END_BYTES], "little") <= cut_lsn:
+    """Yield the parts of a slot that recovery counts in the cloud tier, then their watermark."""
+    start_lsn, deleted = store.start_lsn(), last_deleted_sequence(store.state, slot)
+    watermark, exported = catalogue.watermark(slot), deleted
+    for name, value in store.state.items(MANIFEST_STATE + slot.to_bytes(2, "big")):
+        part = value[_WINDOW_END_BYTES:]
+        ((_, _, first, last),) = SegmentManifest(part).covers
+        if first <= deleted or int.from_bytes(value[:_WINDOW_END_BYTES], "little") <= start_lsn:
             exported = max(exported, last)
-            yield name.removeprefix(COLD_STATE), piece
-    cover = min(cover, exported)
-    if cover >= 0:
-        yield from slot_records([(slot, 0, 0, cover)], [])[0][1]
+            yield name.removeprefix(MANIFEST_STATE), part
+    watermark = min(watermark, exported)
+    if watermark >= 0:
+        yield from slot_records([(slot, 0, 0, watermark)], [])[0][1]
     if slot == COORDINATOR_SLOT:
         for key in (BUILD_KEY, OWNER_KEY):
             if (stored := store.state.get(key)) is not None:
@@ -64,6 +65,6 @@ def load_cloud_index(
     The engine must know the topics and log start offsets, and have none of the slot's batches yet.
     """
     catalogue.add(slot, records)
-    for key, piece in records:
+    for key, part in records:
         if len(key) == MANIFEST_PART_KEY.size:
-            restore_cold(piece, 0)
+            restore_cold(part, 0)

@@ -19,7 +19,7 @@ from sprawl.log.checkpoint.records import (
 from sprawl.log.index.windows import Window
 from sprawl.log.store.committer import Committer
 from sprawl.log.store.log_store import FORMAT_EXTRA_HEADERS, FORMAT_QUEUES, LogStore
-from sprawl.log.store.read_pool import Run
+from sprawl.log.store.read_pool import RunInPool
 
 
 class Checkpointer:
@@ -30,7 +30,7 @@ class Checkpointer:
         store: LogStore,
         engine: Engine,
         committer: Committer,
-        run: Run,
+        run: RunInPool,
         now_ns: Callable[[], int],
     ) -> None:
         self._store: Final = store

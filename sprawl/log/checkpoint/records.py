@@ -75,7 +75,7 @@ def restore_ends(engine: Engine, store: StateStore) -> None:
     for name, value in store.items(_START_OFFSET):
         topic_id, partition = _PARTITION_KEY.unpack(name[len(_START_OFFSET) :])
         engine.restore_start_offset(topic_id, partition, decode_counter(name, value))
-    for last in cut_sequences(store):
+    for last in last_deleted_sequences(store):
         engine.restore_sequence(*last)
 
 
@@ -176,12 +176,12 @@ def sequence_states(sequences: Iterable[tuple[int, int, int]]) -> dict[bytes, by
     }
 
 
-def cut_sequence(store: StateStore, slot: int) -> int:
+def last_deleted_sequence(store: StateStore, slot: int) -> int:
     """Return a slot's last sequence in the deleted or cleaned log windows, or -1 if none."""
     return store.get_counter(_SLOT + _NUMBER.pack(slot), -1)
 
 
-def cut_sequences(store: StateStore) -> Iterator[tuple[int, int, int]]:
+def last_deleted_sequences(store: StateStore) -> Iterator[tuple[int, int, int]]:
     """Yield (slot, sequence, epoch) of each slot's last entry in deleted or cleaned windows."""
     for name, value in store.items(_SLOT):
         yield (

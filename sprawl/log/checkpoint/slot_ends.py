@@ -18,24 +18,24 @@ from sprawl.log.checkpoint.records import sequence_states
 from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
 from sprawl.log.wire_types import SlotEnd
 
-BASE_STATE: Final = b"base:"
+SLOT_END_STATE: Final = b"base:"
 _SLOT: Final = struct.Struct(">5sH")
 _PARTITION: Final = struct.Struct(">5sHQH")
 
 
-def end_states(ends: Iterable[SlotEnd]) -> dict[bytes, bytes]:
+def slot_end_states(ends: Iterable[SlotEnd]) -> dict[bytes, bytes]:
     """Encode where slots continue after their snapshot."""
-    return {_SLOT.pack(BASE_STATE, end[0]): msgpack.encode(end) for end in ends}
+    return {_SLOT.pack(SLOT_END_STATE, end[0]): msgpack.encode(end) for end in ends}
 
 
 def resume_state(slot: int, topic_id: int, partition: int, offset: int) -> dict[bytes, bytes]:
     """Encode that a partition skips to ``offset``, as the snapshot's source did after a crash."""
-    return {_PARTITION.pack(BASE_STATE, slot, topic_id, partition): encode_counter(offset)}
+    return {_PARTITION.pack(SLOT_END_STATE, slot, topic_id, partition): encode_counter(offset)}
 
 
 def snapshot_end(store: StateStore, slot: int) -> int:
     """Return the sequence at which a slot continued after its snapshot, or 0 if it had none."""
-    value = store.get(_SLOT.pack(BASE_STATE, slot))
+    value = store.get(_SLOT.pack(SLOT_END_STATE, slot))
     return 0 if value is None else msgpack.decode(value, type=SlotEnd)[1]
 
 
@@ -48,7 +48,7 @@ def snapshot_positions(store: StateStore) -> list[tuple[int, int, int]]:
     ]
 
 
-def extended_end_states(
+def extended_slot_end_states(
     store: StateStore, entries: Iterable[tuple[int, int, int]]
 ) -> dict[bytes, bytes]:
     """Encode that slots continue after lost entries, given as (slot, sequence, epoch)."""
@@ -56,11 +56,11 @@ def extended_end_states(
     for slot, sequence, epoch in entries:
         _, end, epochs, offsets = changed.get(slot) or known.get(slot) or (slot, 0, [], [0, 0, 0])
         changed[slot] = slot, max(end, sequence + 1), [*epochs, (epoch, sequence)], offsets
-    return end_states(changed.values())
+    return slot_end_states(changed.values())
 
 
 def _slot_ends(store: StateStore) -> dict[int, SlotEnd]:
-    values = (value for name, value in store.items(BASE_STATE) if len(name) == _SLOT.size)
+    values = (value for name, value in store.items(SLOT_END_STATE) if len(name) == _SLOT.size)
     return {end[0]: end for end in (msgpack.decode(value, type=SlotEnd) for value in values)}
 
 
@@ -72,7 +72,7 @@ def restore_slot_ends(log: SlotSnapshots, store: StateStore) -> None:
 
 def restore_skipped_offsets(log: SlotSnapshots, store: StateStore) -> None:
     """Load the offsets that snapshots skipped. Call after the log tail is replayed."""
-    for name, value in store.items(BASE_STATE):
+    for name, value in store.items(SLOT_END_STATE):
         if len(name) == _PARTITION.size:
             *_, topic_id, partition = _PARTITION.unpack(name)
             log.resume_partition(topic_id, partition, decode_counter(name, value))

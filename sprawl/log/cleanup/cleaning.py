@@ -25,7 +25,7 @@ from sprawl.limits import (
     CLEANED_URGENT_PERCENT,
     DISK_CLEAN_PERCENT,
     DISK_REJECT_PERCENT,
-    LOG_STRETCH_BYTES,
+    LOG_SCAN_BYTES,
 )
 from sprawl.log.checkpoint.records import cleaned_state, internal_offset_states, slot_states
 from sprawl.log.cleanup.disk_limit import DiskLimit
@@ -223,7 +223,7 @@ class _ReclaimableScan:
         section = section_key(window.first_lsn, Section.EXPIRIES)
         if self._index.seek_ge(section, section) is None:
             return False
-        ttls, values = self._windows.lifespans(window), list(self._windows.partition_values(window))
+        ttls, values = self._windows.ttls(window), list(self._windows.partition_values(window))
         live_bytes = 0
         for value in values:
             start: int | None = 0
@@ -298,10 +298,10 @@ def plan_cleaning(store: LogStore, reclaimable: Reclaimable) -> tuple[Cleaning, 
 
 
 def merge_adjacent(ranges: Iterable[Range]) -> list[Range]:
-    """Sort ranges and merge adjacent ones, up to ``LOG_STRETCH_BYTES`` each."""
+    """Sort ranges and merge adjacent ones, up to ``LOG_SCAN_BYTES`` each."""
     merged: list[Range] = []
     for start, end in sorted(ranges):
-        if merged and merged[-1][1] == start and end - merged[-1][0] <= LOG_STRETCH_BYTES:
+        if merged and merged[-1][1] == start and end - merged[-1][0] <= LOG_SCAN_BYTES:
             merged[-1] = merged[-1][0], end
         else:
             merged.append((start, end))

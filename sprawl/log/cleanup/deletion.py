@@ -15,20 +15,20 @@ from msgspec import Struct
 from sprawl._native import Engine
 from sprawl.errors import LogDamaged
 from sprawl.limits import CLEAN_CHECKS_MAX, RETIRE_RANGES_MAX
-from sprawl.log.catalogue.segments import ColdSpan
+from sprawl.log.catalogue.segments import CloudSpan
 from sprawl.log.checkpoint.records import cleaned_state
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.cleanup.retention import indexed_expiry
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows, blaming_index
 from sprawl.log.open_log import OpenLog
-from sprawl.log.recovery.lost_entries import FLAWED_STATE
+from sprawl.log.recovery.lost_entries import DELETED_CORRUPT_STATE
 from sprawl.log.store.index_store import Section, section_key
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Corruption, Pruned
 
 _log: Final = logging.getLogger("sprawl.log")
 
-FindLostSpans = Callable[[Window], Sequence[ColdSpan]]
+FindLostSpans = Callable[[Window], Sequence[CloudSpan]]
 """Returns the unreadable spans that no tier will have once an uploaded window is deleted."""
 
 
@@ -54,7 +54,7 @@ class WindowDeleter:
             if window is None:
                 return
             if self._scan.has_passed_corruption:
-                await self._log.committer.put_states({FLAWED_STATE: b"1"})
+                await self._log.committer.put_states({DELETED_CORRUPT_STATE: b"1"})
             await self.delete(window)
 
     async def delete_uploaded(self, window: Window, find_lost: FindLostSpans | None) -> None:
@@ -132,7 +132,7 @@ class WindowDeleter:
         count = log.engine.cold_value if is_uploaded else log.engine.discard_value
         # A window may be empty, or hold old entries from a snapshot.
         oldest_ns = min((w.oldest_ns for w in later if w.batches), default=window.newest_ns)
-        ttls = await log.pool.run(partial(self._windows.lifespans, window))
+        ttls = await log.pool.run(partial(self._windows.ttls, window))
         for value in await log.pool.run(lambda: list(self._windows.partition_values(window))):
             start: int | None = 0
             while start is not None:

@@ -15,7 +15,7 @@ from sprawl.limits import (
     RETIRE_PARTITIONS_MAX,
     RETIRE_RECORDS_MAX,
 )
-from sprawl.log.index.windows import BatchSummary, Located, Windows
+from sprawl.log.index.windows import BatchSummary, IndexedBatch, Windows
 from sprawl.log.open_log import OpenLog
 
 
@@ -84,7 +84,7 @@ def retention_candidates(
     The partition must have no cloud-only data. Return None if no batch is left. Blocks.
     """
     assert overdue.cloud_end == 0, f"the oldest data of {overdue.partition} is in the cloud"
-    found: list[Located] = []
+    found: list[IndexedBatch] = []
     records = size = 0
     for batch in windows.batches(*overdue.partition, offset, RETIRE_LOOKUP_BYTES):
         if batch.base >= overdue.memory_offset:
@@ -102,14 +102,14 @@ def retention_candidates(
             break
     if not found:
         return None
-    return [batch.summary for batch in found], windows.lifespans_of(*overdue.partition, found)
+    return [batch.summary for batch in found], windows.ttls_of(*overdue.partition, found)
 
 
 def indexed_expiry(
-    windows: Windows, engine: Engine, partition: tuple[int, int], batch: Located
+    windows: Windows, engine: Engine, partition: tuple[int, int], batch: IndexedBatch
 ) -> int | None:
     """Return when a batch's last record expires, using only the index, or None for never.
 
     Blocks, and raises IndexCorrupted.
     """
-    return engine.stored_expiry(partition, batch.summary, windows.lifespans_of(*partition, [batch]))
+    return engine.stored_expiry(partition, batch.summary, windows.ttls_of(*partition, [batch]))

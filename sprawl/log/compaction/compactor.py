@@ -88,7 +88,7 @@ class Compactor:
                 offsets.append(0)
             elif self._has_cloud:
                 # The leader compacts the bucket, so only local windows can differ.
-                offsets.append(max(partition.start_offset, partition.cold_end))
+                offsets.append(max(partition.start_offset, partition.cloud_end))
             else:
                 last = self._scanned.get(partition.id)
                 offsets.append(max(partition.start_offset, last.clean_offset if last else 0))

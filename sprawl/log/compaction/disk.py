@@ -17,7 +17,7 @@ from sprawl.limits import COMPACTION_REPLICA_AGE_S, DISK_PAGE_BYTES, RETIRE_BATC
 from sprawl.log.cleanup.cleaning import Reclaimable, merge_adjacent
 from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.compaction.plan import Partition, Plan, Resized
-from sprawl.log.index.windows import Entry, Window
+from sprawl.log.index.windows import PartitionBatch, Window
 from sprawl.log.open_log import OpenLog
 from sprawl.log.store.payloads import Cleaned
 from sprawl.model import ALL_SLOTS, Slots
@@ -84,13 +84,13 @@ class WindowRewriter:
             return
         async with self._maintenance.exclusive(window):
             layout = await self._run(partial(self._layout, window, replaced))
-            before = await self._run(partial(self._windows.lifespans, window))
+            before = await self._run(partial(self._windows.ttls, window))
             plan.require_current()
             if not await self._maintenance.cleaner.rewrite(layout):
                 raise Unavailable(
                     "a window is being copied or changed, or the disk is full", retry_after_s=1
                 )
-            after = await self._run(partial(self._windows.lifespans, window))
+            after = await self._run(partial(self._windows.ttls, window))
             for at in range(0, len(resized), RETIRE_BATCHES_MAX):
                 self._engine.recount_stored(resized[at : at + RETIRE_BATCHES_MAX], before, after)
                 await asyncio.sleep(0)
@@ -122,9 +122,9 @@ class WindowRewriter:
                     resized.append((topic_id, partition, base, records, length, len(data)))
         return (replaced, resized) if plan.is_worthwhile(saved, total) else ({}, [])
 
-    def _compacted_topic_entries(self, window: Window) -> Iterator[list[Entry]]:
+    def _compacted_topic_entries(self, window: Window) -> Iterator[list[PartitionBatch]]:
         """Yield the live entries of all compacted topics in a window, about a page at a time."""
-        entries: list[Entry] = []
+        entries: list[PartitionBatch] = []
         size = 0
         for value in self._windows.partition_values(window):
             listed, live = all_entries(value), dict(self._engine.kept_ranges(value)[0])
@@ -140,7 +140,7 @@ class WindowRewriter:
                     entries, size = [], 0
         yield entries
 
-    def _read(self, entries: Sequence[Entry]) -> list[bytes]:
+    def _read(self, entries: Sequence[PartitionBatch]) -> list[bytes]:
         """Read entries, with empty bytes for those already removed. Raises LogDamaged."""
         stored = []
         for data in self._store.payloads.read_entries([entry[4:] for entry in entries]):

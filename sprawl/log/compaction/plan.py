@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 
 from sprawl._native import KeyIndex, Page
 from sprawl.errors import Unavailable
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
 PartitionId = tuple[int, int]
 """Topic id and partition number."""
@@ -20,7 +20,7 @@ CleanOffset = tuple[int, int, int, int]
 PeerCleanOffsets = Callable[[Sequence[CleanOffset]], Awaitable[Sequence[int]]]
 """Asks the other replicas to reach these clean offsets, and returns the lowest that they have."""
 
-ReadPage = Callable[[Want], Awaitable[Page | None]]
+ReadPage = Callable[[ReadRequest], Awaitable[Page | None]]
 
 
 class Partition(NamedTuple):
@@ -32,7 +32,7 @@ class Partition(NamedTuple):
     start_offset: int
     end: int
     """The offsets ``[start_offset, end)`` may be compacted. 0 suspends compaction."""
-    cold_end: int
+    cloud_end: int
     cutoff_ns: int
     """Later records are within the minimum compaction lag."""
     tombstone_cutoff_ns: int

@@ -7,7 +7,8 @@ from typing import Final, TypeVar
 
 from sprawl._native import SegmentManifest
 from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
-from sprawl.log.catalogue.segments import MANIFEST_PART_KEY, Catalogue, Record
+from sprawl.log.catalogue.manifest_records import MANIFEST_PART_KEY, Record
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.catalogue.slot_export import export_cloud_index
 from sprawl.log.checkpoint.records import dedup_state_names, load_subscriptions
 from sprawl.log.index.windows import Window

@@ -43,7 +43,7 @@ class CorruptionRegistry:
         return len(self._known)
 
     @property
-    def own_count(self) -> int:
+    def repairable_count(self) -> int:
         """The number of corrupt ranges that may be intact on another node."""
         return len(self._known) - len(self._unrecoverable)
 

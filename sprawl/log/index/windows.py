@@ -142,12 +142,11 @@ def newest_in(values: Iterable[bytes]) -> dict[int, int]:
 KeyMatches = tuple[Sequence[tuple[int, int, int]], int]
 """Matches as (topic id, partition, offset), newest first, and the position to resume below."""
 
-
 BatchSummary = tuple[int, int, int, int]
 """Base offset, record count, length and append time of a batch on disk."""
 
 
-class Located(Struct, frozen=True):
+class IndexedBatch(Struct, frozen=True):
     """A batch of a partition, with the position and length of its log entry."""
 
     base: int
@@ -167,7 +166,7 @@ class Located(Struct, frozen=True):
         return self.base, self.records, self.length, self.append_ns
 
 
-Entry = tuple[int, int, int, int, int, int]
+PartitionBatch = tuple[int, int, int, int, int, int]
 """An indexed batch: topic id, partition, base offset, record count, position and length."""
 
 
@@ -227,7 +226,7 @@ class Windows:
 
     def batches(
         self, topic_id: int, partition: int, offset: int, lookup_bytes: int = DISK_PAGE_BYTES
-    ) -> Iterator[Located]:
+    ) -> Iterator[IndexedBatch]:
         """Yield the batches of a partition that end after ``offset``, in order.
 
         Each index lookup locates about ``lookup_bytes`` of batches.
@@ -241,7 +240,7 @@ class Windows:
 
     def batches_in(
         self, window: Window, topic_id: int, partition: int, offset: int
-    ) -> Iterator[Located]:
+    ) -> Iterator[IndexedBatch]:
         """Yield the batches of a partition in one window that end after ``offset``."""
         found = self._iter_batches(window, topic_id, partition, offset)
         return (batch for batch in found if batch.end > offset)
@@ -250,7 +249,7 @@ class Windows:
         """Yield the encoded index values that list a window's batches by partition."""
         return self._index.values(window.first_lsn, Section.PARTITIONS)
 
-    def batches_at(self, window: Window, start: int, end: int) -> Iterator[Entry]:
+    def batches_at(self, window: Window, start: int, end: int) -> Iterator[PartitionBatch]:
         """Yield the batches that overlap positions ``[start, end)``, skipping corrupt values."""
         for value in self.partition_values(window):
             try:
@@ -263,7 +262,7 @@ class Windows:
                 if at < end and at + length > start:
                     yield topic_id, partition, base, records, at, length
 
-    def batches_since(self, topic_id: int, partition: int, since_ns: int) -> Iterator[Located]:
+    def batches_since(self, topic_id: int, partition: int, since_ns: int) -> Iterator[IndexedBatch]:
         """Yield the batches of a partition that were appended at or after ``since_ns``."""
         for window in self._windows:
             if window.newest_ns < since_ns:
@@ -302,22 +301,22 @@ class Windows:
         if fault:
             raise IndexCorrupted(window, fault)
 
-    def lifespans(self, window: Window) -> Lifespans:
+    def ttls(self, window: Window) -> Lifespans:
         """Return the TTLs of a window's records. Raises LogDamaged."""
         return Lifespans(list(self._index.values(window.first_lsn, Section.EXPIRIES)))
 
-    def lifespans_of(self, topic_id: int, partition: int, batches: Sequence[Located]) -> Lifespans:
+    def ttls_of(self, topic_id: int, partition: int, batches: Sequence[IndexedBatch]) -> Lifespans:
         """Return the TTLs for consecutive batches of a partition. Raises IndexCorrupted."""
         values: list[bytes] = []
         first, last = batches[0], batches[-1]
         for window in self._windows:
             if window.first_lsn <= last.lsn and first.lsn < window.end_lsn:
                 section = section_key(window.first_lsn, Section.EXPIRIES)
-                place = section + _PARTITION.pack(topic_id, partition)
+                prefix = section + _PARTITION.pack(topic_id, partition)
                 found = self._index.seek_le(
-                    place + _OFFSET.pack(first.base), section
+                    prefix + _OFFSET.pack(first.base), section
                 ) or self._index.seek_ge(section, section)
-                while found is not None and found[0] < place + _OFFSET.pack(last.end):
+                while found is not None and found[0] < prefix + _OFFSET.pack(last.end):
                     try:
                         check_index_value(*found)
                     except LogDamaged as error:
@@ -356,11 +355,11 @@ class Windows:
         partition: int,
         offset: int,
         bytes_max: int = DISK_PAGE_BYTES,
-    ) -> Iterator[Located]:
+    ) -> Iterator[IndexedBatch]:
         while entries := self._find(window, topic_id, partition, offset, bytes_max):
             for base, lsn, length, records, append_ns in entries:
                 offset = base + records
-                yield Located(base, window.first_lsn + lsn, length, records, append_ns)
+                yield IndexedBatch(base, window.first_lsn + lsn, length, records, append_ns)
 
     def _find(
         self, window: Window, topic_id: int, partition: int, offset: int, bytes_max: int
@@ -373,10 +372,10 @@ class Windows:
                 header = index.get(section_key(window.first_lsn, Section.HEADER))
                 if header is None:
                     # A deleted window is removed from the list before its index is.
-                    if any(there.first_lsn == window.first_lsn for there in self._windows):
+                    if any(one.first_lsn == window.first_lsn for one in self._windows):
                         raise LogDamaged("it has no header")
                     return []
-                if not _admits(index, header, topic_id, partition):
+                if not _may_have_partition(index, header, topic_id, partition):
                     return []
                 found = index.seek_le(key, section) or index.seek_ge(key, section)
                 while found is not None:
@@ -390,13 +389,13 @@ class Windows:
         return []
 
 
-def _admits(index: View, head: memoryview, topic_id: int, partition: int) -> bool:
+def _may_have_partition(index: View, head: memoryview, topic_id: int, partition: int) -> bool:
     """Return False if the Bloom filter of the window with header ``head`` rules out a partition."""
     header = window_header(head)
     first_lsn, bloom_bytes = header["first_lsn"], header["bloom_bytes"]
-    place = bloom_place(topic_id, partition, bloom_bytes)
-    if place is None:
+    bloom_position = bloom_place(topic_id, partition, bloom_bytes)
+    if bloom_position is None:
         return False
-    value = index.get(_NUMBERED_KEY.pack(first_lsn, Section.BLOOM, place[0]))
+    value = index.get(_NUMBERED_KEY.pack(first_lsn, Section.BLOOM, bloom_position[0]))
     # If the filter is missing, search the window.
     return value is None or bloom_admits(value, topic_id, partition, bloom_bytes)

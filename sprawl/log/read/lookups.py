@@ -61,7 +61,9 @@ class LogLookups:
             partial(find_publisher_id, self._store.state, key, below_lsn)
         )
 
-    async def subscriptions_sealed(self, prefixes: Sequence[bytes] = (b"",)) -> dict[bytes, bytes]:
+    async def checkpointed_subscriptions(
+        self, prefixes: Sequence[bytes] = (b"",)
+    ) -> dict[bytes, bytes]:
         """Return the checkpointed ``$sys.subscriptions`` records under the key ``prefixes``.
 
         Records in the unsealed tail of the log are not included.

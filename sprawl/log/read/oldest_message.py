@@ -19,13 +19,13 @@ from sprawl.limits import (
 )
 from sprawl.log.index.windows import BatchSummary, IndexCorrupted
 from sprawl.log.open_log import OpenLog
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
 
-class OldestTimes:
+class OldestMessageTimes:
     """Looks up the append times of the oldest messages on disk and in the cloud."""
 
-    def __init__(self, log: OpenLog, read: Callable[[Want], Awaitable[Page | None]]) -> None:
+    def __init__(self, log: OpenLog, read: Callable[[ReadRequest], Awaitable[Page | None]]) -> None:
         self._windows = log.windows
         self._engine = log.engine
         self._clock = log.clock
@@ -34,7 +34,7 @@ class OldestTimes:
         self._read = read
         self._cloud_from_ns = 0
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Refresh the oldest append time of a bounded number of partitions. Call every second."""
         for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
             False, OLDEST_ON_DISK_MAX
@@ -56,19 +56,23 @@ class OldestTimes:
             if page is None or not self._engine.find_in_cloud(page):
                 self._engine.requeue_oldest_lookup(topic_id, partition, True)
 
-    async def _refresh_from_disk(self, place: tuple[int, int], offset: int, end: int) -> None:
-        while found := await self._run(partial(self._next_batches, place, offset, end)):
-            batches, lifespans = found
-            if self._engine.find_on_disk(place, batches, lifespans):
+    async def _refresh_from_disk(
+        self, partition_id: tuple[int, int], offset: int, end: int
+    ) -> None:
+        while found := await self._run(partial(self._next_batches, partition_id, offset, end)):
+            batches, ttls = found
+            if self._engine.find_on_disk(partition_id, batches, ttls):
                 return
             offset = batches[-1][0] + batches[-1][1]
 
     def _next_batches(
-        self, place: tuple[int, int], offset: int, end: int
+        self, partition_id: tuple[int, int], offset: int, end: int
     ) -> tuple[list[BatchSummary], Lifespans] | None:
         """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
-        inside = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
+        inside = takewhile(
+            lambda batch: batch.base < end, self._windows.batches(*partition_id, offset)
+        )
         located = list(islice(inside, OLDEST_BATCHES_MAX))
         if not located:
             return None
-        return [batch.summary for batch in located], self._windows.lifespans_of(*place, located)
+        return [batch.summary for batch in located], self._windows.ttls_of(*partition_id, located)

@@ -16,9 +16,9 @@ from sprawl.errors import Unavailable
 from sprawl.log.index.windows import IndexCorrupted, Window
 from sprawl.log.open_log import OpenLog
 from sprawl.log.read.pages import (
-    ColdWant,
-    Parts,
-    Want,
+    CloudReadRequest,
+    ReadRequest,
+    UnverifiedPage,
     page_of,
     read_page,
     read_parts,
@@ -28,13 +28,13 @@ from sprawl.log.store.payloads import Pruned, is_corrupt
 
 _log: Final = logging.getLogger("sprawl.log")
 
-_Result = Page | ColdWant | Parts | None
+_Result = Page | CloudReadRequest | UnverifiedPage | None
 """A page, its location in the cloud, a partly pruned or corrupt page, or None if the read failed."""
 
 PageCallback = Callable[[Page | None], None]
 """Receives a page on the event loop, or None if the read failed."""
 
-ReadCloud = Callable[[ColdWant, PageCallback], None]
+ReadCloud = Callable[[CloudReadRequest, PageCallback], None]
 """Starts reading a page from the cloud tier."""
 
 
@@ -45,13 +45,15 @@ class PageReader:
         self,
         log: OpenLog,
         batch_repair: BatchRepair,
-        fetch_pruned: Callable[[Want, Parts], Awaitable[Parts | ColdWant]],
+        fetch_pruned: Callable[
+            [ReadRequest, UnverifiedPage], Awaitable[UnverifiedPage | CloudReadRequest]
+        ],
     ) -> None:
         self._log = log
         self._store = log.store
         self._windows = log.windows
         self._pool = log.pool
-        self._find_cold = log.locator.find_cloud_range if log.has_cloud else None
+        self._find_cloud_range = log.locator.find_cloud_range if log.has_cloud else None
         self._fetch_pruned = fetch_pruned
         self._report_corruption = log.corruption.record
         self._batch_repair = batch_repair
@@ -69,8 +71,8 @@ class PageReader:
         for task in tuple(self._tasks):
             task.cancel()
 
-    def read(self, want: Want, done: PageCallback) -> None:
-        """Start reading the page of a partition's messages that ``want`` requests.
+    def read(self, request: ReadRequest, done: PageCallback) -> None:
+        """Start reading the page of a partition's messages that ``request`` asks for.
 
         ``done`` is called on the event loop with the page, or with None if the read fails.
         """
@@ -78,60 +80,69 @@ class PageReader:
         # A future keeps its callbacks. If this one referred to the future, each page would stay in
         # memory until the next garbage collection.
         def finished(future: "Future[_Result]") -> None:
-            self._loop.call_soon_threadsafe(self._on_local_read, want, future, done)
+            self._loop.call_soon_threadsafe(self._on_local_read, request, future, done)
 
-        self._pool.submit(self._read_local, want, is_last=False).add_done_callback(finished)
+        self._pool.submit(self._read_local, request, is_last=False).add_done_callback(finished)
 
-    async def page(self, want: Want) -> Page | None:
+    async def page(self, request: ReadRequest) -> Page | None:
         """Read a page from whichever tier has it. Return None if the read fails."""
         result: asyncio.Future[Page | None] = self._loop.create_future()
-        self.read(want, lambda page: None if result.done() else result.set_result(page))
+        self.read(request, lambda page: None if result.done() else result.set_result(page))
         return await result
 
-    def read_unverified(self, want: Want, bytes_max: int) -> Parts | ColdWant:
+    def read_unverified(
+        self, request: ReadRequest, bytes_max: int
+    ) -> UnverifiedPage | CloudReadRequest:
         """Return raw batches from disk, or their location in the cloud. Call on a pool thread."""
-        note = self._report_corruption
+        report = self._report_corruption
         return read_parts(
-            self._store.payloads, self._windows, want, self._find_cold, bytes_max, note=note
+            self._store.payloads,
+            self._windows,
+            request,
+            self._find_cloud_range,
+            bytes_max,
+            report=report,
         )
 
-    def _read_local(self, want: Want, *, is_last: bool) -> _Result:
-        note = self._report_corruption
+    def _read_local(self, request: ReadRequest, *, is_last: bool) -> _Result:
+        report = self._report_corruption
         return read_page(
             self._store.payloads,
             self._windows,
-            want,
-            self._find_cold,
-            note=note,
+            request,
+            self._find_cloud_range,
+            report=report,
             is_last=is_last,
             can_repair=self._batch_repair.is_enabled,
         )
 
-    def _on_local_read(self, want: Want, future: "Future[_Result]", done: PageCallback) -> None:
+    def _on_local_read(
+        self, request: ReadRequest, future: "Future[_Result]", done: PageCallback
+    ) -> None:
         error = None if future.cancelled() else future.exception()
         if isinstance(error, IndexCorrupted):
-            self._continue_in_task(want, self._retry_after_rebuild(want, error.window), done)
+            self._continue_in_task(request, self._retry_after_rebuild(request, error.window), done)
         else:
-            self._dispatch(want, _result_of(future), done)
+            self._dispatch(request, _result_of(future), done)
 
-    def _dispatch(self, want: Want, result: _Result, done: PageCallback) -> None:
-        if isinstance(result, ColdWant):
+    def _dispatch(self, request: ReadRequest, result: _Result, done: PageCallback) -> None:
+        if isinstance(result, CloudReadRequest):
             assert self._read_cloud is not None, "use_cloud must be called before the first read"
             self._read_cloud(result, done)
-        elif isinstance(result, Parts):
-            self._continue_in_task(want, self._complete_from_peers(want, result), done)
+        elif isinstance(result, UnverifiedPage):
+            self._continue_in_task(request, self._complete_from_peers(request, result), done)
         else:
             done(result)
 
     def _continue_in_task(
-        self, want: Want, step: Coroutine[None, None, _Result], done: PageCallback
+        self, request: ReadRequest, step: Coroutine[None, None, _Result], done: PageCallback
     ) -> None:
         task = self._loop.create_task(step, name="log.read")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda finished: self._dispatch(want, _result_of(finished), done))
+        task.add_done_callback(lambda finished: self._dispatch(request, _result_of(finished), done))
 
-    async def _retry_after_rebuild(self, want: Want, window: Window) -> _Result:
+    async def _retry_after_rebuild(self, request: ReadRequest, window: Window) -> _Result:
         """Rebuild the index of ``window`` and repeat the read.
 
         If the index stays corrupt, the page reports a gap. For a pruned window the read fails
@@ -140,39 +151,41 @@ class PageReader:
         await self._log.index_repair.rebuild(window)
         if self._log.scrubber.is_unrepairable(window):
             return None
-        return await self._pool.run(lambda: self._read_local(want, is_last=True))
+        return await self._pool.run(lambda: self._read_local(request, is_last=True))
 
-    async def _complete_from_peers(self, want: Want, parts: Parts) -> _Result:
+    async def _complete_from_peers(self, request: ReadRequest, parts: UnverifiedPage) -> _Result:
         """Fetch from peers the batches of a page that are pruned or corrupt on this node.
 
         Return None on failure, which is logged only when its cause changes.
         """
         try:
             if self._batch_repair.is_enabled and any(map(is_corrupt, parts.data)):
-                repaired = await self._repair(want, parts)
-                if isinstance(repaired, ColdWant):
+                repaired = await self._repair(request, parts)
+                if isinstance(repaired, CloudReadRequest):
                     return repaired
                 parts = repaired
             if any(isinstance(part, Pruned) for part in parts.data):
-                fetched = await self._fetch_pruned(want, parts)
-                if isinstance(fetched, ColdWant):
+                fetched = await self._fetch_pruned(request, parts)
+                if isinstance(fetched, CloudReadRequest):
                     return fetched
                 parts = fetched
         except Unavailable as error:
             if (cause := error.detail.partition(": ")[2]) != self._last_fetch_error:
-                _log.warning("failed to read topic id %x: %s", want[0], error.detail)
+                _log.warning("failed to read topic id %x: %s", request[0], error.detail)
             self._last_fetch_error = cause
             return None
         return await self._pool.run(
-            lambda: page_of(self._windows, want, parts, self._report_corruption)
+            lambda: page_of(self._windows, request, parts, self._report_corruption)
         )
 
-    async def _repair(self, want: Want, parts: Parts) -> Parts | ColdWant:
+    async def _repair(
+        self, request: ReadRequest, parts: UnverifiedPage
+    ) -> UnverifiedPage | CloudReadRequest:
         """Replace the corrupt batches of ``parts``, and end it before one that may yet be repaired.
 
         If that is its first batch, return the batch's location in the cloud or raise Unavailable.
         """
-        topic_id, partition, *_ = want
+        topic_id, partition, *_ = request
         repairs = await self._batch_repair.repair(topic_id, partition, parts.located)
         located, data = [], []
         for batch, part in zip(parts.located, parts.data, strict=True):
@@ -180,16 +193,18 @@ class PageReader:
                 located.append(batch)
                 data.append(repairs.found.get(batch.lsn, part))
             elif located:
-                return Parts(batch.base, located, data, parts.gaps)
+                return UnverifiedPage(batch.base, located, data, parts.gaps)
             else:
-                if self._find_cold is not None:
-                    cold = await self._pool.run(
-                        partial(self._find_cold, topic_id, partition, batch.base, 0)
+                if self._find_cloud_range is not None:
+                    in_cloud = await self._pool.run(
+                        partial(self._find_cloud_range, topic_id, partition, batch.base, 0)
                     )
-                    if cold is not None and cold.first <= batch.base:
-                        return ColdWant(want, cold, min(cold.last + 1, want[4]))
+                    if in_cloud is not None and in_cloud.first <= batch.base:
+                        return CloudReadRequest(
+                            request, in_cloud, min(in_cloud.last + 1, request[4])
+                        )
                 raise Unavailable(f"offset {batch.base} is corrupt: {repairs.why}", retry_after_s=1)
-        return Parts(parts.end, located, data, parts.gaps)
+        return UnverifiedPage(parts.end, located, data, parts.gaps)
 
 
 def _result_of(read: "Future[_Result] | asyncio.Task[_Result]") -> _Result:

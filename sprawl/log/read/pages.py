@@ -15,37 +15,36 @@ from msgspec import Struct
 from sprawl._native import Page
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
-from sprawl.log.catalogue.segments import ColdRange
+from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.index.corruption import CorruptRange
-from sprawl.log.index.windows import IndexCorrupted, Located, Windows
+from sprawl.log.index.windows import IndexCorrupted, IndexedBatch, Windows
 from sprawl.log.store.payloads import Absent, Corruption, PayloadStore, Pruned
 
 _log: Final = logging.getLogger("sprawl.log")
 
-Want = tuple[int, int, int, int, int, int]
+ReadRequest = tuple[int, int, int, int, int, int]
 """A page request.
 
 The fields are topic id, partition, offset, append time (0 to read from the offset), the first
 offset in memory, and the number of records wanted (0 for a full page).
 """
 
-
-Note = Callable[[CorruptRange], object]
+ReportCorruption = Callable[[CorruptRange], object]
 """Records a range of unreadable offsets."""
 
-FindCold = Callable[[int, int, int, int], ColdRange | None]
+FindCloudRange = Callable[[int, int, int, int], CloudRange | None]
 """Returns the first cloud range for (topic id, partition, offset, append time), or None."""
 
 
-class ColdWant(Struct, frozen=True):
+class CloudReadRequest(Struct, frozen=True):
     """A page request that starts in the cloud. Disk or memory has the offsets from ``end``."""
 
-    want: Want
-    found: ColdRange
+    request: ReadRequest
+    found: CloudRange
     end: int
 
 
-class Parts(Struct, frozen=True):
+class UnverifiedPage(Struct, frozen=True):
     """The unverified batches of a page that covers the offsets up to ``end``.
 
     ``located`` holds their index entries, and ``data`` each one's bytes or the reason they are
@@ -53,12 +52,12 @@ class Parts(Struct, frozen=True):
     """
 
     end: int
-    located: list[Located]
+    located: list[IndexedBatch]
     data: list[bytes | Absent]
     gaps: list[tuple[int, int]]
 
     @property
-    def sound(self) -> list[bytes]:
+    def present(self) -> list[bytes]:
         """The batches whose bytes are present."""
         return [part for part in self.data if isinstance(part, bytes)]
 
@@ -66,68 +65,72 @@ class Parts(Struct, frozen=True):
 def read_page(
     store: PayloadStore,
     windows: Windows,
-    want: Want,
-    find_cold: FindCold | None = None,
+    request: ReadRequest,
+    find_cloud_range: FindCloudRange | None = None,
     *,
-    note: Note,
+    report: ReportCorruption,
     is_last: bool = True,
     can_repair: bool = False,
-) -> Page | ColdWant | Parts:
+) -> Page | CloudReadRequest | UnverifiedPage:
     """Return the requested page, its cloud location, or its parts if some batches are pruned.
 
     With ``can_repair``, also return the parts if some are corrupt, instead of a page with gaps.
 
-    ``find_cold`` looks up cloud ranges, and ``note`` records corruption. If the index or store is
+    ``find_cloud_range`` looks up cloud ranges, and ``report`` records corruption. If the index or store is
     corrupt, the whole requested range becomes a gap. Unless this is the final attempt
     (``is_last``), a corrupt index raises IndexCorrupted instead, so that the caller can rebuild it
     and retry. Raises DiskFailed if the disk cannot be read.
     """
-    found = read_parts(store, windows, want, find_cold, DISK_PAGE_BYTES, note=note, is_last=is_last)
-    if isinstance(found, ColdWant) or any(isinstance(part, Pruned) for part in found.data):
+    found = read_parts(
+        store, windows, request, find_cloud_range, DISK_PAGE_BYTES, report=report, is_last=is_last
+    )
+    if isinstance(found, CloudReadRequest) or any(isinstance(part, Pruned) for part in found.data):
         return found
     corrupt: list[CorruptRange] = []
-    page = page_of(windows, want, found, corrupt.append)
+    page = page_of(windows, request, found, corrupt.append)
     for one in corrupt:
-        note(one)
+        report(one)
     return found if corrupt and can_repair else page
 
 
-def page_of(windows: Windows, want: Want, found: Parts, note: Note) -> Page:
-    """Verify the batches in ``found`` and build the page for the read request ``want``.
+def page_of(
+    windows: Windows, request: ReadRequest, found: UnverifiedPage, report: ReportCorruption
+) -> Page:
+    """Verify the batches in ``found`` and build the page for ``request``.
 
-    Corrupt batches become offset gaps and are reported to ``note``.
+    Corrupt batches become offset gaps and are reported to ``report``.
     """
     gaps = found.gaps + [
-        _corrupt(want, batch, part.why, note)
+        _report_gap(request, batch, part.why, report)
         for batch, part in zip(found.located, found.data, strict=True)
         if isinstance(part, Corruption) and not _was_dropped(windows, batch)
     ]
     try:
-        return Page(want, found.end, found.sound, sorted(gaps))
+        return Page(request, found.end, found.present, sorted(gaps))
     except ValueError:
         # At least one batch is corrupt. Check them individually.
-        return _checked(want, found, gaps, note)
+        return _verify_each(request, found, gaps, report)
 
 
 def read_parts(
     store: PayloadStore,
     windows: Windows,
-    want: Want,
-    find_cold: FindCold | None,
+    request: ReadRequest,
+    find_cloud_range: FindCloudRange | None,
     bytes_max: int,
     *,
-    note: Note,
+    report: ReportCorruption,
     is_last: bool = True,
-) -> Parts | ColdWant:
+) -> UnverifiedPage | CloudReadRequest:
     """Read like ``read_page``, but unverified and up to ``bytes_max`` (at least one batch)."""
     while True:
         oldest = windows.all[:1]
         try:
-            found = _read_parts(store, windows, want, find_cold, bytes_max)
+            found = _read_parts(store, windows, request, find_cloud_range, bytes_max)
         except LogDamaged as error:
             if isinstance(error, IndexCorrupted) and not is_last:
                 raise
-            topic_id, partition, offset, _, end, _ = want
+            topic_id, partition, offset, _, end, _ = request
             _log.error(
                 "corrupt log: topic id %x, partition %d, offsets %d to %d cannot be found: %s",
                 topic_id,
@@ -136,9 +139,9 @@ def read_parts(
                 end,
                 error,
             )
-            note(CorruptRange(topic_id, partition, offset, end, error.detail))
-            return Parts(end, [], [], [(offset, end)])
-        if find_cold is None or windows.all[:1] == oldest:
+            report(CorruptRange(topic_id, partition, offset, end, error.detail))
+            return UnverifiedPage(end, [], [], [(offset, end)])
+        if find_cloud_range is None or windows.all[:1] == oldest:
             return found
         # A window moved to the cloud during the read, so batches may have been missed. Retry.
 
@@ -146,11 +149,11 @@ def read_parts(
 def _read_parts(
     store: PayloadStore,
     windows: Windows,
-    want: Want,
-    find_cold: FindCold | None,
+    request: ReadRequest,
+    find_cloud_range: FindCloudRange | None,
     bytes_max: int,
-) -> Parts | ColdWant:
-    topic_id, partition, offset, since_ns, end, records_max = want
+) -> UnverifiedPage | CloudReadRequest:
+    topic_id, partition, offset, since_ns, end, records_max = request
     found = (
         (b for b in windows.batches_since(topic_id, partition, since_ns) if b.end > offset)
         if since_ns
@@ -158,19 +161,19 @@ def _read_parts(
         else windows.batches(topic_id, partition, offset, bytes_max + bytes_max // 2)
     )
     first = next(found, None)
-    if find_cold is not None:
+    if find_cloud_range is not None:
         disk_first = min(first.base, end) if first is not None else end
-        cold = find_cold(topic_id, partition, offset, since_ns)
-        if cold is not None:
+        in_cloud = find_cloud_range(topic_id, partition, offset, since_ns)
+        if in_cloud is not None:
             # A window being uploaded is in both tiers, and its segment may start before the offset.
-            cold_first, there = max(cold.first, offset), disk_first
+            cloud_first, local_first = max(in_cloud.first, offset), disk_first
             if since_ns:
                 # The requested time may be anywhere in the range, including the part still on disk.
-                held = windows.batches(topic_id, partition, cold_first)
-                there = next((batch.base for batch in held), end)
-            if cold_first < there and disk_first <= there:
-                return ColdWant(want, cold, disk_first)
-    located: list[Located] = []
+                local = windows.batches(topic_id, partition, cloud_first)
+                local_first = next((batch.base for batch in local), end)
+            if cloud_first < local_first and disk_first <= local_first:
+                return CloudReadRequest(request, in_cloud, disk_first)
+    located: list[IndexedBatch] = []
     size, records, is_whole = 0, 0, True
     for batch in chain(() if first is None else (first,), found):
         if batch.base >= end:
@@ -186,36 +189,43 @@ def _read_parts(
         size += batch.length
     covered = end if is_whole else located[-1].end
     parts = store.read_entries([(batch.lsn, batch.length) for batch in located])
-    return Parts(covered, located, parts, [])
+    return UnverifiedPage(covered, located, parts, [])
 
 
-def _was_dropped(windows: Windows, batch: Located) -> bool:
+def _was_dropped(windows: Windows, batch: IndexedBatch) -> bool:
     """Return True if the batch's window was deleted after the batch was located."""
     kept = windows.all
     return not kept or batch.lsn < kept[0].first_lsn
 
 
-def _checked(want: Want, found: Parts, gaps: list[tuple[int, int]], note: Note) -> Page:
+def _verify_each(
+    request: ReadRequest,
+    found: UnverifiedPage,
+    gaps: list[tuple[int, int]],
+    report: ReportCorruption,
+) -> Page:
     """Verify each batch separately and build a page, with gaps for those that fail."""
-    sound = []
+    present = []
     for batch, part in zip(found.located, found.data, strict=True):
         if not isinstance(part, bytes):
             continue
         try:
-            Page(want, found.end, [part], [])
+            Page(request, found.end, [part], [])
         except ValueError as error:
-            gaps.append(_corrupt(want, batch, str(error), note))
+            gaps.append(_report_gap(request, batch, str(error), report))
         else:
-            sound.append(part)
-    return Page(want, found.end, sound, sorted(gaps))
+            present.append(part)
+    return Page(request, found.end, present, sorted(gaps))
 
 
-def _corrupt(want: Want, batch: Located, why: str, note: Note) -> tuple[int, int]:
-    note(CorruptRange(want[0], want[1], batch.base, batch.end, why))
+def _report_gap(
+    request: ReadRequest, batch: IndexedBatch, why: str, report: ReportCorruption
+) -> tuple[int, int]:
+    report(CorruptRange(request[0], request[1], batch.base, batch.end, why))
     _log.error(
         "corrupt log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
-        want[0],
-        want[1],
+        request[0],
+        request[1],
         batch.base,
         batch.end,
         why,

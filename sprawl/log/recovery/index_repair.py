@@ -10,7 +10,7 @@ from sprawl.errors import SprawlError
 from sprawl.limits import REPAIR_TIMEOUT_S
 from sprawl.log.index.windows import IndexCorrupted, Window
 from sprawl.log.recovery.scrub import Scrubber
-from sprawl.log.store.read_pool import Run
+from sprawl.log.store.read_pool import RunInPool
 
 _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")
@@ -19,7 +19,7 @@ T = TypeVar("T")
 class IndexRepair:
     """Applies a timeout and a retry policy to the scrubber's index rebuilds."""
 
-    def __init__(self, scrubber: Scrubber, run: Run) -> None:
+    def __init__(self, scrubber: Scrubber, run: RunInPool) -> None:
         self._scrubber = scrubber
         self._run = run
 

@@ -13,17 +13,13 @@ from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.floors import load_floors
 from sprawl.log.store.state_store import StateStore, encode_counter
 
-FLAWED_STATE: Final = b"flawed"
+DELETED_CORRUPT_STATE: Final = b"flawed"
 """State key: a corrupt but live batch was deleted with its window. Other nodes may have it."""
-
 
 CORRUPTION_STATE: Final = b"damaged"
 """State key: the end positions of known corrupt ranges, each with a count of 1."""
 
-
 _COUNTED: Final = struct.Struct("<QQ")
-
-
 _LOST_STATE: Final = b"lost"
 _SEAL_STATE: Final = b"seal"
 

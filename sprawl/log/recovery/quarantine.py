@@ -8,7 +8,7 @@ from typing import Final
 
 from sprawl.clock import Clock
 from sprawl.errors import LogDamaged
-from sprawl.log.catalogue.segments import BINDING_STATE, CLUSTER_STATE, HISTORY_STATE
+from sprawl.log.catalogue.bucket_identity import BINDING_STATE, CLUSTER_STATE, HISTORY_STATE
 from sprawl.log.index.builder import PRUNED_STATE
 from sprawl.log.recovery.replica_status import (
     LOST_REPLICA,
@@ -23,7 +23,7 @@ from sprawl.log.recovery.staged_log import (
     keep_quarantined_log,
     quarantine_log,
 )
-from sprawl.log.store.boot_records import Starts
+from sprawl.log.store.boot_records import BootHistory
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 from sprawl.model import start_of
 
@@ -31,7 +31,7 @@ _log: Final = logging.getLogger("sprawl.log")
 
 
 def quarantine_corrupt_log(
-    store: LogStore, starts: Starts, clock: Clock, error: LogDamaged
+    store: LogStore, boots: BootHistory, clock: Clock, error: LogDamaged
 ) -> None:
     """Close a corrupt log and replace it with an empty one. Raise ``error`` if it has no peers."""
     directory = store.path.parent
@@ -45,7 +45,7 @@ def quarantine_corrupt_log(
     # An earlier quarantined log stays, and lacks what this one has acknowledged since.
     if not has_quarantined_log(directory):
         kept[REPAIRING_STATE] = REPAIRABLE if isinstance(error, UnindexedCorruption) else b"other"
-    quarantine_log(directory, starts.with_log, clock, kept)
+    quarantine_log(directory, boots.last_log_boot, clock, kept)
 
 
 def dispose_of_quarantined_log(store: LogStore, boot_number: int) -> None:

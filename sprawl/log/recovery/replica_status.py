@@ -4,36 +4,29 @@ import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
-from sprawl.log.catalogue.segments import CLUSTER_STATE, HISTORY_STATE
+from sprawl.log.catalogue.bucket_identity import CLUSTER_STATE, HISTORY_STATE
 from sprawl.log.store.log_store import FORMAT_QUEUES, REPLICA_STATE, LogStore
 
-FORGOTTEN_STATE: Final = b"forgotten"
+LOST_LOG_STATE: Final = b"forgotten"
 """State key: a memory-only replica lost entries that counted towards a quorum."""
-
 
 UNVERIFIED_STATE: Final = b"doubted"
 """State key: a replica crashed and may lack unsynced entries until it has caught up."""
 
-
 LOST_REPLICA: Final = b"2"
 """``REPLICA_STATE`` value: the log was corrupt, and its slots are being fetched again."""
-
 
 SHARED_REPLICA: Final = b"3"
 """``REPLICA_STATE`` value: peers have all acknowledged writes, so a corrupt log is replaceable."""
 
-
 INSTALL_STATE: Final = b"installs"
 """State key: the slots that snapshots are replacing, and the progress of their transfers."""
-
 
 LOG_ID_STATE: Final = b"log id"
 """State key: a random id that ties snapshot cursors to the positions of this log."""
 
-
 REPAIRING_STATE: Final = b"repairing"
 """State key: this empty log stands in for a quarantined one, which may yet be reinstated."""
-
 
 REPAIRABLE: Final = b"entries"
 """``REPAIRING_STATE`` value: only entries are corrupt, which peers can supply."""
@@ -61,7 +54,7 @@ class ReplicaStatus:
         self.is_replica = replica is not None
         self.is_lost = replica == LOST_REPLICA
         self.is_shared = replica == SHARED_REPLICA
-        self.has_lost_log = store.state.get(FORGOTTEN_STATE) is not None
+        self.has_lost_log = store.state.get(LOST_LOG_STATE) is not None
         self.may_lack_entries = self.has_lost_log or store.state.get(UNVERIFIED_STATE) is not None
         self._raised_format = store.raised_format(FORMAT_QUEUES)
         self._log_id = store.state.get(LOG_ID_STATE)
@@ -107,7 +100,7 @@ class ReplicaStatus:
 
         All earlier appends have been written when this returns.
         """
-        await self._put_states({}, (FORGOTTEN_STATE, UNVERIFIED_STATE))
+        await self._put_states({}, (LOST_LOG_STATE, UNVERIFIED_STATE))
         self.has_lost_log = self.may_lack_entries = False
 
     async def forget_history(self) -> None:

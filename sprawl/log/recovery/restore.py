@@ -8,25 +8,26 @@ from msgspec import Struct
 
 from sprawl._native import Engine, Lifespans, SegmentManifest
 from sprawl.errors import LogDamaged, StartError
-from sprawl.log.catalogue.segments import (
+from sprawl.log.catalogue.bucket_identity import (
     BINDING_STATE,
     CLUSTER_STATE,
-    COLD_STATE,
     HISTORY_STATE,
-    Catalogue,
-    Place,
-    Record,
     cloud_is_off,
-    manifest_records,
     new_history,
+)
+from sprawl.log.catalogue.manifest_records import (
+    MANIFEST_STATE,
+    Record,
+    SlotSequence,
+    manifest_records,
     revision_states,
-    unapplied_states,
     window_ends,
 )
+from sprawl.log.catalogue.segments import Catalogue, unapplied_states
 from sprawl.log.checkpoint.node_time import load_time, time_state
 from sprawl.log.checkpoint.records import (
     cleaned_state,
-    cut_sequence,
+    last_deleted_sequence,
     load_dedup_states,
     load_subscriptions,
     restore_ends,
@@ -50,9 +51,9 @@ from sprawl.log.recovery.lost_entries import (
     skipping_lost_offsets,
 )
 from sprawl.log.recovery.quarantine import dispose_of_quarantined_log
-from sprawl.log.recovery.replica_status import FORGOTTEN_STATE, LOST_REPLICA, UNVERIFIED_STATE
+from sprawl.log.recovery.replica_status import LOST_LOG_STATE, LOST_REPLICA, UNVERIFIED_STATE
 from sprawl.log.recovery.scan import UNCLEAN_STATE, ScannedLog, scan_log
-from sprawl.log.store.boot_records import LogLocation, start_state
+from sprawl.log.store.boot_records import LogLocation, boot_state
 from sprawl.log.store.index_store import DEDUP_SECTIONS, IndexStore, Section, section_values
 from sprawl.log.store.journal import Journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
@@ -103,12 +104,12 @@ def recover_log(
 
     Raises StartError if the log is stale or needs a cloud tier, and LogDamaged if it is corrupt.
     """
-    boot_number = location.starts.number
-    journal = open_journal(store, location.starts)
-    found = scan_log(store, location.starts)
+    boot_number = location.boots.number
+    journal = open_journal(store, location.boots)
+    found = scan_log(store, location.boots)
     dispose_of_quarantined_log(store, boot_number)
     if location.is_lost:
-        store.state.put({REPLICA_STATE: b"1", FORGOTTEN_STATE: b"1"})
+        store.state.put({REPLICA_STATE: b"1", LOST_LOG_STATE: b"1"})
     newest_ns, downtime = load_time(store.state, found.windows)
     if not has_cloud:
         _require_no_cloud_data(store)
@@ -134,7 +135,7 @@ def recover_log(
         # A volatile log acknowledges after writing, and writes survive a process crash.
         if not (found.was_clean or location.is_volatile):
             store.state.put({UNVERIFIED_STATE: b"1"})
-        is_complete = not any(map(store.state.get, (FORGOTTEN_STATE, UNVERIFIED_STATE)))
+        is_complete = not any(map(store.state.get, (LOST_LOG_STATE, UNVERIFIED_STATE)))
         with skipping_lost_offsets(snapshots, store.state, tail):
             hooks.replay(engine, tail, began_ns, is_complete)
     else:
@@ -157,13 +158,13 @@ def recover_log(
         windows=found.windows,
         catalogue=catalogue,
         subscriptions={key: subscriptions[key] for key in subscriptions.keys() - stale},
-        corrupt=found.lost,
+        corrupt=found.corrupt,
     )
 
 
 def _require_no_cloud_data(store: LogStore) -> None:
     """Raise StartError if this log or its other replicas use a cloud tier."""
-    if next(store.state.items(COLD_STATE), None) is not None:
+    if next(store.state.items(MANIFEST_STATE), None) is not None:
         raise cloud_is_off(store.path)
     if store.state.get(REPLICA_STATE) in {None, LOST_REPLICA}:
         return
@@ -178,7 +179,7 @@ def _require_no_cloud_data(store: LogStore) -> None:
 def _read_tail(store: PayloadStore, found: ScannedLog) -> bytes:
     """Read a replica's unsealed tail, which fits in memory. Raises LogDamaged."""
     parts = []
-    for part in store.iter_range(found.end_lsn, found.open_lsn):
+    for part in store.iter_range(found.end_lsn, found.tail_end_lsn):
         if not isinstance(part, LogBytes):
             raise LogDamaged(f"log positions {part.lsn} to {part.end_lsn} cannot be read")
         parts.append(part.data)
@@ -213,8 +214,8 @@ def _restore_windows(
         unapplied = unapplied_manifest_states(store, found, catalogue)
         if revised := revision_states(unapplied):
             store.state.put(revised)
-        catalogue.count(unapplied)
-        _restore_cold(engine, store.state, found, catalogue)
+        catalogue.count_segments(unapplied)
+        _restore_cloud_ranges(engine, store.state, found, catalogue)
     for window in found.windows:
         lifespans = Lifespans(list(_values(store.index, found, window, Section.EXPIRIES)))
         for value in _values(store.index, found, window, Section.PARTITIONS):
@@ -230,7 +231,7 @@ def _restore_windows(
         raise LogDamaged(
             f"the log holds messages of topic id {unconfigured_id:x}, but not the topic's config record"
         )
-    state = start_state(boot_number) | unapplied
+    state = boot_state(boot_number) | unapplied
     deletes: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states
@@ -273,24 +274,24 @@ def _restore_dedup(engine: Engine, store: LogStore, windows: Iterable[Window], n
                 engine.restore_producers(first_lsn, value)
 
 
-def _restore_cold(
+def _restore_cloud_ranges(
     engine: Engine, store: StateStore, found: ScannedLog, catalogue: Catalogue
 ) -> None:
     """Restore the ranges that exist only in the cloud. Local windows are restored separately.
 
-    A replica's window boundaries differ from the uploader's. If the start of a manifest piece has
-    been deleted locally, the whole piece is counted in the cloud and none of it on disk.
+    A replica's window boundaries differ from the uploader's. If the start of a manifest part has
+    been deleted locally, the whole part is counted in the cloud and none of it on disk.
     """
     local_lsn = found.windows[0].first_lsn if found.windows else found.end_lsn
     is_replica = store.get(REPLICA_STATE) is not None
-    for end_lsn, piece in catalogue.load():
+    for end_lsn, part in catalogue.load():
         if end_lsn <= local_lsn:
-            engine.restore_cold(piece, end_lsn)
+            engine.restore_cold(part, end_lsn)
         elif is_replica:
-            ((slot, _, first, _),) = SegmentManifest(piece).covers
-            if cut_sequence(store, slot) >= first:
-                # Local windows describe their own part of the piece. The rest precedes them.
-                engine.restore_cold(piece, local_lsn)
+            ((slot, _, first, _),) = SegmentManifest(part).covers
+            if last_deleted_sequence(store, slot) >= first:
+                # Local windows describe their own part of the part. The rest precedes them.
+                engine.restore_cold(part, local_lsn)
 
 
 def unapplied_manifest_states(
@@ -302,12 +303,12 @@ def unapplied_manifest_states(
         for value in _values(store.index, found, window, Section.STATE):
             records += manifest_records(value)
 
-    def ends(places: Collection[Place]) -> dict[Place, int]:
+    def ends(sequences: Collection[SlotSequence]) -> dict[SlotSequence, int]:
         windows = (
             (window.end_lsn, newest_in(_values(store.index, found, window, Section.SLOTS)))
             for window in found.windows
         )
-        return window_ends(places, partial(cut_sequence, store.state), windows)
+        return window_ends(sequences, partial(last_deleted_sequence, store.state), windows)
 
     return unapplied_states(records, catalogue, ends)
 

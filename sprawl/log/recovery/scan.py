@@ -28,7 +28,7 @@ from sprawl.log.recovery.lost_entries import (
     load_losses,
     load_position_counts,
 )
-from sprawl.log.store.boot_records import Starts, was_clean_shutdown
+from sprawl.log.store.boot_records import BootHistory, was_clean_shutdown
 from sprawl.log.store.index_store import WINDOW_KEY_BYTES, Item
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 from sprawl.log.store.payloads import Corruption, PayloadStore
@@ -50,9 +50,9 @@ class ScannedLog(Struct, frozen=True):
     corrupt index. They replace the ``stale`` keys.
 
     ``unclean`` lists the position and count of all unclean shutdowns, and ``corrupt_lsns`` the ends
-    of all known corrupt ranges. ``lost`` holds the corrupt ranges found by this scan.
+    of all known corrupt ranges. ``corrupt`` holds the ranges found by this scan.
 
-    On a replica, ``[end_lsn, open_lsn)`` is the tail that other nodes have yet to confirm.
+    On a replica, ``[end_lsn, tail_end_lsn)`` is the tail that other nodes have yet to confirm.
     ``was_clean`` is True if the last shutdown was clean.
     """
 
@@ -62,14 +62,14 @@ class ScannedLog(Struct, frozen=True):
     stale: tuple[bytes, ...]
     unclean: tuple[tuple[int, int], ...]
     corrupt_lsns: tuple[int, ...]
-    lost: tuple[Corruption, ...]
-    open_lsn: int = 0
+    corrupt: tuple[Corruption, ...]
+    tail_end_lsn: int = 0
     was_clean: bool = False
 
     @property
     def is_corrupt(self) -> bool:
         """Whether this scan found corruption."""
-        return bool(self.lost)
+        return bool(self.corrupt)
 
     @property
     def sealed_lsn(self) -> int:
@@ -90,22 +90,22 @@ def read_layout(store: LogStore) -> Layout:
     """Verify the indexes of a log, without reading its entries. Raises LogDamaged."""
     index = _read_index(store)
     end_lsn = max(store.payloads.bounds()[1], index.end_lsn)
-    ranges = [(start, end) for start, end, _ in (*index.lost, (index.end_lsn, end_lsn, ""))]
+    ranges = [(start, end) for start, end, _ in (*index.unindexed, (index.end_lsn, end_lsn, ""))]
     unindexed = [(start, end) for start, end in ranges if start < end]
     return Layout(index.windows, unindexed, index.end_lsn, end_lsn)
 
 
-def scan_log(store: LogStore, starts: Starts) -> ScannedLog:
+def scan_log(store: LogStore, boots: BootHistory) -> ScannedLog:
     """Scan the log at startup, verifying its index and unsealed tail.
 
-    ``starts`` is the boot history from ``node.json``. Raises StartError if it does not match the
+    ``boots`` is the boot history from ``node.json``. Raises StartError if it does not match the
     log, and LogDamaged for unrecoverable corruption. Writes only to finish an interrupted drop.
     """
     index = _read_index(store)
     sealed_lsn = index.end_lsn
     end_lsn = max(store.payloads.bounds()[1], sealed_lsn)
-    was_clean = was_clean_shutdown(store, starts, end_lsn)
-    open_lsn, is_replica = end_lsn, store.state.get(REPLICA_STATE) is not None
+    was_clean = was_clean_shutdown(store, boots, end_lsn)
+    tail_end_lsn, is_replica = end_lsn, store.state.get(REPLICA_STATE) is not None
     if is_replica:
         # Leave the possibly uncommitted tail unsealed, so that it can be truncated.
         end_lsn = max(
@@ -120,14 +120,14 @@ def scan_log(store: LogStore, starts: Starts) -> ScannedLog:
         )
     windows = list(index.windows)
     built: dict[int, Sequence[Item]] = {}
-    lost: list[Corruption] = []
+    found: list[Corruption] = []
     accepted = [(one.lsn, one.end_lsn) for one in load_losses(store.state) if not one.is_indexed]
     tail = [(sealed_lsn, end_lsn, index.fault)] if end_lsn > sealed_lsn else []
     if sealed_lsn < (settled_lsn := subscriptions_end(store.state)) < end_lsn:
         # The newest windows lost their headers. Rebuild them separately from the tail, because
         # their subscription records may be older than the checkpoint.
         tail = [(sealed_lsn, settled_lsn, index.fault), (settled_lsn, end_lsn, index.fault)]
-    for first_lsn, stop_lsn, fault in _split_at_floors(store.state, [*index.lost, *tail]):
+    for first_lsn, stop_lsn, fault in _split_at_floors(store.state, [*index.unindexed, *tail]):
         skip = [bounds for bounds in accepted if first_lsn <= bounds[0] < stop_lsn]
         corrupt = [
             one
@@ -136,7 +136,7 @@ def scan_log(store: LogStore, starts: Starts) -> ScannedLog:
         ]
         if corrupt and is_replica:
             raise _unindexed_corruption(store)
-        lost += corrupt
+        found += corrupt
         skip = sorted([*skip, *((one.lsn, one.end_lsn) for one in corrupt)])
         rebuilt = rebuild_index(store, first_lsn, stop_lsn, skip)
         built[first_lsn] = rebuilt.items
@@ -146,7 +146,7 @@ def scan_log(store: LogStore, starts: Starts) -> ScannedLog:
     windows.sort(key=lambda window: window.first_lsn)
     unclean = dict(load_position_counts(store.state, UNCLEAN_STATE))
     if is_replica:
-        if find_corruption(store.payloads, end_lsn, open_lsn):
+        if find_corruption(store.payloads, end_lsn, tail_end_lsn):
             raise _unindexed_corruption(store)
         # A replica skips no offsets after a crash, because its peers know which were assigned.
         # Skips from before it became a replica apply on all nodes.
@@ -159,9 +159,9 @@ def scan_log(store: LogStore, starts: Starts) -> ScannedLog:
         built=built,
         stale=tuple(index.stale),
         unclean=tuple(unclean.items()),
-        corrupt_lsns=known_corruption(store.state, [one.end_lsn for one in lost]),
-        lost=tuple(lost),
-        open_lsn=open_lsn,
+        corrupt_lsns=known_corruption(store.state, [one.end_lsn for one in found]),
+        corrupt=tuple(found),
+        tail_end_lsn=tail_end_lsn,
         was_clean=was_clean,
     )
 
@@ -184,13 +184,13 @@ def _split_at_floors(
 class _Index:
     """The result of verifying the index of the sealed log, which ends at ``end_lsn``.
 
-    ``windows`` have a valid index. ``lost`` holds the start, end and fault of the other windows,
+    ``windows`` have a valid index. ``unindexed`` holds the start, end and fault of the other windows,
     and ``stale`` their leftover keys. ``fault`` describes corruption after ``end_lsn``.
     """
 
     end_lsn: int
     windows: list[Window] = field(default_factory=list)
-    lost: list[tuple[int, int, str]] = field(default_factory=list)
+    unindexed: list[tuple[int, int, str]] = field(default_factory=list)
     stale: list[bytes] = field(default_factory=list)
     fault: str = ""
 
@@ -200,13 +200,13 @@ def _read_index(store: LogStore) -> _Index:
 
     A window without a header is assumed to end at the next window that has one.
     """
-    cut, cleaned = store.start_lsn(), cleaned_windows(store.state)
-    index = _Index(cut)
+    start_lsn, cleaned = store.start_lsn(), cleaned_windows(store.state)
+    index = _Index(start_lsn)
     for prefix, values in groupby(store.index.items(), key=lambda item: item[0][:WINDOW_KEY_BYTES]):
         first_lsn = int.from_bytes(prefix.ljust(WINDOW_KEY_BYTES, b"\0"), "big")
         header, fault = verify_index(values)
         end_lsn = first_lsn if header is None else header["end_lsn"]
-        if max(first_lsn + 1, end_lsn) <= cut:
+        if max(first_lsn + 1, end_lsn) <= start_lsn:
             # Left over from a window deletion that a crash interrupted.
             continue
         if fault:
@@ -220,9 +220,9 @@ def _read_index(store: LogStore) -> _Index:
                 f"log windows overlap: one ends at {index.end_lsn}, the next begins at {first_lsn}"
             )
         if first_lsn > index.end_lsn:
-            index.lost.append((index.end_lsn, first_lsn, index.fault or "it is missing"))
+            index.unindexed.append((index.end_lsn, first_lsn, index.fault or "it is missing"))
         if fault:
-            index.lost.append((first_lsn, end_lsn, fault))
+            index.unindexed.append((first_lsn, end_lsn, fault))
         else:
             index.windows.append(window_of(header, cleaned.get(first_lsn, 0)))
         index.end_lsn, index.fault = end_lsn, ""

@@ -17,13 +17,13 @@ from sprawl.limits import SCRUB_BYTES_PER_S, SCRUB_PAUSE_S, SCRUB_START_S
 from sprawl.log.index.builder import rebuild_index, stale_index_keys
 from sprawl.log.index.corruption import CorruptionRegistry, CorruptRange
 from sprawl.log.index.floors import dead_slots, load_floors
-from sprawl.log.index.windows import Entry, IndexCorrupted, Window, Windows, window_of
+from sprawl.log.index.windows import IndexCorrupted, PartitionBatch, Window, Windows, window_of
 from sprawl.log.recovery.lost_entries import corruption_state, known_corruption
 from sprawl.log.store.committer import Committer
 from sprawl.log.store.index_store import Item
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Corruption
-from sprawl.log.store.read_pool import Run
+from sprawl.log.store.read_pool import RunInPool
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -37,7 +37,7 @@ class Scrubber:
         windows: Windows,
         committer: Committer,
         *,
-        run: Run,
+        run: RunInPool,
         corruption: CorruptionRegistry,
     ) -> None:
         self.scanned_bytes = 0
@@ -172,7 +172,7 @@ class Scrubber:
             and not self._has_corrupt_index(window)
         )
 
-    def _batches_at(self, window: Window, corrupt: Corruption) -> list[Entry]:
+    def _batches_at(self, window: Window, corrupt: Corruption) -> list[PartitionBatch]:
         return list(self._windows.batches_at(window, corrupt.lsn, corrupt.end_lsn))
 
     async def _report(self, window: Window, ranges: list[Corruption]) -> None:

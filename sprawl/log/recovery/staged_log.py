@@ -16,7 +16,7 @@ from typing import Final
 from sprawl.clock import Clock
 from sprawl.log.checkpoint.records import subscriptions_state
 from sprawl.log.recovery.replica_status import LOST_REPLICA
-from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
@@ -42,7 +42,7 @@ def quarantine_log(
     (folder / _KEEPS_NAME).touch()
     with LogStore(folder, disk_bytes_max=0, is_new=True, clock=clock) as store:
         make_journal(store.path / JOURNAL_NAME, start)
-        empty = subscriptions_state(0) | start_state(start, 0) | {REPLICA_STATE: LOST_REPLICA}
+        empty = subscriptions_state(0) | boot_state(start, 0) | {REPLICA_STATE: LOST_REPLICA}
         store.state.put({**states, **empty})
     shutil.rmtree(copied, ignore_errors=True)
     folder.rename(copied)

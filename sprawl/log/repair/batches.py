@@ -18,7 +18,7 @@ from sprawl.limits import REMOTE_FETCH_BYTES_MAX, REMOTE_FETCH_RETRY_S, SLOTS_CO
 from sprawl.log.index.corruption import CorruptRange, Offsets
 from sprawl.log.index.floors import load_floors
 from sprawl.log.index.slot_entries import find_slot_entries
-from sprawl.log.index.windows import INTERNAL_ID_MAX, Located, Window
+from sprawl.log.index.windows import INTERNAL_ID_MAX, IndexedBatch, Window
 from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import Loss, load_losses, loss_state
 from sprawl.log.repair import matching
@@ -44,7 +44,7 @@ _LOST_RETRY_S: Final = 60
 class _Corrupt(NamedTuple):
     """A corrupt batch. ``wanted`` is None for a local record, which no peer has."""
 
-    batch: Located
+    batch: IndexedBatch
     window: Window
     wanted: Wanted | None
     data: bytes
@@ -127,7 +127,7 @@ class BatchRepair:
         topic_id, partition, first, end = offsets
         log = self._log
 
-        def locate() -> list[Located]:
+        def locate() -> list[IndexedBatch]:
             batches = log.windows.batches(topic_id, partition, first)
             return list(takewhile(lambda batch: batch.base < end, batches))
 
@@ -143,7 +143,9 @@ class BatchRepair:
                 log.corruption.resolve(offsets)
         return not repairs.why or repairs.needs_snapshot
 
-    async def repair(self, topic_id: int, partition: int, batches: Sequence[Located]) -> Repairs:
+    async def repair(
+        self, topic_id: int, partition: int, batches: Sequence[IndexedBatch]
+    ) -> Repairs:
         """Verify a partition's ``batches``, and replace the corrupt ones with copies from peers.
 
         Raises Unavailable until the members are known, and LogDamaged for an unusable index.
@@ -197,7 +199,7 @@ class BatchRepair:
         return bool(unreadable)
 
     def _inspect(
-        self, topic_id: int, partition: int, batches: Sequence[Located], result: Repairs
+        self, topic_id: int, partition: int, batches: Sequence[IndexedBatch], result: Repairs
     ) -> tuple[int, list[_Corrupt]]:
         """Verify batches until one request is full. Return their number, and the corrupt ones."""
         store, corrupt, size = self._log.store, list[_Corrupt](), 0
@@ -285,7 +287,7 @@ class BatchRepair:
             )
             await log.committer.put_states(loss_state(kept))
 
-    def _record_loss(self, batch: Located, slot: int, offsets: Offsets) -> None:
+    def _record_loss(self, batch: IndexedBatch, slot: int, offsets: Offsets) -> None:
         loss = Loss(batch.lsn, batch.lsn + batch.length, slot, *offsets, is_indexed=True)
         self._log.corruption.record_unrecoverable(loss.offsets)
         if self._losses.setdefault(batch.lsn, loss) is loss:

@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 
 from sprawl._native import last_sequences
 from sprawl.errors import LogDamaged, StartError
-from sprawl.log.checkpoint.records import cut_sequences
-from sprawl.log.checkpoint.slot_ends import extended_end_states, snapshot_positions
+from sprawl.log.checkpoint.records import last_deleted_sequences
+from sprawl.log.checkpoint.slot_ends import extended_slot_end_states, snapshot_positions
 from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import (
     Loss,
@@ -37,7 +37,12 @@ from sprawl.log.repair import matching
 from sprawl.log.repair.entry_parser import HEADER_BYTES, ParsedEntry, scan_entries
 from sprawl.log.repair.messages import Entries, Outcome, Peers, Wanted
 from sprawl.log.repair.source import EntrySource
-from sprawl.log.store.boot_records import Starts, clean_shutdown_lsn, last_boot_number, start_state
+from sprawl.log.store.boot_records import (
+    BootHistory,
+    boot_state,
+    clean_shutdown_lsn,
+    last_boot_number,
+)
 from sprawl.log.store.index_store import Section
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
@@ -188,7 +193,7 @@ class QuarantinedLog:
     def _sealed_positions(self, store: LogStore) -> dict[int, matching.Position]:
         """Return the last entry of each slot in the sealed log."""
         layout, unindexed = self._scan(store)
-        found = [*cut_sequences(store.state), *snapshot_positions(store.state)]
+        found = [*last_deleted_sequences(store.state), *snapshot_positions(store.state)]
         for window in layout.windows:
             for value in store.index.values(window.first_lsn, Section.SLOTS):
                 found += last_sequences(value)
@@ -210,15 +215,15 @@ class QuarantinedLog:
     ) -> None:
         """Record the ``lost`` ranges, of which ``unknown`` have no header, and verify the log."""
         end_lsn = self._scan(store)[0].end_lsn
-        states = start_state(self._boot, end_lsn)
-        if clean_shutdown_lsn(store, Starts(self._boot, 0, was_clean=False)) is None:
+        states = boot_state(self._boot, end_lsn)
+        if clean_shutdown_lsn(store, BootHistory(self._boot, 0, was_clean=False)) is None:
             states[UNVERIFIED_STATE] = b"1"
         if lost:
             losses = {one.lsn: one for one in load_losses(store.state)}
             losses |= {one.lsn: _loss_of(one, is_known=one not in unknown) for one in lost}
             headers = [one.header for one in lost if one.header and one not in unknown]
             states |= loss_state(losses.values()) | seal_state(end_lsn)
-            states |= extended_end_states(
+            states |= extended_slot_end_states(
                 store.state, [(h.slot, h.sequence, h.epoch) for h in headers]
             )
         if unknown:
@@ -228,7 +233,7 @@ class QuarantinedLog:
             )
         make_journal(store.path / JOURNAL_NAME, self._boot)
         store.state.put(states)
-        scan_log(store, Starts(self._boot + 1, self._boot, was_clean=True))
+        scan_log(store, BootHistory(self._boot + 1, self._boot, was_clean=True))
         for one in lost:
             _log.error("No replica has log positions %d to %d intact", one.lsn, one.end_lsn)
 

@@ -42,7 +42,7 @@ class DiskRepairs:
         stored = [one for one in wanted if one.first < ends.get(one.slot, (0, 0))[0]]
         if not stored:
             return found
-        await log.committer.settle_journal()
+        await log.committer.flush_journal()
         own = await log.index_repair.run(lambda: self._source().read(stored))
         own.corrupt += found.corrupt
         present = {(one.slot, one.sequence) for one in map(header_of, own.intact)}

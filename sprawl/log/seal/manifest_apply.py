@@ -11,24 +11,22 @@ from functools import partial
 from typing import Final
 
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.catalogue.segments import (
-    Catalogue,
-    CatalogueUpdate,
-    Place,
+from sprawl.log.catalogue.manifest_records import (
+    SlotSequence,
     manifest_records,
-    removed_pieces,
+    removed_parts,
     revision_states,
-    unapplied_states,
     window_ends,
 )
-from sprawl.log.checkpoint.records import cut_sequence
+from sprawl.log.catalogue.segments import Catalogue, CatalogueUpdate, unapplied_states
+from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.index.windows import Window, newest_in, newest_sequences
 from sprawl.log.open_log import OpenLog
 from sprawl.log.store.index_store import Item, Section, section_values
 from sprawl.log.store.log_store import LogStore
 
 
-def learn(
+def plan_catalogue_update(
     store: LogStore,
     catalogue: Catalogue,
     windows: Sequence[Window],
@@ -42,15 +40,15 @@ def learn(
     """
     values = list(section_values(items, Section.STATE))
     records = [record for value in values for record in manifest_records(value)]
-    removed = catalogue.removed(name for value in values for name in removed_pieces(value))
+    removed = catalogue.stored_manifests(name for value in values for name in removed_parts(value))
 
     def newest() -> Iterator[tuple[int, Mapping[int, int]]]:
         for window in windows:
             yield window.end_lsn, newest_sequences(store.index, window)
         yield sealed.end_lsn, newest_in(section_values(items, Section.SLOTS))
 
-    def ends(places: Collection[Place]) -> dict[Place, int]:
-        return window_ends(places, partial(cut_sequence, store.state), newest())
+    def ends(sequences: Collection[SlotSequence]) -> dict[SlotSequence, int]:
+        return window_ends(sequences, partial(last_deleted_sequence, store.state), newest())
 
     states = unapplied_states(records, catalogue, ends)
     return CatalogueUpdate(states, removed) if states or removed else None
@@ -71,7 +69,9 @@ class ManifestApplier:
         """
         if not self._log.replica.is_replica:
             return None
-        return learn(self._log.store, self._catalogue, self._log.windows.all, window, items)
+        return plan_catalogue_update(
+            self._log.store, self._catalogue, self._log.windows.all, window, items
+        )
 
     async def apply(self, update: CatalogueUpdate) -> None:
         """Persist the catalogue changes, then apply them to the in-memory catalogue."""
@@ -94,7 +94,7 @@ class ManifestApplier:
             batch = names[at : at + STATES_PUT_MAX]
             await self._log.committer.put_states({name: update.states[name] for name in batch})
         await self._log.committer.put_states({}, list(update.removed))
-        await self._run(partial(self._catalogue.learn, update))
+        await self._run(partial(self._catalogue.apply_update, update))
 
     def _has_other_segments(
         self, update: CatalogueUpdate, slot: int, topic_id: int, partition: int

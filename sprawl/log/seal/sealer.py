@@ -35,7 +35,6 @@ _BUILD_RETRY_S: Final = 1.0
 # Later than any append time.
 _END_OF_TIME_NS: Final = (1 << 63) - 1
 
-
 _Built = tuple[Window, Sequence[Item], Sequence[StateChanges], CatalogueUpdate | None]
 """A window with its index entries, subscription changes and cloud catalogue changes."""
 

@@ -79,9 +79,9 @@ class SnapshotExporter:
     def corrupt_slots(self) -> Slots:
         """Return the slots with known corruption, or all slots if it cannot be attributed."""
         corruption, locator = self._disk.corruption, PartitionLocator(self._engine, None)
-        if not corruption.own_count:
+        if not corruption.repairable_count:
             return 0
-        if corruption.own_count > len(ranges := corruption.offset_ranges()):
+        if corruption.repairable_count > len(ranges := corruption.offset_ranges()):
             return ALL_SLOTS
         slots = (
             partition if topic_id <= INTERNAL_ID_MAX else locator.slot(topic_id, partition)

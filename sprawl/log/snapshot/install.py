@@ -14,7 +14,7 @@ from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.slot_export import cloud_index_states, load_cloud_index
 from sprawl.log.checkpoint.publisher_ids import imported_publisher_id_states
 from sprawl.log.checkpoint.records import imported_dedup_states
-from sprawl.log.checkpoint.slot_ends import end_states, resume_state
+from sprawl.log.checkpoint.slot_ends import resume_state, slot_end_states
 from sprawl.log.snapshot.messages import Content, Page, Record, decode
 from sprawl.log.tier import DiskTier
 
@@ -94,7 +94,7 @@ class SnapshotInstaller:
             await self._seal()
         for end in content.ends:
             self._log.install_end(end)
-        states = end_states(content.ends)
+        states = slot_end_states(content.ends)
         for topic_id, partition, _, offset in content.starts if content.are_offsets_final else ():
             if (slot := self._log.resume_partition(topic_id, partition, offset)) is not None:
                 states |= resume_state(slot, topic_id, partition, offset)

@@ -1,6 +1,6 @@
 """Record boots and clean shutdowns, and detect a stale copy of the log or of ``node.json``.
 
-The log records each boot ("start") and each clean shutdown before ``node.json`` does. After a crash
+The log records each boot and each clean shutdown before ``node.json`` does. After a crash
 it is therefore at most one boot ahead and never behind. Any other difference means that one of them
 was restored from an older copy, and startup fails.
 """
@@ -16,22 +16,22 @@ from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore
 from sprawl.model import start_of
 
-START_STATE: Final = b"start"
+BOOT_STATE: Final = b"start"
 """State key: the number of the last boot and, after a clean shutdown, the end of the log."""
 
 _VERSION: Final = 1
-_START: Final = struct.Struct("<BB6xQQ")
+_BOOT_RECORD: Final = struct.Struct("<BB6xQQ")
 
 
-class Starts(Struct, frozen=True):
+class BootHistory(Struct, frozen=True):
     """The boot history according to ``node.json``.
 
-    ``number`` is the current boot, and ``with_log`` the last one that opened the log (0 for none).
+    ``number`` is the current boot, and ``last_log_boot`` the last one that opened the log (0 for none).
     ``was_clean`` is True if that was the previous boot and it shut down cleanly.
     """
 
     number: int
-    with_log: int
+    last_log_boot: int
     was_clean: bool
 
 
@@ -43,30 +43,30 @@ class LogLocation(Struct, frozen=True):
     """
 
     path: Path
-    starts: Starts
+    boots: BootHistory
     is_volatile: bool = False
     is_lost: bool = False
 
 
-def start_state(number: int, clean_lsn: int | None = None) -> dict[bytes, bytes]:
+def boot_state(number: int, clean_lsn: int | None = None) -> dict[bytes, bytes]:
     """Encode the boot record. Pass the log's end as ``clean_lsn`` to mark a clean shutdown."""
     is_clean = clean_lsn is not None
-    return {START_STATE: _START.pack(_VERSION, is_clean, number, clean_lsn or 0)}
+    return {BOOT_STATE: _BOOT_RECORD.pack(_VERSION, is_clean, number, clean_lsn or 0)}
 
 
-def was_clean_shutdown(store: LogStore, starts: Starts, end_lsn: int) -> bool:
+def was_clean_shutdown(store: LogStore, boots: BootHistory, end_lsn: int) -> bool:
     """Return True if the previous shutdown was clean.
 
     Raises the errors of ``clean_shutdown_lsn``, and LogDamaged if the log's actual end, ``end_lsn``,
     differs from the recorded one.
     """
-    clean_lsn = clean_shutdown_lsn(store, starts)
+    clean_lsn = clean_shutdown_lsn(store, boots)
     if clean_lsn is not None and clean_lsn != end_lsn:
         raise LogDamaged(f"the log ends at {end_lsn}, but the clean shutdown recorded {clean_lsn}")
     return clean_lsn is not None
 
 
-def clean_shutdown_lsn(store: LogStore, starts: Starts) -> int | None:
+def clean_shutdown_lsn(store: LogStore, boots: BootHistory) -> int | None:
     """Return the log's end at the previous shutdown, or None if that was unclean.
 
     Raises StartError if the log or ``node.json`` is stale, and LogDamaged if the boot record is
@@ -74,22 +74,22 @@ def clean_shutdown_lsn(store: LogStore, starts: Starts) -> int | None:
     """
     record = _boot_record(store.state)
     if record is None:
-        if starts.with_log:
+        if boots.last_log_boot:
             raise _stale_log_error(
                 store,
-                f"it has no start record, but node.json is from start {start_of(starts.with_log)}",
+                f"it has no start record, but node.json is from start {start_of(boots.last_log_boot)}",
             )
         return None
     is_clean, number, clean_lsn = record
-    if number < starts.with_log:
+    if number < boots.last_log_boot:
         raise _stale_log_error(
             store,
-            f"it is from start {start_of(number)}, node.json is from start {start_of(starts.with_log)}",
+            f"it is from start {start_of(number)}, node.json is from start {start_of(boots.last_log_boot)}",
         )
-    if number > starts.number:
+    if number > boots.number:
         detail = f"node.json is older than the log under {store.path}, which is from start {start_of(number)}"
         raise StartError(f"{detail}; restore the newer copy", code="directory_unreadable")
-    if starts.was_clean and number == starts.with_log and not is_clean:
+    if boots.was_clean and number == boots.last_log_boot and not is_clean:
         raise _stale_log_error(store, f"it predates the clean shutdown of start {start_of(number)}")
     return clean_lsn if is_clean else None
 
@@ -102,12 +102,12 @@ def last_boot_number(store: StateStore) -> int:
 
 def _boot_record(store: StateStore) -> tuple[bool, int, int] | None:
     """Return the stored (clean shutdown flag, boot number, end position), or None."""
-    value = store.get(START_STATE)
+    value = store.get(BOOT_STATE)
     if value is None:
         return None
-    if len(value) != _START.size or value[0] != _VERSION or value[1] > 1:
+    if len(value) != _BOOT_RECORD.size or value[0] != _VERSION or value[1] > 1:
         raise LogDamaged("state start of the log is malformed, expected version 1")
-    _, is_clean, number, clean_lsn = _START.unpack(value)
+    _, is_clean, number, clean_lsn = _BOOT_RECORD.unpack(value)
     return bool(is_clean), number, clean_lsn
 
 

@@ -5,7 +5,7 @@ background jobs such as index writes between commits. It is the only writer of t
 ``on_durable`` is called in log order, and only after the sync. After ``on_failed`` no callback
 runs, and the failed commit has not been reported durable.
 
-While no job is queued, the source journals small commits in native code (``follow``) and returns
+While no job is queued, the source journals small commits in native code (``wait_for_commit``) and returns
 only those that do not fit. Otherwise the thread alternates between one commit and steps of the
 oldest jobs.
 
@@ -67,7 +67,9 @@ class CommitSource(Protocol):
         The appends of one event loop iteration are never split, even if they exceed the limit.
         """
 
-    def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
+    def wait_for_commit(
+        self, signal: CommitSignal, bytes_max: int, timeout_s: float
+    ) -> Commit | None:
         """Wait for a commit that the committer must write.
 
         The source may make other commits durable itself and report them through ``signal``. Return
@@ -81,7 +83,7 @@ class LogWriter(Protocol):
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
         """Make log bytes durable. DiskFull means that nothing was written."""
 
-    def settle(self) -> None:
+    def flush_journal(self) -> None:
         """Move all previously written data from the journal into the store."""
 
 
@@ -187,7 +189,7 @@ class Committer:
         def put() -> Iterator[None]:
             if index:
                 # The index must refer only to positions that are in the store.
-                self._log.settle()
+                self._log.flush_journal()
             self._store.put_index(index, deletes=deletes, state=state, state_deletes=state_deletes)
             yield
 
@@ -211,9 +213,9 @@ class Committer:
         """Run ``action`` on the committer thread between commits."""
         await self._run_job(partial(_single_step, action))
 
-    async def settle_journal(self) -> None:
+    async def flush_journal(self) -> None:
         """Move the journal's commits to the store."""
-        await self.execute(self._log.settle)
+        await self.execute(self._log.flush_journal)
 
     async def drop_window(self, first_lsn: int, end_lsn: int) -> None:
         """Delete the oldest window, at positions ``[first_lsn, end_lsn)``."""
@@ -288,7 +290,7 @@ class Committer:
             else:
                 # Release the previous commit's memory before sleeping.
                 commit = None
-                commit = self._source.follow(
+                commit = self._source.wait_for_commit(
                     self._signal, COMMIT_BYTES_MAX, READER_CHECK_INTERVAL_S
                 )
             if commit is not None and not self._until_written(partial(self._put, commit)):
@@ -300,7 +302,7 @@ class Committer:
                     return False
             self._check_readers()
             if is_stopping and commit is None and not self._jobs:
-                return self._until_written(self._log.settle)
+                return self._until_written(self._log.flush_journal)
 
     def _put(self, commit: Commit) -> None:
         began_ns = self._clock.monotonic_ns()

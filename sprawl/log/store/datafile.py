@@ -122,8 +122,8 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
             raise InvalidDataFile("its free list is corrupt")
         page = read(number)
         _, flags, lower, _ = _PAGE.unpack_from(page)
-        for place in range(16, min(lower, len(page)), 2):
-            at = int.from_bytes(page[place : place + 2], "little")
+        for pointer in range(16, min(lower, len(page)), 2):
+            at = int.from_bytes(page[pointer : pointer + 2], "little")
             if at + _NODE.size > len(page):
                 raise InvalidDataFile("its free list is corrupt")
             low, high, node_flags, key_bytes = _NODE.unpack_from(page, at)

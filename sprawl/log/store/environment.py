@@ -34,7 +34,7 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import (
-    INDEX_STRETCH_COUNT,
+    INDEX_SCAN_COUNT,
     LOG_MAP_BYTES_MIN,
     LOG_READERS_MAX,
     LOG_REOPEN_TIMEOUT_S,
@@ -118,7 +118,7 @@ class Environment:
             # The log may have outgrown the initial map size, and crash recovery needs to write.
             while self._is_map_nearly_full():
                 self.map_bytes *= 2
-            self._readers.place()
+            self._readers.create()
             self._open()
             if is_created or is_new:
                 # LMDB syncs its data file but not the directory entries.
@@ -217,21 +217,21 @@ class Environment:
     def items(self, database: Database, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the raw pairs whose keys start with ``prefix``, in key order.
 
-        Uses one transaction per ``INDEX_STRETCH_COUNT`` pairs. None is open while the caller runs.
+        Uses one transaction per ``INDEX_SCAN_COUNT`` pairs. None is open while the caller runs.
         """
         start = prefix
         while True:
             found: list[tuple[bytes, bytes]] = []
             with self.reading() as txn, txn.cursor(self.databases[database]) as cursor:
                 has_item = cursor.set_range(start) if start else cursor.first()
-                while has_item and len(found) < INDEX_STRETCH_COUNT:
+                while has_item and len(found) < INDEX_SCAN_COUNT:
                     key = bytes(cursor.key())
                     if not key.startswith(prefix):
                         break
                     found.append((key, bytes(cursor.value())))
                     has_item = cursor.next()
             yield from found
-            if len(found) < INDEX_STRETCH_COUNT:
+            if len(found) < INDEX_SCAN_COUNT:
                 return
             start = found[-1][0] + b"\0"
 

@@ -5,7 +5,7 @@ synced when ``append`` returns, and its pages are not written again before ``rew
 raises ``StartError``; writes raise ``DiskFull`` or ``DiskFailed``.
 
 ```
-page 0:  magic u32 | version u8=2 | 0 u24 | start u64 | salt u64 | bytes of the file u64 | CRC32 of these u32
+page 0:  magic u32 | version u8=2 | 0 u24 | boot u64 | salt u64 | bytes of the file u64 | CRC32 of these u32
 record:  XXH3-64 of what follows u64 | head | log bytes   (page-aligned)
 head:    salt u64 | lsn u64 | length u32 | XXH3-64 of these, its lower half u32
 ```
@@ -61,20 +61,20 @@ Unwritten = tuple[int, Sequence[Buffer], int, int]
 """A commit that is not yet written: first position, buffers, end position and commit mark."""
 
 
-class Followed(NamedTuple):
-    """The result of ``Journal.follow``.
+class JournaledCommits(NamedTuple):
+    """The result of ``Journal.append_engine_commits``.
 
-    ``parts`` were appended, starting at ``lsn``. ``left`` is a commit that was taken from the
+    ``parts`` were appended, starting at ``lsn``. ``unwritten`` is a commit that was taken from the
     engine but not written.
     """
 
     lsn: int
     parts: Sequence[Slice]
-    left: Unwritten | None
+    unwritten: Unwritten | None
 
 
 class Journal:
-    """An open write-ahead journal. ``start`` is the node boot number that wrote its records."""
+    """An open write-ahead journal. ``boot_number`` is the boot that wrote its records."""
 
     def __init__(self, path: Path, *, is_volatile: bool = False) -> None:
         """Open an existing journal. Raise StartError if it is missing, truncated or invalid.
@@ -84,7 +84,7 @@ class Journal:
         self.path: Final = path
         try:
             self._file = JournalFile(path, is_volatile=is_volatile)
-            self.start, self._salt, self._bytes = _read_head(path)
+            self.boot_number, self._salt, self._bytes = _read_head(path)
         except OSError as error:
             raise unusable_path_error(path, error.strerror or str(error)) from error
         self._at = _PAGE_BYTES
@@ -113,26 +113,26 @@ class Journal:
                 return content[at + _RECORD_HEAD_BYTES : at + _RECORD_HEAD_BYTES + length]
         return None
 
-    def is_begun(self, lsn: int) -> bool:
+    def has_partial_record(self, lsn: int) -> bool:
         """Return True if a record at ``lsn`` was at least partly written."""
         content = self.path.read_bytes()
         pages = range(_PAGE_BYTES, len(content), _PAGE_BYTES)
         return any(journal_begun(self._salt, content, at) == lsn for at in pages)
 
-    def begin(self, start: int) -> None:
-        """Durably reset the journal for boot number ``start``, invalidating all records."""
+    def begin(self, boot_number: int) -> None:
+        """Durably reset the journal for boot ``boot_number``, invalidating all records."""
         salt = _new_salt()
         try:
-            self._file.write(0, _head(start, salt, self._bytes))
+            self._file.write(0, _head(boot_number, salt, self._bytes))
             # Creation and recovery cache the file in large folios. Linux would scan all blocks of
             # one for each small write and sync.
             portable.evict_from_cache(self.path)
         except OSError as error:
             raise _translate_error(error, f"beginning {self.path}") from error
-        self.start, self._salt = start, salt
+        self.boot_number, self._salt = boot_number, salt
         self.rewind()
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return True if ``append`` can accept ``size`` bytes now."""
         with_mark = _pages(size) + _PAGE_BYTES
         return size <= JOURNAL_RECORD_BYTES_MAX and self._at + with_mark <= self._end()
@@ -148,7 +148,7 @@ class Journal:
         failure. After DiskFull nothing was appended and the call can be retried.
         """
         assert size > 0, "an empty record is an end mark"
-        assert self.has_room(size), f"{size} bytes at {self._at}"
+        assert self.has_space(size), f"{size} bytes at {self._at}"
         try:
             self._file.append(self._at, self._salt, lsn, parts)
         except OSError as error:
@@ -156,15 +156,15 @@ class Journal:
         self._at += _pages(size)
         self._pending_bytes += size
 
-    def follow(
+    def append_engine_commits(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
-    ) -> Followed:
+    ) -> JournaledCommits:
         """Append the engine's commits as they arrive, without holding the GIL.
 
         Each commit is reported through ``signal`` once synced. Returns on ``signal.call``, after
         ``timeout_s`` without a commit, or when a commit does not fit.
         """
-        self._at, lsn, parts, left, error = engine.commit_into(
+        self._at, lsn, parts, unwritten, error = engine.commit_into(
             self._file, signal, (self._at, self._end(), self._salt), bytes_max, timeout_s
         )
         self._pending_bytes += sum(map(len, parts))
@@ -172,18 +172,15 @@ class Journal:
             failure = _translate_error(OSError(*error), f"writing {self.path}")
             if not isinstance(failure, DiskFull):
                 raise failure
-        return Followed(lsn, parts, left)
+        return JournaledCommits(lsn, parts, unwritten)
 
     def rewind(self) -> None:
         """Reuse the file from the beginning. All its records must be synced in the store."""
         self._at, self._pending_bytes = _PAGE_BYTES, 0
 
 
-def make_journal(path: Path, start: int) -> None:
-    """Create the journal, overwriting a partial one, and sync the file and its directory.
-
-    ``start`` is the node boot number to store in its header.
-    """
+def make_journal(path: Path, boot_number: int) -> None:
+    """Create the journal, overwriting a partial one, and sync the file and its directory."""
     try:
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
@@ -191,7 +188,7 @@ def make_journal(path: Path, start: int) -> None:
             # metadata.
             for at in range(0, JOURNAL_BYTES, MIB):
                 os.pwrite(handle, bytes(MIB), at)
-            os.pwrite(handle, _head(start, _new_salt(), JOURNAL_BYTES), 0)
+            os.pwrite(handle, _head(boot_number, _new_salt(), JOURNAL_BYTES), 0)
             portable.fsync(handle)
         finally:
             os.close(handle)
@@ -228,7 +225,7 @@ def _read_head(path: Path) -> tuple[int, int, int]:
     size = path.stat().st_size
     if len(head) != _FILE.size + _CHECKSUM.size:
         raise unusable_path_error(path, f"it has {size} bytes")
-    magic, version, start, salt, own_bytes = _FILE.unpack_from(head)
+    magic, version, boot_number, salt, own_bytes = _FILE.unpack_from(head)
     if magic != _MAGIC:
         raise unusable_path_error(path, "it is not a journal, or its header is corrupt")
     if version != _VERSION:
@@ -237,11 +234,11 @@ def _read_head(path: Path) -> tuple[int, int, int]:
         raise unusable_path_error(path, "its header is corrupt")
     if size != own_bytes:
         raise unusable_path_error(path, f"it has {size} bytes of {own_bytes}")
-    return start, salt, own_bytes
+    return boot_number, salt, own_bytes
 
 
-def _head(start: int, salt: int, size: int) -> bytes:
-    head = _FILE.pack(_MAGIC, _VERSION, start, salt, size)
+def _head(boot_number: int, salt: int, size: int) -> bytes:
+    head = _FILE.pack(_MAGIC, _VERSION, boot_number, salt, size)
     return head + _CHECKSUM.pack(zlib.crc32(head))
 
 

@@ -31,7 +31,6 @@ FORMAT: Final = FORMAT_EXTRA_HEADERS
 Format 2 added the journal and format 3 cleaned ranges. Only earlier versions write 4 and 5.
 """
 
-
 LOG_START_STATE: Final = b"cut"
 """State key: a counter with the position below which the log has been deleted."""
 

@@ -10,7 +10,7 @@ from sprawl.limits import DISK_READERS_COUNT
 T = TypeVar("T")
 
 
-class Run(Protocol):
+class RunInPool(Protocol):
     """A callable that runs blocking work on a pool thread."""
 
     def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:

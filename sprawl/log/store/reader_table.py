@@ -34,7 +34,7 @@ class ReaderTable:
         self._memory = memory
         self._prefix = f"sprawl-{found.st_dev:x}-{found.st_ino:x}-"
 
-    def place(self) -> None:
+    def create(self) -> None:
         """Create a fresh table in memory if possible. Raise OSError if it cannot be linked."""
         self.remove()
         try:

@@ -11,7 +11,7 @@ from typing import Final
 from sprawl import portable
 from sprawl.clock import Clock
 from sprawl.errors import StartError
-from sprawl.log.store.boot_records import LogLocation, Starts
+from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.environment import DATA_NAME, FOLDER_NAME
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 
@@ -20,29 +20,27 @@ _FOLDER_NAME: Final = "memory"
 _BOOT_FILE_NAME: Final = "machine"
 
 
-def find_volatile(
-    directory: Path, start: int, *, was_clean: bool, had_company: bool
-) -> LogLocation:
+def find_volatile(directory: Path, start: int, *, was_clean: bool, had_peers: bool) -> LogLocation:
     """Locate the unsynced log for node start ``start``, discarding it after a machine reboot.
 
-    ``was_clean`` means that the previous shutdown was clean, and ``had_company`` that this node may
+    ``was_clean`` means that the previous shutdown was clean, and ``had_peers`` that this node may
     have counted towards a quorum. Raises StartError.
     """
     path = directory / _FOLDER_NAME
     try:
         last = _last_start(path)
         if last:
-            starts = Starts(start, last, was_clean and last == start - 1)
-            return LogLocation(path, starts, is_volatile=True)
+            boots = BootHistory(start, last, was_clean and last == start - 1)
+            return LogLocation(path, boots, is_volatile=True)
         shutil.rmtree(path, ignore_errors=True)
         path.mkdir(mode=0o700)
-        had_company = had_company and last is None
+        had_peers = had_peers and last is None
     except OSError as error:
         raise StartError(
             f"cannot use {path}: {error.strerror or error}", code="directory_unreadable"
         ) from error
     return LogLocation(
-        path, Starts(start, 0, was_clean=True), is_volatile=True, is_lost=had_company
+        path, BootHistory(start, 0, was_clean=True), is_volatile=True, is_lost=had_peers
     )
 
 

@@ -1,6 +1,6 @@
 """Write small commits to the journal first, and move them to LMDB later in bulk.
 
-Data is durable when ``put`` returns, and is in the store when ``settle`` returns. The store always
+Data is durable when ``put`` returns, and is in the store when ``flush_journal`` returns. The store always
 holds the log up to the journal's oldest live record, and the journal is rewound only after the
 store has synced its contents. Large commits go straight to the store, so that their bytes are
 written once. Everything except recovery runs on the committer thread.
@@ -17,7 +17,7 @@ from typing import Final
 
 from sprawl._native import CommitSignal, Engine
 from sprawl.errors import LogDamaged, StartError
-from sprawl.log.store.boot_records import Starts, clean_shutdown_lsn, last_boot_number
+from sprawl.log.store.boot_records import BootHistory, clean_shutdown_lsn, last_boot_number
 from sprawl.log.store.committer import Commit
 from sprawl.log.store.journal import (
     JOURNAL_NAME,
@@ -48,7 +48,7 @@ class WriteAhead:
         After DiskFull nothing was written and the call can be retried.
         """
         size = sum(len(part) for part in parts)
-        if self._journal.has_room(size):
+        if self._journal.has_space(size):
             self._journal.append(first_lsn, parts, size)
             if not self._parts:
                 self._first_lsn = first_lsn
@@ -56,20 +56,22 @@ class WriteAhead:
         else:
             self._put_store(self._first_lsn if self._parts else first_lsn, [*self._parts, *parts])
 
-    def follow(
+    def append_engine_commits(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
     ) -> Unwritten | None:
-        """Journal small commits as they arrive; see ``Journal.follow``.
+        """Journal small commits as they arrive; see ``Journal.append_engine_commits``.
 
         Return the commit that did not fit, if any. The caller must pass it to ``put`` next.
         """
-        lsn, parts, left = self._journal.follow(engine, signal, bytes_max, timeout_s)
+        lsn, parts, unwritten = self._journal.append_engine_commits(
+            engine, signal, bytes_max, timeout_s
+        )
         if parts and not self._parts:
             self._first_lsn = lsn
         self._parts += parts
-        return left
+        return unwritten
 
-    def settle(self) -> None:
+    def flush_journal(self) -> None:
         """Copy the journaled data, if any, into the store."""
         if self._parts:
             self._put_store(self._first_lsn, self._parts)
@@ -94,17 +96,21 @@ class EngineSource:
             return None
         return Commit(*taken)
 
-    def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
+    def wait_for_commit(
+        self, signal: CommitSignal, bytes_max: int, timeout_s: float
+    ) -> Commit | None:
         """Journal small commits in native code. Return the first one that does not fit.
 
         Return None after ``timeout_s`` without a commit, or when ``signal.call`` interrupts the
         wait.
         """
-        left = self._write_ahead.follow(self._engine, signal, bytes_max, timeout_s)
-        return None if left is None else Commit(*left)
+        unwritten = self._write_ahead.append_engine_commits(
+            self._engine, signal, bytes_max, timeout_s
+        )
+        return None if unwritten is None else Commit(*unwritten)
 
 
-def open_journal(store: LogStore, starts: Starts) -> Journal:
+def open_journal(store: LogStore, boots: BootHistory) -> Journal:
     """Open or create the log's journal and replay it into the store.
 
     Raises StartError, without changing anything, if the journal is missing, corrupt or older than
@@ -115,20 +121,20 @@ def open_journal(store: LogStore, starts: Starts) -> Journal:
         make_journal(path, last_boot_number(store.state))
         store.record_journal()
     journal = Journal(path, is_volatile=store.is_volatile)
-    _recover(store, journal, starts)
+    _recover(store, journal, boots)
     return journal
 
 
-def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
+def _recover(store: LogStore, journal: Journal, boots: BootHistory) -> None:
     """Replay the records that a crash left in the journal into the store."""
-    if journal.start < last_boot_number(store.state):
+    if journal.boot_number < last_boot_number(store.state):
         raise StartError(
-            f"cannot use {journal.path}: it is from start {journal.start}, "
+            f"cannot use {journal.path}: it is from start {journal.boot_number}, "
             f"the log is from start {last_boot_number(store.state)}; restore the newer copy",
             code="directory_unreadable",
         )
     end_lsn = max(store.payloads.bounds()[1], store.start_lsn())
-    clean_lsn = clean_shutdown_lsn(store, starts)
+    clean_lsn = clean_shutdown_lsn(store, boots)
     if clean_lsn is not None and clean_lsn > end_lsn:
         # The store lost its last bytes. The journal may hold some, but cannot account for all.
         _log.error("corrupt log: positions %d to %d are missing", end_lsn, clean_lsn)
@@ -160,7 +166,7 @@ def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
         end_lsn = record.end_lsn
     if parts:
         store.payloads.append(first_lsn, parts)
-    if journal.is_begun(end_lsn):
+    if journal.has_partial_record(end_lsn):
         # No end mark follows the torn record, so it was never acknowledged.
         _log.warning("discarding a torn journal record at position %d", end_lsn)
     if count := sum(bool(record.data) for record in records):

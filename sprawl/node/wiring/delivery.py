@@ -70,7 +70,7 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
         records,
         subscriptions,
         groups,
-        read_sealed=disk.lookups.subscriptions_sealed,
+        read_sealed=disk.lookups.checkpointed_subscriptions,
         migration=UnprefixedRecords(records),
         changed=push.follow,
     )

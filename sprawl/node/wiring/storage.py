@@ -72,7 +72,7 @@ def _open_log(
     from sprawl._native import SlotTable
     from sprawl.log.recovery.restore import RecoveryHooks
     from sprawl.log.startup import open_tier
-    from sprawl.log.store.boot_records import LogLocation, Starts
+    from sprawl.log.store.boot_records import BootHistory, LogLocation
     from sprawl.log.store.volatile import find_volatile, record_volatile_start
     from sprawl.log.tier import TierLimits
     from sprawl.node.replica_storage import replay
@@ -87,11 +87,11 @@ def _open_log(
             directory.path,
             number,
             was_clean=directory.was_clean,
-            had_company=not is_alone(directory.path),
+            had_peers=not is_alone(directory.path),
         )
     else:
         was_clean = directory.was_clean and identity.log_start == number - 1
-        starts = Starts(number, identity.log_start, was_clean)
+        starts = BootHistory(number, identity.log_start, was_clean)
         location = LogLocation(directory.path, starts)
 
     def new_disk_engine(end_lsn: int) -> "Engine":
@@ -123,7 +123,7 @@ def _open_log(
         engine.newest_ns,
         lambda: disk.copied_downtime_end_ns,
     )
-    return Storage(engine, disk, location.starts.was_clean)
+    return Storage(engine, disk, location.boots.was_clean)
 
 
 def _require_same_tier(directory: Directory, clock: Clock, *, has_disk: bool) -> None:

@@ -9,7 +9,7 @@ from sprawl.errors import Unavailable
 from sprawl.log.index.slot_entries import Batch, Envelopes
 from sprawl.log.index.windows import Window
 from sprawl.log.pruning import PruningStats
-from sprawl.log.read.pages import ColdWant, Parts, Want
+from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
 from sprawl.log.store.state_store import StateChanges
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
@@ -85,7 +85,9 @@ class PrunedLog:
         """Stop tracking dropped slots. Return the state records to write and to delete."""
         return self.windows.remove_slots(slots)
 
-    async def fetch_parts(self, want: Want, parts: Parts) -> Parts | ColdWant:
+    async def fetch_parts(
+        self, want: ReadRequest, parts: UnverifiedPage
+    ) -> UnverifiedPage | CloudReadRequest:
         """Complete a consumer's page from peers, or locate its first batch in the bucket."""
         return await self.fetcher.fetch_parts(want, parts)
 

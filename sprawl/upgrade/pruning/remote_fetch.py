@@ -24,11 +24,11 @@ from sprawl.limits import (
     RETIRE_BATCHES_MAX,
 )
 from sprawl.log.catalogue.locator import PartitionLocator
-from sprawl.log.checkpoint.records import cut_sequence
+from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.slot_entries import Batch, Envelopes, read_stream
-from sprawl.log.index.windows import BatchSummary, Located
-from sprawl.log.read.pages import ColdWant, Parts, Want
+from sprawl.log.index.windows import BatchSummary, IndexedBatch
+from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
 from sprawl.log.store.payloads import Absent, Cleaned, Pruned
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots, short_id
@@ -79,7 +79,9 @@ class RemoteFetcher:
 
     # --- Fetching ---
 
-    async def fetch_parts(self, want: Want, parts: Parts) -> Parts | ColdWant:
+    async def fetch_parts(
+        self, want: ReadRequest, parts: UnverifiedPage
+    ) -> UnverifiedPage | CloudReadRequest:
         """Complete a partly pruned page from peers, up to the first batch that is unavailable.
 
         ``parts`` is the local result of the read request ``want``. If no peer returns the page's
@@ -110,13 +112,13 @@ class RemoteFetcher:
             for part in parts.data[: len(located)]
         ]
         gaps = [gap for gap in lost.values() if gap[0] < end]
-        return Parts(end, located, data, gaps)
+        return UnverifiedPage(end, located, data, gaps)
 
-    async def _in_cloud(self, want: Want, batch: Batch, why: str) -> ColdWant:
+    async def _in_cloud(self, want: ReadRequest, batch: Batch, why: str) -> CloudReadRequest:
         """Locate in the cloud a batch that no peer returned. Raise Unavailable if it is absent."""
         cold = await self._lookup(partial(self._locator.cloud_range_at, *batch[3:6]))
         if cold is not None:
-            return ColdWant(want, cold, min(cold.last + 1, want[4]))
+            return CloudReadRequest(want, cold, min(cold.last + 1, want[4]))
         raise Unavailable(f"offset {batch.base} is stored on other nodes: {why}", retry_after_s=1)
 
     async def fetch(self, wanted: Sequence[Batch]) -> FetchResult:
@@ -224,7 +226,7 @@ class RemoteFetcher:
         below = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
         located = list(islice(below, RETIRE_BATCHES_MAX))
         stored = [(batch.base, batch.records, batch.length, batch.append_ns) for batch in located]
-        return (stored, self._windows.lifespans_of(*place, located)) if located else None
+        return (stored, self._windows.ttls_of(*place, located)) if located else None
 
     async def fetch_entries(self, slot: int, first: int, end: int) -> Envelopes | None:
         """Fetch a slot's entries in ``[first, end)`` from peers. Return None if they are gone.
@@ -288,7 +290,10 @@ class RemoteFetcher:
         try:
             found = await self._lookup(read)
             if found is None:
-                if await self._lookup(partial(cut_sequence, self._store.state, slot)) >= first:
+                if (
+                    await self._lookup(partial(last_deleted_sequence, self._store.state, slot))
+                    >= first
+                ):
                     return Absence.GONE
                 await self._seal()
                 found = await self._lookup(read)
@@ -321,9 +326,9 @@ class RemoteFetcher:
 
     def _located(
         self, topic_id: int, partition: int, bases: Sequence[int]
-    ) -> Iterator[Located | None]:
+    ) -> Iterator[IndexedBatch | None]:
         """Yield, for each offset, the batch that contains or follows it."""
-        batches: Iterator[Located] = iter(())
+        batches: Iterator[IndexedBatch] = iter(())
         end = -1
         for base in bases:
             if base != end:

@@ -19,7 +19,7 @@ from sprawl.broker.engine import (
     TopicSummary,
 )
 from sprawl.errors import Conflict, Expired, NotFound
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 
 DEFAULTS: dict[str, object] = {
     "partitions": 1,
@@ -262,7 +262,7 @@ class PlainEngine:
 
     def message(
         self, topic_id: str, partition: int, offset: int, page: Page | None = None
-    ) -> StoredMessage | Want | None:
+    ) -> StoredMessage | ReadRequest | None:
         if (topic_id, offset) in self.expired:
             raise Expired(f"offset {offset} is gone by age")
         if (topic_id, offset) in self.cold and page is None:

@@ -9,7 +9,7 @@ from sprawl._native import Page
 from sprawl.broker.node_view import ClockState
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.edge.transport.interfaces import UpgradeHandler
-from sprawl.log.read.pages import Want
+from sprawl.log.read.pages import ReadRequest
 from sprawl.metrics.registry import SystemSample
 from sprawl.settings.table import Settings
 
@@ -162,7 +162,7 @@ class PlainWatcher:
         self.unsynced: list[tuple[int, Callable[[], None]]] = []
         self.cold: set[object] = set()
         self.fetching: list[Callable[[bool], None]] = []
-        self.reading: list[tuple[Want, Callable[[Page | None], None]]] = []
+        self.reading: list[tuple[ReadRequest, Callable[[Page | None], None]]] = []
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
         self.watched[id(reader)] = callback
@@ -199,7 +199,7 @@ class PlainWatcher:
         for callback in ready:
             callback(True)
 
-    def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
+    def read_page(self, want: ReadRequest, done: Callable[[Page | None], None]) -> None:
         self.reading.append((want, done))
 
     def wake(self) -> None:

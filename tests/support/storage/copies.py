@@ -8,13 +8,13 @@ from random import Random
 from sprawl._native import Replicas
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.recovery.replica_status import (
-    FORGOTTEN_STATE,
     INSTALL_STATE,
     LOG_ID_STATE,
+    LOST_LOG_STATE,
     SHARED_REPLICA,
     UNVERIFIED_STATE,
 )
-from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
@@ -63,12 +63,12 @@ async def copy_log(storage: Storage, directory: Path, start: int = 1) -> None:
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=tier.clock) as store:
         (store.path / JOURNAL_NAME).unlink()
         make_journal(store.path / JOURNAL_NAME, start)
-        states = start_state(start, max(end_lsn, store.payloads.bounds()[1])) | {
+        states = boot_state(start, max(end_lsn, store.payloads.bounds()[1])) | {
             REPLICA_STATE: SHARED_REPLICA
         }
         store.put_index(
             state=states | time_state(storage.now_ns, storage.engine.downtime()),
-            state_deletes=[FORGOTTEN_STATE, UNVERIFIED_STATE, INSTALL_STATE, LOG_ID_STATE],
+            state_deletes=[LOST_LOG_STATE, UNVERIFIED_STATE, INSTALL_STATE, LOG_ID_STATE],
         )
 
 

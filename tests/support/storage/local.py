@@ -14,11 +14,11 @@ import pytest
 from sprawl._native import Engine, Page, Replicas, decode_batches, topic_id_parse
 from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
-from sprawl.log.read.pages import ColdWant, Want, read_parts
+from sprawl.log.read.pages import CloudReadRequest, ReadRequest, read_parts
 from sprawl.log.recovery.restore import RecoveryHooks
 from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.startup import open_tier
-from sprawl.log.store.boot_records import LogLocation, Starts
+from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.tier import DiskTier, TierLimits
 from sprawl.log.tiering_source import TieringSource
@@ -87,7 +87,7 @@ class Storage:
         return TieringSource(self.tier, self.engine.last_expiry)
 
     def open(self) -> None:
-        starts = Starts(self.number, self.number - 1, was_clean=False)
+        starts = BootHistory(self.number, self.number - 1, was_clean=False)
         self.tier = open_tier(
             LogLocation(self.directory, starts),
             TierLimits(
@@ -118,7 +118,7 @@ class Storage:
     def use_disk(
         self,
         wake_committer: Callable[[], None],
-        read_disk: Callable[[Want, Callable[[Page | None], None]], None],
+        read_disk: Callable[[ReadRequest, Callable[[Page | None], None]], None],
     ) -> None:
         """Ignore the callbacks, because tests call the tier directly."""
 
@@ -164,11 +164,11 @@ class Storage:
                 want,
                 None,
                 1 << 20,
-                note=self.tier.corruption.record,
+                report=self.tier.corruption.record,
             )
-            assert not isinstance(page, ColdWant)
-            assert page.gaps == [] and page.sound == page.data
-            for data in page.sound:
+            assert not isinstance(page, CloudReadRequest)
+            assert page.gaps == [] and page.present == page.data
+            for data in page.present:
                 _, batch = envelope.check(data)
                 found += [(r[0], (r[3] or b"").decode().rstrip(".")) for r in decode_batches(batch)]
             at = page.end

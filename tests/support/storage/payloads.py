@@ -58,7 +58,7 @@ def use_small_rewrites(set_attribute, step_bytes: int = 30_000) -> None:
 
 def use_small_scan_steps(set_attribute) -> None:
     """Make a scan read as little as possible in each step, and nothing ahead of it."""
-    set_attribute(fragment_store, "LOG_STRETCH_BYTES", 1)
+    set_attribute(fragment_store, "LOG_SCAN_BYTES", 1)
     set_attribute(fragment_store, "_SCAN_STEP_FRAGMENTS", 1)
 
 

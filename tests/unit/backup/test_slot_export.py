@@ -16,7 +16,7 @@ from sprawl.backup.protocol import BackupRequest, Step
 from sprawl.backup.server import BackupServer
 from sprawl.errors import NotFound, Unavailable
 from sprawl.log.checkpoint.records import load_subscriptions
-from sprawl.log.store.boot_records import start_state
+from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
 from tests.support.storage.copies import TOPICS, lived
@@ -59,7 +59,7 @@ async def restored(
         with LogStore(directory, disk_bytes_max=0, is_new=True, clock=clock) as store:
             end_lsn = SlotDownload([client], store, Progress(len, clock), report).run(0)
             make_journal(store.path / JOURNAL_NAME, 1)
-            store.state.put(start_state(1, end_lsn))
+            store.state.put(boot_state(1, end_lsn))
 
     await asyncio.to_thread(download)
     twin = Storage(directory, 2, source.now_ns)

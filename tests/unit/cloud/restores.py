@@ -8,7 +8,7 @@ from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.tools.restore import Restored
 from sprawl.errors import ObjectDamaged
-from sprawl.log.store.boot_records import Starts, last_boot_number, was_clean_shutdown
+from sprawl.log.store.boot_records import BootHistory, last_boot_number, was_clean_shutdown
 from sprawl.log.store.log_store import LogStore
 from sprawl.node.restore import restore_directory
 from tests.models.bucket import CLUSTER, FolderBucket
@@ -36,7 +36,7 @@ def states(path: Path) -> dict[bytes, bytes]:
     with LogStore(path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         assert store.payloads.bounds() == (0, 0)
         number = last_boot_number(store.state)
-        assert was_clean_shutdown(store, Starts(number + 1, number, was_clean=True), 0)
+        assert was_clean_shutdown(store, BootHistory(number + 1, number, was_clean=True), 0)
         return dict(store.state.items())
 
 

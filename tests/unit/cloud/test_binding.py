@@ -17,10 +17,14 @@ from sprawl.cloud.tier import CloudTier
 from sprawl.cloud.upload.coordinator_client import Assignment
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.catalogue.segments import CLUSTER_STATE, HISTORY_STATE
+from sprawl.log.catalogue.bucket_identity import CLUSTER_STATE, HISTORY_STATE
 from sprawl.log.checkpoint.records import slot_states
 from sprawl.log.index.windows import newest_sequences
-from sprawl.log.recovery.lost_entries import CORRUPTION_STATE, FLAWED_STATE, corruption_state
+from sprawl.log.recovery.lost_entries import (
+    CORRUPTION_STATE,
+    DELETED_CORRUPT_STATE,
+    corruption_state,
+)
 from sprawl.worker.host import Worker
 from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import new_cloud_tier, replica_storage_of
@@ -199,7 +203,7 @@ async def test_cleaned_sequences_count_as_deleted_only_without_remaining_message
     assert indexes.fully_deleted({slot: lasts[2]}) == ({}, 0)
 
 
-@pytest.mark.parametrize("state", [b"", CORRUPTION_STATE, FLAWED_STATE])
+@pytest.mark.parametrize("state", [b"", CORRUPTION_STATE, DELETED_CORRUPT_STATE])
 async def test_leader_with_corruption_does_not_skip_missing_data(
     replica: Replica, state: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -208,7 +212,7 @@ async def test_leader_with_corruption_does_not_skip_missing_data(
         await replica.storage.tier.committer.put_states(
             {state: corruption_state([1])[CORRUPTION_STATE]}
         )
-    monkeypatch.setattr("sprawl.cloud.plan.window_queries.cut_sequence", lambda *_: 7)
+    monkeypatch.setattr("sprawl.cloud.plan.window_queries.last_deleted_sequence", lambda *_: 7)
     monkeypatch.setattr(cloud._coordinator, "_call", call)
     cloud._coordinator.assignment, cloud.expediter._peer_request = Assignment({5: 1}), {5: 7}
     await cloud._health.attempt(cloud.expediter.skip_deleted())

@@ -213,7 +213,7 @@ def test_upload_steps_run_in_the_documented_order() -> None:
         step for upload in uploads for step in (Put(window(0), upload), Check(window(0), upload))
     ]
     assert seen == [Build(window(0)), *steps, Record(window(0)), Drop(window(0))]
-    assert mover.lag_windows == 0
+    assert mover.droppable is None
 
 
 @pytest.mark.parametrize("fault", FAULTS)

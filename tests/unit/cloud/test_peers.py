@@ -14,7 +14,7 @@ from sprawl.cloud.plan.mover import List, Listed
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.window_tracker import local_window
 from sprawl.errors import Unavailable
-from sprawl.log.catalogue.segments import slot_records
+from sprawl.log.catalogue.manifest_records import slot_records
 from sprawl.worker.host import Worker
 from tests.unit.cloud.replica_pair import (
     ONE,
@@ -74,7 +74,7 @@ async def test_append_retries_during_a_leader_change(
         assert not appending.done()
         replicas.lead([(slot, 1)], [(0, True)], other.storage.now_ns)
         assert await appending == set()
-        assert other.cloud.catalogue.cover(slot) == 0
+        assert other.cloud.catalogue.watermark(slot) == 0
 
 
 async def test_new_coordinator_catches_up_before_cleanup(
@@ -137,12 +137,15 @@ async def test_an_open_build_blocks_only_its_unavailable_slots(
         records = slot_records([(ours, 0, 0, 0), (theirs, 0, 0, 0)], [])
         await recorder.commit_build("a" * 32, records, 1)
         await recorder.finish_builds(1, [ours])
-        assert (one.cloud.catalogue.cover(ours), other.cloud.catalogue.cover(theirs)) == (0, -1)
+        assert (one.cloud.catalogue.watermark(ours), other.cloud.catalogue.watermark(theirs)) == (
+            0,
+            -1,
+        )
         with pytest.raises(Unavailable, match=f"such as {theirs}"):
             await recorder.finish_builds(1, [theirs])
         assert (await one.cloud.janitor.clean_up()).is_postponed
 
         other.storage.engine.set_slots(slot_table(ONE))
         assert not (await one.cloud.janitor.clean_up()).is_postponed
-        assert other.cloud.catalogue.cover(theirs) == 0
+        assert other.cloud.catalogue.watermark(theirs) == 0
         assert not recorder.has_open_builds

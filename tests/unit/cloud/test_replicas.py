@@ -13,7 +13,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.uploader import Uploader
 from sprawl.errors import InvalidRequest, StartError
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.catalogue.segments import BINDING_STATE, CLUSTER_STATE
+from sprawl.log.catalogue.bucket_identity import BINDING_STATE, CLUSTER_STATE
 from sprawl.worker.host import Worker
 from tests.support.storage.copies import copy_log
 from tests.support.storage.local import Storage

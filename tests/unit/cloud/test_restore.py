@@ -14,8 +14,8 @@ from sprawl.clock import SystemClock
 from sprawl.cloud.tools import restore as module
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StartError
 from sprawl.limits import LOST_SEQUENCES, MANIFEST_PART_BYTES, SLOTS_COUNT
-from sprawl.log.catalogue.segments import HISTORY_STATE
-from sprawl.log.store.boot_records import START_STATE
+from sprawl.log.catalogue.bucket_identity import HISTORY_STATE
+from sprawl.log.store.boot_records import BOOT_STATE
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter
 from sprawl.model import start_of
@@ -132,7 +132,7 @@ def test_batch_size_does_not_change_the_restored_state(
     whole, parts = states(tmp_path / "whole"), states(tmp_path / "parts")
     assert whole.keys() == parts.keys()
     # Each restore gets its own start number and history id.
-    assert {key for key in whole if whole[key] != parts[key]} == {START_STATE, HISTORY_STATE}
+    assert {key for key in whole if whole[key] != parts[key]} == {BOOT_STATE, HISTORY_STATE}
 
 
 def corrupt_manifest(made: FolderBucket, manifest: SegmentManifest) -> str:

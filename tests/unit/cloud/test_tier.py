@@ -10,9 +10,9 @@ import pytest
 from sprawl._native import Engine, topic_id_parse
 from sprawl.cloud.commit.grace_periods import RELEASED_GRACE_S
 from sprawl.cloud.store.location import StoreLocation
-from sprawl.log.catalogue.segments import ColdSpan
+from sprawl.log.catalogue.segments import CloudSpan
 from sprawl.log.index.windows import Window
-from sprawl.log.read.pages import ColdWant
+from sprawl.log.read.pages import CloudReadRequest
 from sprawl.log.tiering_source import TieringSource
 from sprawl.worker.host import Worker
 from tests.support.polling import async_until
@@ -77,7 +77,7 @@ class RecordingEngine:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._engine, name)
 
-    def skip_cold_ranges(self, spans: Sequence[ColdSpan]) -> None:
+    def skip_cold_ranges(self, spans: Sequence[CloudSpan]) -> None:
         self.turns.append(self._turn)
         asyncio.get_running_loop().call_soon(self._end_turn)
         self._engine.skip_cold_ranges(spans)
@@ -191,7 +191,7 @@ async def test_failures_during_shutdown_are_not_logged(
     topic_id = topic_id_parse(found["topic_id"])
     assert topic_id is not None
     cold = storage.tier.reader.read_unverified((topic_id, 0, 0, 0, 10, 0), 1 << 20)
-    assert isinstance(cold, ColdWant)
+    assert isinstance(cold, CloudReadRequest)
     # The node cancels its tasks after this call, so uploads and reads continue briefly.
     await cloud.stop()
     page = asyncio.get_running_loop().create_future()

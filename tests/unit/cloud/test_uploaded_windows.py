@@ -14,9 +14,10 @@ from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import local_window
-from sprawl.log.catalogue.segments import CLUSTER_STATE, COLD_STATE, COVER_STATE
+from sprawl.log.catalogue.bucket_identity import CLUSTER_STATE
+from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, WATERMARK_STATE
 from sprawl.log.index.windows import Window
-from sprawl.log.read.pages import ColdWant
+from sprawl.log.read.pages import CloudReadRequest
 from sprawl.log.recovery.lost_entries import corruption_state
 from sprawl.log.store.payloads import Cleaned, Corruption
 from sprawl.log.store.state_store import encode_counter
@@ -139,12 +140,12 @@ async def test_retention_skips_data_deleted_from_the_bucket_before_the_disk(
     async with running(storage, worker, place) as cloud:
         await storage.publish("a", 2)
         await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
-        older = dict(cloud.catalogue.pieces())
+        older = dict(cloud.catalogue.manifest_parts())
         storage.tier.pins.is_pinned = lambda: True
         await storage.publish("a", EACH - 2)
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     # Simulate another coordinator deleting the segment.
-    pieces = {name: one for name, one in cloud.catalogue.pieces() if name not in older}
+    pieces = {name: one for name, one in cloud.catalogue.manifest_parts() if name not in older}
     await storage.tier.committer.put_states({}, list(pieces))
     cloud.catalogue.remove(pieces, [manifest.key for manifest in pieces.values()])
     storage.tier.pins.is_pinned = lambda: False
@@ -172,7 +173,7 @@ async def test_log_start_offset_skips_a_deleted_first_segment(
         await storage.publish("a", EACH - 2)
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     # Simulate another coordinator deleting the first segment.
-    (name, manifest), _ = cloud.catalogue.pieces()
+    (name, manifest), _ = cloud.catalogue.manifest_parts()
     await storage.tier.committer.put_states({}, [name])
     cloud.catalogue.remove([name], [manifest.key])
     storage.tier.pins.is_pinned = lambda: False
@@ -214,7 +215,7 @@ async def test_restart_skips_no_offsets_for_corruption_before_the_oldest_window(
     (window,) = storage.tier.windows.all
     pieces = {
         name: struct.pack("<Q", window.end_lsn) + value[8:]
-        for name, value in storage.tier.store.state.items(COLD_STATE)
+        for name, value in storage.tier.store.state.items(MANIFEST_STATE)
     }
     await storage.tier.committer.put_states(pieces | corruption_state([window.first_lsn]))
     await storage.tier.replica.become_replica()
@@ -239,7 +240,7 @@ async def test_partition_keeps_its_end_offset_after_all_data_is_deleted(
     if is_covered:
         # Later entries advanced the watermark. The leader never uploaded these, or deleted them.
         slot = slot_of("a", 0).to_bytes(2, "big")
-        await storage.tier.committer.put_states({COVER_STATE + slot: encode_counter(1_000)})
+        await storage.tier.committer.put_states({WATERMARK_STATE + slot: encode_counter(1_000)})
     await drop_covered(storage)
     assert storage.tier.windows.all == ()
     # Simulate an immediate crash.
@@ -379,7 +380,7 @@ async def test_missing_segment_is_corruption_only_if_it_has_not_expired(
         topic_id = topic_id_parse(storage.held("a")["id"])
         assert topic_id is not None
         want = storage.tier.reader.read_unverified((topic_id, 0, 0, 0, EACH, 0), 1 << 20)
-        assert isinstance(want, ColdWant)
+        assert isinstance(want, CloudReadRequest)
         page = await cloud.reads.page(want)
         assert page.end == EACH
         assert cloud.reads.corrupt_count == (0 if is_expired else 1)

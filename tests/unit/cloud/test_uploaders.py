@@ -117,7 +117,7 @@ async def test_request_on_one_node_makes_every_leader_upload(
     one.cloud.ask()
     await until(has_uploaded(one))
     assert is_there_once(place)
-    pieces = [manifest for _, manifest in one.cloud.catalogue.pieces()]
+    pieces = [manifest for _, manifest in one.cloud.catalogue.manifest_parts()]
     slots = {
         frozenset(piece.covers[0][0] for piece in pieces if piece.key == key)
         for key in {piece.key for piece in pieces}

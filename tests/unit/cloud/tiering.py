@@ -99,7 +99,7 @@ def is_uploaded(storage: Storage, topic: str) -> bool:
     """Return whether a node's catalogue lists all messages of a topic."""
     topic_id = topic_id_parse(storage.held(topic)["id"])
     assert topic_id is not None and storage.tier.catalogue is not None
-    return storage.tier.catalogue.last(slot_of(topic, 0), topic_id, 0) == EACH - 1
+    return storage.tier.catalogue.last_offset(slot_of(topic, 0), topic_id, 0) == EACH - 1
 
 
 async def corrupt_message(storage: Storage, payload: bytes) -> None:

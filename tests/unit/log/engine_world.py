@@ -18,7 +18,7 @@ from sprawl._native import (
     topic_id_parse,
 )
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
-from sprawl.log.catalogue.segments import ColdSpan
+from sprawl.log.catalogue.segments import CloudSpan
 from sprawl.log.cleanup.deletion import ObsoleteWindowScan
 from sprawl.log.index.windows import Window as LogWindow
 from sprawl.log.index.windows import Windows
@@ -132,7 +132,7 @@ class World:
                 start = self.engine.cold_value(value, window.lifespans, oldest_ns, start)
         self.windows = later
 
-    def spans(self, place: tuple[int, int]) -> list[ColdSpan]:
+    def spans(self, place: tuple[int, int]) -> list[CloudSpan]:
         """Return a partition's spans from all manifests."""
         return [span for manifest, _ in self.segments for span in manifest.spans(*place)]
 

@@ -278,7 +278,7 @@ async def test_ack_id_keys_survive_a_crash_and_a_leader_change(
     # Lose leadership and regain it.
     after.all.loader.give_up(range(SLOTS_COUNT))
     await again.tier.sealer.seal_until_now()
-    own, unslotted = by_slot(await again.tier.lookups.subscriptions_sealed())
+    own, unslotted = by_slot(await again.tier.lookups.checkpointed_subscriptions())
     after.all.keyring.use_keys(AckKeys.decode(unslotted[ACK_KEYS_KEY]))
     for slot, records in own.items():
         after.all.loader.take_over([slot], records)

@@ -48,7 +48,9 @@ class FakeSource:
             self.lsn += len(data)
         return Commit(first, parts, self.lsn, tick, len(parts)) if parts else None
 
-    def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
+    def wait_for_commit(
+        self, signal: CommitSignal, bytes_max: int, timeout_s: float
+    ) -> Commit | None:
         if not self._ticks:
             self.is_waiting = True
             signal.wait(timeout_s)
@@ -105,7 +107,7 @@ class PlainLog:
             first_lsn += len(part)
         self._store.append(items)
 
-    def settle(self) -> None:
+    def flush_journal(self) -> None:
         pass
 
 

@@ -112,5 +112,5 @@ async def test_manifests_are_applied_after_an_older_index_is_rebuilt(
         await storage.tier.evict_memory()
     assert storage.tier.scrubber.rebuilt_count == 1
     assert storage.tier.catalogue is not None
-    assert storage.tier.catalogue.cover(slot) == 4
+    assert storage.tier.catalogue.watermark(slot) == 4
     assert await storage.tier.stop()

@@ -62,12 +62,12 @@ def change(path: Path, at: int, data: bytes) -> None:
 
 def test_new_journal_is_empty_and_has_its_boot_number(path: Path) -> None:
     journal = Journal(path)
-    assert journal.start == 0
+    assert journal.boot_number == 0
     assert list(journal.records()) == []
-    assert not journal.is_begun(0)
+    assert not journal.has_partial_record(0)
     journal.begin(7)
     again = Journal(path)
-    assert again.start == 7
+    assert again.boot_number == 7
     assert path.stat().st_size == JOURNAL_BYTES
     # A merely preallocated block would need a metadata write on first use.
     assert path.stat().st_blocks * 512 >= JOURNAL_BYTES
@@ -97,9 +97,9 @@ def test_parts_are_one_record(path: Path, journal: Journal) -> None:
 
 
 def test_journal_fills_up_and_is_reusable_after_rewind(path: Path, journal: Journal) -> None:
-    assert not journal.has_room(JOURNAL_RECORD_BYTES_MAX + 1)
+    assert not journal.has_space(JOURNAL_RECORD_BYTES_MAX + 1)
     lsn = count = 0
-    while journal.has_room(60_000):
+    while journal.has_space(60_000):
         lsn = append(journal, lsn, 60_000)
         count += 1
     assert count == JOURNAL_PENDING_BYTES_MAX // 60_000
@@ -113,7 +113,7 @@ def test_journal_fills_up_and_is_reusable_after_rewind(path: Path, journal: Jour
 
 def test_last_record_leaves_space_for_the_end_mark(path: Path, journal: Journal) -> None:
     lsn = 0
-    while journal.has_room(1):
+    while journal.has_space(1):
         lsn = append(journal, lsn, 1)
     assert lsn == JOURNAL_BYTES // PAGE - 2
     assert path.stat().st_size == JOURNAL_BYTES
@@ -135,8 +135,8 @@ def test_torn_record_is_ignored(path: Path, journal: Journal) -> None:
     change(path, 4 * PAGE, bytes(2 * PAGE))
     assert taken_up(path) == [Record(0, body(100))]
     again = Journal(path)
-    assert again.is_begun(end)
-    assert not again.is_begun(end + 9_000)
+    assert again.has_partial_record(end)
+    assert not again.has_partial_record(end + 9_000)
 
 
 @pytest.mark.parametrize("at", [0, 8, 16, 24, 28, HEAD, HEAD + 99])

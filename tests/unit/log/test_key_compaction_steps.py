@@ -10,8 +10,8 @@ from sprawl._native import (
     encode_envelope,
 )
 from sprawl.clock import SystemClock
-from sprawl.log.catalogue.revision_keys import next_revision_key
-from sprawl.log.catalogue.segments import Catalogue, slot_records, unapplied_states
+from sprawl.log.catalogue.manifest_records import next_revision_key, slot_records
+from sprawl.log.catalogue.segments import Catalogue, unapplied_states
 from sprawl.log.store.log_store import LogStore
 from tests.support.storage.local import NOW, Storage, directory, steps
 from tests.unit.log.publishing import offsets_after, publish
@@ -121,7 +121,7 @@ def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory
         ranges = list(catalogue.ranges(1, 9, 0))
     assert len(ranges) > 1
     for one in ranges:
-        page, _, _ = SegmentManifest(one.piece).page(
+        page, _, _ = SegmentManifest(one.manifest_part).page(
             data[new.footer_at :], 0, data, 9, 0, one.first, 0, 0, 1 << 30
         )
         at = 0

@@ -30,7 +30,7 @@ def folder(tmp_path: Path) -> Path:
 
 def test_lmdb_uses_the_preallocated_table_without_resizing_it(folder: Path, memory: Path) -> None:
     table = ReaderTable(folder, memory)
-    table.place()
+    table.create()
     (file,) = memory.iterdir()
     assert (folder / TABLE_NAME).readlink() == file
     assert file.stat().st_mode & 0o777 == 0o600
@@ -47,21 +47,21 @@ def test_lmdb_uses_the_preallocated_table_without_resizing_it(folder: Path, memo
 
 
 def test_restart_after_a_crash_leaves_one_table(folder: Path, memory: Path) -> None:
-    ReaderTable(folder, memory).place()
+    ReaderTable(folder, memory).create()
     (old,) = memory.iterdir()
-    ReaderTable(folder, memory).place()
+    ReaderTable(folder, memory).create()
     (new,) = memory.iterdir()
     assert new != old
     assert (folder / TABLE_NAME).readlink() == new
 
 
 def test_copied_folder_gets_its_own_table(folder: Path, memory: Path) -> None:
-    ReaderTable(folder, memory).place()
+    ReaderTable(folder, memory).create()
     (original,) = memory.iterdir()
     copy = folder.with_name("copy")
     shutil.copytree(folder, copy, symlinks=True)
     table = ReaderTable(copy, memory)
-    table.place()
+    table.create()
     assert (copy / TABLE_NAME).readlink() != original
     table.remove()
     assert list(memory.iterdir()) == [original]
@@ -71,7 +71,7 @@ def test_table_falls_back_to_disk(
     folder: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (folder / TABLE_NAME).symlink_to(tmp_path / "gone" / "table")
-    ReaderTable(folder, tmp_path / "none").place()
+    ReaderTable(folder, tmp_path / "none").create()
     assert "is on disk instead of in memory" in caplog.text
     with lmdb.open(str(folder)):
         assert (folder / TABLE_NAME).is_file()

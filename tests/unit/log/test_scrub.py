@@ -31,13 +31,15 @@ class NoSource:
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
         raise AssertionError("nothing is committed")
 
-    def settle(self) -> None:
+    def flush_journal(self) -> None:
         pass
 
     def take_commit(self, bytes_max: int) -> Commit | None:
         return None
 
-    def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
+    def wait_for_commit(
+        self, signal: CommitSignal, bytes_max: int, timeout_s: float
+    ) -> Commit | None:
         signal.wait(timeout_s)
         return None
 

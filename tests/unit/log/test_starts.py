@@ -8,7 +8,7 @@ import pytest
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.recovery.scan import UNCLEAN_STATE, scan_log
-from sprawl.log.store.boot_records import START_STATE, Starts, start_state, was_clean_shutdown
+from sprawl.log.store.boot_records import BOOT_STATE, BootHistory, boot_state, was_clean_shutdown
 from sprawl.log.store.log_store import LogStore
 from tests.support.storage.payloads import append_unchecked
 
@@ -21,43 +21,51 @@ def opened(path: Path) -> LogStore:
     ("note", "starts", "is_in_order"),
     [
         # The first field is the log's boot number and its clean end position.
-        (None, Starts(1, 0, was_clean=True), False),
-        ((1, None), Starts(2, 1, was_clean=False), False),
-        ((1, 50), Starts(2, 1, was_clean=True), True),
+        (None, BootHistory(1, 0, was_clean=True), False),
+        ((1, None), BootHistory(2, 1, was_clean=False), False),
+        ((1, 50), BootHistory(2, 1, was_clean=True), True),
         # The shutdown was recorded in the log but not yet in node.json.
-        ((1, 50), Starts(2, 1, was_clean=False), True),
+        ((1, 50), BootHistory(2, 1, was_clean=False), True),
         # A later boot, or the first one, was recorded in the log but not yet in node.json.
-        ((2, None), Starts(2, 1, was_clean=True), False),
-        ((1, None), Starts(2, 0, was_clean=False), False),
+        ((2, None), BootHistory(2, 1, was_clean=True), False),
+        ((1, None), BootHistory(2, 0, was_clean=False), False),
         # The boots in between ran without the disk tier.
-        ((1, 50), Starts(9, 1, was_clean=False), True),
-        ((1, None), Starts(9, 1, was_clean=False), False),
+        ((1, 50), BootHistory(9, 1, was_clean=False), True),
+        ((1, None), BootHistory(9, 1, was_clean=False), False),
     ],
 )
 def test_clean_shutdown_detection(
-    tmp_path: Path, note: tuple[int, int | None] | None, starts: Starts, is_in_order: bool
+    tmp_path: Path, note: tuple[int, int | None] | None, starts: BootHistory, is_in_order: bool
 ) -> None:
     with opened(tmp_path) as store:
         if note is not None:
-            store.state.put(start_state(*note))
+            store.state.put(boot_state(*note))
         assert was_clean_shutdown(store, starts, 50) is is_in_order
 
 
 @pytest.mark.parametrize(
     ("note", "starts", "why"),
     [
-        (None, Starts(3, 2, was_clean=False), "older than its directory: it has no start record"),
-        ((1, 50), Starts(3, 2, was_clean=False), "it is from start 1, node.json is from start 2"),
-        ((2, None), Starts(3, 2, was_clean=True), "it predates the clean shutdown of start 2"),
-        ((4, None), Starts(3, 2, was_clean=False), "node.json is older than the log"),
+        (
+            None,
+            BootHistory(3, 2, was_clean=False),
+            "older than its directory: it has no start record",
+        ),
+        (
+            (1, 50),
+            BootHistory(3, 2, was_clean=False),
+            "it is from start 1, node.json is from start 2",
+        ),
+        ((2, None), BootHistory(3, 2, was_clean=True), "it predates the clean shutdown of start 2"),
+        ((4, None), BootHistory(3, 2, was_clean=False), "node.json is older than the log"),
     ],
 )
 def test_stale_log_or_node_file_is_rejected(
-    tmp_path: Path, note: tuple[int, int | None] | None, starts: Starts, why: str
+    tmp_path: Path, note: tuple[int, int | None] | None, starts: BootHistory, why: str
 ) -> None:
     with opened(tmp_path) as store:
         if note is not None:
-            store.state.put(start_state(*note))
+            store.state.put(boot_state(*note))
         with pytest.raises(StartError, match=why) as caught:
             was_clean_shutdown(store, starts, 50)
     assert caught.value.code == "directory_unreadable"
@@ -67,18 +75,18 @@ def test_stale_log_or_node_file_is_rejected(
 @pytest.mark.parametrize("end_lsn", [0, 49, 51])
 def test_log_end_must_match_the_clean_shutdown_record(tmp_path: Path, end_lsn: int) -> None:
     with opened(tmp_path) as store:
-        store.state.put(start_state(2, 50))
+        store.state.put(boot_state(2, 50))
         with pytest.raises(
             LogDamaged, match=f"ends at {end_lsn}, but the clean shutdown recorded 50"
         ):
-            was_clean_shutdown(store, Starts(3, 2, was_clean=True), end_lsn)
+            was_clean_shutdown(store, BootHistory(3, 2, was_clean=True), end_lsn)
 
 
 def test_boot_record_of_an_unknown_version_is_corruption(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
-        store.state.put({START_STATE: b"\2" + start_state(1)[START_STATE][1:]})
+        store.state.put({BOOT_STATE: b"\2" + boot_state(1)[BOOT_STATE][1:]})
         with pytest.raises(LogDamaged, match="state start"):
-            was_clean_shutdown(store, Starts(2, 1, was_clean=False), 0)
+            was_clean_shutdown(store, BootHistory(2, 1, was_clean=False), 0)
 
 
 def test_key_far_beyond_the_file_size_is_rejected(tmp_path: Path) -> None:
@@ -87,14 +95,14 @@ def test_key_far_beyond_the_file_size_is_rejected(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         append_unchecked(store, 1 << 60, b"x")
         with pytest.raises(LogDamaged, match="than its file of"):
-            scan_log(store, Starts(1, 0, was_clean=False))
+            scan_log(store, BootHistory(1, 0, was_clean=False))
 
 
 def test_repeated_crashes_at_one_position_are_all_counted(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         append_unchecked(store, 0, b"not an envelope")
-        first = scan_log(store, Starts(1, 0, was_clean=False))
+        first = scan_log(store, BootHistory(1, 0, was_clean=False))
         assert (first.unclean, first.corrupt_lsns) == (((15, 1),), (15,))
         store.state.put({UNCLEAN_STATE: struct.pack("<QQQQ", 7, 1, 15, 2)})
-        again = scan_log(store, Starts(2, 0, was_clean=False))
+        again = scan_log(store, BootHistory(2, 0, was_clean=False))
         assert again.unclean == ((7, 1), (15, 3))

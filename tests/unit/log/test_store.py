@@ -19,7 +19,7 @@ import pytest
 
 from sprawl._native import build_window
 from sprawl.errors import Closed, DiskFailed, DiskFull, LogDamaged, StartError
-from sprawl.limits import DISK_VALUE_BYTES_MAX, GIB, LOG_DELETES_MAX, LOG_STRETCH_BYTES, MIB
+from sprawl.limits import DISK_VALUE_BYTES_MAX, GIB, LOG_DELETES_MAX, LOG_SCAN_BYTES, MIB
 from sprawl.log.store.fragments.encoding import FRAGMENT_HEADER_BYTES, cleaned_item
 from sprawl.log.store.index_store import Item
 from sprawl.log.store.log_store import LogStore
@@ -135,7 +135,7 @@ def test_an_empty_log_has_nothing_to_read(store: LogStore) -> None:
 
 
 def test_full_scan_is_chunked(store: LogStore) -> None:
-    count = 2 * LOG_STRETCH_BYTES // FULL_BYTES + 3
+    count = 2 * LOG_SCAN_BYTES // FULL_BYTES + 3
     append(store, fragments(0, *[FULL_BYTES] * count))
     end = count * FULL_BYTES
     at = 5
@@ -150,7 +150,7 @@ def test_full_scan_is_chunked(store: LogStore) -> None:
 
 
 def test_raw_fragments_start_at_the_one_covering_the_position(tmp_path: Path) -> None:
-    lengths = [FULL_BYTES] * (LOG_STRETCH_BYTES // FULL_BYTES + 5)
+    lengths = [FULL_BYTES] * (LOG_SCAN_BYTES // FULL_BYTES + 5)
     with open_store(tmp_path) as store:
         append(store, fragments(0, *lengths))
     raw(tmp_path, {struct.pack(">Q", 2 * FULL_BYTES): b"short"})
@@ -168,7 +168,7 @@ def test_raw_fragments_start_at_the_one_covering_the_position(tmp_path: Path) ->
 
 
 def test_iterators_hold_no_transaction_between_chunks(store: LogStore) -> None:
-    append(store, fragments(0, *[FULL_BYTES] * (LOG_STRETCH_BYTES // FULL_BYTES + 9)))
+    append(store, fragments(0, *[FULL_BYTES] * (LOG_SCAN_BYTES // FULL_BYTES + 9)))
     reading = store.payloads.iter_range(0)
     next(reading)
     assert store.environment.oldest_reader_age_ns() == 0

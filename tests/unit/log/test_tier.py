@@ -12,10 +12,10 @@ from typing import Any, cast
 import pytest
 
 from sprawl._native import seal_window, topic_id_parse
-from sprawl.log.catalogue.segments import ColdRange
+from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.checkpoint.node_time import load_time
-from sprawl.log.index.windows import Located, Window, Windows
-from sprawl.log.read.pages import ColdWant, Parts, read_parts
+from sprawl.log.index.windows import IndexedBatch, Window, Windows
+from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage, read_parts
 from sprawl.log.seal import sealer
 from sprawl.log.store.environment import Environment
 from tests.support.storage.local import NOW, SECOND, Storage
@@ -123,31 +123,33 @@ class Later:
     """Fake windows with offsets 50 to 149, appended one second apart."""
 
     all: tuple[Window, ...] = ()
-    held = tuple(Located(n, n, 1, 1, NOW + n * SECOND) for n in range(50, 150))
+    held = tuple(IndexedBatch(n, n, 1, 1, NOW + n * SECOND) for n in range(50, 150))
 
-    def batches(self, _topic_id: int, _partition: int, offset: int) -> Iterator[Located]:
+    def batches(self, _topic_id: int, _partition: int, offset: int) -> Iterator[IndexedBatch]:
         return (batch for batch in self.held if batch.end > offset)
 
-    def batches_since(self, _topic_id: int, _partition: int, since_ns: int) -> Iterator[Located]:
+    def batches_since(
+        self, _topic_id: int, _partition: int, since_ns: int
+    ) -> Iterator[IndexedBatch]:
         return (batch for batch in self.held if batch.append_ns >= since_ns)
 
 
 @pytest.mark.parametrize("second", [20, 60])
 async def test_time_seek_picks_the_tier_with_the_first_match(storage: Storage, second: int) -> None:
-    segment = ColdRange("key", b"", 0, 99, 100, 1, NOW, NOW + 99 * SECOND)
+    segment = CloudRange("key", b"", 0, 99, 100, 1, NOW, NOW + 99 * SECOND)
     found = read_parts(
         storage.tier.store.payloads,
         cast(Windows, Later()),
         (1, 0, 0, NOW + second * SECOND, 150, 0),
         lambda *_: segment,
         1 << 20,
-        note=storage.tier.corruption.record,
+        report=storage.tier.corruption.record,
     )
     if second < 50:
-        assert isinstance(found, ColdWant)
+        assert isinstance(found, CloudReadRequest)
         assert (found.found, found.end) == (segment, 50)
     else:
-        assert isinstance(found, Parts)
+        assert isinstance(found, UnverifiedPage)
         assert found.located[0].base == second
     await storage.tier.stop()
 
@@ -161,7 +163,7 @@ async def test_data_in_both_tiers_is_read_from_disk(
     topic_id = topic_id_parse(storage.held("a")["id"])
     assert topic_id is not None
     # The manifest is committed, but the window is not deleted yet.
-    segment = ColdRange("key", b"", 0, 7, 8, 1, NOW + SECOND, NOW + 8 * SECOND)
+    segment = CloudRange("key", b"", 0, 7, 8, 1, NOW + SECOND, NOW + 8 * SECOND)
     found = await storage.tier.pool.run(
         lambda: read_parts(
             storage.tier.store.payloads,
@@ -169,9 +171,9 @@ async def test_data_in_both_tiers_is_read_from_disk(
             (topic_id, 0, offset, since_ns, 8, 0),
             lambda *_: segment,
             1 << 20,
-            note=storage.tier.corruption.record,
+            report=storage.tier.corruption.record,
         )
     )
-    assert not isinstance(found, ColdWant)
+    assert not isinstance(found, CloudReadRequest)
     assert (found.located[0].base, found.end) == (3 if offset or since_ns else 0, 8)
     await storage.tier.stop()

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from sprawl.errors import StartError
-from sprawl.log.store.boot_records import Starts
+from sprawl.log.store.boot_records import BootHistory
 from sprawl.log.store.volatile import (
     begin_volatile,
     find_volatile,
@@ -15,36 +15,36 @@ from sprawl.log.store.volatile import (
 
 
 def test_log_survives_a_process_restart(tmp_path: Path) -> None:
-    first = find_volatile(tmp_path, 5, was_clean=True, had_company=False)
-    assert (first.starts, first.is_lost) == (Starts(5, 0, was_clean=True), False)
+    first = find_volatile(tmp_path, 5, was_clean=True, had_peers=False)
+    assert (first.boots, first.is_lost) == (BootHistory(5, 0, was_clean=True), False)
     (first.path / "log").mkdir()
     record_volatile_start(first.path, 5)
-    again = find_volatile(tmp_path, 6, was_clean=True, had_company=True)
-    assert (again.starts, again.is_lost) == (Starts(6, 5, was_clean=True), False)
+    again = find_volatile(tmp_path, 6, was_clean=True, had_peers=True)
+    assert (again.boots, again.is_lost) == (BootHistory(6, 5, was_clean=True), False)
     # Start 6 ended before it opened the log.
-    third = find_volatile(tmp_path, 7, was_clean=True, had_company=True)
-    assert third.starts == Starts(7, 5, was_clean=False)
+    third = find_volatile(tmp_path, 7, was_clean=True, had_peers=True)
+    assert third.boots == BootHistory(7, 5, was_clean=False)
     assert (third.path / "log").exists()
 
 
 @pytest.mark.parametrize("note", [None, "", "another-run 5\n"])
-@pytest.mark.parametrize("had_company", [True, False])
+@pytest.mark.parametrize("had_peers", [True, False])
 def test_log_from_before_a_reboot_is_deleted(
-    tmp_path: Path, note: str | None, had_company: bool
+    tmp_path: Path, note: str | None, had_peers: bool
 ) -> None:
     path = tmp_path / "memory"
     (path / "log").mkdir(parents=True)
     if note is not None:
         (path / "machine").write_text(note)
-    found = find_volatile(tmp_path, 6, was_clean=True, had_company=had_company)
-    assert (found.starts, found.is_lost) == (Starts(6, 0, was_clean=True), had_company)
+    found = find_volatile(tmp_path, 6, was_clean=True, had_peers=had_peers)
+    assert (found.boots, found.is_lost) == (BootHistory(6, 0, was_clean=True), had_peers)
     assert list(path.iterdir()) == []
 
 
 def test_newly_prepared_log_is_not_considered_lost(tmp_path: Path) -> None:
     begin_volatile(tmp_path)
-    found = find_volatile(tmp_path, 2, was_clean=True, had_company=True)
-    assert (found.starts, found.is_lost) == (Starts(2, 0, was_clean=True), False)
+    found = find_volatile(tmp_path, 2, was_clean=True, had_peers=True)
+    assert (found.boots, found.is_lost) == (BootHistory(2, 0, was_clean=True), False)
 
 
 def test_existing_volatile_log_is_detected(tmp_path: Path) -> None:
@@ -56,4 +56,4 @@ def test_existing_volatile_log_is_detected(tmp_path: Path) -> None:
 def test_file_at_the_log_path_is_reported(tmp_path: Path) -> None:
     (tmp_path / "memory").touch()
     with pytest.raises(StartError, match=r"cannot use .*/memory: "):
-        find_volatile(tmp_path, 1, was_clean=True, had_company=False)
+        find_volatile(tmp_path, 1, was_clean=True, had_peers=False)

@@ -12,7 +12,7 @@ from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
 from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
 from sprawl.log.recovery.scan import corrupt_ranges, scan_log
-from sprawl.log.store.boot_records import Starts, start_state
+from sprawl.log.store.boot_records import BootHistory, boot_state
 from sprawl.log.store.journal import JOURNAL_NAME, Journal
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import encode_counter
@@ -20,7 +20,7 @@ from sprawl.log.store.write_ahead import WriteAhead, open_journal
 from tests.models.log import envelopes
 from tests.support.storage.payloads import PAYLOAD_STORE
 
-CRASHED = Starts(2, 1, was_clean=False)
+CRASHED = BootHistory(2, 1, was_clean=False)
 PAGE = 4_096
 
 
@@ -30,9 +30,9 @@ class Storage:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.store = LogStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock())
-        self.journal = open_journal(self.store, Starts(1, 0, was_clean=False))
+        self.journal = open_journal(self.store, BootHistory(1, 0, was_clean=False))
         self.journal.begin(1)
-        self.store.state.put(start_state(1))
+        self.store.state.put(boot_state(1))
         self.ahead = WriteAhead(self.store, self.journal)
         self.log = b""
         self.count = 0
@@ -67,7 +67,7 @@ def storage(tmp_path: Path) -> Iterator[Storage]:
     storage.close()
 
 
-def recovered(directory: Path, starts: Starts = CRASHED) -> bytes:
+def recovered(directory: Path, starts: BootHistory = CRASHED) -> bytes:
     """Recover a log, assert that it is intact and return its bytes."""
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, starts)
@@ -95,10 +95,10 @@ def test_small_commits_stay_in_the_journal_until_settled(storage: Storage) -> No
     for _ in range(10):
         storage.put()
     assert storage.store.payloads.bounds() == (0, 0)
-    storage.ahead.settle()
+    storage.ahead.flush_journal()
     assert storage.store.payloads.read(0, len(storage.log)) == storage.log
     before = storage.path.read_bytes()
-    storage.ahead.settle()
+    storage.ahead.flush_journal()
     assert storage.path.read_bytes() == before
 
 
@@ -123,7 +123,7 @@ def test_recovery_after_a_crash_at_any_commit(storage: Storage) -> None:
     states: list[tuple[Path, bytes]] = []
     for turn in range(12):
         if turn % 5 == 3:
-            storage.ahead.settle()
+            storage.ahead.flush_journal()
         storage.put(turn + 1, b"%d" % turn * 50)
         states.append((storage.crash(f"crash-{turn}"), storage.log))
     for directory, log in states:
@@ -213,7 +213,7 @@ def test_log_continues_after_a_corrupt_last_record(
         ahead = WriteAhead(store, journal)
         more = envelopes(3, storage.count)
         ahead.put(end, more)
-        ahead.settle()
+        ahead.flush_journal()
         # If the node crashes before sealing the tail, recovery finds the same corruption.
         assert scan_log(store, CRASHED).corrupt_lsns == (end,)
         assert store.payloads.read(end, sum(map(len, more))) == b"".join(more)
@@ -244,7 +244,7 @@ def test_full_store_loses_no_data(storage: Storage, monkeypatch: pytest.MonkeyPa
     with monkeypatch.context() as patched:
         patched.setattr(storage.store.payloads, "append", full)
         with pytest.raises(DiskFull):
-            storage.ahead.settle()
+            storage.ahead.flush_journal()
         # Small commits succeed while the journal has space.
         storage.put()
         large = envelopes(1, storage.count, bytes(JOURNAL_RECORD_BYTES_MAX))
@@ -259,13 +259,13 @@ def test_full_store_loses_no_data(storage: Storage, monkeypatch: pytest.MonkeyPa
 
 def test_log_without_a_journal_is_upgraded(storage: Storage) -> None:
     storage.put()
-    storage.ahead.settle()
+    storage.ahead.flush_journal()
     storage.store.state.put({b"format": encode_counter(1)})
     left = storage.crash()
     (left / "log" / JOURNAL_NAME).unlink()
     assert recovered(left) == storage.log
     journal = Journal(left / "log" / JOURNAL_NAME)
-    assert (journal.start, list(journal.records())) == (1, [])
+    assert (journal.boot_number, list(journal.records())) == (1, [])
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         assert store.state.get(b"format") == encode_counter(2)
 
@@ -275,7 +275,7 @@ def test_window_may_end_inside_a_fragment(storage: Storage) -> None:
     storage.put(3)
     first, window = len(storage.log), storage.log
     storage.put(3)
-    storage.ahead.settle()
+    storage.ahead.flush_journal()
     header, items = build_window(0, [window], True)
     assert header["end_lsn"] == first
     storage.store.put_index(items)
@@ -287,7 +287,7 @@ def test_window_may_end_inside_a_fragment(storage: Storage) -> None:
 # --- Startup errors ---
 
 
-def refusal(directory: Path, starts: Starts = CRASHED) -> str:
+def refusal(directory: Path, starts: BootHistory = CRASHED) -> str:
     """Return the startup error, and assert that the log's end did not change."""
     before = store_end(directory)
     with pytest.raises((StartError, LogDamaged)) as caught:
@@ -307,34 +307,34 @@ def test_missing_journal_is_rejected(storage: Storage) -> None:
 def test_stale_journal_is_rejected(storage: Storage) -> None:
     storage.put()
     older = storage.crash("older") / "log" / JOURNAL_NAME
-    storage.ahead.settle()
+    storage.ahead.flush_journal()
     storage.journal.begin(2)
-    storage.store.state.put(start_state(2))
+    storage.store.state.put(boot_state(2))
     storage.put()
     left = storage.crash()
     older.replace(left / "log" / JOURNAL_NAME)
     assert "it is from start 1, the log is from start 2" in refusal(
-        left, Starts(3, 2, was_clean=False)
+        left, BootHistory(3, 2, was_clean=False)
     )
 
 
 def test_stale_store_is_rejected_without_replaying_the_journal(storage: Storage) -> None:
     storage.put()
-    storage.ahead.settle()
+    storage.ahead.flush_journal()
     older = storage.crash("older") / "log" / "data.mdb"
     storage.journal.begin(2)
-    storage.store.state.put(start_state(2))
+    storage.store.state.put(boot_state(2))
     storage.put()
     left = storage.crash()
     older.replace(left / "log" / "data.mdb")
-    assert "node.json is from start 2" in refusal(left, Starts(3, 2, was_clean=False))
+    assert "node.json is from start 2" in refusal(left, BootHistory(3, 2, was_clean=False))
 
 
 def test_journal_records_after_a_clean_shutdown_are_rejected(storage: Storage) -> None:
     storage.put()
-    storage.ahead.settle()
-    storage.store.state.put(start_state(1, len(storage.log)))
+    storage.ahead.flush_journal()
+    storage.store.state.put(boot_state(1, len(storage.log)))
     storage.put()
     assert "has records after the clean shutdown" in refusal(
-        storage.crash(), Starts(2, 1, was_clean=True)
+        storage.crash(), BootHistory(2, 1, was_clean=True)
     )

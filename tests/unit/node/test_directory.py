@@ -74,7 +74,7 @@ def test_stale_copy_does_not_recognize_later_boots(tmp_path: Path) -> None:
         first = new.identity.boot_counter
     shutil.copytree(path, copy)
     with opened(path) as second:
-        second.record_start(with_log=True)
+        second.record_start(last_log_boot=True)
         assert second.may_have_announced(first)
         second.record_announcement(known=first)
     with opened(path) as third:
@@ -82,7 +82,7 @@ def test_stale_copy_does_not_recognize_later_boots(tmp_path: Path) -> None:
         assert [third.may_have_announced(first + more) for more in range(3)] == [True, True, False]
     for _ in range(3):
         with opened(copy) as old:
-            old.record_start(with_log=True)
+            old.record_start(last_log_boot=True)
             assert not old.may_have_announced(first + 1)
 
 
@@ -169,7 +169,7 @@ def test_inspection_matches_open_and_changes_nothing(tmp_path: Path) -> None:
         assert found == (tmp_path / "new", "")
     assert not (tmp_path / "new").exists()
     with opened(tmp_path, 7946) as first:
-        first.record_start(with_log=False)
+        first.record_start(last_log_boot=False)
         with (
             pytest.raises(StartError, match="in use by process"),
             inspect_directory(str(tmp_path), 7946),
@@ -261,13 +261,13 @@ def test_clean_flag_is_set_only_between_graceful_stop_and_next_start(tmp_path: P
         assert identity(tmp_path)["clean"] is False
     with opened(tmp_path) as second:
         assert not second.was_clean
-        second.record_start(with_log=False)
+        second.record_start(last_log_boot=False)
         second.record_clean_stop()
         assert identity(tmp_path)["clean"] is True
     with opened(tmp_path) as third:
         assert third.was_clean
         assert identity(tmp_path)["clean"] is True, "nothing is written before record_start"
-        third.record_start(with_log=False)
+        third.record_start(last_log_boot=False)
         assert identity(tmp_path)["clean"] is False
         assert start_of(third.identity.boot_counter) == 3
 
@@ -275,7 +275,7 @@ def test_clean_flag_is_set_only_between_graceful_stop_and_next_start(tmp_path: P
 def test_last_boot_with_a_log_is_persisted(tmp_path: Path) -> None:
     with opened(tmp_path) as first:
         assert first.identity.log_start == 0
-        first.record_start(with_log=True)
+        first.record_start(last_log_boot=True)
         recorded = json.loads(json.dumps(dataclasses.asdict(first.identity)))
         assert recorded.pop("resync") is None
         assert identity(tmp_path) == {"check": ANY, **recorded}
@@ -283,9 +283,9 @@ def test_last_boot_with_a_log_is_persisted(tmp_path: Path) -> None:
     with opened(tmp_path) as second:
         assert started(second) == (2, 1)
         assert second.was_clean
-        second.record_start(with_log=False)
+        second.record_start(last_log_boot=False)
     with opened(tmp_path) as third:
-        third.record_start(with_log=True)
+        third.record_start(last_log_boot=True)
         assert started(third) == (3, 3)
 
 

@@ -137,7 +137,7 @@ async def test_lost_batches_are_reported_and_do_not_block_refill(holders: Storag
     lost = [topic for topic in PRUNED if retaining_nodes(topic) == retaining_nodes(PRUNED[0])]
     assert (a.pruned.lacking, a.tier.corruption.count) == (0, COUNT * len(lost))
     # A snapshot from another node could not repair this.
-    assert a.tier.corruption.own_count == 0
+    assert a.tier.corruption.repairable_count == 0
     assert await a.reads_all(topic for topic in TOPICS if topic not in lost)
 
 
@@ -175,7 +175,7 @@ async def test_corruption_in_a_pruned_window_affects_only_one_batch(
     flip_byte(a.tier.store, kept_batch(a).lsn + 200)
     await a.tier.scrubber.round(1e12)
     (found,) = a.tier.corruption.listed
-    assert (found.end - found.first, a.tier.corruption.own_count) == (1, 1)
+    assert (found.end - found.first, a.tier.corruption.repairable_count) == (1, 1)
     gaps = [gap for topic in TOPICS for gap in (await a.read(topic))[1]]
     assert gaps == [(found.first, found.end, "damaged")]
 
@@ -205,7 +205,7 @@ async def test_index_of_a_pruned_window_is_not_rebuilt(
     key, value = next(a.tier.store.index.items(window.first_lsn.to_bytes(8) + b"\1"))
     a.tier.store.put_index([(key, CORRUPTORS["flipped"](value))])
     await a.tier.scrubber.round(1e12)
-    assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.own_count) == (0, 1)
+    assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.repairable_count) == (0, 1)
     # A gap would make readers skip data that other nodes still have.
     with pytest.raises(Unavailable):
         await a.read(PRUNED[0])

@@ -11,8 +11,8 @@ from sprawl._native import Page, Replicas, slot_of
 from sprawl.backup.leader import LeaderSession
 from sprawl.backup.protocol import BackupRequest, BatchPage, Step
 from sprawl.errors import InvalidRequest, Unavailable
-from sprawl.log.catalogue.segments import ColdRange
-from sprawl.log.read.pages import ColdWant
+from sprawl.log.catalogue.segments import CloudRange
+from sprawl.log.read.pages import CloudReadRequest
 from sprawl.model import Absence
 from tests.support.storage.copies import feed
 from tests.support.storage.storage_nodes import (
@@ -233,10 +233,10 @@ async def test_start_offset_ignores_nodes_that_do_not_retain_the_slot(
 # --- Cloud tier ---
 
 
-def in_cloud(holder: StorageNode) -> ColdRange:
+def in_cloud(holder: StorageNode) -> CloudRange:
     """Make a node believe that all of ``TOPIC`` is in the cloud."""
     cold, topic_id = (
-        ColdRange("key", b"", 0, COUNT - 1, COUNT, 1, 0, 0),
+        CloudRange("key", b"", 0, COUNT - 1, COUNT, 1, 0, 0),
         holder.batches(1 << SLOT)[0].topic_id,
     )
     holder.pruned.fetcher._locator.cloud_range_at = lambda *place: (
@@ -259,9 +259,9 @@ async def test_cloud_only_data_is_read_from_the_cloud_and_not_refilled(
         async with a.tiering.unpruned(0, [SLOT]):
             pass
 
-    cold, wants = in_cloud(a), list[ColdWant]()
+    cold, wants = in_cloud(a), list[CloudReadRequest]()
 
-    def read_cold(want: ColdWant, done: Any) -> None:
+    def read_cold(want: CloudReadRequest, done: Any) -> None:
         wants.append(want)
         done(Page(want.want, want.end, [], []))
 

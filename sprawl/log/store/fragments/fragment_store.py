@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl._native import LogScan, cut_log
 from sprawl.errors import LogDamaged
-from sprawl.limits import DISK_VALUE_BYTES_MAX, LOG_READ_BYTES_MAX, LOG_STRETCH_BYTES
+from sprawl.limits import DISK_VALUE_BYTES_MAX, LOG_READ_BYTES_MAX, LOG_SCAN_BYTES
 from sprawl.log.store.environment import Environment, Transaction, delete_keys
 from sprawl.log.store.fragments import rewrites
 from sprawl.log.store.fragments.encoding import (
@@ -92,7 +92,7 @@ class FragmentStore:
         environment, stop = self._environment, self.bounds()[1] if end_lsn is None else end_lsn
         while lsn < stop:
             with environment.reading() as txn, txn.cursor(environment.databases["log"]) as cursor:
-                found = list(read_parts(cursor, lsn, min(stop, lsn + LOG_STRETCH_BYTES)))
+                found = list(read_parts(cursor, lsn, min(stop, lsn + LOG_SCAN_BYTES)))
             for part in found:
                 lsn = part.lsn + len(part.data) if isinstance(part, LogBytes) else part.end_lsn
                 yield part
@@ -206,7 +206,7 @@ class FragmentStore:
     def iter_fragments(self, lsn: int, end_lsn: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield the unverified keys and values below ``end_lsn``, from the one at or below ``lsn``.
 
-        Uses one transaction per ``LOG_STRETCH_BYTES``. None is open while the caller runs.
+        Uses one transaction per ``LOG_SCAN_BYTES``. None is open while the caller runs.
         """
         return takewhile(lambda item: int.from_bytes(item[0]) < end_lsn, self._iter_from(lsn))
 
@@ -217,7 +217,7 @@ class FragmentStore:
             size = 0
             with environment.reading() as txn, txn.cursor(environment.databases["log"]) as cursor:
                 has_item = seek_fragment(cursor, start) if is_first else cursor.set_range(start)
-                while has_item and size < LOG_STRETCH_BYTES:
+                while has_item and size < LOG_SCAN_BYTES:
                     found.append((bytes(cursor.key()), bytes(cursor.value())))
                     size += len(found[-1][1]) + 1
                     has_item = cursor.next()

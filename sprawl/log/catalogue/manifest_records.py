@@ -1,0 +1,167 @@
+"""Encode ``$sys.manifest`` records, and convert them to state records.
+
+A manifest part is the share of a segment's manifest that belongs to one slot. A build is the upload
+of one window, and a revision is the copy of a segment that key compaction writes.
+
+| state | key | value |
+|---|---|---|
+| ``cold:`` | slot u16, last slot sequence u64, segment u16, part u16 | end of its window u64le, part |
+| ``cover:`` | slot u16 | slot sequence up to which everything is in the cloud |
+| ``owner`` | | ``OwnerRecord`` as JSON |
+| ``build`` | | space-separated names of the builds that some slots have yet to commit |
+"""
+
+import re
+import struct
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
+
+from sprawl._native import SegmentManifest, snapshot_entries
+from sprawl.errors import LogDamaged
+from sprawl.limits import MANIFEST_PART_BYTES
+from sprawl.log.store.state_store import encode_counter
+
+MANIFEST_STATE: Final = b"cold:"
+WATERMARK_STATE: Final = b"cover:"
+
+BUILD_KEY: Final = b"build"
+"""Record key and state key of the name of the upload that is being committed."""
+
+OWNER_KEY: Final = b"owner"
+"""Key of the record in slot 0 of ``$sys.manifest``, and of the state derived from it."""
+
+MANIFEST_PART_KEY: Final = struct.Struct(">HQHH")
+"""Key of a manifest record: slot, last uploaded sequence, segment number, part number."""
+
+SLOT_KEY: Final = struct.Struct(">H")
+_LSN: Final = struct.Struct("<Q")
+
+SequenceRange = tuple[int, int, int, int]
+"""Slot, highest epoch, first and last slot sequence."""
+
+Record = tuple[bytes, bytes]
+"""Key and value of a record of ``$sys.manifest``."""
+
+SlotSequence = tuple[int, int]
+"""Slot and slot sequence."""
+
+# Follows the part number of a compacted segment: a counter, then a time that makes it unique.
+_REVISION: Final = re.compile(r"(?<=-\d{4})r([0-9a-f]{8})[0-9a-f]{16}(?=(?:\.parquet)?$)")
+
+
+def original_key(key: str) -> str:
+    """Return the key that a segment or manifest had before compaction."""
+    return _REVISION.sub("", key)
+
+
+def next_revision_key(key: str, now_ns: int) -> str:
+    """Return a key for a compacted copy of the segment ``key``. It sorts after ``key``."""
+    match = _REVISION.search(key)
+    number = 1 if match is None else int(match[1], 16) + 1
+    return f"{original_key(key).removesuffix('.parquet')}r{number:08x}{now_ns:016x}.parquet"
+
+
+def slot_records(
+    covers: Iterable[SequenceRange], manifests: Iterable[SegmentManifest]
+) -> list[tuple[int, list[Record]]]:
+    """Build the ``$sys.manifest`` records that commit an upload, as (slot, records) pairs.
+
+    ``covers`` gives the uploaded sequence range of each slot. A slot's list holds its parts of the
+    segment manifests, followed by a record of its last uploaded sequence.
+    """
+    last = {slot: sequence for slot, _, _, sequence in covers}
+    records: dict[int, list[Record]] = {slot: [] for slot in sorted(last)}
+    for manifest in manifests:
+        for slot, parts in manifest.slots(MANIFEST_PART_BYTES):
+            records[slot] += [
+                (MANIFEST_PART_KEY.pack(slot, last[slot], manifest.part[0], number), part)
+                for number, part in enumerate(parts)
+            ]
+    for slot, of_slot in records.items():
+        of_slot.append((SLOT_KEY.pack(slot), encode_counter(last[slot])))
+    return list(records.items())
+
+
+def manifest_records(value: bytes) -> list[Record]:
+    """Extract the ``$sys.manifest`` records from one value of a sealed log window's index.
+
+    ``value`` is from the state section, which holds the records of the internal topics.
+    """
+    return [
+        (key, state)
+        for key, state in snapshot_entries(value)
+        if state is not None
+        and (key in (BUILD_KEY, OWNER_KEY) or len(key) in (SLOT_KEY.size, MANIFEST_PART_KEY.size))
+    ]
+
+
+def removed_parts(value: bytes) -> list[bytes]:
+    """Return the state keys of the segment manifests that have tombstones in ``value``.
+
+    ``value`` is from a log window index's state section, which holds internal topic records.
+    """
+    return [
+        MANIFEST_STATE + key
+        for key, state in snapshot_entries(value)
+        if state is None and len(key) == MANIFEST_PART_KEY.size
+    ]
+
+
+def states_of_records(records: Iterable[Record], end_lsn: int) -> dict[bytes, bytes]:
+    """Convert ``$sys.manifest`` records to key-value pairs for the store's state database.
+
+    ``end_lsn`` is the end of the local log window that holds the uploaded data, or 0 if deleted.
+    """
+    states: dict[bytes, bytes] = {}
+    for key, value in records:
+        if len(key) == MANIFEST_PART_KEY.size:
+            states[MANIFEST_STATE + key] = _LSN.pack(end_lsn) + value
+        elif len(key) == SLOT_KEY.size:
+            states[WATERMARK_STATE + key] = value
+        else:
+            states[key] = value
+    return states
+
+
+def decode_manifest_state(name: bytes, value: bytes) -> tuple[int, bytes]:
+    """Return the window end and the encoded manifest part in a state record."""
+    if len(name) != len(MANIFEST_STATE) + MANIFEST_PART_KEY.size or len(value) < _LSN.size:
+        raise LogDamaged(f"state {name!r} of the log is not a valid manifest record")
+    return _LSN.unpack_from(value)[0], value[_LSN.size :]
+
+
+def revision_states(states: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Select the parts of compacted segments. Write them in one transaction."""
+    return {
+        name: value
+        for name, value in states.items()
+        if name.startswith(MANIFEST_STATE) and is_revision(decode_manifest_state(name, value)[1])
+    }
+
+
+def is_revision(part: bytes) -> bool:
+    """Return True if a manifest part belongs to a compacted segment."""
+    key = SegmentManifest(part).key
+    return original_key(key) != key
+
+
+def window_ends(
+    sequences: Collection[SlotSequence],
+    last_deleted: Callable[[int], int],
+    windows: Iterable[tuple[int, Mapping[int, int]]],
+) -> dict[SlotSequence, int]:
+    """Map each (slot, sequence) to the end of the log window that holds it, or 0 if none does.
+
+    ``last_deleted`` returns a slot's last deleted sequence. ``windows`` yields each window's end and last
+    sequences by slot, oldest first, and is consumed only as far as needed.
+    """
+    ends = dict.fromkeys(sequences, 0)
+    left = {(slot, sequence) for slot, sequence in sequences if last_deleted(slot) < sequence}
+    if left:
+        for end_lsn, newest in windows:
+            here = {(slot, sequence) for slot, sequence in left if newest.get(slot, -1) >= sequence}
+            ends |= dict.fromkeys(here, end_lsn)
+            left -= here
+            if not left:
+                break
+    return ends
