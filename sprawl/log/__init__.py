@@ -1,7 +1,7 @@
 """The local log: a write-ahead journal in front of LMDB, both written by one committer thread.
 
-Start with ``tier``, which creates the components, and see docs/design/storage.md. Each layer imports
-only from those below it:
+Start with ``tier``, which creates the components, and see docs/design/storage.md. Each layer
+imports only from those below it:
 
 | Layer | Subject |
 |---|---|

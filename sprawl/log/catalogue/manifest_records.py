@@ -152,8 +152,8 @@ def window_ends(
 ) -> dict[SlotSequence, int]:
     """Map each (slot, sequence) to the end of the log window that holds it, or 0 if none does.
 
-    ``last_deleted`` returns a slot's last deleted sequence. ``windows`` yields each window's end and last
-    sequences by slot, oldest first, and is consumed only as far as needed.
+    ``last_deleted`` returns a slot's last deleted sequence. ``windows`` yields each window's end
+    and last sequences by slot, oldest first, and is consumed only as far as needed.
     """
     ends = dict.fromkeys(sequences, 0)
     left = {(slot, sequence) for slot, sequence in sequences if last_deleted(slot) < sequence}

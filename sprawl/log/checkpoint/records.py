@@ -276,8 +276,8 @@ def states_of_window(
     """Yield the topic configs, offsets and sequences to save before deleting a log window.
 
     Each item is one transaction of about ``STATES_PUT_MAX`` state records. Only internal topics get
-    log start offsets here; see ``start_offset_states`` for the others. Topics whose id fails ``is_known``
-    were purged and are omitted. Raises LogDamaged.
+    log start offsets here; see ``start_offset_states`` for the others. Topics whose id fails
+    ``is_known`` were purged and are omitted. Raises LogDamaged.
     """
     states: dict[bytes, bytes] = {}
     for value in store.index.values(window.first_lsn, Section.STATE):

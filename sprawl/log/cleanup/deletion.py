@@ -60,7 +60,8 @@ class WindowDeleter:
     async def delete_uploaded(self, window: Window, find_lost: FindLostSpans | None) -> None:
         """Delete an uploaded window, unless it is already gone.
 
-        If its index is corrupt, the index is rebuilt, the window is kept and IndexCorrupted is raised.
+        If its index is corrupt, the index is rebuilt, the window is kept and IndexCorrupted is
+        raised.
         """
         log = self._log
         # Compare by position, because an index rebuild replaces the Window object.

@@ -149,7 +149,7 @@ class Compactor:
         evict_memory: Callable[[], Awaitable[None]],
         is_current: Callable[[], bool],
     ) -> None:
-        """Compact a replica's disk once more, keeping tombstones, when its cluster enables the cloud.
+        """Compact a replica's disk once more, keeping tombstones, before its first upload.
 
         Replicas compact independently. Without this pass, one leader could upload a value whose
         tombstone its successor has already removed, and the key would return. Raises Unavailable

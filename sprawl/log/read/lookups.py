@@ -34,7 +34,8 @@ class LogLookups:
         """Read about ``bytes_max`` of a slot's entries with sequences in ``[first, end)``.
 
         Pruned and corrupt entries are fetched from peers. Return None if entry ``first`` no longer
-        exists. Raises LogDamaged if no peer has a corrupt entry, and Unavailable if one may have it.
+        exists. Raises LogDamaged if no peer has a corrupt entry, and Unavailable if one may have
+        it.
         """
         read = partial(read_stream, self._store, self._windows, slot, first, end, bytes_max)
         repaired_lsn = -1

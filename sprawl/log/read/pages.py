@@ -76,8 +76,8 @@ def read_page(
 
     With ``can_repair``, also return the parts if some are corrupt, instead of a page with gaps.
 
-    ``find_cloud_range`` looks up cloud ranges, and ``report`` records corruption. If the index or store is
-    corrupt, the whole requested range becomes a gap. Unless this is the final attempt
+    ``find_cloud_range`` looks up cloud ranges, and ``report`` records corruption. If the index or
+    store is corrupt, the whole requested range becomes a gap. Unless this is the final attempt
     (``is_last``), a corrupt index raises IndexCorrupted instead, so that the caller can rebuild it
     and retry. Raises DiskFailed if the disk cannot be read.
     """

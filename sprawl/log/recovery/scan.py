@@ -184,8 +184,8 @@ def _split_at_floors(
 class _Index:
     """The result of verifying the index of the sealed log, which ends at ``end_lsn``.
 
-    ``windows`` have a valid index. ``unindexed`` holds the start, end and fault of the other windows,
-    and ``stale`` their leftover keys. ``fault`` describes corruption after ``end_lsn``.
+    ``windows`` have a valid index. ``unindexed`` holds the start, end and fault of the other
+    windows, and ``stale`` their leftover keys. ``fault`` describes corruption after ``end_lsn``.
     """
 
     end_lsn: int

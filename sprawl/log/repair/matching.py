@@ -121,8 +121,8 @@ def fill_range(
 ) -> bytes | None:
     """Return the entries of a corrupt range, or None if ``found`` does not account for it.
 
-    With ``may_infer``, the bytes of a range without a header that no sequence gap explains are taken
-    to be the oldest entries that follow the ends of the local slots.
+    With ``may_infer``, the bytes of a range without a header that no sequence gap explains are
+    taken to be the oldest entries that follow the ends of the local slots.
     """
     known: dict[tuple[int, int], bytes] = {}
     # Peers may have diverged after the local end of a slot. The newest epoch wins.

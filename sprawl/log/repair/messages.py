@@ -47,7 +47,8 @@ class Entries(Struct, array_like=True):
 class Copies:
     """The merged responses of the other storage nodes, and the nodes that did not respond.
 
-    ``older`` nodes run a version that cannot be asked, and ``repairing`` ones have a quarantined log.
+    ``older`` nodes run a version that cannot be asked, and ``repairing`` ones have a quarantined
+    log.
     """
 
     entries: Entries = field(default_factory=Entries)

@@ -26,8 +26,8 @@ _BOOT_RECORD: Final = struct.Struct("<BB6xQQ")
 class BootHistory(Struct, frozen=True):
     """The boot history according to ``node.json``.
 
-    ``number`` is the current boot, and ``last_log_boot`` the last one that opened the log (0 for none).
-    ``was_clean`` is True if that was the previous boot and it shut down cleanly.
+    ``number`` is the current boot, and ``last_log_boot`` the last one that opened the log (0 for
+    none). ``was_clean`` is True if that was the previous boot and it shut down cleanly.
     """
 
     number: int
@@ -57,8 +57,8 @@ def boot_state(number: int, clean_lsn: int | None = None) -> dict[bytes, bytes]:
 def was_clean_shutdown(store: LogStore, boots: BootHistory, end_lsn: int) -> bool:
     """Return True if the previous shutdown was clean.
 
-    Raises the errors of ``clean_shutdown_lsn``, and LogDamaged if the log's actual end, ``end_lsn``,
-    differs from the recorded one.
+    Raises the errors of ``clean_shutdown_lsn``, and LogDamaged if the log's actual end,
+    ``end_lsn``, differs from the recorded one.
     """
     clean_lsn = clean_shutdown_lsn(store, boots)
     if clean_lsn is not None and clean_lsn != end_lsn:

@@ -5,9 +5,9 @@ background jobs such as index writes between commits. It is the only writer of t
 ``on_durable`` is called in log order, and only after the sync. After ``on_failed`` no callback
 runs, and the failed commit has not been reported durable.
 
-While no job is queued, the source journals small commits in native code (``wait_for_commit``) and returns
-only those that do not fit. Otherwise the thread alternates between one commit and steps of the
-oldest jobs.
+While no job is queued, the source journals small commits in native code (``wait_for_commit``) and
+returns only those that do not fit. Otherwise the thread alternates between one commit and steps of
+the oldest jobs.
 
 When the disk is full, the thread calls ``on_full(True)``, retries the same write every second, and
 calls ``on_full(False)`` once it succeeds. It takes nothing else meanwhile, so the source bounds the

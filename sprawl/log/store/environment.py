@@ -346,7 +346,8 @@ class Environment:
     def _translate_error(self, error: Exception, action: str, written: int = 0) -> SprawlError:
         """Map an LMDB or OS error to DiskFull, LogDamaged or DiskFailed.
 
-        ``action`` names the operation in the message, and ``written`` is the attempted write's size.
+        ``action`` names the operation in the message, and ``written`` is the attempted write's
+        size.
         """
         number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
         if isinstance(error, lmdb.MapFullError):

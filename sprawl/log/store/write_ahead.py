@@ -1,8 +1,8 @@
 """Write small commits to the journal first, and move them to LMDB later in bulk.
 
-Data is durable when ``put`` returns, and is in the store when ``flush_journal`` returns. The store always
-holds the log up to the journal's oldest live record, and the journal is rewound only after the
-store has synced its contents. Large commits go straight to the store, so that their bytes are
+Data is durable when ``put`` returns, and is in the store when ``flush_journal`` returns. The store
+always holds the log up to the journal's oldest live record, and the journal is rewound only after
+the store has synced its contents. Large commits go straight to the store, so that their bytes are
 written once. Everything except recovery runs on the committer thread.
 
 ```

@@ -7,7 +7,17 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.errors import Unavailable
-from tests.support.storage.storage_nodes import COUNT, KEPT, NAMES, PRUNED, retaining_nodes
+from tests.support.storage.storage_nodes import (
+    COUNT,
+    KEPT,
+    NAMES,
+    PRUNED,
+    holders,
+    logs,
+    retaining_nodes,
+)
+
+__all__ = ["holders", "logs"]  # fixtures
 
 TOPIC = PRUNED[0]
 

@@ -27,7 +27,7 @@ KEYS_MAX = 100
 QUIET = 90 * SECOND
 """The idle time before a window is removed."""
 
-Live = Callable[[Storage], Awaitable[None]]
+Age = Callable[[Storage], Awaitable[None]]
 
 
 @pytest.fixture
@@ -80,18 +80,18 @@ async def in_a_window_that_was_cleaned(storage: Storage) -> None:
     assert storage.tier.maintenance.cleaner.cleaned_windows == 1
 
 
-lived = pytest.mark.parametrize(
-    "live", [in_the_tail, in_a_window, in_a_window_that_is_gone, in_a_window_that_was_cleaned]
+in_each_stage = pytest.mark.parametrize(
+    "age", [in_the_tail, in_a_window, in_a_window_that_is_gone, in_a_window_that_was_cleaned]
 )
 
 
-@lived
-async def test_dedup_period_survives_a_crash(directory: Path, live: Live) -> None:
+@in_each_stage
+async def test_dedup_period_survives_a_crash(directory: Path, age: Age) -> None:
     storage = opened(directory, 1)
     storage.engine.topic_put("short", {"retention": {"age_s": 60}})
     first = await put(storage, "short", "k")
     known_until_ns = storage.now_ns + WINDOW
-    await live(storage)
+    await age(storage)
     for _ in range(2):
         storage = await crashed(storage)
         again = await put(storage, "short", "k")
@@ -343,6 +343,6 @@ async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
     sizes = storage.tier.store.state.sizes(b"sent:")
     assert 0 < sum(len(name) + size for name, size in sizes) <= 400
     found = [await storage.tier.lookups.find_key(f"k{number}", 1 << 62) for number in range(6)]
-    are_told = [bool(one and one[0]) for one in found]
-    assert are_told == [number >= 6 - len(sizes) for number in range(6)]
+    are_found = [bool(one and one[0]) for one in found]
+    assert are_found == [number >= 6 - len(sizes) for number in range(6)]
     assert await storage.tier.stop()

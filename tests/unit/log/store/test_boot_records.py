@@ -5,20 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.recovery.scan import UNCLEAN_STATE, scan_log
 from sprawl.log.store.boot_records import BOOT_STATE, BootHistory, boot_state, was_clean_shutdown
-from sprawl.log.store.log_store import LogStore
+from tests.support.storage.local import open_store
 from tests.support.storage.payloads import append_unchecked
 
 
-def opened(path: Path) -> LogStore:
-    return LogStore(path, disk_bytes_max=0, is_new=True, clock=SystemClock())
-
-
 @pytest.mark.parametrize(
-    ("note", "starts", "is_in_order"),
+    ("record", "boots", "is_clean"),
     [
         # The first field is the log's boot number and its clean end position.
         (None, BootHistory(1, 0, was_clean=True), False),
@@ -35,16 +30,16 @@ def opened(path: Path) -> LogStore:
     ],
 )
 def test_clean_shutdown_detection(
-    tmp_path: Path, note: tuple[int, int | None] | None, starts: BootHistory, is_in_order: bool
+    tmp_path: Path, record: tuple[int, int | None] | None, boots: BootHistory, is_clean: bool
 ) -> None:
-    with opened(tmp_path) as store:
-        if note is not None:
-            store.state.put(boot_state(*note))
-        assert was_clean_shutdown(store, starts, 50) is is_in_order
+    with open_store(tmp_path) as store:
+        if record is not None:
+            store.state.put(boot_state(*record))
+        assert was_clean_shutdown(store, boots, 50) is is_clean
 
 
 @pytest.mark.parametrize(
-    ("note", "starts", "why"),
+    ("record", "boots", "why"),
     [
         (
             None,
@@ -61,20 +56,20 @@ def test_clean_shutdown_detection(
     ],
 )
 def test_stale_log_or_node_file_is_rejected(
-    tmp_path: Path, note: tuple[int, int | None] | None, starts: BootHistory, why: str
+    tmp_path: Path, record: tuple[int, int | None] | None, boots: BootHistory, why: str
 ) -> None:
-    with opened(tmp_path) as store:
-        if note is not None:
-            store.state.put(boot_state(*note))
+    with open_store(tmp_path) as store:
+        if record is not None:
+            store.state.put(boot_state(*record))
         with pytest.raises(StartError, match=why) as caught:
-            was_clean_shutdown(store, starts, 50)
+            was_clean_shutdown(store, boots, 50)
     assert caught.value.code == "directory_unreadable"
     assert "\n" not in caught.value.detail
 
 
 @pytest.mark.parametrize("end_lsn", [0, 49, 51])
 def test_log_end_must_match_the_clean_shutdown_record(tmp_path: Path, end_lsn: int) -> None:
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
         store.state.put(boot_state(2, 50))
         with pytest.raises(
             LogDamaged, match=f"ends at {end_lsn}, but the clean shutdown recorded 50"
@@ -83,23 +78,23 @@ def test_log_end_must_match_the_clean_shutdown_record(tmp_path: Path, end_lsn: i
 
 
 def test_boot_record_of_an_unknown_version_is_corruption(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
         store.state.put({BOOT_STATE: b"\2" + boot_state(1)[BOOT_STATE][1:]})
         with pytest.raises(LogDamaged, match="state start"):
             was_clean_shutdown(store, BootHistory(2, 1, was_clean=False), 0)
 
 
 def test_key_far_beyond_the_file_size_is_rejected(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
         append_unchecked(store, 0, b"x")
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
         append_unchecked(store, 1 << 60, b"x")
         with pytest.raises(LogDamaged, match="than its file of"):
             scan_log(store, BootHistory(1, 0, was_clean=False))
 
 
 def test_repeated_crashes_at_one_position_are_all_counted(tmp_path: Path) -> None:
-    with opened(tmp_path) as store:
+    with open_store(tmp_path) as store:
         append_unchecked(store, 0, b"not an envelope")
         first = scan_log(store, BootHistory(1, 0, was_clean=False))
         assert (first.unclean, first.corrupt_lsns) == (((15, 1),), (15,))

@@ -58,7 +58,7 @@ class FakeSource:
         return self.take_commit(bytes_max)
 
 
-class HeldStore(LogStore):
+class BlockableStore(LogStore):
     """A store whose writes can be blocked or made to fail."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -97,7 +97,7 @@ class HeldStore(LogStore):
 class PlainLog:
     """A log without a journal that stores each part as one fragment."""
 
-    def __init__(self, store: HeldStore) -> None:
+    def __init__(self, store: BlockableStore) -> None:
         self._store = store
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
@@ -115,7 +115,7 @@ class Storage:
     """A committer with its store, its source and a record of its callbacks."""
 
     def __init__(self, directory: Path) -> None:
-        self.store = HeldStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock())
+        self.store = BlockableStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock())
         self.source = FakeSource()
         self.called: list[tuple[str, object]] = []
         self.threads: set[int] = set()
@@ -313,10 +313,10 @@ async def test_commit_is_retried_until_the_disk_has_space(storage: Storage) -> N
     assert storage.store.payloads.read(0, 100) == b"x" * 100
     storage.store.is_full = False
     await storage.until_called("durable", third)
-    told = [what for what, _ in storage.called]
+    reported = [what for what, _ in storage.called]
     assert storage.called[:2] == [("durable", 1), ("full", True)]
-    assert sorted(told[2:4]) == ["durable", "full"]
-    assert told.count("full") == 2
+    assert sorted(reported[2:4]) == ["durable", "full"]
+    assert reported.count("full") == 2
     assert storage.called.index(("full", False)) < storage.called.index(("durable", third))
     assert ("durable", second) in storage.called
     assert storage.store.payloads.bounds() == (0, 300)
@@ -355,10 +355,10 @@ async def test_disk_failure_stops_the_committer_without_acknowledging(
     storage.publish()
     assert not await storage.committer.stop()
     assert [what for what, _ in storage.called] == ["durable", "failed"]
-    told = storage.called[-1][1]
-    assert isinstance(told, SprawlError)
-    assert told.code == "disk_failed"
-    assert told is error or told.__cause__ is error
+    reported = storage.called[-1][1]
+    assert isinstance(reported, SprawlError)
+    assert reported.code == "disk_failed"
+    assert reported is error or reported.__cause__ is error
     assert storage.store.payloads.bounds() == (0, 100)
 
 

@@ -30,7 +30,7 @@ from tests.models.log import envelopes
 from tests.support.fakes.clock import ManualClock
 from tests.support.storage.local import open_store
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 FULL_BYTES = DISK_VALUE_BYTES_MAX - 16
 
 
@@ -109,15 +109,15 @@ def test_appends_continue_after_reopening(tmp_path: Path) -> None:
 
 
 def test_reads_work_across_any_fragment_boundaries(store: LogStore) -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     lsn = 1_000
     while lsn < 300_000:
-        items = fragments(lsn, *(chance.choice([1, 7, 300, FULL_BYTES]) for _ in range(5)))
+        items = fragments(lsn, *(rng.choice([1, 7, 300, FULL_BYTES]) for _ in range(5)))
         append(store, items)
         lsn += sum(len(value) - 16 for _, value in items)
     ranges = []
     for _ in range(300):
-        start, end = sorted(chance.randrange(1_000, lsn + 1) for _ in range(2))
+        start, end = sorted(rng.randrange(1_000, lsn + 1) for _ in range(2))
         ranges.append((start, end - start))
     for (start, length), found in zip(ranges, store.payloads.read_ranges(ranges), strict=True):
         assert found == log_bytes(start, start + length)
@@ -394,7 +394,7 @@ def test_positions_outside_the_fragments_are_corruption(store: LogStore) -> None
 # --- Opening ---
 
 
-def refusal(directory: Path, **options: Any) -> str:
+def startup_error(directory: Path, **options: Any) -> str:
     with pytest.raises(StartError) as caught:
         open_store(directory, **options)
     assert caught.value.code == "directory_unreadable"
@@ -413,7 +413,7 @@ def test_missing_log_is_detected(tmp_path: Path, what: str) -> None:
         data.unlink()
     if what == "folder":
         (tmp_path / "log").rmdir()
-    assert "it is missing or empty, but there was a log" in refusal(tmp_path, is_new=False)
+    assert "it is missing or empty, but there was a log" in startup_error(tmp_path, is_new=False)
     assert not data.exists() or data.stat().st_size == 0
 
 
@@ -432,7 +432,7 @@ def test_truncated_file_is_rejected_before_it_is_mapped(tmp_path: Path) -> None:
     for size in (length - 1, length - 4_096, length // 2, 8_192, 8_191, 5_000, 100, 1):
         os.truncate(data, size)
         before = data.read_bytes()
-        detail = refusal(tmp_path)
+        detail = startup_error(tmp_path)
         assert "missing" in detail or "ends inside a meta page" in detail, size
         assert data.read_bytes() == before
 
@@ -463,7 +463,7 @@ def test_corrupt_meta_page_is_rejected(tmp_path: Path, at: int) -> None:
     content = bytearray(data.read_bytes())
     content[at] ^= 0x40
     data.write_bytes(content)
-    detail = refusal(tmp_path)
+    detail = startup_error(tmp_path)
     assert "meta page is corrupt" in detail or "LMDB data format 65" in detail
     assert data.read_bytes() == content
 
@@ -472,7 +472,7 @@ def test_corrupt_meta_page_is_rejected(tmp_path: Path, at: int) -> None:
 def test_non_lmdb_file_is_rejected(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log/data.mdb").write_bytes(content)
-    assert "not an LMDB file" in refusal(tmp_path, is_new=True)
+    assert "not an LMDB file" in startup_error(tmp_path, is_new=True)
     assert (tmp_path / "log/data.mdb").read_bytes() == content
 
 
@@ -480,7 +480,7 @@ def test_newer_lmdb_format_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     with lmdb.open(str(tmp_path / "log"), lib_version=1):
         pass
-    assert "LMDB data format 3; this version reads 1" in refusal(tmp_path)
+    assert "LMDB data format 3; this version reads 1" in startup_error(tmp_path)
 
 
 @pytest.mark.parametrize("number", [0, 8])
@@ -488,7 +488,7 @@ def test_unsupported_log_format_is_rejected(tmp_path: Path, number: int) -> None
     with open_store(tmp_path) as store:
         store.state.put({b"format": encode_counter(number)})
     before = (tmp_path / "log/data.mdb").read_bytes()
-    assert f"log format {number}; this version reads 1 to 7" in refusal(tmp_path)
+    assert f"log format {number}; this version reads 1 to 7" in startup_error(tmp_path)
     assert (tmp_path / "log/data.mdb").read_bytes() == before
 
 
@@ -521,7 +521,7 @@ def test_rocksdb_database_is_identified(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log/CURRENT").touch()
     (tmp_path / "log/MANIFEST-000001").touch()
-    assert "it is a RocksDB database" in refusal(tmp_path, is_new=True)
+    assert "it is a RocksDB database" in startup_error(tmp_path, is_new=True)
     assert not (tmp_path / "log/data.mdb").exists()
 
 
@@ -529,7 +529,7 @@ def test_log_cannot_be_opened_twice_through_a_symlink(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "alias").symlink_to("real")
     with open_store(tmp_path / "real") as store:
-        assert "this process has it open already" in refusal(tmp_path / "alias")
+        assert "this process has it open already" in startup_error(tmp_path / "alias")
         append(store, fragments(0, 10))
     with open_store(tmp_path / "alias") as store:
         assert store.payloads.bounds() == (0, 10)
@@ -541,7 +541,7 @@ def test_rejected_log_can_be_opened_after_repair(tmp_path: Path) -> None:
     data = tmp_path / "log/data.mdb"
     content = data.read_bytes()
     os.truncate(data, 8_192)
-    refusal(tmp_path)
+    startup_error(tmp_path)
     data.write_bytes(content)
     with open_store(tmp_path) as store:
         assert store.payloads.bounds() == (0, FULL_BYTES)
@@ -792,7 +792,7 @@ print(store.payloads.bounds()[1] == lsn, len(store.payloads.read(0, lsn)) == lsn
 
 @pytest.mark.needs("strace")
 @pytest.mark.parametrize(
-    ("call", "error", "told"),
+    ("call", "error", "reported"),
     [
         ("fdatasync", "EIO", "DiskFailed True"),
         ("fdatasync", "ENOSPC", "DiskFull True"),
@@ -801,7 +801,7 @@ print(store.payloads.bounds()[1] == lsn, len(store.payloads.read(0, lsn)) == lsn
 )
 @pytest.mark.parametrize("when", [10, 11, 12, 13])
 def test_failed_system_call_stores_nothing(
-    tmp_path: Path, call: str, error: str, told: str, when: int
+    tmp_path: Path, call: str, error: str, reported: str, when: int
 ) -> None:
     """The pwrite64 failures hit both data pages and meta pages."""
     inject = f"inject={call}:error={error}:when={when}"
@@ -809,7 +809,7 @@ def test_failed_system_call_stores_nothing(
     command += [sys.executable, "-c", INJECTED, str(tmp_path), str(ROOT)]
     ended = subprocess.run(command, check=True, capture_output=True, text=True)
     assert "(INJECTED)" in (tmp_path / "trace").read_text()
-    assert ended.stdout.splitlines() == [told, "True True"], ended.stderr
+    assert ended.stdout.splitlines() == [reported, "True True"], ended.stderr
 
 
 WRITER = """
@@ -836,29 +836,29 @@ while True:
 def test_commits_are_durable_and_atomic_under_sigkill(
     tmp_path: Path,
 ) -> None:
-    chance = random.Random(4)
+    rng = random.Random(4)
     commit_bytes = 1 + 5_000 + 2 * 65_504 + 77
-    told = 0
+    reported = 0
     for turn in range(6):
         arguments = [sys.executable, "-c", WRITER, str(tmp_path), str(turn), str(ROOT)]
         with subprocess.Popen(arguments, stdout=subprocess.PIPE) as writer:
             assert writer.stdout is not None
-            for _ in range(chance.randrange(3, 40)):
-                told = int(writer.stdout.readline())
+            for _ in range(rng.randrange(3, 40)):
+                reported = int(writer.stdout.readline())
             writer.kill()
             for line in writer.stdout:
                 if line.endswith(b"\n"):
-                    told = int(line)
+                    reported = int(line)
         with open_store(tmp_path) as store:
             first, end = store.payloads.bounds()
             assert first == 0
-            assert told <= end
+            assert reported <= end
             assert end % commit_bytes == 0
-            assert end - told in (0, commit_bytes)
+            assert end - reported in (0, commit_bytes)
             # The index and the state record are one transaction, which follows the append.
             indexed = [key for key, _ in store.index.items()]
             assert store.state.get(b"end") == indexed[-1]
-            assert told <= int(indexed[-1]) <= end
+            assert reported <= int(indexed[-1]) <= end
             assert all(isinstance(part, LogBytes) for part in store.payloads.iter_range(0))
 
 
@@ -891,19 +891,19 @@ def test_map_growth_does_not_disturb_readers(
         readers = [threading.Thread(target=read, args=(store, seed)) for seed in range(2)]
         for reader in readers:
             reader.start()
-        lsn, refused = FULL_BYTES, 0
+        lsn, rejected = FULL_BYTES, 0
         while store.environment.map_bytes < 16 * MIB:
             try:
                 append(store, fragments(lsn, *[FULL_BYTES] * 5))
                 lsn += 5 * FULL_BYTES
             except DiskFull:
-                refused += 1
+                rejected += 1
                 store.environment.grow_map()
         stop.set()
         for reader in readers:
             reader.join(60)
         assert not wrong, wrong[:3]
-        assert refused == 4 and len(reads) == 2 and min(reads) > 10
+        assert rejected == 4 and len(reads) == 2 and min(reads) > 10
         assert lsn > 5 * MIB
         while 100 * lsn < 90 * store.environment.map_bytes:
             append(store, fragments(lsn, FULL_BYTES))

@@ -1,6 +1,6 @@
 """Data removal counts only the time during which a node was running."""
 
-from tests.unit.log.engine_world import SECOND, World, scan_of
+from tests.unit.log.engine.world import SECOND, World, scan_of
 
 DAY = 86_400 * SECOND
 

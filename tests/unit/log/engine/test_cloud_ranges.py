@@ -14,7 +14,7 @@ from sprawl._native import (
 from sprawl.errors import Expired, InvalidRequest, LogDamaged
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from tests.models import envelope
-from tests.unit.log.engine_world import (
+from tests.unit.log.engine.world import (
     NOW,
     PARTITION_ORDER,
     SECOND,

@@ -28,7 +28,7 @@ def directory(tmp_path: Path) -> Path:
     return directory
 
 
-class Told:
+class RecordWriter:
     """Writes to ``$sys.subscriptions`` and remembers each record's log position."""
 
     def __init__(self, storage: Storage) -> None:
@@ -61,31 +61,33 @@ async def test_crash_after_any_transaction_recovers_the_latest_record_of_each_ke
 ) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    told = Told(storage)
+    writer = RecordWriter(storage)
     with pytest.MonkeyPatch.context() as patched:
         # Make each window's checkpoint take several transactions.
         patched.setattr(checkpoint_module, "STATES_PUT_MAX", 3)
         crashes = copy_after_each_transaction(storage.tier.store, patched)
-        await _seal_clean_and_drop(storage, told)
+        await _seal_clean_and_drop(storage, writer)
         assert await storage.tier.stop()
     assert len(crashes) > 25
     for crash in crashes:
         again = Storage(crash, 2, now_ns=storage.now_ns)
         again.open()
-        assert again.tier.subscriptions == told.known(again.engine.head_lsn()), crash
+        assert again.tier.subscriptions == writer.known(again.engine.head_lsn()), crash
         assert await again.tier.stop()
         shutil.rmtree(crash)
 
 
-async def _seal_clean_and_drop(storage: Storage, told: Told) -> None:
+async def _seal_clean_and_drop(storage: Storage, writer: RecordWriter) -> None:
     """Seal, clean and delete windows that hold subscription records."""
     storage.engine.topic_put("busy", {"retention": {"count": 1}})
     await storage.publish("quiet", 1)
     for number in range(4):
         # Mix new, updated, deleted and recreated keys.
-        told.write(number, {_key(n): b"%d of %d" % (n, number) for n in range(number, number + 7)})
-        told.write(number, {_key(number): None, _key(number + 2): None})
-        told.write(9, {_key(100): b"%d" % number})
+        writer.write(
+            number, {_key(n): b"%d of %d" % (n, number) for n in range(number, number + 7)}
+        )
+        writer.write(number, {_key(number): None, _key(number + 2): None})
+        writer.write(9, {_key(100): b"%d" % number})
         await storage.publish("busy", 20)
         await storage.tier.evict_memory()
     assert await storage.tier.compact(60)
@@ -126,11 +128,11 @@ async def test_rebuilt_windows_do_not_override_the_subscription_checkpoint(
 ) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    told = Told(storage)
+    writer = RecordWriter(storage)
     storage.engine.topic_put("busy", {"retention": {"count": 1}})
     for number in range(3):
         await storage.publish(f"live-{number}", 1, 60_000 if number == 1 else 10)
-        told.write(1, {_key(1): b"%d" % number, _key(2): None if number == 2 else b"there"})
+        writer.write(1, {_key(1): b"%d" % number, _key(2): None if number == 2 else b"there"})
         await storage.publish("busy", 10)
         await storage.tier.evict_memory()
     assert await storage.tier.compact(60)
@@ -140,7 +142,7 @@ async def test_rebuilt_windows_do_not_override_the_subscription_checkpoint(
         False,
         True,
     ]
-    told.write(1, {_key(3): b"in the tail"})
+    writer.write(1, {_key(3): b"in the tail"})
     await storage.publish("busy", 1)
     begins = [window.first_lsn.to_bytes(8, "big") for window in storage.tier.windows.all[-lost:]]
     gone = [(key, None) for key, _ in storage.tier.store.index.items() if key[:8] in begins]
@@ -148,7 +150,7 @@ async def test_rebuilt_windows_do_not_override_the_subscription_checkpoint(
     overwrite_index(directory, gone)
     again = Storage(directory, 2, now_ns=storage.now_ns)
     again.open()
-    assert again.tier.subscriptions == told.known(again.engine.head_lsn())
+    assert again.tier.subscriptions == writer.known(again.engine.head_lsn())
     assert again.tier.subscriptions.keys() == {_key(1), _key(3)}
     assert await again.tier.stop()
 
@@ -329,11 +331,11 @@ async def test_window_with_only_subscription_records_is_obsolete(
 ) -> None:
     storage = Storage(directory, 1, cloud_age_s=3_600 if is_cloud else None)
     storage.open()
-    told = Told(storage)
+    writer = RecordWriter(storage)
     await storage.publish("quiet", 1)
     await storage.tier.evict_memory()
     for number in range(500):
-        told.write(1, {_key(number % 7): bytes(100)})
+        writer.write(1, {_key(number % 7): bytes(100)})
     await storage.tier.evict_memory()
     oldest, full = storage.tier.windows.all
     assert full.records == 500
@@ -350,5 +352,5 @@ async def test_window_with_only_subscription_records_is_obsolete(
     assert await storage.tier.stop()
     again = Storage(directory, 2, now_ns=storage.now_ns, cloud_age_s=storage.cloud_age_s)
     again.open()
-    assert again.tier.subscriptions == told.known(again.engine.head_lsn())
+    assert again.tier.subscriptions == writer.known(again.engine.head_lsn())
     assert await again.tier.stop()

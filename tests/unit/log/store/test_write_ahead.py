@@ -287,7 +287,7 @@ def test_window_may_end_inside_a_fragment(storage: Storage) -> None:
 # --- Startup errors ---
 
 
-def refusal(directory: Path, starts: BootHistory = CRASHED) -> str:
+def startup_error(directory: Path, starts: BootHistory = CRASHED) -> str:
     """Return the startup error, and assert that the log's end did not change."""
     before = store_end(directory)
     with pytest.raises((StartError, LogDamaged)) as caught:
@@ -301,7 +301,7 @@ def test_missing_journal_is_rejected(storage: Storage) -> None:
     storage.put()
     left = storage.crash()
     (left / "log" / JOURNAL_NAME).unlink()
-    assert "No such file" in refusal(left)
+    assert "No such file" in startup_error(left)
 
 
 def test_stale_journal_is_rejected(storage: Storage) -> None:
@@ -313,7 +313,7 @@ def test_stale_journal_is_rejected(storage: Storage) -> None:
     storage.put()
     left = storage.crash()
     older.replace(left / "log" / JOURNAL_NAME)
-    assert "it is from start 1, the log is from start 2" in refusal(
+    assert "it is from start 1, the log is from start 2" in startup_error(
         left, BootHistory(3, 2, was_clean=False)
     )
 
@@ -327,7 +327,7 @@ def test_stale_store_is_rejected_without_replaying_the_journal(storage: Storage)
     storage.put()
     left = storage.crash()
     older.replace(left / "log" / "data.mdb")
-    assert "node.json is from start 2" in refusal(left, BootHistory(3, 2, was_clean=False))
+    assert "node.json is from start 2" in startup_error(left, BootHistory(3, 2, was_clean=False))
 
 
 def test_journal_records_after_a_clean_shutdown_are_rejected(storage: Storage) -> None:
@@ -335,6 +335,6 @@ def test_journal_records_after_a_clean_shutdown_are_rejected(storage: Storage) -
     storage.ahead.flush_journal()
     storage.store.state.put(boot_state(1, len(storage.log)))
     storage.put()
-    assert "has records after the clean shutdown" in refusal(
+    assert "has records after the clean shutdown" in startup_error(
         storage.crash(), BootHistory(2, 1, was_clean=True)
     )

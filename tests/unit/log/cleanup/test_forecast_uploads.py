@@ -14,7 +14,7 @@ from tests.support.storage.local import SECOND, Storage
 _BOUND = 1 << 24
 _MESSAGE = b'{"payload":"%s"}' % (b"." * 50_000)
 # Upload capacity per minute: half of the burst rate.
-_LINE_BYTES = 325_000
+_UPLOAD_BYTES = 325_000
 _BEGIN, _END = 24 * 60 + 20, 25 * 60 + 15
 
 
@@ -23,7 +23,7 @@ def _count(minute: int) -> int:
     return 13 if minute % 60 < 15 else 1
 
 
-class Line:
+class Uploader:
     """A slow uploader that moves one window at a time."""
 
     def __init__(self, storage: Storage) -> None:
@@ -40,7 +40,7 @@ class Line:
         is_evicted = oldest.end_lsn <= self._storage.engine.tail_lsn()
         if self._is_asked and is_evicted and minute >= self._free_at:
             await self._storage.tier.maintenance.release_to_cloud(oldest)
-            self._free_at = minute + (oldest.end_lsn - oldest.first_lsn) / _LINE_BYTES
+            self._free_at = minute + (oldest.end_lsn - oldest.first_lsn) / _UPLOAD_BYTES
         self._is_asked = False
 
 
@@ -58,12 +58,15 @@ async def _publish(storage: Storage) -> bool:
         await storage.tier.sealer.seal_until_now()
 
 
-async def _refused(directory: Path, *, has_forecasts: bool) -> int:
+async def _rejected(directory: Path, *, has_forecasts: bool) -> int:
     """Count the rejected publishes of a burst, with the disk 80% full half an hour earlier."""
     storage = Storage(directory, 1, disk_bytes_max=_BOUND, cloud_age_s=10**6)
     storage.open()
-    line, growth = Line(storage), Growth(lambda: appended_bytes(storage.engine.stats()["counters"]))
-    storage.tier.use_cloud(lambda _want, _done: None, line.make_room)
+    uploader, growth = (
+        Uploader(storage),
+        Growth(lambda: appended_bytes(storage.engine.stats()["counters"])),
+    )
+    storage.tier.use_cloud(lambda _want, _done: None, uploader.make_room)
     if has_forecasts:
         storage.tier.use_forecast(lambda: growth.ahead_bytes)
     while storage.engine.head_lsn() < 0.78 * _BOUND:
@@ -71,21 +74,21 @@ async def _refused(directory: Path, *, has_forecasts: bool) -> int:
         growth.add(1)
     past = [_count(minute) / MINUTE for minute in range(_BEGIN)]
     model = LoadedModel(train_model("message_rate", np.array(past), MINUTE, (60,), 0))
-    refused = 0
+    rejected = 0
     for minute in range(_BEGIN, _END):
         for _ in range(_count(minute)):
-            refused += not await _publish(storage)
+            rejected += not await _publish(storage)
         past.append(_count(minute) / MINUTE)
         rates, _, _ = model.forecast(np.array(past))
         growth.expect(rates.tolist(), float(np.mean(past[-60:])))
         await storage.tier.maintain()
-        await line.work(minute)
+        await uploader.work(minute)
     await storage.tier.stop()
-    return refused
+    return rejected
 
 
 async def test_forecast_burst_is_not_rejected(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    assert await _refused(tmp_path_factory.mktemp("without"), has_forecasts=False) > 20
-    assert await _refused(tmp_path_factory.mktemp("with"), has_forecasts=True) == 0
+    assert await _rejected(tmp_path_factory.mktemp("without"), has_forecasts=False) > 20
+    assert await _rejected(tmp_path_factory.mktemp("with"), has_forecasts=True) == 0
