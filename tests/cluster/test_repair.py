@@ -20,6 +20,7 @@ from tests.support.api.calls import ask, publish, retry_unavailable, store
 from tests.support.nodes.cluster import until_all_vote, until_both_replicate
 from tests.support.nodes.sharded import partition_row, start_sharded
 from tests.support.polling import until
+from tests.support.storage.payloads import corrupt_all_framing
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 SENT = [f"message {number:02d} of t" for number in range(12)]
@@ -107,9 +108,9 @@ def index_and_payloads(a, b):
     payloads_differ(a, b)
 
 
-def fragment_headers(a, b):
+def store_framing(a, b):
     for node in (a, b):
-        flip_values(node, b"log", lambda _: True)
+        corrupt_all_framing(node.directory)
 
 
 @pytest.mark.parametrize(
@@ -124,7 +125,7 @@ def fragment_headers(a, b):
         (same_batch_in_other_bytes, {}),
         (entries_erased, {"is_clean": False}),
         (index_and_payloads, {"is_sealed": True}),
-        (fragment_headers, {}),
+        (store_framing, {}),
     ],
     ids=lambda value: getattr(value, "__name__", None) or "-".join(value) or "stopped",
 )

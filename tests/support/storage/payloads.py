@@ -71,6 +71,18 @@ def flip_text(directory: Path, text: bytes) -> None:
             txn.put(key, _flipped(value, value.index(text)), db=log)
 
 
+def corrupt_all_framing(directory: Path) -> None:
+    """Corrupt every header of the payload store in the log of a stopped node."""
+    path = str(directory / "log")
+    with lmdb.open(path, max_dbs=3, map_size=64 << 30, create=False, lock=False) as store:
+        log = store.open_db(b"log", create=False)
+        with store.begin(write=True) as txn:
+            fragments = list(txn.cursor(log))
+            for key, value in fragments:
+                txn.put(key, bytes([value[0] ^ 0x40]) + value[1:], db=log)
+    assert fragments
+
+
 def parse_stored_runs(log: Path) -> Iterator[tuple[int, int, bytes]]:
     """Yield (position, offset of the first entry, bytes) without using the product's code.
 

@@ -61,7 +61,7 @@ def test_restored_state_matches_the_bucket(tmp_path: Path) -> None:
     assert found[b"damaged"] == struct.pack("<QQ", 1, 1)
 
 
-def test_restored_fragments_match_the_manifests(tmp_path: Path) -> None:
+def test_restored_parts_match_the_manifests(tmp_path: Path) -> None:
     made = filled(tmp_path)
     restored(made, tmp_path / "data")
     pieces = named(states(tmp_path / "data"), b"cold:")
