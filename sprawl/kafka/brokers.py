@@ -1,6 +1,7 @@
 """Present cluster members as Kafka brokers."""
 
 import asyncio
+import re
 import time
 from typing import Final, NamedTuple
 
@@ -11,6 +12,7 @@ from sprawl.cluster.view import MemberView
 
 _POLL_INTERVAL_S: Final = 0.25
 _ADDRESS_TTL_S: Final = 30
+_NUMERIC_ID: Final = re.compile(r"0|[1-9][0-9]{0,8}")
 
 
 class Broker(NamedTuple):
@@ -23,7 +25,9 @@ class Broker(NamedTuple):
 
 
 def broker_id(node_id: str) -> int:
-    """Derive a broker id, which is the same on every node and across restarts."""
+    """Return a numeric node id as it is, and a hash of any other. Every node gets the same result."""
+    if _NUMERIC_ID.fullmatch(node_id):
+        return int(node_id)
     # The Java client derives the ids of coordinator connections from the upper half of the range.
     return xxh3_64_intdigest(node_id.encode()) % 1_000_000_000
 
