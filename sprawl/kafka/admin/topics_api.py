@@ -1,7 +1,5 @@
 """Handle the requests that create, grow, truncate and delete topics."""
 
-import asyncio
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -10,23 +8,22 @@ from uuid import UUID
 
 from sprawl._native import topic_id_text
 from sprawl.broker.pacing import paced
-from sprawl.errors import InvalidRequest, NotFound, SprawlError
+from sprawl.errors import InvalidRequest, NotFound
 from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
+from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.admin.topic_configs import supported_settings, to_settings
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
-from sprawl.kafka.topic_client import TopicClient, topic_outcome
+from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_id_of, topic_uuid
 from sprawl.limits import PARTITIONS_MAX
 
 _USE_DEFAULT: Final = -1
 _END_OFFSET: Final = -1
-_RETRY_INTERVAL_S: Final = 0.1
-_RETRY_S_MAX: Final = 30
 
 
 async def create_topics(call: Call) -> Fields:
@@ -66,9 +63,10 @@ async def delete_topics(call: Call) -> Fields:
             raise unknown_id from error
         return {"name": name, "topic_id": topic_uuid(deleted)}
 
-    deadline_s = _deadline_s(call)
+    deadline_s = retry_deadline_s(call)
     responses = [
-        {"name": name, "topic_id": uuid} | await _outcome(partial(delete, name, uuid), deadline_s)
+        {"name": name, "topic_id": uuid}
+        | await retried_outcome(partial(delete, name, uuid), deadline_s)
         async for name, uuid in paced(counts)
     ]
     return {"responses": responses}
@@ -108,31 +106,11 @@ async def _for_each_topic(
         return await change(call, topic, request)
 
     requests = {topic.name: topic for topic in call.request.topics}
-    deadline_s = _deadline_s(call)
+    deadline_s = retry_deadline_s(call)
     return [
-        {"name": name} | await _outcome(partial(apply, one), deadline_s)
+        {"name": name} | await retried_outcome(partial(apply, one), deadline_s)
         async for name, one in paced(requests.items())
     ]
-
-
-def _deadline_s(call: Call) -> float:
-    timeout_s: float = call.request.timeout.total_seconds()
-    return time.monotonic() + min(timeout_s, _RETRY_S_MAX)
-
-
-async def _outcome(change: Callable[[], Awaitable[Fields | None]], deadline_s: float) -> Fields:
-    """Run a change, and retry it while its slot has no leader. Admin clients do not retry."""
-
-    async def run() -> Fields | None:
-        while True:
-            try:
-                return await change()
-            except SprawlError as error:
-                if error.code != "no_leader" or time.monotonic() >= deadline_s:
-                    raise
-            await asyncio.sleep(_RETRY_INTERVAL_S)
-
-    return await topic_outcome(run())
 
 
 async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:

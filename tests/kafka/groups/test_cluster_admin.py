@@ -1,13 +1,15 @@
 """The APIs about partitions, brokers, ACLs, quotas and SCRAM credentials."""
 
+import signal
 from dataclasses import asdict
+from datetime import timedelta
 from uuid import uuid4
 
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
 from tests.kafka.groups.client import CREATE_PARTITIONS, CREATE_TOPICS, DELETE_TOPICS, Client
-from tests.support.kafka.deployment import eventually, unique
+from tests.support.kafka.deployment import deploy, eventually, unique
 
 DESCRIBE_ACLS, CREATE_ACLS, DELETE_ACLS, DESCRIBE_CONFIGS = range(29, 33)
 DESCRIBE_LOG_DIRS, ELECT_LEADERS, ALTER_CONFIGS, REASSIGN = 35, 43, 44, 45
@@ -128,3 +130,22 @@ def test_brokers_are_listed_and_their_configs_are_read_only(sprawl):
             configs = [{"name": "log.retention.ms", "value": "1", "config_operation": operation}]
             response = client.ask(ALTER_CONFIGS, resources=[broker | {"configs": configs}])
             assert codes(response.responses) == [code]
+
+
+@pytest.mark.long
+def test_admin_requests_wait_for_a_quorum(tmp_path):
+    with deploy(tmp_path, 3) as sprawl, Client(sprawl, 99) as topics, Client(sprawl, 99) as configs:
+        resource = {"resource_type": 2, "resource_name": sprawl.topic(), "configs": []}
+        survivor, *others = sprawl.nodes
+        for node in others:
+            node._process.send_signal(signal.SIGSTOP)
+        eventually(lambda: "no_quorum" in sprawl.http.put(f"{survivor.url}/v1/topics/probe").text)
+        topic = {"name": "new", "num_partitions": 1, "replication_factor": -1}
+        impatient = topics.ask(CREATE_TOPICS, topics=[topic], timeout=timedelta(0))
+        assert codes(impatient.topics) == [ErrorCode.request_timed_out]
+        create = topics.send(CREATE_TOPICS, 7, {"topics": [topic], "timeout": timedelta(minutes=1)})
+        alter = configs.send(ALTER_CONFIGS, 1, {"resources": [resource]})
+        for node in others:
+            node._process.send_signal(signal.SIGCONT)
+        assert codes(topics.receive(*create).topics) == [ErrorCode.none]
+        assert codes(configs.receive(*alter).responses) == [ErrorCode.none]
