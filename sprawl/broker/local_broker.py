@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from sprawl.broker.dead_letters.redrive_manager import Redrives
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.disk_waits import DiskCallbacks, DiskWaits
@@ -19,7 +21,7 @@ from sprawl.broker.messages.publish import publish_local
 from sprawl.broker.messages.read import read_local
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations import requests
-from sprawl.broker.operations.access import OperationAccess, TopicChange
+from sprawl.broker.operations.access import Change, OperationAccess
 from sprawl.broker.operations.requests import AnyOperation, Caller, DeliveryStatus
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
@@ -31,7 +33,7 @@ from sprawl.broker.tiers import NO_TIERS, Tiers
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.offsets import Groups, subscription_of
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.rpc.messages import CursorEntry, Inspect, MessageState, RejectedLetter
@@ -199,13 +201,16 @@ class LocalBroker:
             case requests.ListGroups():
                 principal = None if caller is None else caller.principal
                 result = await self.group_listing.local_page(principal, operation)
+            case requests.DescribeGroupConfig(group):
+                self.delivery.check_here(subscription_of(group))
+                result = self.groups.configs.get(group)
             case _:
                 with self._access.audited(operation, caller) as record_success:
-                    result, status = await self._change_topic(operation)
+                    result, status = await self._apply(operation)
                     record_success(status)
         return result
 
-    async def _change_topic(self, change: TopicChange) -> tuple[object, int]:
+    async def _apply(self, change: Change) -> tuple[object, int]:
         """Apply a change. Return its result, and the status for its audit record."""
         match change:
             case requests.PutTopic(name, config, mode):
@@ -215,6 +220,12 @@ class LocalBroker:
                 return await self.topics.delete(name, topic_id), 204
             case requests.PurgeTopic(name, topic_id, below):
                 return None, 200 if await self.topics.purge(name, below, topic_id) else 202
+            case requests.ConfigureGroup(name, changes):
+                self.delivery.check_here(subscription_of(name))
+                updated = replace(self.groups.configs.get(name), **changes)
+                self.groups.configure(name, updated)
+                await self.settled()
+                return updated, 200
 
     def _log(self, delivery: Delivery) -> None:
         # The subscription may have moved to another node and been deleted there.

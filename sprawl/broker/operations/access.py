@@ -13,7 +13,9 @@ from typing import Final, NamedTuple
 from sprawl.broker.operations.requests import (
     AnyOperation,
     Caller,
+    ConfigureGroup,
     DeleteTopic,
+    DescribeGroupConfig,
     DescribeTopic,
     ListGroups,
     PurgeTopic,
@@ -22,7 +24,7 @@ from sprawl.broker.operations.requests import (
 from sprawl.errors import NotAllowed
 from sprawl.security import audit, rights
 
-TopicChange = PutTopic | DeleteTopic | PurgeTopic
+Change = PutTopic | DeleteTopic | PurgeTopic | ConfigureGroup
 
 
 class _Route(NamedTuple):
@@ -60,9 +62,7 @@ class OperationAccess:
             raise
 
     @contextmanager
-    def audited(
-        self, change: TopicChange, caller: Caller | None
-    ) -> Iterator[Callable[[int], None]]:
+    def audited(self, change: Change, caller: Caller | None) -> Iterator[Callable[[int], None]]:
         """Record the failure of a change, and yield a function that records a success status."""
         record = partial(self._record, change, caller)
         with audit.recording_failures(record):
@@ -79,11 +79,14 @@ class OperationAccess:
         elif isinstance(operation, DescribeTopic):
             if not rights.may_describe(principal, operation.topic):
                 raise rights.forbidden(principal, f"describe {operation.topic[:256]!r}")
+        elif isinstance(operation, DescribeGroupConfig):
+            if not rights.may_describe_subscription(principal, operation.group, ()):
+                raise rights.forbidden(principal, f"see consumer group {operation.group[:256]!r}")
         elif not principal.admin and not isinstance(operation, ListGroups):
             raise rights.forbidden(principal, "use this route without the admin right")
 
     def _record(
-        self, change: TopicChange, caller: Caller | None, outcome: str, **result: object
+        self, change: Change, caller: Caller | None, outcome: str, **result: object
     ) -> None:
         if caller is None:
             caller = Caller(rights.NODE if self._requires_credential else None, "")
@@ -99,6 +102,8 @@ class OperationAccess:
                 fields["query.mode"] = change.mode
         elif isinstance(change, PurgeTopic):
             body = {"topic_id": change.topic_id, "below": change.below}
+        elif isinstance(change, ConfigureGroup):
+            fields["group"], body = change.group, dict(change.changes)
         if outcome != "failed":
             fields.update(audit.body_fields(body))
         audit.record(route.action, outcome, fields)
@@ -116,5 +121,9 @@ def _route_of(operation: AnyOperation) -> _Route:
             return _Route("get_topic", "GET", f"/v1/topics/{topic}")
         case ListGroups():
             return _Route("list_groups", "GET", "/v1/consumer-groups")
+        case DescribeGroupConfig():
+            return _Route("get_group_config", "KAFKA", "DescribeConfigs")
+        case ConfigureGroup():
+            return _Route("configure_group", "KAFKA", "AlterConfigs")
         case _:
             return _Route("", type(operation).__name__, "-")

@@ -10,6 +10,8 @@ from msgspec import Meta, Struct
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.client.routing import partition_of
+from sprawl.delivery.groups.configs import GroupConfig
+from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import COORDINATOR_SLOT
@@ -217,6 +219,22 @@ class ListGroups(Operation[GroupList], tag=9, frozen=True):
     limit: Annotated[int, Meta(ge=1)]
 
 
+class DescribeGroupConfig(Operation[GroupConfig], tag=10, frozen=True):
+    """Return a consumer group's config, which is the default if the group does not exist."""
+
+    is_delivery: ClassVar[bool] = True
+    group: str
+
+
+class ConfigureGroup(Operation[GroupConfig], tag=11, frozen=True):
+    """Set the given fields of a consumer group's config, and return the config."""
+
+    is_write: ClassVar[bool] = True
+    is_delivery: ClassVar[bool] = True
+    group: str
+    changes: dict[str, int | None]
+
+
 AnyOperation = (
     DescribeTopic
     | ListTopics
@@ -227,6 +245,8 @@ AnyOperation = (
     | ReadPartition
     | ExplainDelivery
     | ListGroups
+    | DescribeGroupConfig
+    | ConfigureGroup
 )
 
 
@@ -247,5 +267,7 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return slot_of_subscription(subscription)
         case ListGroups(leader_of):
             return leader_of
+        case DescribeGroupConfig(group) | ConfigureGroup(group):
+            return slot_of_group(group)
         case ListTopics():
             return COORDINATOR_SLOT

@@ -1,13 +1,13 @@
-"""The names, types, defaults and valid values of Kafka's topic configs."""
+"""The names, types, defaults and valid values of Kafka's topic and group configs."""
 
 import re
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from sprawl import limits
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
-from sprawl.limits import PAYLOAD_BYTES_MAX
 
 INT_MAX: Final = 2**31 - 1
 LONG_MAX: Final = 2**63 - 1
@@ -29,7 +29,7 @@ class ConfigType(IntEnum):
 
 
 class Definition(NamedTuple):
-    """One topic config. ``parse`` returns a value's canonical text or raises ValueError.
+    """One config. ``parse`` returns a value's canonical text or raises ValueError.
 
     ``synonym`` is the broker config that holds the default. A config without a ``default`` exists
     only in Kafka 3, and is described only while it is set.
@@ -128,7 +128,7 @@ DEFINITIONS: Final = {
     "max.decompressed.message.bytes": _int(
         _ARRAY_BYTES_MAX, 1, "max.decompressed.message.bytes", _ARRAY_BYTES_MAX
     ),
-    "max.message.bytes": _int(PAYLOAD_BYTES_MAX, 0, "message.max.bytes"),
+    "max.message.bytes": _int(limits.PAYLOAD_BYTES_MAX, 0, "message.max.bytes"),
     "message.downconversion.enable": _flag(default=None),
     "message.format.version": Definition(ConfigType.STRING, str, None),
     "message.timestamp.after.max.ms": _long(LONG_MAX, 0, "log.message.timestamp.after.max.ms"),
@@ -158,11 +158,38 @@ DEFINITIONS: Final = {
     "unclean.leader.election.enable": _flag("unclean.leader.election.enable"),
 }
 
+GROUP_DEFINITIONS: Final = {
+    "consumer.heartbeat.interval.ms": _int(
+        limits.GROUP_HEARTBEAT_S * 1000,
+        limits.GROUP_HEARTBEAT_MS_MIN,
+        "group.consumer.heartbeat.interval.ms",
+        limits.GROUP_SESSION_S_MAX * 1000,
+    ),
+    "consumer.session.timeout.ms": _int(
+        limits.GROUP_CONSUMER_SESSION_S * 1000,
+        limits.GROUP_SESSION_S_MIN * 1000,
+        "group.consumer.session.timeout.ms",
+        limits.GROUP_SESSION_S_MAX * 1000,
+    ),
+}
+
 
 def parse_config(name: str, text: str | None) -> str:
-    """Return the canonical text of a config's value. Raises Rejected."""
-    if (definition := DEFINITIONS.get(name)) is None:
+    """Return the canonical text of a topic config's value. Raises Rejected."""
+    if name not in DEFINITIONS:
         raise Rejected(ErrorCode.invalid_config, f"unknown topic config name: {name[:64]!r}")
+    return _parse(name, DEFINITIONS[name], text)
+
+
+def parse_group_config(name: str, text: str | None) -> str:
+    """Return the canonical text of a group config's value. Raises Rejected."""
+    if name not in GROUP_DEFINITIONS:
+        detail = f"unsupported group config {name[:64]!r}; use {' or '.join(GROUP_DEFINITIONS)}"
+        raise Rejected(ErrorCode.invalid_config, detail)
+    return _parse(name, GROUP_DEFINITIONS[name], text)
+
+
+def _parse(name: str, definition: Definition, text: str | None) -> str:
     if text is None:
         raise Rejected(ErrorCode.invalid_config, f"{name} is null; give a value or omit the config")
     try:

@@ -1,10 +1,16 @@
-"""Build the entries that describe the configs of a topic or a broker."""
+"""Build the entries that describe the configs of a topic, a group or a broker."""
 
 from collections.abc import Mapping
 from typing import Final
 
 from sprawl import limits
-from sprawl.kafka.admin.config_definitions import DEFINITIONS, INT_MAX, ConfigType
+from sprawl.kafka.admin.config_definitions import (
+    DEFINITIONS,
+    GROUP_DEFINITIONS,
+    INT_MAX,
+    ConfigType,
+    Definition,
+)
 from sprawl.kafka.admin.placement import replicas_count
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import Broker
@@ -13,6 +19,7 @@ from sprawl.security import rights
 _TOPIC_SOURCE: Final = 1
 _STATIC_BROKER_SOURCE: Final = 4
 _DEFAULT_SOURCE: Final = 5
+_GROUP_SOURCE: Final = 8
 _TYPES: Final = {bool: ConfigType.BOOLEAN, int: ConfigType.INT, str: ConfigType.STRING}
 
 # A config's name, value and source.
@@ -20,14 +27,25 @@ _Synonym = tuple[str, str, int]
 
 
 def topic_entries(overrides: Mapping[str, str], replicas: int) -> list[Fields]:
-    """Describe every topic config. Synonyms are in order of precedence."""
+    """Describe every topic config."""
+    return _resource_entries(_topic_definitions(replicas), overrides, _TOPIC_SOURCE)
+
+
+def group_entries(overrides: Mapping[str, str]) -> list[Fields]:
+    """Describe every group config."""
+    return _resource_entries(GROUP_DEFINITIONS, overrides, _GROUP_SOURCE)
+
+
+def _resource_entries(
+    definitions: Mapping[str, Definition], overrides: Mapping[str, str], source: int
+) -> list[Fields]:
+    """Describe the configs of one resource. Synonyms are in order of precedence."""
     entries = []
-    for name, default in _defaults(replicas).items():
-        definition = DEFINITIONS[name]
-        own = [(name, overrides[name], _TOPIC_SOURCE)] if name in overrides else []
+    for name, definition in definitions.items():
+        own = [(name, overrides[name], source)] if name in overrides else []
         inherited = []
-        if default is not None:
-            inherited.append((definition.synonym or name, default, _DEFAULT_SOURCE))
+        if definition.default is not None:
+            inherited.append((definition.synonym or name, definition.default, _DEFAULT_SOURCE))
         if own or inherited:
             entry = _entry(name, definition.type, (own + inherited)[0])
             synonyms = _synonyms(own + inherited if definition.synonym else own)
@@ -64,17 +82,16 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         for source, values in ((_DEFAULT_SOURCE, fixed), (_STATIC_BROKER_SOURCE, configured))
         for name, value in values.items()
     ]
-    for name, default in _defaults(replicas).items():
-        if default is not None and (synonym := DEFINITIONS[name].synonym):
-            kind = DEFINITIONS[name].type
+    for kind, _, default, synonym in (_topic_definitions(replicas) | GROUP_DEFINITIONS).values():
+        if default is not None and synonym:
             entries.append(_entry(synonym, kind, (synonym, default, _DEFAULT_SOURCE)))
     return sorted(entries, key=lambda entry: entry["name"])
 
 
-def _defaults(replicas: int) -> dict[str, str | None]:
-    defaults = {name: definition.default for name, definition in DEFINITIONS.items()}
+def _topic_definitions(replicas: int) -> dict[str, Definition]:
     # A write with acks=all always needs a majority.
-    return defaults | {"min.insync.replicas": str(replicas // 2 + 1)}
+    majority = DEFINITIONS["min.insync.replicas"]._replace(default=str(replicas // 2 + 1))
+    return DEFINITIONS | {"min.insync.replicas": majority}
 
 
 def _text(value: object) -> str:

@@ -2,23 +2,38 @@
 
 from collections import Counter
 from collections.abc import Collection, Mapping
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from sprawl.broker.pacing import paced
 from sprawl.kafka.admin.cluster_access import cluster_denial
-from sprawl.kafka.admin.config_definitions import DEFINITIONS, ConfigType, list_items, parse_config
-from sprawl.kafka.admin.config_entries import broker_entries, topic_entries
+from sprawl.kafka.admin.config_definitions import (
+    DEFINITIONS,
+    GROUP_DEFINITIONS,
+    ConfigType,
+    list_items,
+    parse_config,
+    parse_group_config,
+)
+from sprawl.kafka.admin.config_entries import broker_entries, group_entries, topic_entries
+from sprawl.kafka.admin.group_configs import (
+    change_group_configs,
+    group_overrides,
+    require_group_admin,
+)
+from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.admin.topic_configs import overrides_of, supported_settings, to_settings
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
-from sprawl.kafka.topic_client import TopicClient, topic_outcome
+from sprawl.kafka.topic_client import TopicClient
 
 _TOPIC: Final = 2
 _BROKER: Final = 4
-# Broker loggers, client metrics and groups have no configs in Sprawl.
-_RESOURCE_TYPES: Final = frozenset({_TOPIC, _BROKER, 8, 16, 32})
+_GROUP: Final = 32
+# Broker loggers and client metrics have no configs in Sprawl.
+_RESOURCE_TYPES: Final = frozenset({_TOPIC, _BROKER, 8, 16, _GROUP})
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 
 
@@ -40,7 +55,7 @@ async def list_config_resources(call: Call) -> Fields:
 
 
 async def describe_configs(call: Call) -> Fields:
-    """Return the configuration of topics, and the fixed defaults and limits of brokers."""
+    """Return the configuration of topics and groups, and the fixed defaults and limits of brokers."""
     # Clients look results up by resource, so a repeated one is described once.
     keys: dict[_Resource, set[str] | None] = {}
     for one in call.request.resources:
@@ -49,15 +64,17 @@ async def describe_configs(call: Call) -> Fields:
             known.update(one.configuration_keys)
         else:
             keys[resource] = None
+    deadline_s = retry_deadline_s(call)
     results = [
-        resource._asdict() | await topic_outcome(_describe(call, resource, wanted))
+        resource._asdict()
+        | await retried_outcome(partial(_describe, call, resource, wanted), deadline_s)
         async for resource, wanted in paced(keys.items())
     ]
     return {"results": results}
 
 
 async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
-    """Change topics' configuration. Unless ``is_incremental``, omitted values are reset."""
+    """Change topics and groups. Unless ``is_incremental``, omitted values are reset."""
     counts = Counter(map(_resource, call.request.resources))
 
     async def alter(request: Any) -> Fields | None:
@@ -69,19 +86,23 @@ async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
         if request.resource_type == _TOPIC:
             await _alter_topic(call, request, is_incremental=is_incremental)
             return None
+        if request.resource_type == _GROUP:
+            await _alter_group(call, request, is_incremental=is_incremental)
+            return None
         if denial := cluster_denial(call, "change the cluster's configuration"):
             return denial
         # A broker has no dynamic configs. kafka-reassign-partitions deletes its throttles anyway.
         if request.resource_type != _BROKER or any(
             _operation(one) != _DELETE for one in request.configs
         ):
-            detail = "only topics can be reconfigured; a node takes its settings from flags"
+            detail = "only topics and groups can be reconfigured; a node is configured with flags"
             raise Rejected(ErrorCode.invalid_request, detail)
         return None
 
     requests = {_resource(one): one for one in call.request.resources}
+    deadline_s = retry_deadline_s(call)
     results = [
-        resource._asdict() | await topic_outcome(alter(one))
+        resource._asdict() | await retried_outcome(partial(alter, one), deadline_s)
         async for resource, one in paced(requests.items())
     ]
     return {"responses": results}
@@ -95,8 +116,10 @@ async def _describe(call: Call, resource: _Resource, wanted: Collection[str] | N
     if resource.resource_type == _TOPIC:
         settings = await TopicClient(call, resource.resource_name).config()
         entries = topic_entries(overrides_of(settings), settings["replicas"])
+    elif resource.resource_type == _GROUP:
+        entries = group_entries(await group_overrides(call, resource.resource_name))
     elif resource.resource_type != _BROKER:
-        raise Rejected(ErrorCode.invalid_request, "only topics and brokers have a configuration")
+        raise Rejected(ErrorCode.invalid_request, "only topics, groups and brokers have configs")
     elif not resource.resource_name:
         # An empty name asks for the cluster-wide overrides.
         entries = []
@@ -126,6 +149,18 @@ async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> No
     async for change in paced(resource.configs):
         changes[change.name] = _new_value(change, overrides)
     await topic.put("update", supported_settings(call, to_settings(overrides, changes)))
+
+
+async def _alter_group(call: Call, resource: Any, *, is_incremental: bool) -> None:
+    require_group_admin(call, resource.resource_name)
+    await _check_operations(resource.configs)
+    changes: dict[str, str | None] = {} if is_incremental else dict.fromkeys(GROUP_DEFINITIONS)
+    async for change in paced(resource.configs):
+        if _operation(change) != _DELETE:
+            changes[change.name] = parse_group_config(change.name, change.value)
+        elif change.name in GROUP_DEFINITIONS:
+            changes[change.name] = None
+    await change_group_configs(call, resource.resource_name, changes)
 
 
 def _operation(change: Any) -> int:

@@ -23,9 +23,10 @@ _CODES: Final = {
 }
 # OffsetCommit and DeleteGroups. Old clients without a group id commit to the group "".
 _EMPTY_NAME_API_KEYS: Final = (8, 42)
-# Bit sets of Kafka's ACL operations: DESCRIBE and DESCRIBE_CONFIGS; READ, DELETE and ALTER_CONFIGS.
+# Bit sets of Kafka's ACL operations: DESCRIBE and DESCRIBE_CONFIGS; READ and DELETE; ALTER_CONFIGS.
 _DESCRIBE_OPERATIONS: Final = 1 << 8 | 1 << 10
-_USE_OPERATIONS: Final = 1 << 3 | 1 << 6 | 1 << 11
+_USE_OPERATIONS: Final = 1 << 3 | 1 << 6
+_ADMIN_OPERATIONS: Final = 1 << 11
 
 
 async def group_outcome(call: Call, operation: Awaitable[Fields | None]) -> Fields:
@@ -57,6 +58,7 @@ def authorized_operations(call: Call, name: str) -> Fields:
     if not getattr(call.request, "include_authorized_operations", False):
         return {}
     extra = _USE_OPERATIONS if may_use(call, name) else 0
+    extra |= _ADMIN_OPERATIONS if rights.is_admin(call.principal) else 0
     return {"authorized_operations": _DESCRIBE_OPERATIONS | extra}
 
 

@@ -61,6 +61,8 @@ class Heartbeat(NamedTuple):
     """None if unchanged."""
     is_full: bool = False
     """Whether the client sent all fields, as it does after an error or a lost response."""
+    interval_s: float = limits.GROUP_HEARTBEAT_S
+    """The heartbeat interval of the group's config."""
 
 
 class HeartbeatReply(NamedTuple):
@@ -157,9 +159,9 @@ class ConsumerGroup:
         self.is_dirty |= is_changed
         is_unaware = request.owned is not None and request.owned != _ids(member.assigned)
         is_sent = is_changed or is_unaware or request.is_full or sender.epoch == JOIN_EPOCH
-        interval_s: float = limits.GROUP_HEARTBEAT_S
+        interval_s = request.interval_s
         if not self._is_reconciled(member):
-            interval_s = limits.GROUP_RECONCILING_HEARTBEAT_S
+            interval_s = min(interval_s, limits.GROUP_RECONCILING_HEARTBEAT_S)
         return HeartbeatReply(member.epoch, member.assigned if is_sent else None, interval_s)
 
     def leave(self, identity: Identity, now_s: float) -> Member:

@@ -28,7 +28,7 @@ from sprawl.kafka.groups.members import Identity, check_topics_count
 from sprawl.kafka.groups.topics import RegexResolver
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_ids import topic_id_of, topic_uuid
-from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_NAME_LENGTH_MAX, KAFKA_HEARTBEAT_LEASE_S
+from sprawl.limits import GROUP_NAME_LENGTH_MAX, KAFKA_HEARTBEAT_LEASE_S
 from sprawl.security import rights
 
 _log: Final = logging.getLogger("sprawl.kafka")
@@ -143,19 +143,20 @@ async def _renew(coordinator: GroupCoordinator, resolver: RegexResolver, call: C
     require_usable(coordinator, call, name, topics)
     is_full = request.rebalance_timeout >= timedelta(0)
     timeout_s = request.rebalance_timeout.total_seconds()
+    config = call.node.groups.configs.get(name)
     member = Member(
         member_id=request.member_id or str(uuid.uuid4()),
         instance_id=request.instance_id,
         client_id=call.client_id,
         client_host=call.client_host,
-        session_timeout_s=GROUP_CONSUMER_SESSION_S,
+        session_timeout_s=config.session_timeout_s,
         rebalance_timeout_s=timeout_s if is_full or known is None else known.rebalance_timeout_s,
         topics=topics,
         user=call.user,
         subscription=subscription,
         epoch=request.member_epoch,
     )
-    wanted = Heartbeat(member, _owned(request), is_full)
+    wanted = Heartbeat(member, _owned(request), is_full, config.heartbeat_interval_s)
     reply = coordinator.consumer_heartbeat(name, wanted, owner_after_join(call))
     call.login.group_member = name, member.member_id
     if reply.assigned is not None or reply.epoch != member.epoch:

@@ -4,7 +4,7 @@ import re
 
 import pytest
 from confluent_kafka import KafkaException
-from confluent_kafka.admin import ConfigResource, NewTopic
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 
 from sprawl.kafka.errors import ErrorCode
 from sprawl.security.auth_file import create_token
@@ -121,3 +121,23 @@ def test_topic_changes_need_admin_and_are_audited(secured):
         "action=access outcome=denied user=app",
     ):
         eventually(lambda record=record: any(re.search(record, node.log) for node in secured.nodes))
+
+
+def test_group_configs_need_admin_and_are_audited(secured):
+    def resource(name):
+        operation = AlterConfigOpType.SET
+        entry = ConfigEntry("consumer.session.timeout.ms", "50000", incremental_operation=operation)
+        return [ConfigResource("group", name, incremental_configs=[entry])]
+
+    result(secured.admin().incremental_alter_configs(resource("team-a")))
+    app = secured.admin(**secured.login("app"))
+    described = result(app.describe_configs(resource("team-a")))
+    assert described["consumer.session.timeout.ms"].value == "50000"
+    for denied in (
+        app.describe_configs(resource("other")),
+        app.incremental_alter_configs(resource("team-a")),
+        app.incremental_alter_configs(resource("team-a"), validate_only=True),
+    ):
+        assert error_name(denied) == "GROUP_AUTHORIZATION_FAILED"
+    record = "action=configure_group outcome=ok user=root .*group=team-a .*session_timeout_ms=50000"
+    eventually(lambda: any(re.search(record, node.log) for node in secured.nodes))
