@@ -15,7 +15,7 @@ from sprawl.broker.operations.requests import AnyOperation, Caller
 from sprawl.client.http import Request, Response
 from sprawl.client.timestamps import milliseconds
 from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
-from sprawl.errors import Expired, NotFound, error_for
+from sprawl.errors import Conflict, Expired, NotFound, error_for
 from sprawl.limits import TOPICS_PAGE_MAX
 
 _JSON: Final = (("Content-Type", "application/json"),)
@@ -65,6 +65,9 @@ class HttpOperations:
             case requests.ListGroups(slot, prefix, token, limit):
                 query = {"leader_of": slot, "prefix": prefix, "page_token": token, "limit": limit}
                 result = _group_list(await self._get(caller, "/v1/consumer-groups", **query))
+            case _:
+                detail = f"{type(operation).__name__} is available once all nodes are upgraded"
+                raise Conflict(detail, code="older_version")
         return result
 
     async def _delete(self, caller: Caller | None, operation: requests.DeleteTopic) -> str:
