@@ -1,7 +1,7 @@
 """Candidate forecasting models, each a baseline plus a linear correction.
 
 A model never sees data after its forecast origin, and gaps are not scored. All models have the same
-form, so ``graph`` can serialize any of them::
+form, so ``onnx_model`` can serialize any of them::
 
     base = mean or median over cycles of values[-1 - ages]    (steps + lags; 0 without cycles)
     forecast = base[:steps] + (newest values - base[steps:]) @ weights + bias
