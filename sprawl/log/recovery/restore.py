@@ -290,7 +290,7 @@ def _restore_cloud_ranges(
         elif is_replica:
             ((slot, _, first, _),) = SegmentManifest(part).covers
             if last_deleted_sequence(store, slot) >= first:
-                # Local windows describe their own part of the part. The rest precedes them.
+                # Local windows describe their own batches. The rest precede them.
                 engine.restore_cold(part, local_lsn)
 
 

@@ -189,7 +189,7 @@ class RemoteFetcher:
             end = batch.base + batch.records
             if self._corruption.record_unrecoverable(CorruptRange(*batch[3:6], end, _NO_REPLICA)):
                 _log.error(
-                    "damaged log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
+                    "corrupt log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
                     *batch[3:6],
                     end,
                     _NO_REPLICA,
