@@ -62,7 +62,8 @@ def copy_after_each_transaction(store: LogStore, monkeypatch: pytest.MonkeyPatch
     def copying(*arguments: Any) -> Iterator[Any]:
         with writing(*arguments) as txn:
             yield txn
-        copies.append(shutil.copytree(directory, directory.with_name(f"crash-{len(copies)}")))
+        target = directory.with_name(f"crash-{len(copies)}")
+        copies.append(shutil.copytree(directory, target, ignore=shutil.ignore_patterns("lock.mdb")))
 
     monkeypatch.setattr(store.environment, "writing", copying)
     return copies
