@@ -263,7 +263,7 @@ async def test_cloud_only_data_is_read_from_the_cloud_and_not_refilled(
 
     def read_cold(want: CloudReadRequest, done: Any) -> None:
         wants.append(want)
-        done(Page(want.want, want.end, [], []))
+        done(Page(want.request, want.end, [], []))
 
     a.tier.use_cloud(read_cold, lambda **_: None)
     await a.read(TOPIC)
