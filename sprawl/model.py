@@ -2,14 +2,12 @@
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Final, Literal, get_args
+from typing import Final, Literal
 
 from sprawl.limits import SLOTS_COUNT
 
 Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 """Durability of a publish, weakest first."""
-
-LEVELS: Final[tuple[Level, ...]] = get_args(Level)
 
 COORDINATOR_SLOT: Final = 0
 """The leader of this slot is the coordinator, which runs cluster-wide tasks."""

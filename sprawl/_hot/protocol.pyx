@@ -292,7 +292,7 @@ cdef class Protocol(ConnectionCallbacks):
         else:
             self.abort()
 
-    # ``sprawl.edge.transport.idle_connections.Evictable``
+    # ``sprawl.edge.transport.connection_limits.Evictable``
 
     @property
     def client_address(self):

@@ -144,5 +144,5 @@ class Decryptor:
 
 
 def _format_ids(ids: Sequence[bytes]) -> str:
-    shown = ", ".join(map(bytes.hex, ids[:8])) or "none"
-    return shown if len(ids) <= 8 else f"{shown} and {len(ids) - 8} more"
+    listed = ", ".join(map(bytes.hex, ids[:8])) or "none"
+    return listed if len(ids) <= 8 else f"{listed} and {len(ids) - 8} more"

@@ -56,3 +56,26 @@ class CloudStats(Struct, frozen=True, kw_only=True):
         if self.is_fenced:
             return "fenced"
         return "degraded" if self.is_degraded else "ok"
+
+    def counters(self) -> dict[str, int]:
+        """Return the counters by their names in ``metrics.registry``."""
+        return {
+            "cloud_windows_moved": self.moved_windows,
+            "cloud_uploaded_bytes": self.uploaded_bytes,
+            "cloud_reads": self.reads,
+            "cloud_requests": self.requests,
+            "cloud_fetched_bytes": self.fetched_bytes,
+            "cloud_kept_reads": self.kept_reads,
+            "cloud_failed_reads": self.failed_reads,
+            "cloud_damaged_ranges": self.corrupt_count,
+        }
+
+    def gauges(self) -> dict[str, int]:
+        """Return the gauges by their names in ``metrics.registry``."""
+        return {
+            "cloud_degraded": int(self.is_degraded),
+            "cloud_segments": self.segments_count,
+            "cloud_stored_bytes": self.stored_bytes,
+            "cloud_waiting_windows": self.waiting_windows,
+            "cloud_lag_seconds": int(self.lag_s),
+        }

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
+from sprawl.clock import SECOND_NS
 from sprawl.log.index.corruption import CorruptRange
 
 
@@ -49,3 +50,29 @@ class DiskStats(Struct, frozen=True, kw_only=True):
     """The number of slots that this node should retain but has not fully refilled."""
     borrowed_bytes: int = 0
     """Bytes fetched from peers since startup, for reads or refills."""
+
+    def counters(self) -> dict[str, int]:
+        """Return the counters by their names in ``metrics.registry``."""
+        return {
+            "disk_commits": self.commits,
+            "disk_commit_bytes": self.commit_bytes,
+            "disk_full": self.commit_full,
+            "disk_windows_dropped": self.dropped_windows,
+            "disk_windows_cleaned": self.cleaned_windows,
+            "disk_scrubbed_bytes": self.scrubbed_bytes,
+            "disk_damaged_ranges": self.corrupt_count,
+            "disk_indexes_rebuilt": self.rebuilt_count,
+            "disk_borrowed_bytes": self.borrowed_bytes,
+        }
+
+    def gauges(self) -> dict[str, int]:
+        """Return the gauges by their names in ``metrics.registry``."""
+        return {
+            "disk_windows": self.windows_count,
+            "disk_used_bytes": self.used_bytes,
+            "disk_shed_bytes": self.shed_bytes,
+            "disk_lacking_slots": self.lacking_slots,
+            "disk_bytes_max": self.bytes_max,
+            "disk_refuses": int(self.state in ("refusing", "full")),
+            "disk_oldest_reader_seconds": self.oldest_reader_age_ns // SECOND_NS,
+        }

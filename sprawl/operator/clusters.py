@@ -8,7 +8,6 @@ from lightkube import ApiError
 
 from sprawl.limits import REPLICAS_WANTED_COUNT
 from sprawl.operator import credentials, manifests
-from sprawl.operator.autoscaler import bounded_replicas
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import (
     CLUSTER_LABEL,
@@ -22,7 +21,7 @@ from sprawl.operator.model import (
 )
 from sprawl.operator.node_api import NodeApi, NodeError
 from sprawl.operator.observer import by_ordinal, observe
-from sprawl.operator.planner import Action, Step, max_unavailable, plan
+from sprawl.operator.planner import Action, Step, bounded_replicas, max_unavailable, plan
 from sprawl.operator.pod_template import pod_template
 from sprawl.operator.state import State
 from sprawl.operator.status import Condition, report, timestamp

@@ -13,13 +13,54 @@ from typing import Final, NamedTuple
 
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import StartError
-from sprawl.pem import PemError, load_authorities, load_key_pair
-from sprawl.security import certificate_check
-from sprawl.tls import peer_context
+from sprawl.pem import PemError, describe, load_authorities, load_key_pair
+from sprawl.tls import client_context, peer_context
 
 _CHAIN, _KEY, _AUTHORITY = "tls.crt", "tls.key", "ca.crt"
 # Warn this long before expiry, or for the last fifth of the validity period if that is shorter.
 _EXPIRY_WARNING_NS: Final = 7 * 86_400 * SECOND_NS
+
+# OpenSSL's X509_V_ERR codes.
+EXPIRED: Final = 10
+INVALID_PURPOSE: Final = 26
+
+
+class Rejection(NamedTuple):
+    """A failed handshake. ``code`` is OpenSSL's verification error, or 0 for another failure."""
+
+    by_server: bool
+    code: int
+    reason: str
+
+
+def try_handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> Rejection | None:
+    """Connect two contexts and return the first failure, if any. No host name is sent."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    pending = [
+        client.wrap_bio(to_client, to_server),
+        server.wrap_bio(to_server, to_client, server_side=True),
+    ]
+    while pending:
+        session = pending.pop(0)
+        try:
+            session.do_handshake()
+        except ssl.SSLWantReadError:
+            if not (to_server.pending or to_client.pending):
+                return Rejection(session.server_side, 0, "the handshake did not complete")
+            pending.append(session)
+        except ssl.SSLCertVerificationError as error:
+            return Rejection(session.server_side, error.verify_code, error.verify_message)
+        except ssl.SSLError as error:
+            return Rejection(session.server_side, 0, describe(error))
+    return None
+
+
+def allows_server_auth(server: ssl.SSLContext, chain: str) -> bool:
+    """Return False if clients reject the context's PEM ``chain`` as not issued for a server."""
+    client = client_context(ca_pem=chain)
+    client.check_hostname = False
+    rejection = try_handshake(server, client)
+    return rejection is None or rejection.code != INVALID_PURPOSE
 
 
 class Certificates:
@@ -79,14 +120,14 @@ class Certificates:
         except PemError as error:
             raise _unusable(error) from error
         validity = read_validity(chain.encode())
-        rejection = certificate_check.try_handshake(*contexts)
-        if rejection and not (may_be_expired and rejection.code == certificate_check.EXPIRED):
+        rejection = try_handshake(*contexts)
+        if rejection and not (may_be_expired and rejection.code == EXPIRED):
             raise _unusable(self._explain(rejection, validity))
         _, self._warn_at_ns, self.end_ns = validity or (0, 0, 0)
         return contexts
 
-    def _explain(self, rejection: certificate_check.Rejection, validity: "Validity | None") -> str:
-        if rejection.code == certificate_check.INVALID_PURPOSE:
+    def _explain(self, rejection: Rejection, validity: "Validity | None") -> str:
+        if rejection.code == INVALID_PURPOSE:
             usage = "clientAuth" if rejection.by_server else "serverAuth"
             return (
                 f"{self.chain} does not allow {usage}, so other nodes would reject it; "

@@ -7,7 +7,7 @@ heavy dependencies. A handler runs in a thread, and returns a response or raises
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Literal, Protocol
+from typing import Final, Literal
 
 from sprawl.worker.frames import Body
 
@@ -53,10 +53,3 @@ class Response:
 
 
 Handler = Callable[[Call], Response]
-
-
-class Handlers(Protocol):
-    """A module's handler factory, called once when the worker starts."""
-
-    def __call__(self) -> Mapping[str, Handler]:
-        """Return the handlers by request name."""

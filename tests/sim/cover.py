@@ -32,7 +32,6 @@ CORES: Final = {
     "cluster/gossip": (
         "member",
         "messages",
-        "broadcast_queue",
         "timing",
         "probes",
         "reports",

@@ -27,7 +27,7 @@ from sprawl.operator.node_api import tls_options
 from sprawl.pem import PemError
 from sprawl.security import Certificates
 from sprawl.security.authority import create_authority, issue
-from sprawl.security.certificate_check import try_handshake
+from sprawl.security.certificates import try_handshake
 from sprawl.security.jwks_source import fetch_jwks
 from tests.support.cloud.servers import place_at
 from tests.support.security import pki

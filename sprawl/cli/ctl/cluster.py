@@ -9,9 +9,8 @@ import msgspec
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.members import Member, members, rows
 from sprawl.cli.ctl.options import confirm, nodes_option, output_option, yes_options
-from sprawl.cli.ctl.responses import list_field, read
+from sprawl.cli.ctl.responses import Member, list_field, member_objects, members, read
 from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
 from sprawl.errors import BadAnswer, NotFound
@@ -39,7 +38,7 @@ def cluster(context: click.Context, nodes: tuple[str, ...], output: str) -> None
 
     async def work() -> int:
         async with Client(nodes) as client:
-            found = await rows(client)
+            found = await member_objects(client)
         out.rows(_member_rows(read(found, list[Member])) if output == "table" else found, output)
         return exits.OK
 

@@ -1,7 +1,7 @@
-"""Validate node responses and collect them from several nodes."""
+"""Fetch and validate node responses, including the member list. Malformed ones raise BadAnswer."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -10,6 +10,8 @@ from sprawl.client import Client
 from sprawl.errors import BadAnswer, SprawlError
 
 _Response = TypeVar("_Response")
+
+_MEMBERS_PATH: Final = "/v1/cluster?load=true"
 
 
 def read(response: object, kind: type[_Response]) -> _Response:
@@ -52,3 +54,52 @@ async def query_nodes(
                 rows.append(failed | {"node": url, "detail": error.detail})
                 status = status or exits.status_of(error)
     return rows, status
+
+
+class Load(msgspec.Struct, frozen=True):
+    """A node's load. Counters are cumulative since the node started."""
+
+    uptime_s: float
+    cpu_percent: float
+    memory_bytes: int
+    disk_percent: float
+    connections: int
+    messages_received: int
+    messages_delivered: int
+    requests_forwarded: int
+    clock_ahead_s: float
+    appended_per_s: float = 0.0
+    appended_bytes_per_s: float = 0.0
+    delivered_per_s: float = 0.0
+    snapshot_bytes: int = 0
+    snapshot_total_bytes: int = 0
+
+
+class Member(msgspec.Struct, frozen=True):
+    """A cluster member. ``load`` is None if its peers cannot reach it."""
+
+    node_id: str
+    address: str
+    http_port: int
+    state: str
+    liveness: str
+    leads: int
+    replicas: int
+    load: Load | None
+    incoming: int = 0
+    outgoing: int = 0
+    decommissioned: bool = False
+
+
+class _Cluster(msgspec.Struct, frozen=True):
+    members: list[dict[str, object]]
+
+
+async def member_objects(client: Client) -> list[dict[str, object]]:
+    """Return the members as raw JSON objects."""
+    return read(await client.get(_MEMBERS_PATH), _Cluster).members
+
+
+async def members(client: Client) -> list[Member]:
+    """Return the members ordered by node id."""
+    return read(await member_objects(client), list[Member])

@@ -9,8 +9,8 @@ import click
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.members import Load, Member, members
 from sprawl.cli.ctl.options import Duration, nodes_option, output_option
+from sprawl.cli.ctl.responses import Load, Member, members
 from sprawl.cli.ctl.runner import run
 from sprawl.client import Client
 from sprawl.limits import MIB

@@ -1,4 +1,4 @@
-"""The local member list, and the rules for merging updates into it.
+"""The local member list, the rules for merging updates into it, and the updates to broadcast.
 
 Records only get newer. A member is declared dead only when a local suspicion expires, never on a
 peer's report alone. Only a node itself increments its incarnation. The list has at most
@@ -10,12 +10,12 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.gossip.broadcast_queue import BroadcastQueue
 from sprawl.cluster.gossip.member import Address, Member, State
-from sprawl.cluster.gossip.messages import Update
+from sprawl.cluster.gossip.messages import Update, size_of
 from sprawl.cluster.gossip.suspicion import Health, Suspicion
 from sprawl.cluster.gossip.timing import GossipTiming
 from sprawl.limits import (
@@ -28,6 +28,51 @@ from sprawl.limits import (
 # single report is normal after a restart at a new address.
 _DUPLICATE_REPORTS: Final = 3
 _DUPLICATE_WINDOW_NS: Final = 60 * SECOND_NS
+
+
+class _Entry(Struct):
+    update: Update
+    size: int
+    sent_count: int = 0
+
+
+class BroadcastQueue:
+    """Keeps the latest update of each member until it has been sent O(log n) times."""
+
+    def __init__(self) -> None:
+        self._entries: dict[str, _Entry] = {}
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __contains__(self, node_id: object) -> bool:
+        return node_id in self._entries
+
+    def put(self, update: Update) -> None:
+        """Queue an update, replacing any earlier one about the same member."""
+        self._entries.pop(update.member.node_id, None)
+        self._entries[update.member.node_id] = _Entry(update, size_of(update))
+
+    def drop(self, node_id: str) -> None:
+        """Discard the queued update about a member."""
+        self._entries.pop(node_id, None)
+
+    def take(self, free_bytes: int, members_count: int) -> tuple[Update, ...]:
+        """Return the least-sent updates that fit in ``free_bytes``, and count them as sent.
+
+        The cluster size ``members_count`` sets how often an update is sent before it is dropped.
+        """
+        transmits_max = 4 * math.ceil(math.log10(members_count + 1))
+        taken = []
+        for entry in sorted(self._entries.values(), key=lambda entry: entry.sent_count):
+            if entry.size > free_bytes:
+                continue
+            free_bytes -= entry.size
+            entry.sent_count += 1
+            taken.append(entry.update)
+            if entry.sent_count >= transmits_max:
+                del self._entries[entry.update.member.node_id]
+        return tuple(taken)
 
 
 class Roster:

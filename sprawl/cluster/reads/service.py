@@ -7,10 +7,9 @@ from typing import Final
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.reads.interfaces import Listener
 from sprawl.cluster.reads.messages import REQUEST, Describe, Search, decode, encode
-from sprawl.cluster.reads.notifier import Notifier
 from sprawl.cluster.reads.pages import RemotePages
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.cluster.reads.watermarks import RENEW_INTERVAL_S, Watermarks
+from sprawl.cluster.reads.watermarks import RENEW_INTERVAL_S, Notifier, Watermarks
 
 _TICK_S: Final = 0.1
 

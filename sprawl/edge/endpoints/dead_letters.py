@@ -6,7 +6,7 @@ from typing import Final
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.schemas.dead_letters import DeadLetterJob, DeadLetterPage, DeadLetterRequest
 from sprawl.edge.schemas.explain import DeliveryExplanation, Explanation
-from sprawl.edge.v1 import dead_letters, explain
+from sprawl.edge.v1 import dead_letters, messages
 from sprawl.limits import READ_LIMIT_MAX
 
 _JOB_ERRORS: Final = (
@@ -27,7 +27,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="explain_message",
         summary="Show a message's tier, replicas, expiry and state in each subscription.",
         permission="read",
-        handler=explain.message,
+        handler=messages.explain_message,
         parameters=(Parameter("subscription", str, "Explain only this subscription."),),
         responses={200: Explanation},
         errors=(*_LOOKUP_ERRORS, "invalid_parameter"),
@@ -38,7 +38,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="explain_delivery",
         summary="Show a message's state in one subscription.",
         permission="consume",
-        handler=explain.delivery,
+        handler=messages.explain_delivery,
         responses={200: DeliveryExplanation},
         errors=_LOOKUP_ERRORS,
     )

@@ -11,7 +11,7 @@ from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.schemas import responses
 from sprawl.edge.schemas.credentials import Caller, IssuedTicket, TicketRequest
 from sprawl.edge.schemas.fields import JsonObject
-from sprawl.edge.v1 import backup, cluster, credentials
+from sprawl.edge.v1 import cluster, credentials
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
 from sprawl.predictor.resources import RESOURCES
@@ -192,7 +192,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="run_backup_step",
         summary="Run one step of `sprawlctl backup create`. Host-only without authentication.",
         permission="admin",
-        handler=backup.run_step,
+        handler=v1_node.backup_step,
         request=BackupRequest,
         responses={200: str},
         response_types=("application/vnd.msgpack",),

@@ -15,8 +15,6 @@ from sprawl.broker.messages.lookup import FoundMessage, await_message
 from sprawl.broker.node_view import NodeView
 from sprawl.edge.transport.interfaces import Body, Guard
 from sprawl.edge.transport.loopback import Connect
-from sprawl.metrics.cloud import cloud_counters, cloud_gauges
-from sprawl.metrics.disk import disk_counters, disk_gauges
 from sprawl.security.principal import Principal
 
 
@@ -57,12 +55,12 @@ class Context:
         if broker.tier is not None:
             disk = broker.tier.stats()
             stages["commit"] = (list(disk.commit_counts), disk.commit_sum_ns)
-            counters |= disk_counters(disk)
-            gauges |= disk_gauges(disk)
+            counters |= disk.counters()
+            gauges |= disk.gauges()
         if broker.cloud is not None:
             cloud = broker.cloud.stats()
-            counters |= cloud_counters(cloud)
-            gauges |= cloud_gauges(cloud)
+            counters |= cloud.counters()
+            gauges |= cloud.gauges()
             overdue_s = int(cloud.lag_s) - broker.view.disk_to_cloud_age_s
             gauges["cloud_overdue_seconds"] = max(0, overdue_s)
         return {

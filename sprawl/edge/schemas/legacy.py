@@ -7,8 +7,7 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, defstruct
 
-from sprawl.edge.schemas.fields import Count, JsonObject, Time, TopicName
-from sprawl.edge.schemas.health import HealthProblem, SlotHealth
+from sprawl.edge.schemas.fields import Count, HealthProblem, JsonObject, SlotHealth, Time, TopicName
 from sprawl.predictor.thresholds import ROWS, Row
 
 

@@ -4,8 +4,7 @@ from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
-from sprawl.edge.schemas.fields import Count, JsonObject, Seconds, Time
-from sprawl.edge.schemas.health import HealthProblem, SlotHealth
+from sprawl.edge.schemas.fields import Count, HealthProblem, JsonObject, Seconds, SlotHealth, Time
 from sprawl.edge.schemas.requests import SubscriptionConfig, TopicConfig
 from sprawl.errors import REGISTRY
 

@@ -9,8 +9,7 @@ from typing import Any, Final
 
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.pem import PemError
-from sprawl.security.certificate_check import allows_server_auth
-from sprawl.security.certificates import Validity, read_validity
+from sprawl.security.certificates import Validity, allows_server_auth, read_validity
 from sprawl.tls import server_context
 
 _log: Final = logging.getLogger("sprawl.edge")

@@ -2,13 +2,17 @@
 
 A connection counts against the connection limits from the moment it is accepted. It has no TLS
 state until its first bytes have waited their turn in the handshake queue.
+
+The queue limits the share of the event loop that handshakes use. The limit is CPU time rather than
+a count, because the cost of a handshake varies tenfold with the key type. Client addresses take
+turns, so one client's reconnect storm does not lock out the others.
 """
 
 import asyncio
 import logging
 import ssl
 import time
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import Final, cast
 
@@ -16,12 +20,13 @@ import orjson
 
 from sprawl._hot.tls import TlsConnection
 from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.handshake_queue import HandshakeQueue
 from sprawl.edge.transport.tls_certificate import ServerCertificate, client_name
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
     RESERVE_CONNECTIONS_MAX,
     RESERVE_TIMEOUT_S,
+    TLS_HANDSHAKE_BURST_MS,
+    TLS_HANDSHAKE_CPU_PERCENT_MAX,
     TLS_HANDSHAKE_TIMEOUT_S,
     TLS_HANDSHAKES_MAX,
     TLS_HELLO_BYTES_MAX,
@@ -37,6 +42,63 @@ _NOT_TLS_RESPONSE: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\n"
     b"Connection: close\r\nContent-Length: %d\r\n\r\n%b" % (len(_NOT_TLS_BODY), _NOT_TLS_BODY)
 )
+
+Step = Callable[[], None]
+
+_SHARE: Final = TLS_HANDSHAKE_CPU_PERCENT_MAX / 100
+_BURST_S: Final = TLS_HANDSHAKE_BURST_MS / 1000
+
+
+class HandshakeQueue:
+    """Runs handshake steps as a token bucket of CPU time allows."""
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, cpu_time_s: Callable[[], float] = time.thread_time
+    ) -> None:
+        self._loop: Final = loop
+        self._cpu_time_s: Final = cpu_time_s
+        self._steps: Final[OrderedDict[str, OrderedDict[Step, None]]] = OrderedDict()
+        self._budget_s = _BURST_S
+        self._refilled_at_s = loop.time()
+        self._is_scheduled = False
+
+    def add(self, address: str, step: Step, *, is_started: bool) -> None:
+        """Queue a step. A started handshake goes before the address's new ones."""
+        steps = self._steps.setdefault(address, OrderedDict())
+        steps[step] = None
+        steps.move_to_end(step, last=not is_started)
+        self._schedule()
+
+    def discard(self, address: str, step: Step) -> None:
+        """Remove a step if it is queued."""
+        if (steps := self._steps.get(address)) is not None:
+            steps.pop(step, None)
+            if not steps:
+                del self._steps[address]
+
+    def _schedule(self) -> None:
+        if self._steps and not self._is_scheduled:
+            self._is_scheduled = True
+            # The loop's timers have a resolution of one millisecond.
+            delay_s = 0 if self._budget_s > 0 else 0.001 - self._budget_s / _SHARE
+            self._loop.call_later(delay_s, self._run)
+
+    def _run(self) -> None:
+        now_s = self._loop.time()
+        self._budget_s = min(_BURST_S, self._budget_s + (now_s - self._refilled_at_s) * _SHARE)
+        self._refilled_at_s = now_s
+        try:
+            while self._steps and self._budget_s > 0:
+                address = next(iter(self._steps))
+                step = next(iter(self._steps[address]))
+                self._steps.move_to_end(address)
+                self.discard(address, step)
+                started_s = self._cpu_time_s()
+                step()
+                self._budget_s -= self._cpu_time_s() - started_s
+        finally:
+            self._is_scheduled = False
+            self._schedule()
 
 
 class TlsAcceptor:

@@ -41,7 +41,6 @@ from sprawl.kafka.groups.members import (
 from sprawl.kafka.rejection import Rejected
 
 JOIN_EPOCH: Final = 0
-LEAVE_EPOCH: Final = -1
 STATIC_LEAVE_EPOCH: Final = -2
 """The epoch of a static member that has stopped, and keeps its partitions for one session."""
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from sprawl.cli.ctl.cluster import SlotRange, describe_removal, group_slots
-from sprawl.cli.ctl.members import Load
+from sprawl.cli.ctl.responses import Load
 from sprawl.cli.ctl.top import rate
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from sprawl.edge.transport import tls_handshakes
 from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.handshake_queue import HandshakeQueue
 from sprawl.edge.transport.tls_certificate import ServerCertificate
+from sprawl.edge.transport.tls_handshakes import HandshakeQueue
 from tests.support.security.tls import Authority
 
 
