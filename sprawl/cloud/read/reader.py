@@ -7,15 +7,16 @@ read-ahead.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from sprawl._native import Page
 from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
+from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, StoreRefused
 from sprawl.limits import (
@@ -28,24 +29,10 @@ from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
 from sprawl.worker.frames import Body
-from sprawl.worker.host import BACKGROUND, URGENT
-from sprawl.worker.work import Response
+from sprawl.worker.host import URGENT
 
 _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")
-
-
-class WorkerCaller(Protocol):
-    """The part of ``RemoteStore`` that reads use."""
-
-    async def call(
-        self,
-        name: str,
-        members: Mapping[str, object],
-        *body: Body,
-        urgency: int = BACKGROUND,
-    ) -> Response:
-        """Call the worker process's handler ``name`` with the request fields in ``members``."""
 
 
 class ReadStats(msgspec.Struct):
@@ -68,7 +55,7 @@ class CloudReader:
 
     def __init__(
         self,
-        store: WorkerCaller,
+        store: RemoteStore,
         prefix: Prefix,
         *,
         run: RunInPool,

@@ -6,24 +6,11 @@ from heapq import nlargest
 from operator import itemgetter
 from typing import Final, Protocol
 
+from sprawl._native import Engine
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_CHECK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
-
-Slots = list[tuple[int, int, int]]
-"""A list of (slot, messages, bytes)."""
-
-
-class AppendCounters(Protocol):
-    """The log's append counters. Implemented by ``sprawl._native.Engine``."""
-
-    def take_work(self, count_max: int, record_bytes: int) -> tuple[Slots, Slots, tuple[int, int]]:
-        """Return and reset the append counts of led slots, followed slots, and all led slots.
-
-        The two lists have the ``count_max`` busiest slots as (slot, messages, bytes); the total is
-        (messages, bytes). For ranking, ``record_bytes`` bytes weigh as much as one message.
-        """
 
 
 class Forecaster(Protocol):
@@ -46,7 +33,7 @@ class Meter:
 
     def __init__(
         self,
-        log: AppendCounters,
+        log: Engine,
         clock: Clock,
         delivered: Callable[[], int],
         cpu_percent: Callable[[], float],

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
-from sprawl._native import SlotTable
+from sprawl._native import Engine
 from sprawl.clock import Clock
 from sprawl.cluster.load import Load
 from sprawl.cluster.replication import ReplicatedLog
@@ -18,20 +18,6 @@ from sprawl.errors import SprawlError
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named background task."""
-
-
-class Routing(Protocol):
-    """The engine's routing and quorum settings."""
-
-    no_quorum: str | None
-    shows_committed: bool
-    is_replaceable: bool
-
-    def set_slots(self, table: SlotTable) -> None:
-        """Route all later requests by ``table``."""
-
-    def set_read_latencies(self, nodes: Sequence[tuple[str, int]]) -> None:
-        """Set the nodes that may serve replica reads, each with its expected latency in ns."""
 
 
 class Listener(Protocol):
@@ -58,7 +44,7 @@ class Log(ReplicatedLog, StoredLog, Protocol):
 class LocalData(Struct, frozen=True, kw_only=True):
     """The data of this node that the cluster routes to and replicates."""
 
-    engine: Routing
+    engine: Engine
     log: Log | None
     """None on a memory-only node that started alone."""
     cloud: Cloud | None

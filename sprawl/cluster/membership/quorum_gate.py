@@ -5,9 +5,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from sprawl._native import Engine
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.interfaces import Log, Routing
+from sprawl.cluster.membership.interfaces import Log
 from sprawl.cluster.membership.quorum import is_isolated, missing_quorum, missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.membership.router import Router
@@ -26,7 +27,7 @@ class QuorumGate:
 
     def __init__(
         self,
-        engine: Routing,
+        engine: Engine,
         links: Links,
         raft: RaftGroup,
         router: Router,

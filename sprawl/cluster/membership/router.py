@@ -3,11 +3,10 @@
 from collections.abc import Mapping
 from typing import Final
 
-from sprawl._native import SlotTable
+from sprawl._native import Engine, SlotTable
 from sprawl.cluster.forward import Forwarding, Latencies
 from sprawl.cluster.links import Links
 from sprawl.cluster.load import Load
-from sprawl.cluster.membership.interfaces import Routing
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import is_isolated, unroutable_nodes
 from sprawl.cluster.membership.raft_group import RaftGroup
@@ -18,7 +17,7 @@ class Router:
     """Decides which nodes receive forwarded requests, directly or through a relay."""
 
     def __init__(
-        self, engine: Routing, forwarding: Forwarding, links: Links, raft: RaftGroup, peers: Peers
+        self, engine: Engine, forwarding: Forwarding, links: Links, raft: RaftGroup, peers: Peers
     ) -> None:
         self.table_epoch = 0
         """The epoch of the latest committed slot table, sent with each forwarding stream."""
