@@ -18,6 +18,11 @@ _PURGE_ENTRY: Final = struct.Struct("<Q")
 _HAS_KEY_SETTINGS: Final = 2
 # Whether the cleanup policy compacts, and whether an earlier one did.
 _KEY_SETTINGS: Final = struct.Struct("<x??16x")
+_HAS_KAFKA_SETTINGS: Final = 4
+# The number of hints, whose names and values follow these fields.
+_KAFKA_SETTINGS: Final = struct.Struct("<2xB40x")
+_KNOWN_FLAGS: Final = _HAS_PURGE | _HAS_KEY_SETTINGS | _HAS_KAFKA_SETTINGS
+_TRUNCATED: Final = "a topic record in the bucket is truncated"
 
 
 class Topic(NamedTuple):
@@ -55,25 +60,36 @@ def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[
 
 
 def _parse(record: bytes) -> Topic:
-    if len(record) <= _HEADER.size:
-        raise ObjectDamaged("a topic record in the bucket is truncated")
-    version, flags, partitions, created_ns, deleted_ns = _HEADER.unpack_from(record)
+    (version, flags, partitions, created_ns, deleted_ns), rest = _split(_HEADER, record)
     if version != _VERSION:
         raise ObjectDamaged(f"topic record version {version} is not supported, expected {_VERSION}")
-    rest = _skip_list(record[_HEADER.size :], _TTL_ENTRY_BYTES)
+    if flags & ~_KNOWN_FLAGS:
+        # The name comes last, so it cannot be found after unknown fields.
+        raise ObjectDamaged(f"topic record flags {flags:#x} are not supported; upgrade sprawlctl")
+    rest = _skip_list(rest, _TTL_ENTRY_BYTES)
     purged = b""
     if flags & _HAS_PURGE:
         after = _skip_list(rest, _PURGE_ENTRY.size)
         purged, rest = rest[_COUNT_BYTES : len(rest) - len(after)], after
-        if not rest:
-            raise ObjectDamaged("a topic record in the bucket is truncated")
     is_compacted = False
     if flags & _HAS_KEY_SETTINGS:
-        if len(rest) <= _KEY_SETTINGS.size:
-            raise ObjectDamaged("a topic record in the bucket is truncated")
-        is_compacted, rest = any(_KEY_SETTINGS.unpack_from(rest)), rest[_KEY_SETTINGS.size :]
+        policies, rest = _split(_KEY_SETTINGS, rest)
+        is_compacted = any(policies)
+    if flags & _HAS_KAFKA_SETTINGS:
+        (hints_count,), rest = _split(_KAFKA_SETTINGS, rest)
+        for _ in range(2 * hints_count):
+            rest = _skip_list(rest, 1)
+    if not rest:
+        raise ObjectDamaged(_TRUNCATED)
     purged_below = tuple(offset for (offset,) in _PURGE_ENTRY.iter_unpack(purged))
     return Topic(record, rest, partitions, created_ns, deleted_ns != 0, is_compacted, purged_below)
+
+
+def _split(fields: struct.Struct, data: bytes) -> tuple[tuple[int, ...], bytes]:
+    """Unpack ``fields`` from the start of ``data``, and return them with the remaining bytes."""
+    if len(data) < fields.size:
+        raise ObjectDamaged(_TRUNCATED)
+    return fields.unpack_from(data), data[fields.size :]
 
 
 def _skip_list(data: bytes, entry_bytes: int) -> bytes:

@@ -1,12 +1,21 @@
-"""A restore parses the topic records that have a partitioner or a cleanup policy."""
+"""A restore parses the topic records that have optional settings before the name."""
 
 import struct
 
 import pytest
 
+from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.store.folder import FolderStore
+from sprawl.cloud.store.location import parse_location
+from sprawl.cloud.tools.readable_rows import find_readable
 from sprawl.cloud.tools.restore_topics import merge_topics
 from sprawl.errors import ObjectDamaged
-from tests.models.bucket import topic_record
+from tests.models import segment
+from tests.models.bucket import CLUSTER, FolderBucket, topic_record
+from tests.support.fakes.clock import ManualClock
+from tests.support.storage.local import new_engine
+
+KAFKA = {"kafka": {"hints": {"segment.ms": "60000", "compression.type": "lz4"}}}
 
 
 def record_with(partitioner, policy, was_compacted):
@@ -16,15 +25,56 @@ def record_with(partitioner, policy, was_compacted):
 
 
 @pytest.mark.parametrize(
-    ("settings", "is_sparse"),
+    ("settings", "is_compacted"),
     [((1, 0, 0), False), ((0, 1, 0), True), ((0, 2, 0), True), ((0, 0, 1), True)],
 )
-def test_a_name_reused_with_other_settings_has_one_live_topic(settings, is_sparse):
+def test_a_name_reused_with_other_settings_has_one_live_topic(settings, is_compacted):
     topics = merge_topics([{b"old": topic_record("a")}, {b"new": record_with(*settings)}], 77)
     assert [topic.is_deleted for topic in topics.values()] == [True, False]
-    assert topics[b"new"].is_sparse == is_sparse
+    assert topics[b"new"].is_compacted == is_compacted
 
 
 def test_truncated_settings_are_rejected():
     with pytest.raises(ObjectDamaged, match="truncated"):
         merge_topics([{b"id": record_with(1, 1, 0)[:-5]}], 77)
+
+
+def stored_record(config, *, name="a", is_purged=False):
+    engine = new_engine(0)
+    engine.topic_put(name, config)
+    if is_purged:
+        engine.topic_purge(name, [7])
+    ((_, record, _),) = engine.export_topics(None, 10)
+    return record
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+@pytest.mark.parametrize("kafka", [{}, KAFKA, {"kafka": {"max_batch_bytes": 1_000}}])
+def test_every_section_that_the_engine_writes_is_parsed(kafka, policy, is_purged):
+    record = stored_record({"cleanup_policy": policy, **kafka}, is_purged=is_purged)
+    old, new = merge_topics([{b"old": topic_record("a")}, {b"new": record}], 77).values()
+    assert (old.is_deleted, new.is_deleted) == (True, False)
+    assert (new.name, new.is_compacted) == (b"a", policy == "compact")
+    assert new.purged_below == ((7,) if is_purged else ())
+
+
+def test_a_record_that_ends_before_its_name_is_rejected():
+    record = stored_record({"cleanup_policy": "compact", **KAFKA}, is_purged=True)
+    for length in range(len(record)):
+        with pytest.raises(ObjectDamaged, match="truncated"):
+            merge_topics([{b"id": record[:length]}], 77)
+
+
+def test_unknown_settings_are_rejected():
+    record = bytearray(topic_record("a"))
+    record[3] = 8
+    with pytest.raises(ObjectDamaged, match="flags 0x8"):
+        merge_topics([{b"id": bytes(record)}], 77)
+
+
+def test_a_query_finds_topics_that_have_kafka_settings(tmp_path):
+    made, names = FolderBucket(tmp_path), {key: f"topic-{key}" for key in segment.TOPICS}
+    made.move(segment.window(), {key: stored_record(KAFKA, name=names[key]) for key in names})
+    store = FolderStore(parse_location(made.endpoint, bucket=made.name, region=""))
+    assert find_readable(Bucket(store, CLUSTER, ManualClock(segment.APPEND_NS))).topics == names
