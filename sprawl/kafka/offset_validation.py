@@ -1,6 +1,8 @@
 """OffsetForLeaderEpoch, and the leader epochs in ListOffsets (KIP-320)."""
 
 import asyncio
+from collections.abc import Callable
+from functools import cache, partial
 from typing import Any
 
 from sprawl._native import KafkaEpochSearch
@@ -17,26 +19,30 @@ from sprawl.security import rights
 async def offset_for_leader_epoch(call: Call) -> Fields:
     """Return where each requested epoch ends, which tells a consumer if its position is valid."""
     found: dict[tuple[str, int, int, int], Fields] = {}
+    # The lookup takes time in proportion to the partitions, and a request can repeat a topic.
+    epochs_of = cache(partial(_current_epochs, call))
     topics = []
     async for topic in paced(call.request.topics):
-        partitions, epochs = [], _current_epochs(call, topic.topic)
+        partitions = []
         async for one in paced(topic.partitions):
             key = topic.topic, one.partition, one.current_leader_epoch, one.leader_epoch
             if key not in found:
-                end = await _find_end(call, topic.topic, epochs, one)
+                end = await _find_end(call, topic.topic, epochs_of, one)
                 found[key] = end | {"partition": one.partition}
             partitions.append(found[key])
         topics.append({"topic": topic.topic, "partitions": partitions})
     return {"topics": topics}
 
 
-async def _find_end(call: Call, topic: str, epochs: list[int], wanted: Any) -> Fields:
+async def _find_end(
+    call: Call, topic: str, epochs_of: Callable[[str], list[int]], wanted: Any
+) -> Fields:
     if not rights.may_describe(call.principal, topic):
         call.deny(rights.forbidden(call.principal, f"describe {topic[:256]!r}").detail)
         return {"error_code": ErrorCode.topic_authorization_failed}
     # A foreign epoch ends where the current one does. If it ended before the first batch, a consumer
     # that starts from a commit with that epoch would rewind to the start of the log.
-    searched = wanted.leader_epoch
+    searched, epochs = wanted.leader_epoch, epochs_of(topic)
     if 0 <= wanted.partition < len(epochs) and is_foreign_epoch(searched, epochs[wanted.partition]):
         searched = epochs[wanted.partition]
     search = KafkaEpochSearch(
