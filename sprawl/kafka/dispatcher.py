@@ -7,8 +7,7 @@ from typing import Final
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.kafka.api import Api, Call, Fields
 from sprawl.kafka.brokers import Brokers
-from sprawl.kafka.decoder import Decoder
-from sprawl.kafka.encoder import encode_response
+from sprawl.kafka.codec import Decoder, encode_response
 from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.login import Login
 

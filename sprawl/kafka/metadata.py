@@ -15,7 +15,7 @@ from sprawl.errors import NotFound, SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.authorized_operations import cluster_operations, topic_operations
 from sprawl.kafka.brokers import broker_id
-from sprawl.kafka.encoder import PADDING
+from sprawl.kafka.codec import PADDING
 from sprawl.kafka.errors import ErrorCode, error_code
 from sprawl.kafka.leader_epochs import leader_epoch
 from sprawl.kafka.topic_client import TopicClient

@@ -8,9 +8,8 @@ import pytest
 from kio.index import load_request_schema
 from kio.serial import entity_reader
 
-from sprawl.kafka.decoder import Decoder
+from sprawl.kafka.codec import Decoder, fields_of
 from sprawl.kafka.errors import ProtocolError
-from sprawl.kafka.schema import fields_of
 from tests.support.kafka.nodes import connect
 from tests.support.kafka.wire import (
     FETCH,

@@ -7,7 +7,7 @@ import confluent_kafka
 import pytest
 
 from sprawl.kafka.brokers import broker_id
-from sprawl.kafka.encoder import PADDING, encode_response
+from sprawl.kafka.codec import PADDING, encode_response
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import _padding_bytes
 from sprawl.kafka.topic_ids import topic_uuid

@@ -10,7 +10,7 @@ from aiokafka.record.memory_records import MemoryRecords
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader
 
-from sprawl.kafka.encoder import encode_frame
+from sprawl.kafka.codec import encode_frame
 
 PRODUCE, FETCH, LIST_OFFSETS, METADATA = range(4)
 

@@ -1,18 +1,28 @@
-"""Decode requests into kio's message classes.
+"""Decode requests into kio's message classes, and encode responses from them.
 
 kio's own reader allocates an array from its declared length, which aborts the process if the memory
 is not available. It also rejects unknown tagged fields, which a broker must skip.
+
+A handler's result is independent of the version. The encoder takes the fields that the requested
+version has.
 """
 
+import dataclasses
+from collections.abc import Mapping
 from datetime import timedelta
+from functools import cache
+from io import SEEK_CUR, BytesIO
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from types import UnionType
+from typing import Any, Final, NamedTuple, get_args, get_origin
 from uuid import UUID
 
-from kio.index import load_request_schema
+from kio.index import load_request_schema, load_response_schema
+from kio.serial import entity_writer
+from kio.serial.writers import write_unsigned_varint
+from kio.static.primitive import uvarint
 
-from sprawl.kafka.errors import ProtocolError
-from sprawl.kafka.schema import Field, fields_of
+from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.limits import KAFKA_REQUEST_ITEMS_MAX
 
 _NUMBERS: Final = {
@@ -28,6 +38,46 @@ _NUMBERS: Final = {
 }
 # Clients send the largest int64 for "forever", which a timedelta cannot hold.
 _DURATION_MS_MAX: Final = 2**50
+
+PADDING: Final = "padding_bytes"
+"""The key of the number of bytes to add to a flexible response, as a tagged field that clients skip."""
+_PADDING_TAG: Final = 127
+_EMPTY: Final[dict[str | type, object]] = {
+    "string": "",
+    "bytes": b"",
+    "bool": False,
+    "error_code": ErrorCode.none,
+    "timedelta_i32": timedelta(0),
+    "timedelta_i64": timedelta(0),
+}
+
+
+class Field(NamedTuple):
+    """One field of a message. ``kind`` is a Kafka primitive type or the class of a nested struct."""
+
+    name: str
+    kind: str | type
+    is_array: bool
+    is_nullable: bool
+    is_tagged: bool
+    has_default: bool
+
+
+@cache
+def fields_of(struct: Any) -> tuple[Field, ...]:
+    """Return the fields of a message class in wire order."""
+    return tuple(map(_describe, dataclasses.fields(struct)))
+
+
+def _describe(field: dataclasses.Field[Any]) -> Field:
+    annotation: Any = field.type
+    if is_nullable := get_origin(annotation) is UnionType:
+        annotation = get_args(annotation)[0]
+    if is_array := get_origin(annotation) is tuple:
+        annotation = get_args(annotation)[0]
+    kind = field.metadata.get("kafka_type", annotation)
+    has_default = field.default is not dataclasses.MISSING
+    return Field(field.name, kind, is_array, is_nullable, "tag" in field.metadata, has_default)
 
 
 class Header(NamedTuple):
@@ -131,3 +181,42 @@ class Decoder:
         if self._position > len(self._frame):
             raise ProtocolError("a field extends beyond the end of the request")
         return self._frame[start : self._position]
+
+
+def encode_response(
+    key: int, version: int, correlation_id: int, values: Mapping[str, Any]
+) -> bytes:
+    """Encode a response frame, including its length prefix."""
+    return encode_frame(
+        load_response_schema(key, version), {"correlation_id": correlation_id}, values
+    )
+
+
+def encode_frame(schema: Any, header: Mapping[str, Any], body: Mapping[str, Any]) -> bytes:
+    """Encode a message. Unknown keys are dropped, and missing fields are default or empty."""
+    out = BytesIO()
+    for struct, values in ((schema.__header_schema__, header), (schema, body)):
+        entity_writer(struct)(out, _build(struct, values))
+    if schema.__flexible__ and (size := body.get(PADDING)):
+        out.seek(-1, SEEK_CUR)  # the count of tagged fields, which is 0
+        for number in (1, _PADDING_TAG, size):
+            write_unsigned_varint(out, uvarint(number))
+        out.write(bytes(size))
+    return out.tell().to_bytes(4) + out.getvalue()
+
+
+def _build(struct: type, values: Mapping[str, Any]) -> Any:
+    given = (one for one in fields_of(struct) if one.name in values or not one.has_default)
+    return struct(**{one.name: _convert(one, values.get(one.name)) for one in given})
+
+
+def _convert(field: Field, value: Any) -> Any:
+    if value is None and field.is_nullable:
+        return None
+    if isinstance(kind := field.kind, type):
+        if field.is_array:
+            return tuple(_build(kind, item) for item in value or ())
+        return _build(kind, value or {})
+    if field.is_array:
+        return tuple(value or ())
+    return _EMPTY.get(kind, 0) if value is None else value
