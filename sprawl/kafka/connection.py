@@ -14,9 +14,9 @@ from sprawl.edge.services import Services
 from sprawl.errors import SprawlError
 from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.errors import ProtocolError
-from sprawl.kafka.fetch import complete_fetch
 from sprawl.kafka.login import Login
-from sprawl.kafka.read_ahead import ReadAhead
+from sprawl.kafka.reads.fetch import complete_fetch
+from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.security.logins import Credential
 from sprawl.security.rights import forbidden
 

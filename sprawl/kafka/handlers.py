@@ -7,11 +7,13 @@ from sprawl.edge.transport.interfaces import Spawn
 from sprawl.kafka import sasl
 from sprawl.kafka.admin.apis import admin_apis
 from sprawl.kafka.api import Api
-from sprawl.kafka.groups.apis import group_apis
+from sprawl.kafka.groups import admin_api, discovery_api, heartbeat_api, membership_api, offsets_api
+from sprawl.kafka.groups.coordinator import GroupCoordinator
+from sprawl.kafka.groups.topics import RegexResolver
 from sprawl.kafka.metadata import describe_cluster, metadata
-from sprawl.kafka.offset_validation import list_offsets_with_epochs, offset_for_leader_epoch
 from sprawl.kafka.producers import init_producer_id
-from sprawl.kafka.time_index import TimeIndexes
+from sprawl.kafka.reads.offsets import list_offsets_with_epochs, offset_for_leader_epoch
+from sprawl.kafka.reads.time_index import TimeIndexes
 
 
 def build_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
@@ -28,6 +30,29 @@ def build_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
         Api(23, 2, 4, offset_for_leader_epoch),
         Api(36, 0, 2, sasl.authenticate, is_public=True),
         Api(60, 0, 2, describe_cluster),
-        *group_apis(node, spawn),
+        *_group_apis(node, spawn),
         *admin_apis(),
+    ]
+
+
+def _group_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
+    """Start the node's group coordinator and return its APIs."""
+    coordinator = GroupCoordinator(node)
+    spawn("kafka.groups", coordinator.run())
+    heartbeat = partial(heartbeat_api.heartbeat, coordinator, RegexResolver(node.engine))
+    describe = partial(admin_api.consumer_group_describe, coordinator)
+    return [
+        Api(8, 2, 10, partial(offsets_api.offset_commit, coordinator)),
+        Api(9, 1, 10, partial(offsets_api.offset_fetch, coordinator)),
+        Api(10, 0, 6, discovery_api.find_coordinator),
+        Api(11, 0, 9, partial(membership_api.join_group, coordinator)),
+        Api(12, 0, 4, partial(membership_api.heartbeat, coordinator)),
+        Api(13, 0, 5, partial(membership_api.leave_group, coordinator)),
+        Api(14, 0, 5, partial(membership_api.sync_group, coordinator)),
+        Api(15, 0, 6, partial(admin_api.describe_groups, coordinator)),
+        Api(16, 0, 5, admin_api.list_groups),
+        Api(42, 0, 2, partial(admin_api.delete_groups, coordinator)),
+        Api(47, 0, 0, partial(offsets_api.offset_delete, coordinator)),
+        Api(68, 0, 1, heartbeat, version_max_in_upgrade=-1),
+        Api(69, 0, 1, describe, version_max_in_upgrade=-1),
     ]

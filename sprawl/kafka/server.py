@@ -16,7 +16,7 @@ from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.connection import Connection
 from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.handlers import build_apis
-from sprawl.kafka.read_ahead import ReadAhead
+from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.limits import LISTEN_BACKLOG_MAX
 
 _log: Final = logging.getLogger("sprawl.kafka")

@@ -1,5 +1,5 @@
-"""Kafka's topic and configuration APIs.
+"""Kafka's topic and configuration APIs. The ``*_api`` modules handle the requests.
 
-Each operation is an in-process HTTP request with the caller's rights. It therefore works through
-any node, and gets the validation, access rules and audit record of the HTTP API.
+Topic operations go through ``sprawl.kafka.topic_client``, which runs them with the caller's rights
+on the node that leads the topic.
 """

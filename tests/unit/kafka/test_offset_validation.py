@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from sprawl.kafka import offset_validation
 from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.reads import offsets
 from sprawl.security.principal import Principal
 from tests.support.storage.local import NOW, new_engine
 
@@ -19,13 +19,13 @@ async def test_a_repeated_topic_is_looked_up_once_and_only_if_allowed(
 ):
     engine, names = new_engine(0), []
     engine.topic_put("orders", {"partitions": 4})
-    current_epochs = offset_validation._current_epochs
+    current_epochs = offsets._current_epochs
 
     def counting(call, name):
         names.append(name)
         return current_epochs(call, name)
 
-    monkeypatch.setattr(offset_validation, "_current_epochs", counting)
+    monkeypatch.setattr(offsets, "_current_epochs", counting)
     wanted = [
         SimpleNamespace(partition=number, current_leader_epoch=-1, leader_epoch=0)
         for number in range(4)
@@ -37,6 +37,6 @@ async def test_a_repeated_topic_is_looked_up_once_and_only_if_allowed(
         principal=Principal("app", read=(readable,)),
         deny=lambda _: None,
     )
-    response = await offset_validation.offset_for_leader_epoch(call)
+    response = await offsets.offset_for_leader_epoch(call)
     assert [one["partitions"][0]["error_code"] for one in response["topics"]] == [code] * 4
     assert names == lookups

@@ -4,8 +4,8 @@ import asyncio
 from unittest.mock import AsyncMock
 
 from sprawl.errors import Unavailable
-from sprawl.kafka import read_ahead
-from sprawl.kafka.read_ahead import ReadAhead
+from sprawl.kafka.reads import read_ahead
+from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.limits import KAFKA_READ_AHEAD_PAGES_MAX
 
 

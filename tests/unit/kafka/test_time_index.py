@@ -1,6 +1,6 @@
 """The cache of largest timestamps stays contiguous and bounded."""
 
-from sprawl.kafka.time_index import Span, TimeIndex, TimeIndexes
+from sprawl.kafka.reads.time_index import Span, TimeIndex, TimeIndexes
 
 LARGE = 1 << 40
 

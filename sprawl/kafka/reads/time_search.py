@@ -9,8 +9,8 @@ from sprawl._native import KafkaOffsetSearch
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.errors import Unavailable
 from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.reads.time_index import NO_RECORD, Span, TimeIndex
 from sprawl.kafka.rejection import Rejected
-from sprawl.kafka.time_index import NO_RECORD, Span, TimeIndex
 
 _TIMESTAMP_MAX: Final = (1 << 63) - 1
 

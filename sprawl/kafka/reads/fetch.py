@@ -7,7 +7,7 @@ from typing import Final
 
 from sprawl._native import KafkaConnection, KafkaFetch
 from sprawl.edge.services import Services
-from sprawl.kafka.read_ahead import ReadAhead
+from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.log.read.pages import ReadRequest
 
 # Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
