@@ -291,11 +291,6 @@ fn topic_id_parse(text: &str) -> Option<u64> {
 }
 
 #[pyfunction]
-fn check_topic(name: &str) -> PyResult<()> {
-    ids::valid_topic(name.as_bytes()).map_err(to_py)
-}
-
-#[pyfunction]
 #[pyo3(signature = (topic_id, partition, number, is_delayed=false))]
 fn message_id(topic_id: u64, partition: u16, number: u64, is_delayed: bool) -> String {
     let position = if is_delayed { Position::Delayed(number) } else { Position::Offset(number) };
@@ -338,7 +333,6 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(partition_of_key, module)?)?;
     module.add_function(wrap_pyfunction!(topic_id_text, module)?)?;
     module.add_function(wrap_pyfunction!(topic_id_parse, module)?)?;
-    module.add_function(wrap_pyfunction!(check_topic, module)?)?;
     module.add_function(wrap_pyfunction!(message_id, module)?)?;
     module.add_function(wrap_pyfunction!(message_id_parse, module)?)?;
     module.add_function(wrap_pyfunction!(cursor_encode, module)?)?;

@@ -12,9 +12,17 @@ pub type PyPartition = ((u64, u16), (u16, u16), u64, u64, u64, i64, i64, Option<
 pub type PyResized = (u64, u16, u64, u32, u32, u32);
 
 pub fn to_partition(partition: CompactedPartition) -> PyPartition {
-    let CompactedPartition { id, slots, low, end, cold_end, cutoff_ns, tombstone_cutoff_ns, max_lag_s } =
-        partition;
-    (id, slots, low, end, cold_end, cutoff_ns, tombstone_cutoff_ns, max_lag_s)
+    let CompactedPartition {
+        id,
+        slots,
+        start_offset,
+        end,
+        cloud_end,
+        cutoff_ns,
+        tombstone_cutoff_ns,
+        max_lag_s,
+    } = partition;
+    (id, slots, start_offset, end, cloud_end, cutoff_ns, tombstone_cutoff_ns, max_lag_s)
 }
 
 #[pyclass(module = "sprawl._native")]

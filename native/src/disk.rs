@@ -44,7 +44,7 @@ fn header_dict<'py>(py: Python<'py>, header: &Header) -> PyResult<Bound<'py, PyD
     dict.set_item("oldest_ns", header.oldest_ns)?;
     dict.set_item("newest_ns", header.newest_ns)?;
     dict.set_item("bloom_bytes", header.bloom_bytes)?;
-    dict.set_item("pieces", PyTuple::new(py, header.value_counts)?)?;
+    dict.set_item("value_counts", PyTuple::new(py, header.value_counts)?)?;
     Ok(dict)
 }
 
@@ -281,7 +281,7 @@ fn last_sequences(value: View) -> PyResult<Vec<(u16, u64, u32)>> {
 type PyState<'py> = (Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>);
 
 #[pyfunction]
-fn snapshot_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
+fn state_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
     let states = disk::state_entries(&value).map_err(corrupt)?;
     Ok(states
         .into_iter()
@@ -290,7 +290,7 @@ fn snapshot_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
 }
 
 #[pyfunction]
-fn snapshot_pack(states: Vec<(View, Option<View>)>) -> PyResult<Vec<Slice>> {
+fn state_pack(states: Vec<(View, Option<View>)>) -> PyResult<Vec<Slice>> {
     let states = states.iter().map(|(key, state)| (&**key, state.as_deref()));
     let values = disk::state_pack(states).map_err(corrupt)?;
     Ok(values.into_iter().map(|inner| Slice { inner }).collect())
@@ -379,6 +379,6 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(last_entries, module)?)?;
     module.add_function(wrap_pyfunction!(find_sequences, module)?)?;
     module.add_function(wrap_pyfunction!(last_sequences, module)?)?;
-    module.add_function(wrap_pyfunction!(snapshot_entries, module)?)?;
-    module.add_function(wrap_pyfunction!(snapshot_pack, module)?)
+    module.add_function(wrap_pyfunction!(state_entries, module)?)?;
+    module.add_function(wrap_pyfunction!(state_pack, module)?)
 }

@@ -1,4 +1,6 @@
-//! `sprawl._native`: Python bindings of `sprawl-core`, one file per class, no logic.
+//! `sprawl._native`: Python bindings of `sprawl-core`, without logic of their own.
+//!
+//! Each file binds one subject. Start with `engine`, which owns the log.
 #![allow(clippy::needless_pass_by_value)] // PyO3 hands extracted arguments over by value
 #![deny(unsafe_code)]
 use pyo3::prelude::*;
@@ -15,8 +17,6 @@ mod engine;
 mod errors;
 mod journal;
 mod kafka;
-mod kafka_config;
-mod lifespans;
 mod partition_info;
 mod reader;
 mod remote_reads;
@@ -27,6 +27,7 @@ mod slice;
 mod snapshots;
 mod state;
 mod subscription;
+mod ttl_index;
 
 #[pymodule(gil_used = false)]
 mod _native {
@@ -47,15 +48,13 @@ mod _native {
     #[pymodule_export]
     use super::disk::LogScan;
     #[pymodule_export]
-    use super::engine::Engine;
+    use super::engine::{Engine, LogRecovery};
     #[pymodule_export]
     use super::journal::JournalFile;
     #[pymodule_export]
     use super::kafka::{
         kafka_topics_with_lowered_epochs, KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaOffsetSearch,
     };
-    #[pymodule_export]
-    use super::lifespans::Lifespans;
     #[pymodule_export]
     use super::reader::{Page, Reader};
     #[pymodule_export]
@@ -70,6 +69,8 @@ mod _native {
     use super::snapshots::SlotSnapshots;
     #[pymodule_export]
     use super::subscription::{write_progress, AckSeal, PartitionStats, SlotSet, Subscription};
+    #[pymodule_export]
+    use super::ttl_index::TtlIndex;
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {

@@ -181,12 +181,12 @@ impl Reader {
             grew |= state.waiting.reader.adopt(&inner.edge.log, topic);
         }
         let places = state.waiting.reader.places().iter().filter(|_| grew);
-        places.map(|place| place.part).collect()
+        places.map(|place| place.handle).collect()
     }
 
     #[getter]
     fn handles(&self) -> Vec<u32> {
-        self.lock().waiting.reader.places().iter().map(|p| p.part).collect()
+        self.lock().waiting.reader.places().iter().map(|p| p.handle).collect()
     }
 
     #[getter]

@@ -22,8 +22,8 @@ enum Stored<'py> {
 }
 
 fn keys(log: &Log, handles: Vec<u32>) -> Vec<Key> {
-    let parts = handles.into_iter().map(|handle| log.partition(handle));
-    parts.map(|part| (log.topics().get(part.topic).id, part.number)).collect()
+    let partitions = handles.into_iter().map(|handle| log.partition(handle));
+    partitions.map(|local| (log.topics().get(local.topic).id, local.number)).collect()
 }
 
 fn local(log: &Log, key: Key) -> Option<u32> {
@@ -73,10 +73,18 @@ impl RemoteReads {
 
     #[pyo3(signature = (key, offsets, round_number = 0))]
     fn apply(&self, key: Key, offsets: Option<PyOffsets>, round_number: u64) {
-        let offsets =
-            offsets.map(|(epoch, low, earliest, visible, end, restored_end, newest_ns, started_ns)| {
-                Offsets { epoch, low, earliest, visible, end, restored_end, newest_ns, started_ns }
-            });
+        let offsets = offsets.map(
+            |(epoch, start_offset, earliest, visible, end, restored_end, newest_ns, started_ns)| Offsets {
+                epoch,
+                start_offset,
+                earliest,
+                visible,
+                end,
+                restored_end,
+                newest_ns,
+                started_ns,
+            },
+        );
         self.with_log(|log| {
             log.topics()
                 .find_partition(key.0, key.1)
@@ -129,7 +137,7 @@ impl RemoteReads {
         };
         Some((
             it.epoch,
-            it.low,
+            it.start_offset,
             it.earliest,
             it.visible,
             it.end,
@@ -142,16 +150,16 @@ impl RemoteReads {
     fn offset_at(&self, key: Key, ns: i64, searched_end: Option<u64>) -> Option<Stored<'static>> {
         self.with_log(|log| {
             let handle = local(log, key)?;
-            let (part, since_ns) = (
+            let (local, since_ns) = (
                 log.partition(handle),
                 log.partitions().time_on_disk(handle, ns, &log.storage.memory, &log.storage.disk),
             );
-            if searched_end == Some(part.memory_start()) || since_ns == 0 {
+            if searched_end == Some(local.memory_start()) || since_ns == 0 {
                 return Some(Stored::Offset(
-                    log.storage.first_since(handle, ns, &log.replication).min(part.visible),
+                    log.storage.first_since(handle, ns, &log.replication).min(local.visible),
                 ));
             }
-            let (offset, end) = (part.start_offset(), part.memory_start());
+            let (offset, end) = (local.start_offset(), local.memory_start());
             let want = Want { topic_id: key.0, partition: key.1, offset, since_ns, end, records: 1 };
             Some(Stored::Evicted(want_tuple(&want)))
         })
@@ -167,10 +175,10 @@ impl RemoteReads {
     ) -> Option<Stored<'py>> {
         self.with_log(|log| {
             let handle = local(log, key)?;
-            let part = Some(log.partition(handle))
-                .filter(|part| (part.start_offset()..part.visible).contains(&offset))?;
-            if log.storage.disk.has_disk() && offset < part.memory_start() {
-                return Some(Stored::Evicted((key.0, key.1, offset, 0, part.memory_start(), records)));
+            let local = Some(log.partition(handle))
+                .filter(|local| (local.start_offset()..local.visible).contains(&offset))?;
+            if log.storage.disk.has_disk() && offset < local.memory_start() {
+                return Some(Stored::Evicted((key.0, key.1, offset, 0, local.memory_start(), records)));
             }
             let (bytes, end) = log.partitions().copy_entries(
                 handle,

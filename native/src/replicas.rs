@@ -5,7 +5,7 @@ use crate::slice::View;
 use crate::snapshots::SlotSnapshots;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use sprawl_core::log::{Duty, State, Want};
+use sprawl_core::log::{Duty, StateRecord, Want};
 use sprawl_core::problem::Code;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ fn to_bytes(py: Python<'_>, message: Option<Vec<u8>>) -> Option<Bound<'_, PyByte
     message.map(|message| PyBytes::new(py, &message))
 }
 
-fn to_states(py: Python<'_>, states: Vec<State>) -> Vec<PyState> {
+fn to_states(py: Python<'_>, states: Vec<StateRecord>) -> Vec<PyState> {
     let bytes = |bytes: Vec<u8>| PyBytes::new(py, &bytes).unbind();
     states.into_iter().map(|(key, value)| (bytes(key), value.map(bytes))).collect()
 }
@@ -88,14 +88,14 @@ impl Replicas {
     }
 
     fn handle_message(&self, peer: u16, message: View, now_ns: i64) -> PyResult<PyOutcome> {
-        let heard =
+        let outcome =
             self.engine.get().lock().edge.log.handle_message(peer, &message, now_ns).map_err(to_py)?;
         // A batch that arrives before its topic record is resent, so it is not an error.
-        let faults = heard.faults.into_iter().filter(|(_, problem)| problem.code != Code::TopicNotFound);
+        let faults = outcome.faults.into_iter().filter(|(_, problem)| problem.code != Code::TopicNotFound);
         let faults = faults
             .map(|(slot, problem)| (slot, problem.detail, problem.code == Code::CursorDiverged))
             .collect();
-        Ok((heard.woken, heard.asks, heard.is_full, faults))
+        Ok((outcome.woken, outcome.needs_position_report, outcome.is_full, faults))
     }
 
     fn take_wants(&self, peer: u16) -> Vec<PyWant> {
@@ -147,14 +147,14 @@ impl Replicas {
     #[pyo3(signature = (slots = None))]
     fn positions(&self, slots: Option<Vec<u16>>) -> Vec<PyPosition> {
         let log = &self.engine.get().lock().edge.log;
-        let stands = if let Some(mut slots) = slots {
+        let positions = if let Some(mut slots) = slots {
             slots.sort_unstable();
             slots.dedup();
             slots.into_iter().filter_map(|slot| log.replication.position(slot)).collect()
         } else {
             log.replication.positions()
         };
-        stands.iter().map(|s| (s.slot, s.epoch, s.last, s.end, s.synced, s.committed)).collect()
+        positions.iter().map(|s| (s.slot, s.epoch, s.last, s.end, s.synced, s.committed)).collect()
     }
 
     fn doubtful(&self) -> Vec<u16> {
@@ -328,7 +328,7 @@ impl Replicas {
         self.engine.get().lock().edge.log.learn_topic(&key, &value).map_err(to_py)
     }
 
-    fn append_local_records(&self, slot: u16, records: Vec<State>) -> PyResult<()> {
+    fn append_local_records(&self, slot: u16, records: Vec<StateRecord>) -> PyResult<()> {
         self.engine.get().lock().edge.log.append_local_records(slot, &records).map_err(to_py)
     }
 

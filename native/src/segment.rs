@@ -12,7 +12,7 @@ use crate::codec::released;
 use crate::errors::to_py;
 use crate::slice::View;
 
-fn refused(error: SegmentError) -> PyErr {
+fn to_py_error(error: SegmentError) -> PyErr {
     to_py(error.into())
 }
 
@@ -75,7 +75,7 @@ fn build_segments(
     covered.sort_unstable();
     let under = UploadContext { epoch, covered: &covered };
     let build = || segment::build_replicated(&slices, &topics, &under, &Bounds::default());
-    let built = released(py, total, build).map_err(refused)?;
+    let built = released(py, total, build).map_err(to_py_error)?;
     let segments = built.segments.into_iter();
     let segments =
         segments.map(|one| (PyBytes::new(py, &one.manifest.encode()), PyBytes::new(py, &one.data)));
@@ -95,7 +95,7 @@ fn sift_envelopes(
         let log = [rest, part].concat();
         segment::sift(&log, &slots).map(|(kept, end)| (kept, log[end..].to_vec()))
     };
-    let (kept, rest) = released(py, rest.len() + part.len(), sift).map_err(refused)?;
+    let (kept, rest) = released(py, rest.len() + part.len(), sift).map_err(to_py_error)?;
     Ok((PyBytes::new(py, &kept), PyBytes::new(py, &rest)))
 }
 
@@ -108,7 +108,7 @@ pub struct SegmentManifest {
 impl SegmentManifest {
     #[new]
     fn new(py: Python<'_>, data: View) -> PyResult<Self> {
-        let inner = released(py, data.len(), || Manifest::parse(&data)).map_err(refused)?;
+        let inner = released(py, data.len(), || Manifest::parse(&data)).map_err(to_py_error)?;
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -180,7 +180,7 @@ impl SegmentManifest {
     }
 
     fn slots<'py>(&self, py: Python<'py>, bytes_max: usize) -> PyResult<Vec<(u16, PyParts<'py>)>> {
-        let slots = py.detach(|| self.inner.slots(bytes_max)).map_err(refused)?;
+        let slots = py.detach(|| self.inner.slots(bytes_max)).map_err(to_py_error)?;
         let to_py = |parts: Vec<Vec<u8>>| parts.iter().map(|part| PyBytes::new(py, part)).collect();
         Ok(slots.into_iter().map(|(slot, parts)| (slot, to_py(parts))).collect())
     }
@@ -205,7 +205,7 @@ impl SegmentManifest {
             }
             segment::rewrite(&self.inner, data, &to_topics(&topics), &offsets, key)
         });
-        rewritten.map(|segment| (segment.manifest.encode(), segment.data)).map_err(refused)
+        rewritten.map(|segment| (segment.manifest.encode(), segment.data)).map_err(to_py_error)
     }
 
     fn locate(
@@ -237,7 +237,7 @@ impl SegmentManifest {
     ) -> PyResult<Option<(Bound<'py, PyBytes>, u64, usize)>> {
         let seek = Seek { topic_id, partition, offset, since_ns };
         let page = py.detach(|| segment::page(&self.inner, &footer, at, data, &seek, records_max, bytes_max));
-        Ok(page.map_err(refused)?.map(|page| (PyBytes::new(py, &page.envelopes), page.end, page.records)))
+        Ok(page.map_err(to_py_error)?.map(|page| (PyBytes::new(py, &page.envelopes), page.end, page.records)))
     }
 
     fn __repr__(&self) -> String {

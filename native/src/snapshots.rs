@@ -110,3 +110,11 @@ impl SlotSnapshots {
         self.engine.get().lock().edge.log.storage.resume_partition(topic_id, number, offset)
     }
 }
+
+#[pymethods]
+impl Engine {
+    #[getter]
+    fn snapshots(slf: Py<Self>) -> SlotSnapshots {
+        SlotSnapshots::new(slf)
+    }
+}

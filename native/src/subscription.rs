@@ -20,7 +20,7 @@ use sprawl_core::edge::Edge;
 use sprawl_core::envelope::COORDINATOR_SLOT;
 use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
 use sprawl_core::log::Log;
-use sprawl_core::log::{key_in_slot, LEASES, PART, PROGRESS};
+use sprawl_core::log::{key_in_slot, LEASES, PROGRESS, SHARD_PROGRESS};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -151,7 +151,9 @@ impl Subscription {
     ) -> Record {
         let (kind, state) = match kept {
             RecordKind::Progress if revision == 0 => (PROGRESS, state),
-            RecordKind::Progress => (PART, state.map(|state| [&revision.to_le_bytes()[..], &state].concat())),
+            RecordKind::Progress => {
+                (SHARD_PROGRESS, state.map(|state| [&revision.to_le_bytes()[..], &state].concat()))
+            }
             RecordKind::Leases => (LEASES, state),
         };
         let (topic_id, partition) = (topic_id.to_be_bytes(), partition.to_be_bytes());

@@ -8,7 +8,7 @@ use sprawl_core::batch;
 use sprawl_core::disk;
 use sprawl_core::log::Config;
 use sprawl_core::log::Producer;
-use sprawl_core::log::{Lifespans, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord};
+use sprawl_core::log::{Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex};
 use sprawl_core::problem::Code;
 use sprawl_core::slots::SlotTable;
 use std::collections::HashMap;
@@ -251,11 +251,11 @@ impl Node {
         });
         self.each(1, |log, first_lsn, value| {
             let entries = disk::PartitionEntries::open(value).unwrap();
-            let lifespans = Lifespans::open(&[]).unwrap();
+            let ttls = TtlIndex::open(&[]).unwrap();
             for at in 0..entries.len() {
                 log.storage.recovered.restore_batch(
                     &StoredBatch::of_entry(first_lsn, &entries.get(at)),
-                    &lifespans,
+                    &ttls,
                     &log.storage.topics,
                     &mut log.storage.partitions,
                     &mut log.storage.disk,

@@ -12,7 +12,7 @@ use sprawl_core::log::Level;
 use sprawl_core::log::NOT_PENDING;
 use sprawl_core::log::{name_hash, Config};
 use sprawl_core::log::{
-    ColdRange, Lifespans, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, INTERNAL_ID_MAX,
+    CloudRange, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex, INTERNAL_ID_MAX,
 };
 use sprawl_core::segment::{self, Bounds, Manifest, PartitionRange, Seek, Topic};
 use sprawl_core::slots::SlotTable;
@@ -170,7 +170,7 @@ impl Node {
 
     fn part(&mut self, topic: usize) -> u32 {
         let index = self.log.topic(NAMES[topic].as_bytes()).expect("topics are never lost");
-        self.log.topics().get(index).parts.as_slice()[0]
+        self.log.topics().get(index).handles.as_slice()[0]
     }
 
     fn publish(&mut self, topic: usize, size: usize, level: Option<Level>, ttl_s: Option<u32>) {
@@ -317,15 +317,15 @@ impl Node {
                 // Restore twice to check idempotence.
                 let all = 0..manifest.partitions.len();
                 for index in all.clone().chain(all) {
-                    let ranges: Vec<_> = manifest.spans(index).iter().map(cold_range).collect();
+                    let ranges: Vec<_> = manifest.spans(index).iter().map(cloud_range).collect();
                     self.log.storage.restore_cloud(&ranges, end_lsn);
                 }
             }
         }
         for (first, _, window) in &self.disk.windows {
-            let lifespans = lifespans_of(window);
+            let ttls = lifespans_of(window);
             for pair in &window.pairs {
-                restore(&mut self.log, *first, pair.key[8], &pair.value, &lifespans);
+                restore(&mut self.log, *first, pair.key[8], &pair.value, &ttls);
             }
         }
     }
@@ -341,7 +341,7 @@ impl Node {
         }
         let values: Vec<_> = window.pairs.iter().map(|pair| (pair.key[8], pair.value.clone())).collect();
         let states: Vec<_> = states_of(window).collect();
-        let lifespans = lifespans_of(window);
+        let ttls = lifespans_of(window);
         let bytes = &self.disk.log[first as usize..end as usize];
         let names = NAMES.map(|name| {
             self.log
@@ -349,12 +349,12 @@ impl Node {
                 .get(self.log.topics().find(name.as_bytes(), name_hash(name.as_bytes())).unwrap())
                 .id
         });
-        let lifetimes = names
+        let ttl_histories = names
             .map(|id| self.log.topics().ttl_history(self.log.topics().find_id(id).expect("it is known")));
         let topics: Vec<_> = names
             .iter()
             .zip(NAMES)
-            .zip(&lifetimes)
+            .zip(&ttl_histories)
             .map(|((&id, name), ttl_history)| Topic { id, name: Some(name), ttl_history })
             .collect();
         let built = segment::build(
@@ -399,7 +399,7 @@ impl Node {
         }
         let oldest_ns = self.disk.windows.get(1).map_or(0, |(_, _, next)| next.header.oldest_ns);
         for (section, value) in &values {
-            self.checkpoint_value(*section, value, &lifespans, oldest_ns);
+            self.checkpoint_value(*section, value, &ttls, oldest_ns);
         }
         self.disk.states.extend(states);
         self.disk.cut = end;
@@ -407,7 +407,7 @@ impl Node {
     }
 
     /// Checkpoints an index value of a deleted window and moves its batches to the cloud totals.
-    fn checkpoint_value(&mut self, section: u8, value: &[u8], lifespans: &Lifespans, oldest_ns: i64) {
+    fn checkpoint_value(&mut self, section: u8, value: &[u8], ttls: &TtlIndex, oldest_ns: i64) {
         match section {
             1 => {
                 let entries = PartitionEntries::open(value).unwrap();
@@ -416,7 +416,7 @@ impl Node {
                 self.log
                     .storage
                     .partitions
-                    .move_to_cloud(&batches, lifespans, oldest_ns, &self.log.storage.topics)
+                    .move_to_cloud(&batches, ttls, oldest_ns, &self.log.storage.topics)
                     .expect("memory has none of them");
                 for last in entries.last_of_each().iter().filter(|last| last.topic_id <= INTERNAL_ID_MAX) {
                     self.disk.lows.insert((last.topic_id, last.partition), last.end());
@@ -466,16 +466,16 @@ impl Node {
                 }
             });
         }
-        let (mut cold, mut moved) = (0, 0);
+        let (mut cloud_records, mut disk_records) = (0, 0);
         for name in NAMES {
             let index = self.log.topics().find(name.as_bytes(), name_hash(name.as_bytes())).unwrap();
             let topic = self.log.topics().get(index);
-            let (handle, id) = (topic.parts.as_slice()[0], topic.id);
+            let (handle, id) = (topic.handles.as_slice()[0], topic.id);
             let part = self.log.partition(handle);
             let [in_cloud, on_disk, in_memory] = tiers.remove(&id).unwrap_or_default();
             let counted = part.in_cloud();
-            cold += counted.records;
-            moved += on_disk.records;
+            cloud_records += counted.records;
+            disk_records += on_disk.records;
             assert_eq!((counted.records, counted.bytes), (in_cloud.records, in_cloud.bytes));
             assert_eq!(part.bytes, counted.bytes + on_disk.bytes + in_memory.bytes);
             // The reported time may still be that of an expired record.
@@ -487,11 +487,11 @@ impl Node {
                 let all = counted.records + on_disk.records + in_memory.records;
                 assert_eq!(self.log.partitions().readable(handle), all);
             }
-            assert_eq!((part.moved.records, part.moved.bytes), (on_disk.records, on_disk.bytes));
+            assert_eq!((part.on_disk.records, part.on_disk.bytes), (on_disk.records, on_disk.bytes));
         }
         assert_eq!(
             (self.log.partitions().cloud_records(), self.log.partitions().disk_records()),
-            (cold, moved)
+            (cloud_records, disk_records)
         );
     }
 
@@ -536,7 +536,7 @@ impl Node {
             let id = self.log.topics().get(index).id;
             let part = self.log.partition(handle);
             let (visible, end) = (part.visible, part.end);
-            assert!(part.low <= visible && visible <= end);
+            assert!(part.retained_start <= visible && visible <= end);
             if self.log.storage.level_of(index, &self.log.replication) == Level::Disk {
                 for (key, value) in
                     self.given.iter().filter(|((t, offset), _)| *t == topic && *offset < visible)
@@ -554,19 +554,19 @@ impl Node {
 }
 
 /// Loads a window's TTL index.
-fn lifespans_of(window: &disk::Window) -> Lifespans {
+fn lifespans_of(window: &disk::Window) -> TtlIndex {
     let values = window.pairs.iter().filter(|pair| pair.key[8] == 5);
-    Lifespans::open(&values.map(|pair| &*pair.value).collect::<Vec<_>>()).unwrap()
+    TtlIndex::open(&values.map(|pair| &*pair.value).collect::<Vec<_>>()).unwrap()
 }
 
-fn restore(log: &mut Log, first_lsn: u64, section: u8, value: &[u8], lifespans: &Lifespans) {
+fn restore(log: &mut Log, first_lsn: u64, section: u8, value: &[u8], ttls: &TtlIndex) {
     match section {
         1 => {
             let entries = PartitionEntries::open(value).unwrap();
             for entry in (0..entries.len()).map(|at| entries.get(at)) {
                 log.storage.recovered.restore_batch(
                     &StoredBatch::of_entry(first_lsn, &entry),
-                    lifespans,
+                    ttls,
                     &log.storage.topics,
                     &mut log.storage.partitions,
                     &mut log.storage.disk,
@@ -583,8 +583,8 @@ fn restore(log: &mut Log, first_lsn: u64, section: u8, value: &[u8], lifespans: 
     }
 }
 
-fn cold_range(range: &PartitionRange) -> ColdRange {
-    ColdRange {
+fn cloud_range(range: &PartitionRange) -> CloudRange {
+    CloudRange {
         topic_id: range.topic_id,
         partition: range.partition,
         first: range.first,

@@ -99,12 +99,12 @@ fn values_of_the_disk_tier_are_fixed() {
     let run = vec![b'x'; number(&source["x"])];
     let (before, after) = (bytes(&source["before"]), bytes(&source["after"]));
     let (parts, first) = ([&before[..], &run, &after], number::<u64>(&source["first_lsn"]));
-    let value_counts = disk::cut(first, &parts).unwrap();
+    let fragments = disk::cut(first, &parts).unwrap();
     let stated = golden["log"].as_array().unwrap();
-    assert_eq!(value_counts.len(), stated.len());
-    for (piece, stated) in value_counts.iter().zip(stated) {
-        assert_eq!((&piece.key, &piece.value[..16]), (&bytes(&stated[0]), &bytes(&stated[1])[..]));
-        assert_eq!(piece.value.len(), number::<usize>(&stated[2]));
+    assert_eq!(fragments.len(), stated.len());
+    for (fragment, stated) in fragments.iter().zip(stated) {
+        assert_eq!((&fragment.key, &fragment.value[..16]), (&bytes(&stated[0]), &bytes(&stated[1])[..]));
+        assert_eq!(fragment.value.len(), number::<usize>(&stated[2]));
     }
     let window = disk::build(first, &parts, true, &[]).unwrap();
     let stated = golden["index"].as_array().unwrap();
@@ -129,8 +129,8 @@ fn records_of_topics_are_fixed() {
     let (key, mut value) = (7_u64.to_be_bytes(), bytes(&golden["topics"][0]));
     let record = TopicRecord::decode(&key, &value).unwrap();
     assert_eq!((&*record.name, record.config.ttl_s), (&b"orders"[..], 9));
-    let lifetimes = [(i64::MIN, 0), (1_700_000_000_123_456_789, 60), (1_700_000_001_000_000_000, 9)];
-    assert_eq!(record.lifetimes, lifetimes);
+    let ttl_history = [(i64::MIN, 0), (1_700_000_000_123_456_789, 60), (1_700_000_001_000_000_000, 9)];
+    assert_eq!(record.ttl_history, ttl_history);
     assert_eq!(record.encode(), value);
     value[0] = 1;
     assert_eq!(TopicRecord::decode(&key, &value), None);

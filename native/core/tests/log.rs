@@ -132,7 +132,7 @@ struct Kept {
 #[derive(Default)]
 struct Part {
     records: Vec<Kept>,
-    low: u64,
+    start_offset: u64,
     sequences: HashMap<i64, i32>,
 }
 
@@ -229,7 +229,7 @@ impl Twin {
     }
 
     fn handle(&self, topic: usize, number: usize) -> u32 {
-        self.log.topics().get(self.topics[topic].index).parts.as_slice()[number]
+        self.log.topics().get(self.topics[topic].index).handles.as_slice()[number]
     }
 
     fn keep(&mut self, topic: usize, number: usize, offset: u64, append_ms: i64, value: Vec<u8>, ttl_s: u32) {
@@ -301,7 +301,7 @@ impl Twin {
         let known = known.map(|k| (k.offset, k.size == size && k.key == key));
         let is_empty = {
             let part = self.log.partition(handle);
-            part.low == part.end
+            part.retained_start == part.end
         };
         let done = self.log.publish(self.topics[at].index, &record, &options, self.now_ns);
         match (done, known) {
@@ -529,12 +529,12 @@ impl Twin {
         let since_ms = (self.now_ns - back).div_euclid(1_000_000);
         let handle = self.handle(at, 0);
         let found = self.log.resolve(handle, Start::Time(since_ms * 1_000_000));
-        assert_eq!(self.log.resolve(handle, Start::Earliest), self.log.partition(handle).low);
+        assert_eq!(self.log.resolve(handle, Start::Earliest), self.log.partition(handle).retained_start);
         assert_eq!(self.log.resolve(handle, Start::Latest), self.log.partition(handle).end);
         let part = self.log.partition(handle);
         let records = &self.topics[at].parts[0].records;
         // Expired records may or may not still be in the index.
-        let first = (part.low..part.end).find(|o| {
+        let first = (part.retained_start..part.end).find(|o| {
             let kept = &records[*o as usize];
             kept.append_ms >= since_ms && (*o == found || !self.is_over(kept))
         });
@@ -551,7 +551,7 @@ impl Twin {
     }
 
     /// Checks that the count limit keeps the newest readable records, ignoring expired ones.
-    fn check_newest(&self, topic: &Topic, part: &Part, low: u64) {
+    fn check_newest(&self, topic: &Topic, part: &Part, start_offset: u64) {
         let config = &topic.config;
         let has_others = config.retention_age_s > 0 || config.retention_bytes > 0;
         let is_evicted = self.log.counters().evicted_records > self.evicted;
@@ -567,7 +567,7 @@ impl Twin {
             let held = part.records[from as usize..].iter();
             held.filter(|kept| !Self::is_over_at(kept, self.acted_ns)).count() as u64
         };
-        let (before, after) = (live(part.low), live(low));
+        let (before, after) = (live(part.start_offset), live(start_offset));
         assert!(after >= before.min(config.retention_count), "{after} of {before} messages are left");
     }
 
@@ -584,13 +584,19 @@ impl Twin {
                 let part = self.log.partition(handle);
                 let topic = &self.topics[at];
                 let model = &topic.parts[number];
-                assert!(part.low >= model.low && part.low <= part.end, "low went back or beyond the end");
+                assert!(
+                    part.retained_start >= model.start_offset && part.retained_start <= part.end,
+                    "low went back or beyond the end"
+                );
                 if is_pinned && topic.was_pinned && !topic.config.has_retention() {
-                    assert_eq!(part.low, model.low, "a record of a discard=new topic was dropped");
+                    assert_eq!(
+                        part.retained_start, model.start_offset,
+                        "a record of a discard=new topic was dropped"
+                    );
                 }
                 assert_eq!(part.end, model.records.len() as u64);
-                self.check_newest(topic, model, part.low);
-                let kept = &model.records[part.low as usize..];
+                self.check_newest(topic, model, part.retained_start);
+                let kept = &model.records[part.retained_start as usize..];
                 let readable = kept.iter().filter(|kept| !self.is_over(kept)).count() as u64;
                 assert_eq!(self.log.partitions().readable(handle), readable);
                 if topic.deleted_ns.is_none() {
@@ -599,11 +605,11 @@ impl Twin {
                 if is_pinned {
                     pinned += part.bytes;
                 }
-                let low = part.low;
+                let start_offset = part.retained_start;
                 if thorough {
                     self.check_part(at, number, handle);
                 }
-                self.topics[at].parts[number].low = low;
+                self.topics[at].parts[number].start_offset = start_offset;
             }
             self.has_been_pinned |= is_pinned;
             self.topics[at].was_pinned = is_pinned;
@@ -634,13 +640,13 @@ impl Twin {
                 Envelope::check(&chunk.bytes()[entry.position.byte as usize..]).unwrap().expect("whole");
             assert_eq!(envelope.topic_id, self.log.topics().get(topic.index).id);
             assert_eq!(usize::from(envelope.partition), number);
-            let from = next.unwrap_or(part.low).max(part.low);
+            let from = next.unwrap_or(part.retained_start).max(part.retained_start);
             assert!(
                 (from..entry.base).all(|o| self.is_over(&topic.parts[number].records[o as usize])),
                 "a hole in the index"
             );
             assert!(
-                entry.base + u64::from(envelope.records_count) > part.low,
+                entry.base + u64::from(envelope.records_count) > part.retained_start,
                 "a batch below the low offset"
             );
             next = Some(entry.base + u64::from(envelope.records_count));
@@ -649,22 +655,24 @@ impl Twin {
         assert_eq!(part.bytes, bytes);
         let visible = next.unwrap_or(0);
         let is_over = |offset: u64| self.is_over(&topic.parts[number].records[offset as usize]);
-        let mut seen = part.low;
-        for batch in self.log.partitions().batches(handle, part.low, &self.log.storage.memory) {
+        let mut seen = part.retained_start;
+        for batch in self.log.partitions().batches(handle, part.retained_start, &self.log.storage.memory) {
             let records = batch::records(batch.bytes, &mut scratch).unwrap();
-            for record in records.map(Result::unwrap).filter(|r| r.offset as u64 >= part.low) {
+            for record in records.map(Result::unwrap).filter(|r| r.offset as u64 >= part.retained_start) {
                 assert!((seen..record.offset as u64).all(is_over));
                 seen = record.offset as u64;
                 assert_eq!(record.value, Some(&topic.parts[number].records[seen as usize].value[..]));
                 seen += 1;
             }
         }
-        assert!(seen == visible.max(part.low) && seen <= part.end);
+        assert!(seen == visible.max(part.retained_start) && seen <= part.end);
         if !self.log.is_dirty() {
             assert!((seen..part.end).all(is_over), "sealed records are visible");
         }
-        for offset in [part.low.saturating_sub(1), part.low, visible.saturating_sub(1), visible] {
-            let is_there = offset >= part.low && offset < visible && {
+        for offset in
+            [part.retained_start.saturating_sub(1), part.retained_start, visible.saturating_sub(1), visible]
+        {
+            let is_there = offset >= part.retained_start && offset < visible && {
                 if let Some(found) = self.log.partitions().find_record(
                     handle,
                     offset,

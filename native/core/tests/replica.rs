@@ -25,7 +25,7 @@ use sprawl_core::log::Config;
 use sprawl_core::log::Level;
 use sprawl_core::log::Producer;
 use sprawl_core::log::{
-    ColdRange, Lifespans, Log, NewRecord, Options, Place, Setup, Start, StoredBatch, TopicRecord,
+    CloudRange, Log, NewRecord, Options, Place, Setup, Start, StoredBatch, TopicRecord, TtlIndex,
     LOST_TAIL_OFFSETS,
 };
 use sprawl_core::log::{Duty, ReplicaPosition, Want};
@@ -205,7 +205,7 @@ struct Node {
     /// Persisted start offsets, by topic id and partition.
     lows: BTreeMap<(u64, u16), u64>,
     /// Ranges that are only in the cloud.
-    cold: Vec<ColdRange>,
+    cloud_ranges: Vec<CloudRange>,
     known: Table,
     waiting: Vec<Published>,
     committed: HashMap<u16, u64>,
@@ -273,7 +273,7 @@ impl Node {
             windows: Vec::new(),
             corrupt_lsns: Vec::new(),
             lows: BTreeMap::new(),
-            cold: Vec::new(),
+            cloud_ranges: Vec::new(),
             known: Table::new(),
             waiting: Vec::new(),
             committed: HashMap::new(),
@@ -357,16 +357,16 @@ impl Node {
                 &mut self.log.storage.disk,
             );
         }
-        self.log.storage.restore_cloud(&self.cold, sealed);
+        self.log.storage.restore_cloud(&self.cloud_ranges, sealed);
         let values =
             self.windows.iter().flat_map(|(_, _, window)| &window.pairs).filter(|pair| pair.key[8] == 5);
-        let lifespans = Lifespans::open(&values.map(|pair| &*pair.value).collect::<Vec<_>>()).unwrap();
+        let ttls = TtlIndex::open(&values.map(|pair| &*pair.value).collect::<Vec<_>>()).unwrap();
         self.each(1, |log, first_lsn, value| {
             let entries = disk::PartitionEntries::open(value).unwrap();
             for at in 0..entries.len() {
                 log.storage.recovered.restore_batch(
                     &StoredBatch::of_entry(first_lsn, &entries.get(at)),
-                    &lifespans,
+                    &ttls,
                     &log.storage.topics,
                     &mut log.storage.partitions,
                     &mut log.storage.disk,
@@ -533,7 +533,7 @@ impl World {
         self.count += 1;
         let (name, count) = (NAMES[topic].as_bytes(), self.count);
         let number_of = |log: &mut Log| match log.topic(name) {
-            Some(index) => count % log.topics().get(index).parts.as_slice().len() as u32,
+            Some(index) => count % log.topics().get(index).handles.as_slice().len() as u32,
             None if topic == 2 => count % 2,
             None => 0,
         };
@@ -620,12 +620,12 @@ impl World {
         let queue = &mut self.links.entry((from, to)).or_default()[channel];
         let Some(message) = queue.pop_front() else { return false };
         (from, to, &message).hash(&mut self.trace);
-        let heard =
+        let outcome =
             self.nodes[to].log.handle_message(from as u16, &message, self.now_ns).expect("a whole message");
-        for (slot, problem) in heard.faults {
+        for (slot, problem) in outcome.faults {
             assert_eq!(problem.code, Code::TopicNotFound, "slot {slot}: {problem:?}");
         }
-        if heard.asks {
+        if outcome.needs_position_report {
             self.ask(to, from);
         }
         true
@@ -851,13 +851,13 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
             topic.config(),
             node.log.topics().ttl_history(index)
         ));
-        for handle in topic.parts.as_slice().to_vec() {
+        for handle in topic.handles.as_slice().to_vec() {
             let part = node.log.partition(handle);
             // In an empty partition, only restarted nodes have skipped offsets. Both results are
             // valid.
             let [end, visible] =
                 [part.end, part.visible].map(|at| if at == LOST_TAIL_OFFSETS { 0 } else { at });
-            let (number, low) = (part.number, part.low);
+            let (number, low) = (part.number, part.retained_start);
             let readable = node.log.partitions().readable(handle);
             known.insert(format!("{id:x}-{number}: {low}..{end}, seen to {visible}, {readable} to read"));
             for key in 0..6_u8 {
@@ -914,7 +914,7 @@ fn simulate_in(mut world: World, ops: Vec<Op>) -> u64 {
             }
             Op::Delete { node, topic, is_back } => world.configure(node, topic, |log, name, now_ns| {
                 if is_back {
-                    log.undelete(name, None, false).is_ok();
+                    let _ = log.undelete(name, None, false);
                 } else {
                     log.delete_topic(name, now_ns);
                 }
@@ -988,7 +988,7 @@ fn truncated_record_is_never_acknowledged() {
 fn partitions(world: &mut World, node: usize) -> Vec<u32> {
     let log = &mut world.nodes[node].log;
     let index = log.topic(b"one").unwrap();
-    log.topics().get(index).parts.as_slice().to_vec()
+    log.topics().get(index).handles.as_slice().to_vec()
 }
 
 /// An isolated leader adds partitions and is replaced. They must be rolled back, even if it leads
@@ -1278,14 +1278,14 @@ fn values_near_overflow_are_rejected() {
         let mut changed = bytes.to_vec();
         changed[ENVELOPE_LEN..ENVELOPE_LEN + 8].copy_from_slice(&base.to_be_bytes());
         Envelope { sequence, append_ns, ..first }.seal(&mut changed[..length]);
-        let heard =
+        let outcome =
             world.nodes[1].log.handle_message(0, &[&head[..], &changed].concat(), world.now_ns).unwrap();
-        let codes: Vec<Code> = heard.faults.iter().map(|(_, problem)| problem.code).collect();
+        let codes: Vec<Code> = outcome.faults.iter().map(|(_, problem)| problem.code).collect();
         assert_eq!(codes, [Code::InvalidBatch], "{sequence} {base} {append_ns}");
         assert!(world.nodes[1].log.replication.positions().iter().all(|stand| stand.end == 0));
     }
-    let heard = world.nodes[1].log.handle_message(0, &message, world.now_ns).unwrap();
-    assert!(heard.faults.is_empty(), "{:?}", heard.faults);
+    let outcome = world.nodes[1].log.handle_message(0, &message, world.now_ns).unwrap();
+    assert!(outcome.faults.is_empty(), "{:?}", outcome.faults);
 }
 
 /// Internal records must be validated on receipt, because sealing and subscriptions trust them.
@@ -1317,13 +1317,13 @@ fn invalid_internal_records_are_rejected() {
             changed[ENVELOPE_LEN + 17..ENVELOPE_LEN + 21].copy_from_slice(&sum.to_be_bytes());
         }
         envelope.seal(&mut changed[..length]);
-        let heard = world.nodes[1].log.handle_message(0, &[head, &changed].concat(), world.now_ns).unwrap();
-        let codes: Vec<Code> = heard.faults.iter().map(|(_, problem)| problem.code).collect();
+        let outcome = world.nodes[1].log.handle_message(0, &[head, &changed].concat(), world.now_ns).unwrap();
+        let codes: Vec<Code> = outcome.faults.iter().map(|(_, problem)| problem.code).collect();
         assert_eq!(codes, [Code::InvalidBatch], "{envelope:?} {changed_at:?}");
         assert!(world.nodes[1].log.replication.positions().iter().all(|stand| stand.end == 0));
     }
-    let heard = world.nodes[1].log.handle_message(0, &message, world.now_ns).unwrap();
-    assert!(heard.faults.is_empty(), "{:?}", heard.faults);
+    let outcome = world.nodes[1].log.handle_message(0, &message, world.now_ns).unwrap();
+    assert!(outcome.faults.is_empty(), "{:?}", outcome.faults);
 }
 
 /// A restarted follower skips offsets that its leader then uses. It must accept and recover them,
@@ -1333,7 +1333,7 @@ fn follower_accepts_offsets_skipped_by_recovery() {
     let ends = |world: &mut World, node: usize| {
         let log = &mut world.nodes[node].log;
         let index = log.topic(b"one").unwrap();
-        let handle = log.topics().get(index).parts.as_slice()[0];
+        let handle = log.topics().get(index).handles.as_slice()[0];
         (
             log.partition(handle).end,
             log.partition(handle).visible,
@@ -1500,8 +1500,8 @@ fn follower_handles_messages_that_arrive_expired() {
 fn span(world: &mut World, node: usize) -> (u64, u64, u64) {
     let log = &mut world.nodes[node].log;
     let index = log.topic(b"one").unwrap();
-    let handle = log.topics().get(index).parts.as_slice()[0];
-    (log.partition(handle).low, log.partition(handle).visible, log.partitions().readable(handle))
+    let handle = log.topics().get(index).handles.as_slice()[0];
+    (log.partition(handle).retained_start, log.partition(handle).visible, log.partitions().readable(handle))
 }
 
 /// Start offsets are persisted before windows are sealed. Replay must not bring removed records
@@ -1560,7 +1560,7 @@ fn a_returning_replica_adopts_the_committed_start_offset() {
     // Readers skip the record at once, and maintenance removes it from the disk totals.
     let log = &mut world.nodes[1].log;
     let index = log.topic(b"one").unwrap();
-    assert_eq!(log.resolve(log.topics().get(index).parts.as_slice()[0], Start::Earliest), 1);
+    assert_eq!(log.resolve(log.topics().get(index).handles.as_slice()[0], Start::Earliest), 1);
     retire(&mut world.nodes[1], world.now_ns);
     assert_eq!(span(&mut world, 1), (1, 2, 1));
 }
@@ -1628,7 +1628,7 @@ fn cloud_data_may_be_beyond_the_indexed_data() {
     let log = &mut world.nodes[1].log;
     let index = log.topic(b"one").unwrap();
     let (topic_id, newest_ns) = (log.topics().get(index).id, world.now_ns);
-    world.nodes[1].cold.push(ColdRange {
+    world.nodes[1].cloud_ranges.push(CloudRange {
         topic_id,
         partition: 0,
         first: 0,
@@ -1788,9 +1788,9 @@ fn swept(world: &mut World, seconds: i64, number: usize) -> Vec<(u64, u64, u64)>
     let mut spans = Vec::new();
     for node in &mut world.nodes {
         let index = node.log.topic(b"three").unwrap();
-        let handle = node.log.topics().get(index).parts.as_slice()[number];
+        let handle = node.log.topics().get(index).handles.as_slice()[number];
         let part = node.log.partition(handle);
-        spans.push((part.low, part.end, node.log.partitions().readable(handle)));
+        spans.push((part.retained_start, part.end, node.log.partitions().readable(handle)));
     }
     spans
 }
@@ -1891,13 +1891,13 @@ fn isolated_leader_does_not_purge_an_uncommitted_deletion() {
     assert_eq!(span(&mut world, 0), (0, 3, 3));
 }
 
-/// All windows of a node: where each begins, its batches and the lifetimes in them.
-fn batches_on_disk(node: &Node) -> Vec<(u64, Vec<StoredBatch>, Lifespans)> {
+/// All windows of a node: where each begins, its batches and the TTLs in them.
+fn batches_on_disk(node: &Node) -> Vec<(u64, Vec<StoredBatch>, TtlIndex)> {
     let of = |pairs: &[disk::Pair], section: u8| -> Vec<Vec<u8>> {
         pairs.iter().filter(|pair| pair.key[8] == section).map(|pair| pair.value.to_vec()).collect()
     };
     let read = |(first_lsn, _, window): &(u64, u64, disk::Window)| {
-        let lifetimes = of(&window.pairs, 5);
+        let ttl_values = of(&window.pairs, 5);
         let mut batches = Vec::new();
         for value in of(&window.pairs, 1) {
             let entries = disk::PartitionEntries::open(&value).unwrap();
@@ -1906,7 +1906,7 @@ fn batches_on_disk(node: &Node) -> Vec<(u64, Vec<StoredBatch>, Lifespans)> {
         (
             *first_lsn,
             batches,
-            Lifespans::open(&lifetimes.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap(),
+            TtlIndex::open(&ttl_values.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap(),
         )
     };
     node.windows.iter().map(read).collect()
@@ -1921,9 +1921,9 @@ fn put_config(world: &mut World, topic: usize, config: &Config) {
 
 /// Advances start offsets past expired disk batches, as log maintenance does.
 fn clean(node: &mut Node) {
-    for (_, batches, lifespans) in batches_on_disk(node) {
+    for (_, batches, ttls) in batches_on_disk(node) {
         for batch in &batches {
-            node.log.storage.skip_expired_batches(batch, &lifespans, &mut node.log.replication);
+            node.log.storage.skip_expired_batches(batch, &ttls, &mut node.log.replication);
         }
     }
     node.write_lows();
@@ -1932,12 +1932,12 @@ fn clean(node: &mut Node) {
 /// Applies retention to disk batches, as log maintenance does.
 fn retire(node: &mut Node, now_ns: i64) {
     for due in node.log.overdue(100, now_ns) {
-        for (_, mut batches, lifespans) in batches_on_disk(node) {
+        for (_, mut batches, ttls) in batches_on_disk(node) {
             batches.retain(|one| {
-                let is_due = one.end() > due.low && one.base < due.end;
+                let is_due = one.end() > due.start_offset && one.base < due.end;
                 is_due && (one.topic_id, one.partition) == (due.topic_id, due.partition)
             });
-            if !batches.is_empty() && !node.log.retire_stored(&batches, &lifespans) {
+            if !batches.is_empty() && !node.log.retire_stored(&batches, &ttls) {
                 break;
             }
         }
@@ -2101,9 +2101,12 @@ fn simulate_late_config_changes(seed: u64, has_retention: bool) {
     let counts = |node: &Node| {
         let log = &node.log;
         let topics = (0..log.topics().len() as u32).filter(|index| log.topics().get(*index).id != 0);
-        let handles = topics.flat_map(|index| log.topics().get(index).parts.as_slice().to_vec());
+        let handles = topics.flat_map(|index| log.topics().get(index).handles.as_slice().to_vec());
         let count = |handle| {
-            (log.partition(handle).end - log.partition(handle).low, log.partitions().readable(handle))
+            (
+                log.partition(handle).end - log.partition(handle).retained_start,
+                log.partitions().readable(handle),
+            )
         };
         handles.map(count).collect::<Vec<_>>()
     };

@@ -209,15 +209,15 @@ impl Harness {
         }
     }
 
-    fn low(&self, topic_id: u64, partition: u16) -> u64 {
-        self.log.partition(self.log.topics().find_partition(topic_id, partition).unwrap()).low
+    fn start_offset(&self, topic_id: u64, partition: u16) -> u64 {
+        self.log.partition(self.log.topics().find_partition(topic_id, partition).unwrap()).retained_start
     }
 
     /// Checks that retention deleted only settled records.
     fn check_kept(&self) {
         for ((topic_id, partition, offset), (_, fate)) in &self.records {
             assert!(
-                *fate == Fate::Settled || *offset >= self.low(*topic_id, *partition),
+                *fate == Fate::Settled || *offset >= self.start_offset(*topic_id, *partition),
                 "{offset}: {fate:?}"
             );
         }
@@ -240,7 +240,7 @@ impl Harness {
         assert!(!self.subscription.advance_hold(&mut self.log, 0), "no sync is pending");
         assert!(!self.log.sweep(self.now_ns));
         for at in self.subscription.partition_stats(&self.log, 0, usize::MAX) {
-            let low = self.low(self.log.topics().get(at.topic).id, at.partition);
+            let low = self.start_offset(self.log.topics().get(at.topic).id, at.partition);
             let taken = at.floor.min(at.end.saturating_sub(RETAINED));
             assert!(low >= taken || self.is_resumed, "{low} of {at:?}");
         }
@@ -417,7 +417,7 @@ impl Harness {
             // A seek seals pending batches, which can trigger retention.
             self.log.end_tick(self.now_ns);
         }
-        let is_kept = |place: &&Place| place.2 >= self.low(place.0, place.1);
+        let is_kept = |place: &&Place| place.2 >= self.start_offset(place.0, place.1);
         let kept: Vec<Place> = self.records.keys().filter(is_kept).copied().collect();
         let Some(&(topic_id, partition, next)) = kept.get(which % kept.len().max(1)) else { return };
         let name = self.log.topics().get(self.log.topics().find_id(topic_id).unwrap()).name_str().to_owned();

@@ -37,8 +37,8 @@ pub fn run(data: &[u8]) {
         if act & RESEALED != 0 {
             reseal(&mut message);
         }
-        if let Ok(heard) = log.handle_message(peer, &message, NOW) {
-            assert!(heard.faults.len() <= message.len() / RUN_LEN);
+        if let Ok(outcome) = log.handle_message(peer, &message, NOW) {
+            assert!(outcome.faults.len() <= message.len() / RUN_LEN);
         }
         log.take_subscription_records();
         if act & LOST != 0 {

@@ -75,10 +75,10 @@ impl DueIndex {
         self.put(entries);
     }
 
-    pub fn remove_below(&mut self, low: u64) {
-        while let Some((&first, _)) = self.blocks.range(..low).next() {
+    pub fn remove_below(&mut self, start_offset: u64) {
+        while let Some((&first, _)) = self.blocks.range(..start_offset).next() {
             let mut entries = self.take(first);
-            entries.retain(|due| due.offset >= low);
+            entries.retain(|due| due.offset >= start_offset);
             self.put(entries);
         }
     }

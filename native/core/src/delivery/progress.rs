@@ -484,16 +484,16 @@ impl Progress {
         }
     }
 
-    /// Settles everything below `low` and returns the number of records that were unsettled.
-    pub fn settle_below(&mut self, low: u64) -> u64 {
-        let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(low));
+    /// Settles everything below `start_offset` and returns the number of records that were unsettled.
+    pub fn settle_below(&mut self, start_offset: u64) -> u64 {
+        let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
         // Held records move into `open` as their predecessors are settled.
-        while let Some(offset) = self.open.keys().next().copied().filter(|offset| *offset < low) {
+        while let Some(offset) = self.open.keys().next().copied().filter(|offset| *offset < start_offset) {
             self.settle(offset);
             count += 1;
         }
-        self.rescan_from = self.rescan_from.map(|rescan_from| rescan_from.max(low));
-        count + self.skip_removed(low)
+        self.rescan_from = self.rescan_from.map(|rescan_from| rescan_from.max(start_offset));
+        count + self.skip_removed(start_offset)
     }
 
     /// Like [`Progress::skip_lost`], for records that cannot become readable again. The next restore

@@ -120,13 +120,13 @@ impl Schedule {
         });
     }
 
-    /// Discards the records below `low` and returns their number, as far as it is known.
-    pub fn remove_below(&mut self, low: u64) -> u64 {
+    /// Discards the records below `start_offset` and returns their number, as far as it is known.
+    pub fn remove_below(&mut self, start_offset: u64) -> u64 {
         let before = self.count();
-        self.index.remove_below(low);
-        self.trim_ranges(|start| start < low);
-        self.acked = self.acked.split_off(&low);
-        self.advance_reload(low);
+        self.index.remove_below(start_offset);
+        self.trim_ranges(|start| start < start_offset);
+        self.acked = self.acked.split_off(&start_offset);
+        self.advance_reload(start_offset);
         before - self.count()
     }
 

@@ -12,7 +12,7 @@ pub type Place = (u64, u16);
 /// A partition's log handle, topic index and slot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PartitionRef {
-    pub part: u32,
+    pub handle: u32,
     pub topic: u32,
     pub slot: u16,
 }
@@ -70,7 +70,7 @@ impl Scope {
     }
 
     pub fn handles(&self) -> impl Iterator<Item = u32> + '_ {
-        self.remote.values().map(|known| known.part)
+        self.remote.values().map(|known| known.handle)
     }
 
     pub fn slots(&self) -> &BTreeSet<u16> {
@@ -109,7 +109,7 @@ mod tests {
         /// Uses two partitions per slot while the node gains and loses slots.
         #[test]
         fn partitions_are_local_or_remote_and_moves_are_reported(turns in prop::collection::vec(any::<u8>(), 1..20)) {
-            let known = |number: u16| PartitionRef { part: number.into(), topic: 0, slot: number % SLOTS };
+            let known = |number: u16| PartitionRef { handle: number.into(), topic: 0, slot: number % SLOTS };
             let mut scope = Scope::default();
             let mut here: BTreeSet<u16> = (0..2 * SLOTS).collect();
             for served in turns {

@@ -8,12 +8,12 @@
 
 mod acknowledge;
 mod assignment;
-mod cold_reads;
 mod growth;
 mod in_flight;
 mod inspect;
 mod isolation;
 mod lag;
+mod page_reader;
 mod persistence;
 mod pull;
 mod reconcile;
@@ -38,8 +38,8 @@ use super::scope::Scope;
 use crate::credit::Allowance;
 use crate::edge::read::reader::Filter;
 use crate::log::Log;
-use cold_reads::CloudReader;
 use in_flight::InFlight;
+use page_reader::PageReader;
 use retention::RetentionHold;
 use scan::Gaps;
 use source::{Source, Unwritten};
@@ -63,7 +63,7 @@ pub struct Subscription {
     seen: u64,
     /// Partitions that may have deliverable records.
     ready: ReadyQueue,
-    cold: CloudReader,
+    pages: PageReader,
     /// Partitions ordered by their next lease, retry or delay deadline.
     due: BTreeSet<(i64, u32)>,
     /// Partitions that may have dead records.
@@ -112,7 +112,7 @@ impl Subscription {
             pending_progress: HashMap::new(),
             seen: 0,
             ready: ReadyQueue::default(),
-            cold: CloudReader::default(),
+            pages: PageReader::default(),
             due: BTreeSet::new(),
             dead: ReadyQueue::default(),
             delivered: ReadyQueue::default(),
@@ -143,7 +143,7 @@ impl Subscription {
     pub fn is_ahead(&self, log: &Log, topic_id: u64, partition: u16, offset: u64) -> bool {
         let source = self.by_place.get(&(topic_id, partition)).map(|at| &self.sources[*at as usize]);
         source.is_some_and(|source| {
-            !log.topics().is_deleted(source.topic, topic_id) && offset >= log.partition(source.part).visible
+            !log.topics().is_deleted(source.topic, topic_id) && offset >= log.partition(source.handle).visible
         })
     }
 
@@ -207,23 +207,23 @@ impl Subscription {
     fn rebuild_queues(&mut self) {
         self.fences.invalidate();
         self.forget_ended_trial();
-        self.cold.clear_queue();
+        self.pages.clear_queue();
         self.due.clear();
         for queue in [&mut self.ready, &mut self.dead, &mut self.delivered, &mut self.settled] {
             queue.clear();
         }
         for at in 0..self.sources.len() {
             let source = &mut self.sources[at];
-            (source.due_ns, source.is_cold) = (i64::MAX, false);
+            (source.due_ns, source.awaits_page) = (i64::MAX, false);
             let unwritten = std::mem::replace(&mut source.unwritten, Unwritten::Nothing);
             self.changed(at as u32, unwritten);
         }
     }
 
     /// Returns the source index for a log partition handle, if it is served here.
-    fn at(&self, log: &Log, part: u32) -> Option<u32> {
-        let part = log.partition(part);
-        self.by_place.get(&(log.topics().get(part.topic).id, part.number)).copied()
+    fn at(&self, log: &Log, handle: u32) -> Option<u32> {
+        let partition = log.partition(handle);
+        self.by_place.get(&(log.topics().get(partition.topic).id, partition.number)).copied()
     }
 
     /// Returns the number of partitions served here.

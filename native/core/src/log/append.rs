@@ -76,8 +76,8 @@ fn content_hash(record: &NewRecord<'_>) -> u64 {
     batch::content_hash(record.key, record.content_type, Some(record.value), headers)
 }
 
-pub(super) struct Pending {
-    pub(super) part: u32,
+pub(super) struct OpenBatch {
+    pub(super) handle: u32,
     builder: Builder,
     pub(super) base: u64,
     pub(super) append_ns: i64,
@@ -86,7 +86,7 @@ pub(super) struct Pending {
     has_keys: bool,
 }
 
-impl Pending {
+impl OpenBatch {
     fn has_room(&self, bytes_max: usize) -> bool {
         self.builder.encoded_len() < bytes_max && self.builder.count() < PENDING_RECORDS
     }
@@ -178,14 +178,7 @@ impl Log {
         let append_ms = millis(append_ns);
         if let Some((key, content)) = remember {
             let until_ns = append_ns + seconds(window_s);
-            self.storage.dedup.keys.insert(DedupEntry {
-                key,
-                part: handle,
-                content,
-                offset,
-                append_ms,
-                until_ns,
-            });
+            self.storage.dedup.keys.insert(DedupEntry { key, handle, content, offset, append_ms, until_ns });
         }
         if let Some(producer) = options.producer {
             self.storage.partitions.producers(handle).record(producer, 1, offset, append_ms);
@@ -367,14 +360,7 @@ impl Log {
         let until_ns = now_ns + seconds(window_s);
         for Keyed { delta, key, content } in keys {
             let offset = base + u64::from(delta);
-            self.storage.dedup.keys.insert(DedupEntry {
-                key,
-                part: handle,
-                content,
-                offset,
-                append_ms,
-                until_ns,
-            });
+            self.storage.dedup.keys.insert(DedupEntry { key, handle, content, offset, append_ms, until_ns });
         }
         self.storage.partitions.counters.records += u64::from(count);
         self.storage.partitions.counters.value_bytes += bytes.len() as u64;
@@ -401,8 +387,8 @@ impl Log {
             let base = self.storage.partitions[handle].end;
             self.storage.partitions[handle].pending =
                 u32::try_from(self.pending.len()).expect("bounded by partitions");
-            self.pending.push(Pending {
-                part: handle,
+            self.pending.push(OpenBatch {
+                handle,
                 builder,
                 base,
                 append_ns: now_ns,
@@ -430,10 +416,10 @@ impl Log {
             pending.expiry_ns = if pending.expiry_ns == 0 { expiry } else { pending.expiry_ns.min(expiry) };
         }
         let after = ENVELOPE_LEN + pending.builder.encoded_len();
-        let part = &mut self.storage.partitions[handle];
-        let offset = part.end;
-        part.end += 1;
-        let topic = part.topic;
+        let partition = &mut self.storage.partitions[handle];
+        let offset = partition.end;
+        partition.end += 1;
+        let topic = partition.topic;
         if self.storage.memory.is_pinned(topic, &self.storage.topics) {
             self.storage.memory.pin((after - before) as u64);
         }
@@ -447,7 +433,7 @@ impl Log {
     /// Seals all pending batches into the ring.
     pub fn seal(&mut self, _now_ns: i64) {
         while let Some(last) = self.pending.last() {
-            self.seal_partition(last.part);
+            self.seal_partition(last.handle);
         }
     }
 
@@ -459,7 +445,7 @@ impl Log {
         }
         let mut done = self.pending.swap_remove(at as usize);
         if let Some(moved) = self.pending.get(at as usize) {
-            self.storage.partitions[moved.part].pending = at;
+            self.storage.partitions[moved.handle].pending = at;
         }
         let count = done.builder.count();
         let size = done.builder.encoded_len();
@@ -498,8 +484,8 @@ impl Log {
             self.storage.record_topic(topic, append_ns, &mut self.replication);
         }
         self.storage.make_room(total, &mut self.replication);
-        let part = &self.storage.partitions[handle];
-        let (slot, number, topic) = (part.slot, part.number, part.topic);
+        let partition = &self.storage.partitions[handle];
+        let (slot, number, topic) = (partition.slot, partition.number, partition.topic);
         let epoch = self.replication.leadership.slots().epoch(slot);
         let sequence = self.replication.ends.assign_sequence(slot, epoch);
         let envelope = Envelope {
@@ -518,10 +504,10 @@ impl Log {
             write(&mut out[ENVELOPE_LEN..], i32::try_from(epoch).unwrap_or(i32::MAX));
             envelope.seal(out);
         });
-        let part = &mut self.storage.partitions[handle];
-        part.index.push(IndexEntry { base, position });
-        part.newest_ns = part.newest_ns.max(append_ns);
-        part.bytes += total as u64;
+        let partition = &mut self.storage.partitions[handle];
+        partition.index.push(IndexEntry { base, position });
+        partition.newest_ns = partition.newest_ns.max(append_ns);
+        partition.bytes += total as u64;
         let end = base + u64::from(count);
         let is_replicated = self.replication.is_replicated(slot);
         let is_hidden = self.storage.disk.has_disk()
@@ -535,10 +521,7 @@ impl Log {
             if is_hidden && !is_replicated {
                 self.storage.partitions[handle].hidden_bytes += total as u64;
                 let length = u32::try_from(total).expect("a batch is bounded");
-                commits.hide(
-                    self.storage.memory.ring().head_lsn(),
-                    VisibilityUpdate { part: handle, length, end },
-                );
+                commits.hide(self.storage.memory.ring().head_lsn(), VisibilityUpdate { handle, length, end });
             }
         }
         if is_replicated {
@@ -554,6 +537,6 @@ impl Log {
 
     /// Returns the partitions that have an unsealed batch in this tick.
     pub fn unsealed(&self) -> impl Iterator<Item = u32> + '_ {
-        self.pending.iter().map(|pending| pending.part)
+        self.pending.iter().map(|pending| pending.handle)
     }
 }

@@ -26,19 +26,19 @@ impl Log {
     /// Records an fsync up to `end_lsn` and tick `mark`. Makes the committed batches visible and
     /// returns the partitions whose readers should wake.
     pub fn synced(&mut self, end_lsn: u64, mark: u64) -> Vec<u32> {
-        let Some(mut shown) = self.storage.disk.record_fsync(end_lsn, mark) else { return Vec::new() };
-        self.replication.synced_replicas(end_lsn, &mut shown);
-        self.make_visible(&shown)
+        let Some(mut updates) = self.storage.disk.record_fsync(end_lsn, mark) else { return Vec::new() };
+        self.replication.synced_replicas(end_lsn, &mut updates);
+        self.make_visible(&updates)
     }
 
     /// Makes batches visible, applies retention, and returns the watched partitions among them.
-    pub(super) fn make_visible(&mut self, shown: &[VisibilityUpdate]) -> Vec<u32> {
-        let woken = self.storage.partitions.apply_visibility(shown);
+    pub(super) fn make_visible(&mut self, updates: &[VisibilityUpdate]) -> Vec<u32> {
+        let woken = self.storage.partitions.apply_visibility(updates);
         self.retention.apply_committed_starts(&mut self.storage, &mut self.replication);
         // Apply retention once per partition, at its newest batch.
-        for one in shown {
-            if self.storage.partitions[one.part].visible == one.end {
-                self.retention.retire_after_visible(one.part, &mut self.storage, &mut self.replication);
+        for one in updates {
+            if self.storage.partitions[one.handle].visible == one.end {
+                self.retention.retire_after_visible(one.handle, &mut self.storage, &mut self.replication);
             }
         }
         woken

@@ -1,16 +1,16 @@
 //! Periodic work: TTL expiry, retention and the purge of deleted topics.
 
-use super::append::Pending;
+use super::append::OpenBatch;
 use super::clock::seconds;
-use super::partitions::cloud_range::ColdRange;
+use super::partitions::cloud_range::CloudRange;
 use super::partitions::partition::NOT_PENDING;
-use super::partitions::stored_batch::{Lifespans, StoredBatch};
+use super::partitions::stored_batch::{StoredBatch, TtlIndex};
 use super::retention::limits::Overdue;
 use super::Log;
 use crate::limits::CLOCK_STEP_S_MAX;
 
 /// Partitions checked per sweep call. A call always finishes its current topic.
-const SWEPT_PARTS_MAX: usize = 4096;
+const SWEPT_PARTITIONS_MAX: usize = 4096;
 
 /// Extra seconds that replicas keep a deleted topic after its grace period, to allow for clock skew
 /// and replication delay of an undelete.
@@ -33,15 +33,19 @@ impl Log {
         }
         let mut looked = 0;
         while let Some(topic) = self.retention.next_to_sweep() {
-            if looked >= SWEPT_PARTS_MAX {
+            if looked >= SWEPT_PARTITIONS_MAX {
                 return true;
             }
-            looked += self.storage.topics.get(topic).parts.as_slice().len();
+            looked += self.storage.topics.get(topic).handles.as_slice().len();
             self.apply_retention(topic, now_ns);
             self.retention.advance_sweep();
         }
 
-        self.replication.propose_unrecorded_starts(&mut self.storage);
+        self.replication.propose_unrecorded_starts(
+            &self.storage.topics,
+            &self.storage.partitions,
+            &mut self.storage.disk,
+        );
         self.retention.finish_sweep(&self.storage.topics, &self.storage.partitions);
         let late_s = if self.replication.has_replicas() { FORGET_LATE_S } else { 0 };
         let kept_since_ns = self
@@ -72,8 +76,8 @@ impl Log {
         let now_ns = self.storage.clock.advance(now_ns);
         self.storage.partitions.expire_evicted(now_ns, &self.storage.topics);
         // Stay within a second of disk expiry, so that a batch counts the same after eviction.
-        let now_ns = now_ns.min(self.storage.partitions.expiry.evicted_until_ns());
-        let is_due = |pending: &Pending| pending.expiry_ns != 0 && pending.expiry_ns <= now_ns;
+        let now_ns = now_ns.min(self.storage.partitions.expiry.applied_until_ns());
+        let is_due = |pending: &OpenBatch| pending.expiry_ns != 0 && pending.expiry_ns <= now_ns;
         if self.pending.iter().any(is_due) {
             self.seal(now_ns);
         }
@@ -86,12 +90,12 @@ impl Log {
 
     /// Applies a topic's retention to all its partitions.
     pub(super) fn apply_retention(&mut self, topic: u32, now_ns: i64) {
-        let handles = self.storage.topics.get(topic).parts.as_slice().to_vec();
+        let handles = self.storage.topics.get(topic).handles.as_slice().to_vec();
         for handle in handles {
             self.seal_partition(handle);
-            let low = self.storage.partitions[handle].start_offset();
+            let start_offset = self.storage.partitions[handle].start_offset();
             self.retention.retire_in_memory(handle, now_ns, &mut self.storage, &mut self.replication);
-            self.storage.partitions.notify_if_trimmed(handle, low);
+            self.storage.partitions.notify_if_trimmed(handle, start_offset);
         }
     }
 
@@ -99,7 +103,7 @@ impl Log {
     fn purge_topics(&mut self, topics: &[u32]) {
         let mut freed = Vec::new();
         for &topic in topics {
-            let handles = self.storage.topics.get(topic).parts.as_slice().to_vec();
+            let handles = self.storage.topics.get(topic).handles.as_slice().to_vec();
             for handle in handles {
                 debug_assert_eq!(self.storage.partitions[handle].pending, NOT_PENDING);
                 self.storage.delete_start_record(handle, &mut self.replication);
@@ -144,17 +148,17 @@ impl Log {
 
     /// Applies retention to disk batches that follow the log start offset, or proposes their
     /// removal. Returns `true` if that covers all, and the caller should continue with the next.
-    pub fn retire_stored(&mut self, batches: &[StoredBatch], lifespans: &Lifespans) -> bool {
+    pub fn retire_stored(&mut self, batches: &[StoredBatch], ttls: &TtlIndex) -> bool {
         self.expire(self.storage.clock.now_ns());
         if self.storage.partitions.has_expiry_backlog(&self.storage.clock) {
             return false; // expired records still inflate the totals
         }
-        self.retention.retire_stored_batches(batches, lifespans, &mut self.storage, &mut self.replication)
+        self.retention.retire_stored_batches(batches, ttls, &mut self.storage, &mut self.replication)
     }
 
     /// Applies retention to cloud ranges that follow the log start offset, or proposes their
     /// removal. Returns `true` if that covers all, and the caller should continue with the next.
-    pub fn retire_cloud(&mut self, ranges: &[ColdRange]) -> bool {
+    pub fn retire_cloud(&mut self, ranges: &[CloudRange]) -> bool {
         self.expire(self.storage.clock.now_ns());
         if self.storage.partitions.has_expiry_backlog(&self.storage.clock) {
             return false; // expired records still inflate the totals
@@ -163,7 +167,7 @@ impl Log {
     }
 
     /// Advances the log start offset past unreadable cloud ranges.
-    pub fn skip_cloud_ranges(&mut self, ranges: &[ColdRange]) {
+    pub fn skip_cloud_ranges(&mut self, ranges: &[CloudRange]) {
         self.expire(self.storage.clock.now_ns());
         for range in ranges {
             if let Some((handle, _)) =

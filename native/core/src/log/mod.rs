@@ -54,12 +54,12 @@ pub use disk::level::{both, Level};
 pub use disk::recovered_offsets::{RecoveredOffsets, LOST_TAIL_OFFSETS};
 pub use disk::{DiskTier, GroupCommit, Room, Window};
 pub use memory::{Batch, MemoryTier};
-pub use partitions::cloud_range::ColdRange;
+pub use partitions::cloud_range::CloudRange;
 pub use partitions::counters::Counters;
 pub use partitions::oldest_record::OldestLookup;
-pub use partitions::partition::{Cold, Index, IndexEntry, Moved, Partition, Tier, NOT_PENDING};
+pub use partitions::partition::{CloudPrefix, Index, IndexEntry, Partition, Tier, TierTotals, NOT_PENDING};
 pub use partitions::read::Found;
-pub use partitions::stored_batch::{Lifespans, StoredBatch};
+pub use partitions::stored_batch::{StoredBatch, TtlIndex};
 pub use partitions::visibility::VisibilityFeed;
 pub use partitions::Partitions;
 pub use read::Start;
@@ -82,19 +82,20 @@ pub use storage::Storage;
 pub use topic_admin::Put;
 pub use topics::config::{check_config, CleanupPolicy, Config};
 pub use topics::internal::{
-    key_in_slot, State, CONFIGS_ID, INTERNAL_ID_MAX, LEASES, MANIFESTS_ID, PART, PROGRESS, SUBSCRIPTIONS_ID,
+    key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, LEASES, MANIFESTS_ID, PROGRESS, SHARD_PROGRESS,
+    SUBSCRIPTIONS_ID,
 };
 pub use topics::kafka_config::KafkaConfig;
 pub use topics::new_record::{Expect, NewRecord, Options};
 pub use topics::record::TopicRecord;
 pub use topics::ttl_history::{expiry_ns, given_ttl_s};
-pub use topics::{name_hash, Creation, Parts, Topic, Topics};
+pub use topics::{name_hash, Creation, PartitionHandles, Topic, Topics};
 
 use crate::batch::Builder;
 use crate::limits;
 use crate::route::{Route, RouteCache};
 use crate::slots::SlotTable;
-use append::Pending;
+use append::OpenBatch;
 use disk::Commits;
 use std::sync::Arc;
 
@@ -113,7 +114,7 @@ pub struct Log {
     /// Recent lookups of topics by name.
     pub routes: RouteCache,
     /// The batches that are being built in this tick.
-    pending: Vec<Pending>,
+    pending: Vec<OpenBatch>,
     /// Empty builders, kept for their allocations.
     spare: Vec<Builder>,
     random: u64,
@@ -193,7 +194,7 @@ impl Log {
             }
         }
         let topic = self.storage.topics.find(name, hash)?;
-        let slot0 = self.storage.partitions[self.storage.topics.get(topic).parts.as_slice()[0]].slot;
+        let slot0 = self.storage.partitions[self.storage.topics.get(topic).handles.as_slice()[0]].slot;
         let leader = self.replication.leadership.slots().leader(slot0);
         self.routes.put(name, hash, epoch, Route { topic, slot0, leader });
         Some(topic)

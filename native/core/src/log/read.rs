@@ -23,11 +23,12 @@ impl Log {
     /// own writes.
     pub fn resolve(&mut self, handle: u32, start: Start) -> u64 {
         self.seal_partition(handle);
-        let part = &self.storage.partitions[handle];
+        let partition = &self.storage.partitions[handle];
         match start {
-            Start::Earliest => {
-                self.purged_until(handle, part.low).unwrap_or_default().max(part.start_offset())
-            }
+            Start::Earliest => self
+                .purged_until(handle, partition.retained_start)
+                .unwrap_or_default()
+                .max(partition.start_offset()),
             Start::Latest => self.storage.latest(handle, &self.replication),
             Start::Offset(offset) => offset,
             Start::Time(ns) => self.storage.first_since(handle, ns, &self.replication),
@@ -72,31 +73,32 @@ impl Storage {
     /// Returns the start offset for a reader that wants only new records.
     #[must_use]
     pub fn latest(&self, handle: u32, replication: &Replication) -> u64 {
-        let part = &self.partitions[handle];
+        let partition = &self.partitions[handle];
         // Uncommitted records may be truncated and their offsets reassigned.
-        if replication.is_replicated(part.slot) {
-            part.visible
+        if replication.is_replicated(partition.slot) {
+            partition.visible
         } else {
-            part.end
+            partition.end
         }
     }
 
     /// Offset in memory of the first record appended at or after `ns`.
     #[must_use]
     pub fn first_since(&self, handle: u32, ns: i64, replication: &Replication) -> u64 {
-        let part = &self.partitions[handle];
-        let (mut low, mut high) = (0, part.index.len());
+        let partition = &self.partitions[handle];
+        let (mut low, mut high) = (0, partition.index.len());
         while low < high {
             let middle = usize::midpoint(low, high);
-            let entry = part.index.get(middle).expect("inside the index");
+            let entry = partition.index.get(middle).expect("inside the index");
             if self.memory.envelope_at(entry).0.append_ns < ns {
                 low = middle + 1;
             } else {
                 high = middle;
             }
         }
-        part.index
+        partition
+            .index
             .get(low)
-            .map_or_else(|| self.latest(handle, replication), |e| e.base.max(part.start_offset()))
+            .map_or_else(|| self.latest(handle, replication), |e| e.base.max(partition.start_offset()))
     }
 }

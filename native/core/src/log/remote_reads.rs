@@ -22,7 +22,7 @@ pub struct Offsets {
     /// The leader epoch of its slot.
     pub epoch: u32,
     /// The log start offset.
-    pub low: u64,
+    pub start_offset: u64,
     /// The first offset that has not been purged.
     pub earliest: u64,
     /// The high watermark.
@@ -41,7 +41,7 @@ pub struct Offsets {
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
     /// The log start offset.
-    pub low: u64,
+    pub start_offset: u64,
     /// The high watermark.
     pub visible: u64,
     /// The log end offset, or `u64::MAX` while it is unknown.
@@ -93,7 +93,7 @@ impl RemotePartitions {
     /// Enables reads from other nodes.
     pub fn enable(&mut self, now_ns: i64, partitions: &Partitions) {
         self.started_ns = now_ns.max(1);
-        let watched = (0..).zip(partitions.iter()).filter(|(_, part)| part.watchers > 0);
+        let watched = (0..).zip(partitions.iter()).filter(|(_, partition)| partition.watchers > 0);
         self.watched = watched.map(|(handle, _)| handle).collect();
     }
 
@@ -190,8 +190,9 @@ impl RemotePartitions {
         replication: &Replication,
     ) -> bool {
         let is_ahead = |entry: &RemotePartition| {
-            let part = &partitions[handle];
-            let lags = |it: Offsets| it.visible > part.visible || it.low > part.start_offset();
+            let partition = &partitions[handle];
+            let lags =
+                |it: Offsets| it.visible > partition.visible || it.start_offset > partition.start_offset();
             !entry.is_unreachable && (entry.has_evicted || entry.offsets.is_some_and(lags))
         };
         !replication.leadership.leads(handle, partitions)
@@ -254,18 +255,18 @@ impl Log {
     pub fn extent(&self, handle: u32) -> Extent {
         if self.is_remote(handle) {
             let unknown = Offsets { end: u64::MAX, ..Offsets::default() };
-            let Offsets { low, visible, end, newest_ns, .. } = self
+            let Offsets { start_offset, visible, end, newest_ns, .. } = self
                 .remote
                 .reported(handle, &self.storage.topics, &self.storage.partitions)
                 .unwrap_or(unknown);
-            return Extent { low, visible, end, newest_ns, is_remote: true };
+            return Extent { start_offset, visible, end, newest_ns, is_remote: true };
         }
-        let part = &self.storage.partitions[handle];
+        let partition = &self.storage.partitions[handle];
         Extent {
-            low: part.start_offset(),
-            visible: part.visible,
-            end: part.end,
-            newest_ns: part.newest_ns,
+            start_offset: partition.start_offset(),
+            visible: partition.visible,
+            end: partition.end,
+            newest_ns: partition.newest_ns,
             is_remote: false,
         }
     }
@@ -299,16 +300,16 @@ impl Log {
     /// Returns the offsets of the local replica.
     pub fn offsets(&mut self, handle: u32) -> Offsets {
         let earliest = self.resolve(handle, Start::Earliest);
-        let part = &self.storage.partitions[handle];
+        let partition = &self.storage.partitions[handle];
         let restored_end = self.storage.recovered.restored_end(handle);
         Offsets {
             epoch: self.replication.leadership.epoch(handle, &self.storage.partitions),
-            low: part.start_offset(),
+            start_offset: partition.start_offset(),
             earliest,
-            visible: part.visible,
-            end: part.end,
-            restored_end: restored_end.map_or(0, |end| part.memory_start().min(end)),
-            newest_ns: part.newest_ns,
+            visible: partition.visible,
+            end: partition.end,
+            restored_end: restored_end.map_or(0, |end| partition.memory_start().min(end)),
+            newest_ns: partition.newest_ns,
             started_ns: if self.replication.leadership.leads(handle, &self.storage.partitions) {
                 self.remote.started_ns
             } else {
@@ -320,11 +321,13 @@ impl Log {
     /// Applies a response of `round` (0 for any other report), or a failure if `offsets` is `None`.
     /// Wakes the partition's readers if they may be able to continue.
     pub fn apply_report(&mut self, handle: u32, offsets: Option<Offsets>, round: u64) {
-        let part = &self.storage.partitions[handle];
-        let (is_watched, local_start) =
-            (part.watchers > 0, (part.low > part.committed_start).then_some(part.low));
+        let partition = &self.storage.partitions[handle];
+        let (is_watched, local_start) = (
+            partition.watchers > 0,
+            (partition.retained_start > partition.committed_start).then_some(partition.retained_start),
+        );
         let entry = self.remote.use_entry(handle, &self.storage);
-        let progress = |offsets: Option<Offsets>| offsets.map(|it| (it.epoch, it.visible, it.low));
+        let progress = |offsets: Option<Offsets>| offsets.map(|it| (it.epoch, it.visible, it.start_offset));
         let (old, new) = (progress(entry.offsets), progress(offsets));
         let was_unreachable = std::mem::replace(&mut entry.is_unreachable, offsets.is_none());
         entry.completed_round = entry.completed_round.max(round);
@@ -332,7 +335,8 @@ impl Log {
         if new >= old {
             entry.offsets = offsets;
         }
-        let has_evicted = entry.offsets.zip(local_start).is_some_and(|(leader, start)| leader.low < start);
+        let has_evicted =
+            entry.offsets.zip(local_start).is_some_and(|(leader, start)| leader.start_offset < start);
         if !std::mem::replace(&mut entry.has_evicted, has_evicted) && has_evicted && is_watched {
             self.remote.newly_watched.push(handle);
         }

@@ -11,7 +11,7 @@ use super::partitions::partition::NOT_PENDING;
 use super::replication::leadership::Place;
 use super::topics::config::{check_config, Config};
 use super::topics::internal::INTERNAL_ID_MAX;
-use super::topics::{name_hash, Parts, Topic};
+use super::topics::{name_hash, PartitionHandles, Topic};
 use super::Log;
 use crate::ids;
 use crate::limits::TOPIC_BYTES_MAX;
@@ -81,14 +81,17 @@ impl Log {
         };
         let count = config.as_ref().map_or(1, |c| c.partitions);
         let at = self.storage.topics.next_index();
-        let parts = self.storage.add_partitions(at, name, 0..count);
-        let parts =
-            if let [one] = parts[..] { Parts::One(one) } else { Parts::Many(parts.into_boxed_slice()) };
+        let handles = self.storage.add_partitions(at, name, 0..count);
+        let handles = if let [one] = handles[..] {
+            PartitionHandles::One(one)
+        } else {
+            PartitionHandles::Many(handles.into_boxed_slice())
+        };
         if config.as_ref().is_some_and(|c| c.has_retention()) {
             self.retention.add_new_topic(at);
         }
         let created_ns = self.storage.topics.creation_ns(now_ns);
-        let topic = Topic { name: name.into(), id, parts, config, created_ns, deleted_ns: 0 };
+        let topic = Topic { name: name.into(), id, handles, config, created_ns, deleted_ns: 0 };
         let index = self.storage.topics.insert(topic);
         debug_assert_eq!(index, at);
         self.storage.topics.announce(index);
@@ -178,7 +181,7 @@ impl Log {
     fn admit_compaction(&mut self, topic: u32, config: &Config, now_ns: i64) -> Result<(), Problem> {
         self.seal(now_ns);
         self.expire(now_ns);
-        let handles = self.storage.topics.get(topic).parts.as_slice();
+        let handles = self.storage.topics.get(topic).handles.as_slice();
         if config.ttl_s == 0
             && !self.storage.partitions.expiry.has_pending(&handles.iter().copied().collect())
         {
@@ -194,10 +197,10 @@ impl Log {
     /// Otherwise removes the topic and returns `false`, so a rejected publish leaves nothing
     /// behind.
     pub fn finish_auto_create(&mut self, index: u32, now_ns: i64) -> bool {
-        let handles = self.storage.topics.get(index).parts.as_slice().to_vec();
+        let handles = self.storage.topics.get(index).handles.as_slice().to_vec();
         let is_used = |h: &u32| {
-            let part = &self.storage.partitions[*h];
-            part.end > 0 || part.watchers > 0 || part.pending != NOT_PENDING
+            let partition = &self.storage.partitions[*h];
+            partition.end > 0 || partition.watchers > 0 || partition.pending != NOT_PENDING
         };
         if handles.iter().any(is_used) {
             if self.storage.topics.unrecorded() == Some(index) {
@@ -213,9 +216,9 @@ impl Log {
     pub(super) fn roll_back_creation(&mut self, index: u32) {
         let name = self.storage.topics.get(index).name.clone();
         self.routes.remove(&name, name_hash(&name));
-        self.storage.topics.hide(index, 1);
-        let parts = self.storage.partitions.purge_topic(index, &mut self.storage.topics);
-        self.storage.partitions.release_handles(parts);
+        self.storage.topics.mark_deleted(index, 1);
+        let handles = self.storage.partitions.purge_topic(index, &mut self.storage.topics);
+        self.storage.partitions.release_handles(handles);
         self.storage.topics.forget_created(index);
         self.storage.topics.clear_unrecorded(index);
         self.retention.remove_topic(index);
@@ -232,7 +235,7 @@ impl Log {
             self.storage.memory.unpin(self.storage.partitions.topic_bytes(index, &self.storage.topics));
         }
         self.storage.partitions.count_as_deleted(index, &self.storage.topics);
-        self.storage.topics.hide(index, now_ns);
+        self.storage.topics.mark_deleted(index, now_ns);
         self.storage.record_topic(index, now_ns, &mut self.replication);
         self.storage.topics.add_deleted(index);
         self.storage.partitions.wake_topic(index, &self.storage.topics);
@@ -251,7 +254,7 @@ impl Log {
         let name = self.choose_name(name, self.storage.topics.get(index).id, may_rename)?;
         self.storage.note_change(index, &self.replication);
         self.storage.topics.rename(index, &name);
-        self.storage.topics.unhide(index);
+        self.storage.topics.mark_live(index);
         self.storage.topics.remove_deleted(index);
         self.storage.record_topic(index, self.storage.clock.now_ns(), &mut self.replication);
         self.storage.partitions.count_as_live(index, &self.storage.topics);
@@ -361,10 +364,10 @@ impl Log {
                     .storage
                     .topics
                     .get(topic)
-                    .parts
+                    .handles
                     .as_slice()
                     .iter()
-                    .all(|part| self.replication.leadership.leads(*part, &self.storage.partitions)),
+                    .all(|handle| self.replication.leadership.leads(*handle, &self.storage.partitions)),
                 None => self.replication.leadership.leader_of(ids::slot_of(name, 0)) == Place::Here,
             }
     }

@@ -190,9 +190,9 @@ fn sources(
             let void = truncated_ranges(0, &[log], &[]).map_err(|corruption| fault(&corruption.reason))?;
             return self::sources(log, topics, under, Some(&void));
         }
-        let is_void = |void: &[(u64, u64)]| void.binary_search(&(at as u64, (at + length) as u64)).is_ok();
+        let is_stale = |void: &[(u64, u64)]| void.binary_search(&(at as u64, (at + length) as u64)).is_ok();
         let has_no_sequence = envelope.kind == KIND_TRUNCATION || is_local(envelope.kind);
-        if has_no_sequence || void.is_some_and(is_void) || under.has(slot, sequence) {
+        if has_no_sequence || void.is_some_and(is_stale) || under.has(slot, sequence) {
             at += length;
             continue;
         }

@@ -84,10 +84,10 @@ impl Progress {
         self.resumed.leased_until_ns > now_ns && ahead.any(|(_, known)| known.leased_until_ns() == Some(0))
     }
 
-    /// Returns `true` if restored delayed records below `low` may still be counted as pending.
-    pub(crate) fn may_count_removed_delays(&self, low: u64) -> bool {
+    /// Returns `true` if restored delayed records below `start_offset` may still be counted as pending.
+    pub(crate) fn may_count_removed_delays(&self, start_offset: u64) -> bool {
         let unloaded = self.schedule.as_ref().and_then(|schedule| schedule.next_unloaded());
-        low > 0 && unloaded.is_some_and(|range| range.start <= low)
+        start_offset > 0 && unloaded.is_some_and(|range| range.start <= start_offset)
     }
 
     /// Returns `true` if a record that is neither open nor listed is known to be unsettled.

@@ -23,7 +23,7 @@ impl Subscription {
         action: AckAction,
         now_ns: i64,
     ) -> Result<(), AckError> {
-        let id = keys.open(ack_id).map_err(|refused| match refused {
+        let id = keys.open(ack_id).map_err(|invalid| match invalid {
             InvalidAckId::Forged => AckError::Forged,
             InvalidAckId::Stale => AckError::Stale,
         })?;
@@ -181,7 +181,7 @@ impl Subscription {
         let Some(&at) = self.by_place.get(&place) else { return };
         let source = &self.sources[at as usize];
         let is_purged = !log.topics().is_deleted(source.topic, source.topic_id)
-            && log.purged_until(source.part, offset).is_some();
+            && log.purged_until(source.handle, offset).is_some();
         self.settle_dead_as(place, offset, Totals { lost: (!is_purged).into(), ..Totals::default() });
     }
 

@@ -36,15 +36,15 @@ impl Subscription {
             if !stays {
                 source.progress.settle_below(u64::MAX);
                 counts.released += in_flight.release(&mut source.progress);
-                let Source { part, topic, slot, .. } = *source;
-                scope.add_remote((source.topic_id, source.number), PartitionRef { part, topic, slot });
+                let Source { handle, topic, slot, .. } = *source;
+                scope.add_remote((source.topic_id, source.number), PartitionRef { handle, topic, slot });
             }
             stays
         });
         let known = sources.len();
         sources.extend(scope.serve(slots).into_iter().map(|(place, known)| Source::new(place, known)));
         if known < before || known < sources.len() {
-            self.cold.clear_want();
+            self.pages.clear_want();
             self.reindex();
         }
         for (place, progress) in states {
@@ -96,7 +96,7 @@ impl Subscription {
     /// Returns the log handles of all local and remote partitions, to watch for new records.
     pub fn handles(&self) -> impl Iterator<Item = u32> + '_ {
         let remote = self.scope.iter().flat_map(|scope| scope.handles());
-        self.sources.iter().map(|source| source.part).chain(remote)
+        self.sources.iter().map(|source| source.handle).chain(remote)
     }
 
     /// Adds all matching topics from their first record, including deleted ones that can be
@@ -134,13 +134,13 @@ impl Subscription {
             }
         }
         let entry = log.topics().get(topic);
-        let is_remote = |part: &&u32| {
+        let is_remote = |handle: &&u32| {
             self.scope
                 .as_ref()
-                .is_some_and(|scope| scope.get((entry.id, log.partition(**part).number)).is_some())
+                .is_some_and(|scope| scope.get((entry.id, log.partition(**handle).number)).is_some())
         };
-        let remote = entry.parts.as_slice().iter().filter(is_remote).copied();
-        self.sources[known..].iter().map(|source| source.part).chain(remote).collect()
+        let remote = entry.handles.as_slice().iter().filter(is_remote).copied();
+        self.sources[known..].iter().map(|source| source.handle).chain(remote).collect()
     }
 
     /// Adds a topic's partitions if it matches. Returns the index of the first new source.
@@ -160,20 +160,20 @@ impl Subscription {
             self.prune_purged(log);
         }
         let known = self.sources.len();
-        for &part in entry.parts.as_slice() {
-            let (place, slot) = ((entry.id, log.partition(part).number), log.partition(part).slot);
+        for &handle in entry.handles.as_slice() {
+            let (place, slot) = ((entry.id, log.partition(handle).number), log.partition(handle).slot);
             if self.by_place.contains_key(&place) {
                 continue;
             }
             let pending_progress = self.pending_progress.remove(&place);
             if let Some(scope) = self.scope.as_mut().filter(|scope| !scope.serves(slot)) {
-                scope.add_remote(place, PartitionRef { part, topic, slot });
+                scope.add_remote(place, PartitionRef { handle, topic, slot });
                 continue;
             }
             let at = u32::try_from(self.sources.len()).expect("fewer than 2^32 partitions");
             self.by_place.insert(place, at);
             self.ready.push(at);
-            self.sources.push(Source::new(place, PartitionRef { part, topic, slot }));
+            self.sources.push(Source::new(place, PartitionRef { handle, topic, slot }));
             if let Some(progress) = pending_progress {
                 self.sources[at as usize].held = progress.kept_from();
                 self.restore_at(log, at, progress);

@@ -101,7 +101,7 @@ impl Subscription {
             let source = &self.sources[at as usize];
             partitions.push(source.number);
             until_ns =
-                until_ns.min(source.progress.keys_known_until_ns(log.partition(source.part).end, now_ns));
+                until_ns.min(source.progress.keys_known_until_ns(log.partition(source.handle).end, now_ns));
             keys.extend(source.progress.unsettled_keys());
         }
         if keys.len() > keys_max {
@@ -154,8 +154,8 @@ impl Subscription {
                 *oldest_ns = append_ns.min(*oldest_ns);
             }
         }
-        let parts = log.topics().get(topic).parts.as_slice();
-        if !parts.iter().all(|part| covered.contains(&log.partition(*part).number)) {
+        let handles = log.topics().get(topic).handles.as_slice();
+        if !handles.iter().all(|handle| covered.contains(&log.partition(*handle).number)) {
             return (i64::MIN, oldest);
         }
         if until_ns < cutoff_ns {
@@ -169,6 +169,6 @@ impl Subscription {
 
     /// Returns the indexes of the partitions of a topic that this node serves.
     fn sources_of(&self, log: &Log, topic: u32) -> Vec<u32> {
-        log.topics().get(topic).parts.as_slice().iter().filter_map(|part| self.at(log, *part)).collect()
+        log.topics().get(topic).handles.as_slice().iter().filter_map(|handle| self.at(log, *handle)).collect()
     }
 }

@@ -15,9 +15,10 @@ impl Subscription {
         let (mut count, mut scanned_bytes, mut scratch) = (0, 0, Vec::new());
         let sources = self.sources.iter().take(PARTITIONS_MAX as usize).filter(|_| !self.policy.drops_oldest);
         for source in sources.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id)) {
-            let part = log.partition(source.part);
-            let from = source.progress.unread_from().max(part.low).max(part.memory_start());
-            for batch in log.partitions().batches(source.part, from, &log.storage.memory) {
+            let partition = log.partition(source.handle);
+            let from =
+                source.progress.unread_from().max(partition.retained_start).max(partition.memory_start());
+            for batch in log.partitions().batches(source.handle, from, &log.storage.memory) {
                 if scanned_bytes >= READ_SCAN_BYTES_MAX {
                     return count;
                 }

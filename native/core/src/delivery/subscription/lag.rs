@@ -2,7 +2,7 @@
 //!
 //! A delayed record ages from its due time, and any other record from its append time.
 
-use super::source::Source;
+use super::source::{Source, UnreadScan};
 use super::Subscription;
 use crate::log::Log;
 use crate::{batch, delay};
@@ -27,24 +27,11 @@ pub struct Lag {
     pub cost: usize,
 }
 
-/// The earliest due time of the unread records `from..to`. It outlasts their eviction from memory.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct UnreadScan {
-    from: u64,
-    /// [`u64::MAX`] after a record without a delay, because no later record is due before it.
-    to: u64,
-    due_ns: i64,
-}
-
 impl UnreadScan {
-    pub fn new(from: u64) -> Self {
-        Self { from, to: from, due_ns: i64::MAX }
-    }
-
     /// Continues through the records in memory, and returns the number of bytes scanned.
-    fn advance(&mut self, log: &Log, part: u32) -> usize {
+    fn advance(&mut self, log: &Log, handle: u32) -> usize {
         let mut bytes = 0;
-        for batch in log.partitions().batches(part, self.to, &log.storage.memory) {
+        for batch in log.partitions().batches(handle, self.to, &log.storage.memory) {
             let (append_ns, mut inflated) = (batch.envelope.append_ns, Vec::new());
             let from = std::mem::replace(&mut self.to, batch.end());
             for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
@@ -86,21 +73,21 @@ impl Subscription {
 }
 
 fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
-    let (part, progress, unread) = (log.partition(source.part), &source.progress, &mut source.unread);
-    let (due_ns, from) = progress.oldest_due(part.low);
+    let (partition, progress, unread) = (log.partition(source.handle), &source.progress, &mut source.unread);
+    let (due_ns, from) = progress.oldest_due(partition.retained_start);
     let Some(from) = from else { return due_ns };
     if unread.from != from {
         *unread = UnreadScan::new(from);
     }
-    if unread.to < part.memory_start() {
+    if unread.to < partition.memory_start() {
         // The record is not in memory, so use a lower bound for its append time.
-        let tier = if unread.to < part.cold_end() { part.in_cloud() } else { part.moved };
+        let tier = if unread.to < partition.cloud_end() { partition.in_cloud() } else { partition.on_disk };
         let append_ns =
             tier.oldest_ns.max(progress.position_ns()).max(log.topics().get(source.topic).created_ns);
         return due_ns.min(unread.due_ns).min(append_ns);
     }
-    if unread.to < part.visible {
-        *cost += unread.advance(log, source.part) / BYTES_PER_COST;
+    if unread.to < partition.visible {
+        *cost += unread.advance(log, source.handle) / BYTES_PER_COST;
     }
     due_ns.min(unread.due_ns)
 }

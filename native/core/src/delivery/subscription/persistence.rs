@@ -22,11 +22,11 @@ impl Subscription {
     }
 
     pub(super) fn restore_at(&mut self, log: &Log, at: u32, progress: Progress) {
-        let part = log.partition(self.sources[at as usize].part);
+        let partition = log.partition(self.sources[at as usize].handle);
         // Progress can be past the log end: one restart may skip offsets that the next restart or
         // another node does not. Only the leader clamps it, because a follower may be lagging.
-        let is_known = log.replication.check_leads(part.slot).is_ok();
-        let mut progress = if is_known { progress.up_to(part.end) } else { progress };
+        let is_known = log.replication.check_leads(partition.slot).is_ok();
+        let mut progress = if is_known { progress.up_to(partition.end) } else { progress };
         progress.mark_exhausted(&self.policy);
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];

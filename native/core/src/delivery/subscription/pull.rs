@@ -36,7 +36,7 @@ impl Subscription {
         let start = out.len();
         self.take_updates(log);
         self.expire(now_ns);
-        self.cold.cancel_deleted(log, &mut self.sources, &mut self.ready);
+        self.pages.cancel_deleted(log, &mut self.sources, &mut self.ready);
         let mut scanned_bytes = 0;
         self.release_suspect(log);
         if !self.fences.is_empty() && self.fences.is_check_due(now_ns) {
@@ -58,7 +58,7 @@ impl Subscription {
             }
             self.settle_below_start(log, at);
             let source = &mut self.sources[at as usize];
-            let has_new = source.progress.next() < log.partition(source.part).visible;
+            let has_new = source.progress.next() < log.partition(source.handle).visible;
             let is_behind = source.progress.rescan_from().is_some() || source.progress.has_delayed();
             let has_fenced = source.progress.fenced_count() > 0;
             if !has_new && !is_behind && !has_fenced && source.progress.first_ready(0).is_none() {
@@ -70,7 +70,7 @@ impl Subscription {
                 subscription: self.id,
                 policy: &self.policy,
                 filter: if is_redrive { &NO_FILTER } else { &self.filter },
-                page: self.cold.page(),
+                page: self.pages.page(),
                 show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
                 fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
                 sequence: self.counts.delivered,
@@ -106,13 +106,13 @@ impl Subscription {
             (delivered, scanned_bytes) = (scan.delivered, scan.scanned_bytes);
             self.tally(at, totals);
             let source = &self.sources[at as usize];
-            let has_more = source.progress.next() < log.partition(source.part).visible;
+            let has_more = source.progress.next() < log.partition(source.handle).visible;
             self.counts.blocked += u64::from(has_more && !source.progress.has_room(&self.policy));
             self.counts.delivered += added;
             self.sources[at as usize].in_flight += added;
             self.schedule(at, unwritten);
             if let Some(want) = want {
-                self.cold.enqueue(at, &mut self.sources[at as usize], want);
+                self.pages.enqueue(at, &mut self.sources[at as usize], want);
             }
             if !is_done {
                 // The next pull begins with the next partition, so that a busy one does not starve the others.
@@ -121,7 +121,7 @@ impl Subscription {
                 break;
             }
         }
-        self.cold.choose_next(&self.sources, &self.by_place, delivered.messages > 0);
+        self.pages.choose_next(&self.sources, &self.by_place, delivered.messages > 0);
         delivered
     }
 
@@ -133,23 +133,23 @@ impl Subscription {
     /// Queues the partitions that gained visible records since the last call.
     fn take_updates(&mut self, log: &mut Log) {
         let unsealed: Vec<u32> = log.unsealed().collect();
-        for part in unsealed {
-            if self.at(log, part).is_some() {
-                log.seal_partition(part);
+        for handle in unsealed {
+            if self.at(log, handle).is_some() {
+                log.seal_partition(handle);
             }
         }
         match log.partitions().visibility_feed().since(self.seen) {
             // A needless request to another node costs more than examining many changes.
-            Some(parts)
-                if parts.len()
+            Some(handles)
+                if handles.len()
                     < self.all_count().max(self.remote_slots().next().map_or(0, |_| UPDATES_MAX)) =>
             {
-                for part in parts {
-                    if let Some(at) = self.at(log, part) {
+                for handle in handles {
+                    if let Some(at) = self.at(log, handle) {
                         self.ready.push(at);
                     } else if let Some(scope) = &mut self.scope {
-                        let part = log.partition(part);
-                        scope.mark_updated((log.topics().get(part.topic).id, part.number));
+                        let partition = log.partition(handle);
+                        scope.mark_updated((log.topics().get(partition.topic).id, partition.number));
                     }
                 }
             }
@@ -171,36 +171,36 @@ impl Subscription {
     /// Returns the disk read that the last pull needs in order to continue.
     #[must_use]
     pub fn want(&self) -> Option<Want> {
-        self.cold.want()
+        self.pages.want()
     }
 
     /// Supplies the page that was read for [`Subscription::want`].
     pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
-        self.cold.clear_want();
+        self.pages.clear_want();
         let Some(&at) = self.by_place.get(&page.place()) else { return };
         let source = &mut self.sources[at as usize];
         let (next, since_ns) = (source.progress.next(), source.progress.since_ns);
         // A page requested before the seek cannot resolve the seek's timestamp.
         let is_since = since_ns != 0 && page.since_ns() == since_ns;
         if is_since && page.covers(source.topic_id, source.number, next) {
-            let in_memory = page.first_record() >= log.partition(source.part).memory_start();
-            let first = log.storage.first_since(source.part, since_ns, &log.replication);
+            let in_memory = page.first_record() >= log.partition(source.handle).memory_start();
+            let first = log.storage.first_since(source.handle, since_ns, &log.replication);
             source.progress.pass(if in_memory { first } else { page.first_record() });
             source.progress.since_ns = 0;
         }
-        self.cold.complete(at, source, page);
+        self.pages.complete(at, source, page);
         self.ready.push_first(at);
     }
 
     /// Returns `true` if a page is cached.
     #[must_use]
     pub fn has_page(&self) -> bool {
-        self.cold.page().is_some()
+        self.pages.page().is_some()
     }
 
     /// Drops the cached page. The next pull requests it again if needed.
     pub fn release_page(&mut self) {
-        self.cold.release_page();
+        self.pages.release_page();
     }
 
     /// Takes the unreported gaps as (topic id, partition, start, exclusive end, reason). The reason

@@ -18,16 +18,6 @@ use std::ops::Range;
 const DRY_RUN: PullRequest =
     PullRequest { messages_max: 1, bytes_max: usize::MAX, lease_ns: 0, form: Form::Json, consumer: 0 };
 
-/// Where the last dry run stopped, so that an unchanged partition is not read again. Each entry
-/// starts with the partition's number of removed records at that time.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Checked {
-    /// The first unread offset, and the seek count.
-    pub unread: Option<(u64, u64, u64)>,
-    /// The first ready offset.
-    pub ready: Option<(u64, u64)>,
-}
-
 /// The result of [`Subscription::reconcile`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reconciled {
@@ -38,35 +28,20 @@ pub struct Reconciled {
 }
 
 impl Source {
-    /// Returns the number of retained offsets that have no readable record.
-    pub(super) fn removed_count(&self, log: &Log) -> u64 {
-        let part = log.partition(self.part);
-        part.end - part.low - log.partitions().readable(self.part)
-    }
-
     /// Returns the end of the expired offsets that start at `from`, as far as memory shows it.
     pub(super) fn expired_until(&self, log: &Log, from: u64) -> u64 {
-        let part = log.partition(self.part);
-        let (to, removed) = (part.memory_start(), self.removed_count(log));
+        let partition = log.partition(self.handle);
+        let (to, removed) = (partition.memory_start(), self.removed_count(log));
         let is_expired = from < to
-            && part.moved.records + part.in_cloud().records == 0
-            && (to - part.low..LOST_TAIL_OFFSETS / 2).contains(&removed)
+            && partition.on_disk.records + partition.in_cloud().records == 0
+            && (to - partition.retained_start..LOST_TAIL_OFFSETS / 2).contains(&removed)
             && !log.topics().may_have_compacted(self.topic)
-            && log.gap_at(self.part, from, to).is_none();
+            && log.gap_at(self.handle, from, to).is_none();
         if is_expired {
             to
         } else {
             from
         }
-    }
-
-    /// Returns `true` if the backlog is exact.
-    pub(super) fn is_counted(&self, log: &Log) -> bool {
-        let (part, progress) = (log.partition(self.part), &self.progress);
-        progress.is_counted()
-            && progress.since_ns == 0
-            && !progress.may_count_removed_delays(part.low)
-            && (self.removed_count(log) == 0 || progress.left_count(part.visible) == 0)
     }
 }
 
@@ -75,26 +50,28 @@ impl Subscription {
     #[inline]
     pub(super) fn settle_below_start(&mut self, log: &Log, at: u32) -> bool {
         let source = &mut self.sources[at as usize];
-        let (mut floor, low) = (source.progress.floor(), log.partition(source.part).start_offset());
-        let purged_until = log.purged_until(source.part, floor);
+        let (mut floor, start_offset) =
+            (source.progress.floor(), log.partition(source.handle).start_offset());
+        let purged_until = log.purged_until(source.handle, floor);
         if let Some(end) = purged_until {
             // A purge is deliberate, so it does not count as a loss.
             source.progress.settle_below(end);
             floor = source.progress.floor();
             self.schedule(at, Unwritten::Delivered);
         }
-        if floor < low {
+        if floor < start_offset {
             let source = &mut self.sources[at as usize];
-            let jumped = log.storage.recovered.jumped_offsets(source.part, source.progress.next(), low);
-            let passed = source.progress.settle_below(low);
+            let jumped =
+                log.storage.recovered.jumped_offsets(source.handle, source.progress.next(), start_offset);
+            let passed = source.progress.settle_below(start_offset);
             if passed > 0 {
                 let lost = passed.saturating_sub(jumped);
-                widen(&mut self.gaps, (source.topic_id, source.number, "retention"), floor, low);
+                widen(&mut self.gaps, (source.topic_id, source.number, "retention"), floor, start_offset);
                 self.tally(at, Totals { lost, ..Totals::default() });
                 self.schedule(at, Unwritten::Delivered);
             }
         }
-        purged_until.is_some() || floor < low
+        purged_until.is_some() || floor < start_offset
     }
 
     /// Settles the removed records that can be found without a scan, in the partitions with these
@@ -133,7 +110,7 @@ impl Subscription {
         now_ns: i64,
     ) -> Reconciled {
         let mut result = Reconciled { is_changed: self.settle_removed(log, partitions.clone()), more: false };
-        self.cold.cancel_deleted(log, &mut self.sources, &mut self.ready);
+        self.pages.cancel_deleted(log, &mut self.sources, &mut self.ready);
         let mut scanned_bytes = 0;
         for at in self.indexes(partitions) {
             let source = &mut self.sources[at as usize];
@@ -145,7 +122,7 @@ impl Subscription {
                 subscription: self.id,
                 policy: &self.policy,
                 filter: if source.is_redrive(log) { &NO_FILTER } else { &self.filter },
-                page: self.cold.page(),
+                page: self.pages.page(),
                 show_topic: false,
                 fence_from_ns: i64::MAX,
                 sequence: 0,
@@ -178,13 +155,13 @@ impl Subscription {
                 result.is_changed = true;
             }
             if let Some(want) = want {
-                self.cold.enqueue(at, &mut self.sources[at as usize], want);
+                self.pages.enqueue(at, &mut self.sources[at as usize], want);
             }
             if result.more {
                 break;
             }
         }
-        self.cold.choose_next(&self.sources, &self.by_place, false);
+        self.pages.choose_next(&self.sources, &self.by_place, false);
         result
     }
 

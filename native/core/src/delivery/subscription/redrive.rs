@@ -1,7 +1,7 @@
 //! Connects a subscription to its redrive topic, which holds copies of redriven dead letters.
 //!
 //! The copies bypass the subscription's filter and are delivered under their original topic name.
-//! `sprawl/broker/redrive/` writes them.
+//! `sprawl/broker/dead_letters/` writes them.
 
 use super::source::Source;
 use super::Subscription;

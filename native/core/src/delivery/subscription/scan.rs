@@ -109,17 +109,19 @@ impl Scan<'_> {
 
     /// Without a filter, drops the records that `drop_oldest` would discard without reading them.
     fn skip_dropped(&mut self) {
-        let (progress, part) = (&mut self.source.progress, self.log.partition(self.source.part));
+        let (progress, partition) = (&mut self.source.progress, self.log.partition(self.source.handle));
         // Assume that all empty offsets are among the newest, so that no extra record is dropped.
-        let empty = part.end - part.low - self.log.partitions().readable(self.source.part);
-        let low = part.visible.saturating_sub(empty.saturating_add(self.policy.in_flight_max as u64));
+        let empty =
+            partition.end - partition.retained_start - self.log.partitions().readable(self.source.handle);
+        let start_offset =
+            partition.visible.saturating_sub(empty.saturating_add(self.policy.in_flight_max as u64));
         // Restored progress must be replayed first to find the records blocked by key order.
         let is_new = progress.is_new_from(progress.next());
         let is_sure = self.filter.is_empty() && progress.since_ns == 0 && is_new;
-        if progress.next() < low && is_sure && !progress.has_dead() {
+        if progress.next() < start_offset && is_sure && !progress.has_dead() {
             let from = progress.floor();
-            let count = progress.settle_below(low);
-            self.drop(from, low, count);
+            let count = progress.settle_below(start_offset);
+            self.drop(from, start_offset, count);
         }
     }
 
@@ -140,7 +142,7 @@ impl Scan<'_> {
             return;
         }
         let hole =
-            if is_corrupt { Some((to, "damaged")) } else { self.log.gap_at(self.source.part, next, to) };
+            if is_corrupt { Some((to, "damaged")) } else { self.log.gap_at(self.source.handle, next, to) };
         if let Some((end, why)) = hole {
             let lost = self.source.progress.skip_lost(end);
             if lost > 0 {
@@ -185,10 +187,10 @@ impl Scan<'_> {
 
     /// Locates the record at `offset`. Sets `want` if it must first be read from disk.
     fn tier(&mut self, offset: u64) -> Tier {
-        let (source, part) = (&*self.source, self.log.partition(self.source.part));
-        let is_cold = self.log.storage.disk.has_disk()
-            && (offset < part.memory_start() || source.progress.since_ns != 0);
-        if !is_cold {
+        let (source, partition) = (&*self.source, self.log.partition(self.source.handle));
+        let is_evicted = self.log.storage.disk.has_disk()
+            && (offset < partition.memory_start() || source.progress.since_ns != 0);
+        if !is_evicted {
             return Tier::Memory;
         }
         let has = |page: &&Arc<Page>| page.covers(source.topic_id, source.number, offset);
@@ -201,7 +203,7 @@ impl Scan<'_> {
             partition: source.number,
             offset,
             since_ns: source.progress.since_ns,
-            end: part.memory_start(),
+            end: partition.memory_start(),
             records: 0,
         });
         Tier::Disk
@@ -227,7 +229,7 @@ impl Scan<'_> {
                 }
                 Tier::Page(page) => page.batches(offset).next(),
                 Tier::Memory => {
-                    log.partitions().batches(self.source.part, offset, &log.storage.memory).next()
+                    log.partitions().batches(self.source.handle, offset, &log.storage.memory).next()
                 }
             };
             match batch.filter(|batch| batch.base <= offset) {
@@ -242,7 +244,7 @@ impl Scan<'_> {
     /// Rescans the log for unblocked records that were evicted from the held set.
     fn rescan(&mut self) -> bool {
         while let Some(from) = self.source.progress.rescan_from() {
-            let (log, handle) = (self.log, self.source.part);
+            let (log, handle) = (self.log, self.source.handle);
             let end = self.source.progress.next();
             let to = match self.tier(from) {
                 Tier::Disk => return true,
@@ -349,17 +351,17 @@ impl Scan<'_> {
     fn new_records(&mut self) -> bool {
         loop {
             let next = self.source.progress.next();
-            let part = self.log.partition(self.source.part);
-            if next >= part.visible || !self.source.progress.has_room(self.policy) {
+            let partition = self.log.partition(self.source.handle);
+            if next >= partition.visible || !self.source.progress.has_room(self.policy) {
                 return true;
             }
-            let (log, handle) = (self.log, self.source.part);
+            let (log, handle) = (self.log, self.source.handle);
             match self.tier(next) {
                 Tier::Disk => return true,
                 Tier::Memory => {
                     match self.batches(log.partitions().batches(handle, next, &log.storage.memory)) {
                         // Any remaining offsets before the end have expired.
-                        ScanEnd::Exhausted => self.pass_removed(part.visible),
+                        ScanEnd::Exhausted => self.pass_removed(partition.visible),
                         ScanEnd::Full => return false,
                         ScanEnd::NoRoom => return true,
                     }

@@ -27,18 +27,18 @@ impl Subscription {
             if source.is_redrive(log) && !matches!(start, Start::Latest) {
                 continue;
             }
-            let next = log.resolve(source.part, start);
+            let next = log.resolve(source.handle, start);
             // Records that have already expired must not count as lost.
             let next = if matches!(start, Start::Earliest) { source.expired_until(log, next) } else { next };
             // Deleted topics were not validated above and may end before the offset.
             let is_deleted = log.topics().is_deleted(source.topic, source.topic_id);
-            let next = if is_deleted { next.min(log.resolve(source.part, Start::Latest)) } else { next };
+            let next = if is_deleted { next.min(log.resolve(source.handle, Start::Latest)) } else { next };
             let since_ns = if let Start::Time(ns) = start {
-                log.partitions().time_on_disk(source.part, ns, &log.storage.memory, &log.storage.disk)
+                log.partitions().time_on_disk(source.handle, ns, &log.storage.memory, &log.storage.disk)
             } else {
                 0
             };
-            let next = if since_ns == 0 { next } else { log.partition(source.part).low };
+            let next = if since_ns == 0 { next } else { log.partition(source.handle).retained_start };
             source.progress.seek(next, since_ns);
             source.unwritten = Unwritten::Settled;
             if self.holding.is_some() {

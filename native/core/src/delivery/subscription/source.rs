@@ -1,7 +1,5 @@
 //! The state and statistics of one locally served partition.
 
-use super::lag::UnreadScan;
-use super::reconcile::Checked;
 use super::types::PartitionStats;
 use crate::delivery::progress::Progress;
 use crate::delivery::scope::{PartitionRef, Place};
@@ -18,9 +16,34 @@ pub(super) enum Unwritten {
     Settled,
 }
 
+/// The earliest due time of the unread records `from..to`. It outlasts their eviction from memory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnreadScan {
+    pub from: u64,
+    /// [`u64::MAX`] after a record without a delay, because no later record is due before it.
+    pub to: u64,
+    pub due_ns: i64,
+}
+
+impl UnreadScan {
+    pub fn new(from: u64) -> Self {
+        Self { from, to: from, due_ns: i64::MAX }
+    }
+}
+
+/// Where the last dry run stopped, so that an unchanged partition is not read again. Each entry
+/// starts with the partition's number of removed records at that time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Checked {
+    /// The first unread offset, and the seek count.
+    pub unread: Option<(u64, u64, u64)>,
+    /// The first ready offset.
+    pub ready: Option<(u64, u64)>,
+}
+
 /// The subscription's state for one partition that this node serves.
 pub(super) struct Source {
-    pub part: u32,
+    pub handle: u32,
     pub topic: u32,
     pub topic_id: u64,
     pub number: u16,
@@ -31,7 +54,7 @@ pub(super) struct Source {
     /// Next time to check for expired leases and retry delays.
     pub due_ns: i64,
     /// Whether the partition is waiting for a read from disk or cloud storage.
-    pub is_cold: bool,
+    pub awaits_page: bool,
     pub unwritten: Unwritten,
     /// Whether the log contains a progress record for the partition.
     pub is_written: bool,
@@ -45,9 +68,9 @@ pub(super) struct Source {
 
 impl Source {
     /// Creates a source positioned at offset 0.
-    pub fn new((topic_id, number): Place, PartitionRef { part, topic, slot }: PartitionRef) -> Self {
+    pub fn new((topic_id, number): Place, PartitionRef { handle, topic, slot }: PartitionRef) -> Self {
         Self {
-            part,
+            handle,
             topic,
             topic_id,
             number,
@@ -55,7 +78,7 @@ impl Source {
             progress: Progress::new(0),
             in_flight: 0,
             due_ns: i64::MAX,
-            is_cold: false,
+            awaits_page: false,
             unwritten: Unwritten::Nothing,
             is_written: false,
             has_leases: false,
@@ -76,7 +99,7 @@ impl Source {
 
     /// Rejects an offset past the end of the partition. A follower's end may lag the leader's.
     pub fn check_end(&self, log: &mut Log, offset: u64) -> Result<(), Problem> {
-        let (end, number) = (log.resolve(self.part, Start::Latest), self.number);
+        let (end, number) = (log.resolve(self.handle, Start::Latest), self.number);
         if offset <= end {
             return Ok(());
         }
@@ -87,24 +110,42 @@ impl Source {
 
     /// Returns the first offset that is unsettled and still readable.
     pub fn floor(&self, log: &Log) -> u64 {
-        self.progress.floor().max(log.partition(self.part).low)
+        self.progress.floor().max(log.partition(self.handle).retained_start)
     }
 
     /// Estimates the number of unsettled records, capped at the number of readable records. Deleted
     /// open records and empty offsets are counted until a pull discovers them.
     pub fn backlog(&self, log: &Log) -> u64 {
-        let part = log.partition(self.part);
-        let gone = part.low.saturating_sub(self.progress.next());
-        self.progress.left_count(part.visible).saturating_sub(gone).min(log.partitions().readable(self.part))
+        let partition = log.partition(self.handle);
+        let gone = partition.retained_start.saturating_sub(self.progress.next());
+        self.progress
+            .left_count(partition.visible)
+            .saturating_sub(gone)
+            .min(log.partitions().readable(self.handle))
+    }
+
+    /// Returns the number of retained offsets that have no readable record.
+    pub fn removed_count(&self, log: &Log) -> u64 {
+        let partition = log.partition(self.handle);
+        partition.end - partition.retained_start - log.partitions().readable(self.handle)
+    }
+
+    /// Returns `true` if the backlog is exact.
+    pub fn is_counted(&self, log: &Log) -> bool {
+        let (partition, progress) = (log.partition(self.handle), &self.progress);
+        progress.is_counted()
+            && progress.since_ns == 0
+            && !progress.may_count_removed_delays(partition.retained_start)
+            && (self.removed_count(log) == 0 || progress.left_count(partition.visible) == 0)
     }
 
     /// Computes backlog and lag. `is_held` means that a retention hold overrides the topic's age limit.
     pub fn stats(&self, log: &Log, is_held: bool) -> PartitionStats {
-        let (part, progress) = (log.partition(self.part), &self.progress);
-        let (floor, end) = (self.floor(log), part.visible);
+        let (partition, progress) = (log.partition(self.handle), &self.progress);
+        let (floor, end) = (self.floor(log), partition.visible);
         // Offsets skipped after a crash do not count as records.
-        let (backlog, readable) = (self.backlog(log), log.partitions().readable(self.part));
-        let bytes = u128::from(part.bytes) * u128::from(backlog) / u128::from(readable.max(1));
+        let (backlog, readable) = (self.backlog(log), log.partitions().readable(self.handle));
+        let bytes = u128::from(partition.bytes) * u128::from(backlog) / u128::from(readable.max(1));
         let dead = progress.dead_count();
         let (inherited, ahead) = progress.inherited_counts();
         let postponed = if log.storage.clock.lead_ns == 0 { 0 } else { progress.postponed_count() };
@@ -132,16 +173,16 @@ impl Source {
             return stats;
         }
         let mut expiry_ns = 0;
-        if floor >= part.memory_start() {
+        if floor >= partition.memory_start() {
             let oldest = log
                 .partitions()
-                .batches(self.part, floor, &log.storage.memory)
+                .batches(self.handle, floor, &log.storage.memory)
                 .next()
                 .map(|batch| batch.envelope);
             (stats.oldest_ns, expiry_ns) = oldest.map_or((0, 0), |found| (found.append_ns, found.expiry_ns));
         } else {
-            let held = if floor < part.cold_end() { part.in_cloud() } else { part.moved };
-            (stats.oldest_ns, stats.is_dated) = (held.oldest_ns, floor == part.low);
+            let held = if floor < partition.cloud_end() { partition.in_cloud() } else { partition.on_disk };
+            (stats.oldest_ns, stats.is_dated) = (held.oldest_ns, floor == partition.retained_start);
         }
         let ttl_s = log.topics().ttl_s(self.topic, stats.oldest_ns);
         let age_s = log.topics().get(self.topic).config.as_deref().map_or(0, |config| config.retention_age_s);

@@ -34,23 +34,23 @@ impl Edge {
             return Err(Problem::new(Code::NoLeader, "another node stores the message; retry the request"));
         }
         log.seal_partition(handle);
-        let part = log.partition(handle);
-        if offset >= part.visible {
+        let partition = log.partition(handle);
+        if offset >= partition.visible {
             return Ok(Lookup::Unknown);
         }
         let gone = |why: &str| Problem::new(Code::OffsetExpired, format!("offset {offset} {why}"));
-        let found = if offset < part.start_offset()
+        let found = if offset < partition.start_offset()
             || !log.storage.disk.has_disk()
-            || offset >= part.memory_start()
+            || offset >= partition.memory_start()
         {
             log.partitions().find_record(handle, offset, now_ns, log.topics(), &log.storage.memory)
         } else {
-            let topic_id = log.topics().get(part.topic).id;
-            let Some(page) = page.filter(|page| page.covers(topic_id, part.number, offset)) else {
+            let topic_id = log.topics().get(partition.topic).id;
+            let Some(page) = page.filter(|page| page.covers(topic_id, partition.number, offset)) else {
                 let end = offset + 1;
                 return Ok(Lookup::OnDisk(Want {
                     topic_id,
-                    partition: part.number,
+                    partition: partition.number,
                     offset,
                     since_ns: 0,
                     end,
@@ -58,12 +58,12 @@ impl Edge {
                 }));
             };
             if page.gap_at(offset).is_some() {
-                let place = if offset < part.cold_end() { "in the cloud" } else { "on disk" };
+                let place = if offset < partition.cloud_end() { "in the cloud" } else { "on disk" };
                 return Err(gone(&format!("is damaged {place} and cannot be read")));
             }
             page.batches(offset)
                 .next()
-                .and_then(|batch| log.topics().record_in_batch(part.topic, &batch, offset, now_ns))
+                .and_then(|batch| log.topics().record_in_batch(partition.topic, &batch, offset, now_ns))
         };
         found.map(Lookup::Found).ok_or_else(|| gone("is no longer retained"))
     }

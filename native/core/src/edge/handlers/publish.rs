@@ -420,8 +420,8 @@ impl Edge {
             let first = batch::records(bytes, &mut scratch)?.next().ok_or_else(incomplete)??;
             let keys =
                 NewRecord { key: first.key, idempotency_key: first.idempotency_key, ..NewRecord::default() };
-            let part = edge.log.topics().partition_for(index, &keys, &Options::default())?;
-            let partition = part.map(|part| edge.log.partition(part).number.into());
+            let handle = edge.log.topics().partition_for(index, &keys, &Options::default())?;
+            let partition = handle.map(|handle| edge.log.partition(handle).number.into());
             let options = Options { partition, ..Options::default() };
             Ok(edge.log.publish_batch(index, bytes, &verified, &options, now_ns)?.first)
         });

@@ -152,9 +152,9 @@ impl Edge {
         let has_output = pulled.messages > 0 || pulled.ended || waiting.reader.has_gaps();
         let log = &self.log;
         if !has_output && (is_due || now_ns >= waiting.wait_until_ns) {
-            let failed = waiting.reader.live_partitions(log).find(|part| log.is_unreachable(*part));
-            if let Some(part) = failed {
-                let problem = unreachable(log, part);
+            let failed = waiting.reader.live_partitions(log).find(|handle| log.is_unreachable(*handle));
+            if let Some(handle) = failed {
+                let problem = unreachable(log, handle);
                 self.fail_read(waiting, &problem, now_ns, out);
                 return Progress::Complete;
             }
@@ -165,7 +165,7 @@ impl Edge {
         }
         let cursor = waiting.reader.cursor();
         // While no leader can be elected, a node that serves its committed data will not get more.
-        let is_complete = |part| log.knows_end(part) || (self.shows_committed && !log.is_remote(part));
+        let is_complete = |handle| log.knows_end(handle) || (self.shows_committed && !log.is_remote(handle));
         let lacks_topics = waiting.reader.awaited().is_some() && !log.replication.knows_topics();
         let has_more = pulled.more || lacks_topics || !waiting.reader.live_partitions(log).all(is_complete);
         let up_to_date = if has_more { "false" } else { "true" };

@@ -30,7 +30,7 @@ impl Epochs {
         let created_s = log.topics().get(place.topic).created_ns / 1_000_000_000;
         Self {
             base: (created_s - ORIGIN_S).max(0),
-            slot_epoch: log.leadership().epoch(place.part, log.partitions()).into(),
+            slot_epoch: log.leadership().epoch(place.handle, log.partitions()).into(),
         }
     }
 
@@ -102,8 +102,8 @@ impl EpochSearch {
     ) -> Result<Self, ErrorCode> {
         let place = led_partition(edge, topic, partition)?;
         Epochs::of(&edge.log, place).check(current_epoch)?;
-        let low = edge.log.resolve(place.part, Start::Earliest);
-        let high = edge.log.partition(place.part).visible;
+        let low = edge.log.resolve(place.handle, Start::Earliest);
+        let high = edge.log.partition(place.handle).visible;
         let probe = high.saturating_sub(1);
         let reader = batch_reader(Place { next: probe, ..place });
         Ok(Self {
@@ -128,17 +128,17 @@ impl EpochSearch {
         let place = self.reader.places()[0];
         require_leader(edge, place)?;
         let Edge { log, clock, scratch, .. } = edge;
-        let (epochs, part) = (Epochs::of(log, place), log.partition(place.part));
+        let (epochs, partition) = (Epochs::of(log, place), log.partition(place.handle));
         if !(0..=epochs.current()).contains(&self.epoch) {
             return Ok(Some((NO_EPOCH, -1)));
         }
         if self.epoch == epochs.current() {
-            return Ok(Some((self.epoch, part.end as i64)));
+            return Ok(Some((self.epoch, partition.end as i64)));
         }
         if self.low >= self.high {
             // A batch that was not visible to the search may start the next epoch.
-            let is_complete = self.visible == part.end;
-            let end = self.found_offset.or(is_complete.then_some(part.end));
+            let is_complete = self.visible == partition.end;
+            let end = self.found_offset.or(is_complete.then_some(partition.end));
             return Ok(Some((self.found_epoch, end.ok_or(ErrorCode::NotLeaderOrFollower)? as i64)));
         }
         scratch.clear();

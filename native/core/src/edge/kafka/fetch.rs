@@ -89,7 +89,7 @@ struct Partition {
 
 impl Partition {
     fn is_past_end(&self, edge: &Edge, place: Place) -> bool {
-        self.offset > edge.log.partition(place.part).end as i64
+        self.offset > edge.log.partition(place.handle).end as i64
     }
 
     fn locate(&self, edge: &mut Edge) -> Result<Place, ErrorCode> {
@@ -99,7 +99,7 @@ impl Partition {
         if self.is_past_end(edge, place) && !self.is_leader_confirmed {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let range = edge.log.resolve(place.part, Start::Earliest)..=edge.log.partition(place.part).end;
+        let range = edge.log.resolve(place.handle, Start::Earliest)..=edge.log.partition(place.handle).end;
         let is_in_range = u64::try_from(self.offset).is_ok_and(|offset| range.contains(&offset));
         is_in_range.then_some(place).ok_or(ErrorCode::OffsetOutOfRange)
     }
@@ -118,7 +118,7 @@ impl Partition {
     ) -> Result<u64, ErrorCode> {
         let epochs = Epochs::of(&edge.log, place);
         let mut reader = batch_reader(place);
-        reader.skipped_by_client = edge.log.resolve(place.part, Start::Earliest)..place.next;
+        reader.skipped_by_client = edge.log.resolve(place.handle, Start::Earliest)..place.next;
         if let Some(page) = &self.page {
             reader.feed(&edge.log, Arc::clone(page));
         }
@@ -215,7 +215,7 @@ impl Fetch {
 
     /// Returns the handles of the partitions to watch for new records.
     pub fn handles(&self, edge: &mut Edge) -> Vec<u32> {
-        self.partitions().filter_map(|one| one.locate(edge).ok()).map(|place| place.part).collect()
+        self.partitions().filter_map(|one| one.locate(edge).ok()).map(|place| place.handle).collect()
     }
 
     /// Returns true if there is enough data, a gap or an error to respond with.
@@ -224,14 +224,14 @@ impl Fetch {
         for partition in self.partitions() {
             let Ok(place) = partition.locate(edge) else { return true };
             let mut next = place.next;
-            for batch in edge.log.partitions().batches(place.part, next, &edge.log.storage.memory) {
+            for batch in edge.log.partitions().batches(place.handle, next, &edge.log.storage.memory) {
                 bytes += batch.bytes.len();
                 if bytes >= self.bytes_min || batch.base > next {
                     return true;
                 }
                 next = batch.end();
             }
-            if next < edge.log.partition(place.part).visible {
+            if next < edge.log.partition(place.handle).visible {
                 return true;
             }
         }
@@ -378,8 +378,8 @@ impl PartitionWriter<'_> {
         out.end_struct(format);
 
         let offsets = partition.place.ok().map(|place| {
-            let start = edge.log.resolve(place.part, Start::Earliest) as i64;
-            let visible = edge.log.partition(place.part).visible;
+            let start = edge.log.resolve(place.handle, Start::Earliest) as i64;
+            let visible = edge.log.partition(place.handle).visible;
             // For a client that stays before a final gap, the partition ends there, so it has no lag.
             let end =
                 if place.next >= visible { partition.offset.min(visible as i64) } else { visible as i64 };
@@ -405,7 +405,7 @@ impl PartitionWriter<'_> {
         place: Place,
         out: &mut Vec<u8>,
     ) -> Result<Place, ErrorCode> {
-        let (start, visible) = (out.len(), edge.log.partition(place.part).visible);
+        let (start, visible) = (out.len(), edge.log.partition(place.handle).visible);
         let mut next = place.next;
         if next < visible {
             let room = partition.bytes_max.min(self.bytes_max.saturating_sub(self.record_bytes));

@@ -37,13 +37,13 @@ impl PartitionOffsets {
     /// The partition does not exist, or this node is not its leader.
     pub fn new(edge: &mut Edge, topic: &str, partition: i32) -> Result<Self, ErrorCode> {
         let place = led_partition(edge, topic, partition)?;
-        let earliest = edge.log.resolve(place.part, Start::Earliest);
-        let part = edge.log.partition(place.part);
+        let earliest = edge.log.resolve(place.handle, Start::Earliest);
+        let local = edge.log.partition(place.handle);
         Ok(Self {
-            history: (place.topic_id, edge.log.leadership().slots().epoch(part.slot)),
+            history: (place.topic_id, edge.log.leadership().slots().epoch(local.slot)),
             earliest,
-            cloud_end: part.cold_end(),
-            latest: part.visible.max(earliest),
+            cloud_end: local.cloud_end(),
+            latest: local.visible.max(earliest),
         })
     }
 }
@@ -83,7 +83,7 @@ impl OffsetSearch {
     ) -> Result<Self, ErrorCode> {
         let mut place = led_partition(edge, topic, partition)?;
         let log = &mut edge.log;
-        let earliest = log.resolve(place.part, Start::Earliest);
+        let earliest = log.resolve(place.handle, Start::Earliest);
         if let Some((start, _)) = range {
             place.next = start;
         } else {

@@ -22,7 +22,7 @@ pub(super) fn require_leader(edge: &Edge, place: Place) -> Result<(), ErrorCode>
         return Err(ErrorCode::UnknownTopicOrPartition);
     }
     let may_be_replaced = edge.no_quorum.is_some() && edge.is_replaceable;
-    (edge.log.leadership().leads(place.part, edge.log.partitions()) && !may_be_replaced)
+    (edge.log.leadership().leads(place.handle, edge.log.partitions()) && !may_be_replaced)
         .then_some(())
         .ok_or(ErrorCode::NotLeaderOrFollower)
 }
@@ -35,11 +35,11 @@ pub(super) fn led_partition(edge: &mut Edge, name: &str, number: i32) -> Result<
     }
     let log = &mut edge.log;
     let found = log.topic(name.as_bytes()).and_then(|topic| {
-        let part = *log.topics().get(topic).parts.as_slice().get(usize::from(number))?;
-        Some(place(log, topic, part, 0))
+        let handle = *log.topics().get(topic).handles.as_slice().get(usize::from(number))?;
+        Some(place(log, topic, handle, 0))
     });
     match found {
-        Some(place) if log.leadership().leads(place.part, log.partitions()) => Ok(place),
+        Some(place) if log.leadership().leads(place.handle, log.partitions()) => Ok(place),
         // Only the leader of partition 0 can be sure that a partition does not exist.
         None if log.leadership().leader_of(ids::slot_of(name.as_bytes(), 0)) == log::Place::Here => {
             Err(ErrorCode::UnknownTopicOrPartition)

@@ -232,7 +232,7 @@ impl Producer {
         let mut uses_append_time = false;
         if let Some(kafka) = config.and_then(|config| config.kafka.as_deref()) {
             if acks == -1 {
-                require_in_sync(&edge.log, place.part, kafka.min_insync_replicas)?;
+                require_in_sync(&edge.log, place.handle, kafka.min_insync_replicas)?;
             }
             if kafka.batch_bytes_max.is_some() {
                 verified.value_bytes_max = 0; // the batch's limit replaces the payload's
@@ -242,7 +242,7 @@ impl Producer {
         let header = &verified.header;
         if header.producer_id >= 0
             && header.base_sequence > 0
-            && !edge.log.partitions().knows_producer(place.part, header.producer_id)
+            && !edge.log.partitions().knows_producer(place.handle, header.producer_id)
         {
             self.require_oldest_pending(name, number, header)?;
         }
@@ -253,7 +253,7 @@ impl Producer {
         let receipt = edge.publish_into(name, Some(address), now_ns, |edge, topic| {
             edge.log.publish_batch(topic, bytes, &verified, &options, now_ns)
         })?;
-        let log_start_offset = edge.log.partition(place.part).low;
+        let log_start_offset = edge.log.partition(place.handle).retained_start;
         let append_time_ms = if uses_append_time { receipt.first.append_ms } else { -1 };
         Ok(Appended {
             topic: place.topic,
@@ -280,8 +280,8 @@ fn reject_invalid_acks(edge: &mut Edge, name: &str, number: i32, bytes: &[u8]) -
 }
 
 /// Applies `min.insync.replicas`. As in Kafka, it is capped at the number of replicas.
-fn require_in_sync(log: &Log, part: u32, minimum: u64) -> Result<(), Rejection> {
-    let (in_sync, replicas) = log.replication.in_sync_replicas(log.partition(part).slot);
+fn require_in_sync(log: &Log, handle: u32, minimum: u64) -> Result<(), Rejection> {
+    let (in_sync, replicas) = log.replication.in_sync_replicas(log.partition(handle).slot);
     if in_sync as u64 >= minimum.min(replicas as u64) {
         return Ok(());
     }

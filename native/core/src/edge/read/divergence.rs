@@ -23,8 +23,8 @@ impl Check {
     /// Checks a cursor entry against its partition, without reading from disk.
     #[must_use]
     pub fn of(log: &Log, handle: u32, entry: &Entry) -> Self {
-        let part = log.partition(handle);
-        if entry.epoch & STAMPED == 0 || entry.next <= log.extent(handle).low {
+        let partition = log.partition(handle);
+        if entry.epoch & STAMPED == 0 || entry.next <= log.extent(handle).start_offset {
             return Self::Valid;
         }
         if log.is_remote(handle) {
@@ -35,19 +35,19 @@ impl Check {
         // A lagging follower or a deposed leader can also differ from the cursor, but only above what it has committed.
         let is_authoritative =
             log.leadership().leads(handle, log.partitions()) && since_ns - TICK_NS < started_ns;
-        let mut resume_at = if is_authoritative { entry.next.min(part.end) } else { entry.next };
+        let mut resume_at = if is_authoritative { entry.next.min(partition.end) } else { entry.next };
         if log
             .partitions()
             .memory_times(handle, &log.storage.memory)
             .is_some_and(|(_, newest_ns)| newest_ns >= since_ns)
         {
             let first = log.storage.first_since(handle, since_ns, &log.replication);
-            if is_authoritative || first < part.visible {
+            if is_authoritative || first < partition.visible {
                 resume_at = resume_at.min(first);
             }
         }
-        let evicted_ns = part.moved.newest_ns.max(part.in_cloud().newest_ns);
-        if evicted_ns >= since_ns && part.low < part.memory_start() {
+        let evicted_ns = partition.on_disk.newest_ns.max(partition.in_cloud().newest_ns);
+        if evicted_ns >= since_ns && partition.retained_start < partition.memory_start() {
             return Self::Pending { since_ns, resume_at };
         }
         Self::decide(entry.next, resume_at)
@@ -110,8 +110,8 @@ pub(crate) fn stamp(log: &Log, places: &mut [Place]) {
     }
     // The append time of a message that was read from another replica may be unknown here.
     let newest_ns = places.iter().try_fold(0, |newest_ns: i64, place| {
-        let extent = log.extent(place.part);
-        (log.leadership().leads(place.part, log.partitions()) || place.next <= extent.visible)
+        let extent = log.extent(place.handle);
+        (log.leadership().leads(place.handle, log.partitions()) || place.next <= extent.visible)
             .then(|| newest_ns.max(extent.newest_ns))
     });
     let stamp = newest_ns.filter(|ns| *ns != 0).map_or(0, stamp_of);
@@ -124,9 +124,16 @@ pub(crate) fn stamp(log: &Log, places: &mut [Place]) {
 pub(crate) fn lookup(log: &Log, places: &[Place]) -> Option<Want> {
     places.iter().find_map(|place| {
         let Check::Pending { since_ns, .. } = place.check else { return None };
-        let part = log.partition(place.part);
+        let local = log.partition(place.handle);
         let (topic_id, partition) = (place.topic_id, place.number);
-        Some(Want { topic_id, partition, offset: part.low, since_ns, end: part.memory_start(), records: 1 })
+        Some(Want {
+            topic_id,
+            partition,
+            offset: local.retained_start,
+            since_ns,
+            end: local.memory_start(),
+            records: 1,
+        })
     })
 }
 
@@ -136,7 +143,7 @@ pub(crate) fn complete(log: &Log, places: &mut [Place], page: &Page) -> bool {
     let Some(place) = found else { return false };
     let Check::Pending { since_ns, resume_at } = place.check else { return false };
     let newer = page.all().find(|batch| batch.envelope.append_ns >= since_ns);
-    let first = newer.map_or(resume_at, |batch| batch.base.max(log.partition(place.part).low));
+    let first = newer.map_or(resume_at, |batch| batch.base.max(log.partition(place.handle).retained_start));
     place.check = Check::decide(place.next, resume_at.min(first));
     true
 }
@@ -157,7 +164,7 @@ pub(crate) fn reject_diverged(places: &[Place]) -> Result<(), Problem> {
 pub fn check_in_memory(log: &Log, entries: &[Entry]) -> Result<(), Problem> {
     let check = |entry: &Entry| {
         let topic = log.topics().get(log.topics().find_id(entry.topic_id)?);
-        let handle = topic.parts.as_slice().get(usize::from(entry.partition))?;
+        let handle = topic.handles.as_slice().get(usize::from(entry.partition))?;
         Some(Check::of(log, *handle, entry))
     };
     reject_entries(entries.iter().map(|entry| (*entry, check(entry).unwrap_or(Check::Valid))))

@@ -9,7 +9,7 @@ use crate::problem::Problem;
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     /// Partition handle.
-    pub part: u32,
+    pub handle: u32,
     /// Index of the topic.
     pub topic: u32,
     /// Id of the topic.
@@ -29,8 +29,8 @@ pub struct Place {
 impl Place {
     pub(crate) fn want(&self, log: &Log, records: u64) -> Want {
         let Self { topic_id, number: partition, next: offset, since_ns, .. } = *self;
-        let extent = log.extent(self.part);
-        let end = if extent.is_remote { extent.visible } else { log.partition(self.part).memory_start() };
+        let extent = log.extent(self.handle);
+        let end = if extent.is_remote { extent.visible } else { log.partition(self.handle).memory_start() };
         Want { topic_id, partition, offset, since_ns, end, records }
     }
 }
@@ -53,13 +53,13 @@ pub enum Check {
 
 /// Creates a position at offset `next` of a partition.
 #[must_use]
-pub fn place(log: &Log, topic: u32, part: u32, next: u64) -> Place {
+pub fn place(log: &Log, topic: u32, handle: u32, next: u64) -> Place {
     let topic_id = log.topics().get(topic).id;
     Place {
-        part,
+        handle,
         topic,
         topic_id,
-        number: log.partition(part).number,
+        number: log.partition(handle).number,
         epoch: 0,
         check: Check::Valid,
         next,

@@ -204,18 +204,18 @@ impl Fetch {
     /// replicated to this node yet. `topic` is the topic's index, if known.
     #[must_use]
     pub fn is_ahead(&self, log: &Log, topic: Option<u32>) -> bool {
-        let parts_of = |topic: u32| log.topics().get(topic).parts.as_slice();
+        let handles_of = |topic: u32| log.topics().get(topic).handles.as_slice();
         let is_remote = |topic: u32| {
-            parts_of(topic).first().is_some_and(|part| !log.leadership().leads(*part, log.partitions()))
+            handles_of(topic).first().is_some_and(|handle| !log.leadership().leads(*handle, log.partitions()))
         };
-        let is_behind = |part: u32, next: u64| {
-            !log.leadership().leads(part, log.partitions())
-                && !log.is_remote(part)
-                && next > log.partition(part).end
+        let is_behind = |handle: u32, next: u64| {
+            !log.leadership().leads(handle, log.partitions())
+                && !log.is_remote(handle)
+                && next > log.partition(handle).end
         };
         let lacks = |topic: u32, number: u32, next: u64| {
-            let part = parts_of(topic).get(number as usize);
-            part.map_or_else(|| is_remote(topic), |part| is_behind(*part, next))
+            let handle = handles_of(topic).get(number as usize);
+            handle.map_or_else(|| is_remote(topic), |handle| is_behind(*handle, next))
         };
         match (&self.from, self.partition) {
             (Some(From::Cursor(entries)), _) => entries.iter().any(|entry| {
@@ -226,7 +226,7 @@ impl Fetch {
                 )
             }),
             (Some(From::Place(Start::Offset(next))), None) => {
-                topic.is_some_and(|topic| parts_of(topic).iter().any(|part| is_behind(*part, *next)))
+                topic.is_some_and(|topic| handles_of(topic).iter().any(|handle| is_behind(*handle, *next)))
             }
             (from, Some(number)) => {
                 let next = if let Some(From::Place(Start::Offset(next))) = from { *next } else { 0 };
@@ -265,9 +265,11 @@ impl Fetch {
         let is_early = topics.is_empty() && !is_pattern;
         let mut places = Vec::new();
         for index in topics {
-            for (number, part) in log.topics().get(index).parts.as_slice().to_vec().into_iter().enumerate() {
+            for (number, handle) in
+                log.topics().get(index).handles.as_slice().to_vec().into_iter().enumerate()
+            {
                 if self.partition.is_none_or(|wanted| wanted as usize == number) {
-                    places.push(place(log, index, part, 0));
+                    places.push(place(log, index, handle, 0));
                 }
             }
             if places.len() > READ_PARTITIONS_MAX {
@@ -299,7 +301,8 @@ impl Fetch {
                 if streams {
                     // A resumed stream reports expired offsets in a gap event; a 410 would stop an
                     // EventSource.
-                    let kept = |p: &Place| Place { next: p.next.max(log.extent(p.part).low), ..*p };
+                    let kept =
+                        |p: &Place| Place { next: p.next.max(log.extent(p.handle).start_offset), ..*p };
                     retained = places.iter().map(kept).collect();
                 }
             }
@@ -326,8 +329,8 @@ impl Fetch {
 }
 
 pub(crate) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
-    if log.is_remote(place.part) {
-        let reported = log.remote.reported(place.part, log.topics(), log.partitions());
+    if log.is_remote(place.handle) {
+        let reported = log.remote.reported(place.handle, log.topics(), log.partitions());
         let earliest = reported.map_or(0, |offsets| offsets.earliest);
         (place.next, place.since_ns) = match (start, reported) {
             (Start::Earliest, _) => (earliest, 0),
@@ -335,22 +338,23 @@ pub(crate) fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
             (Start::Latest, Some(offsets)) => (offsets.visible, 0),
             (Start::Latest, None) => (0, log.now_ns().max(1)),
             (Start::Time(ns), Some(offsets)) if offsets.newest_ns < ns => (offsets.visible, 0),
-            (Start::Time(ns), _) => (log.extent(place.part).low, ns.max(1)),
+            (Start::Time(ns), _) => (log.extent(place.handle).start_offset, ns.max(1)),
         };
         return;
     }
-    place.next = log.resolve(place.part, start);
+    place.next = log.resolve(place.handle, start);
     if let Start::Time(ns) = start {
         place.since_ns =
-            log.partitions().time_on_disk(place.part, ns, &log.storage.memory, &log.storage.disk);
-        place.next = if place.since_ns == 0 { place.next } else { log.partition(place.part).start_offset() };
+            log.partitions().time_on_disk(place.handle, ns, &log.storage.memory, &log.storage.disk);
+        place.next =
+            if place.since_ns == 0 { place.next } else { log.partition(place.handle).start_offset() };
     }
 }
 
 /// Reapplies the start time `ns` to a cursor at the log start. Such a cursor may have been issued
 /// before the time was resolved to an offset.
 fn leave_out_before(log: &mut Log, place: &mut Place, ns: i64) {
-    let (next, start_offset) = (place.next, log.extent(place.part).low);
+    let (next, start_offset) = (place.next, log.extent(place.handle).start_offset);
     if next <= start_offset {
         begin_at(log, place, Start::Time(ns));
         if place.next == start_offset {
@@ -412,7 +416,7 @@ fn resume(
     topic: &str,
 ) -> Result<(), Problem> {
     for place in places.iter_mut() {
-        log.seal_partition(place.part);
+        log.seal_partition(place.handle);
     }
     let mut after = 0;
     for entry in entries {
@@ -427,7 +431,7 @@ fn resume(
                 continue; // a pattern outlives its topics
             }
             let is_beyond =
-                known.is_some_and(|known| usize::from(entry.partition) >= known.parts.as_slice().len());
+                known.is_some_and(|known| usize::from(entry.partition) >= known.handles.as_slice().len());
             if is_beyond && entry.next == 0 && after > 0 {
                 continue; // a failover rolled back uncommitted partition growth
             }
@@ -441,7 +445,7 @@ fn resume(
         };
         let place = &mut places[at];
         (place.next, place.epoch) = (entry.next, entry.epoch);
-        place.check = Check::of(log, place.part, entry);
+        place.check = Check::of(log, place.handle, entry);
         after = at + 1;
     }
     Ok(())
@@ -456,8 +460,8 @@ pub(crate) fn check_range(log: &Log, places: &[Place], is_opening: bool) -> Resu
         if log.topics().is_deleted(requested.topic, requested.topic_id) {
             continue; // deleted during the wait: the read ends normally
         }
-        let part = log.extent(requested.part);
-        if requested.next < part.low {
+        let partition = log.extent(requested.handle);
+        if requested.next < partition.start_offset {
             let earliest: Vec<_> = places
                 .iter()
                 .enumerate()
@@ -465,22 +469,26 @@ pub(crate) fn check_range(log: &Log, places: &[Place], is_opening: bool) -> Resu
                     topic_id: p.topic_id,
                     partition: p.number,
                     epoch: p.epoch,
-                    next: if i == at { part.low } else { p.next.max(log.extent(p.part).low) },
+                    next: if i == at {
+                        partition.start_offset
+                    } else {
+                        p.next.max(log.extent(p.handle).start_offset)
+                    },
                 })
                 .collect();
             let cursor = cursor::encode(&earliest);
             let detail = format!(
                 "offset {} of partition {} is no longer retained, the earliest is {}; resume with from=cursor:{cursor}",
-                requested.next, requested.number, part.low
+                requested.next, requested.number, partition.start_offset
             );
             return Err(Problem::new(Code::OffsetExpired, detail).resuming_at(cursor));
         }
         // An open read can be ahead of a replica that it has switched to.
-        let is_end_binding = is_opening || log.leadership().leads(requested.part, log.partitions());
-        if is_end_binding && requested.check.resume_at(requested.next) > part.end {
+        let is_end_binding = is_opening || log.leadership().leads(requested.handle, log.partitions());
+        if is_end_binding && requested.check.resume_at(requested.next) > partition.end {
             let detail = format!(
                 "offset {} of partition {} is above its end {}",
-                requested.next, requested.number, part.end
+                requested.next, requested.number, partition.end
             );
             return Err(Problem::new(Code::OffsetOutOfRange, detail));
         }

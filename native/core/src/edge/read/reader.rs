@@ -250,13 +250,19 @@ impl Reader {
             return None;
         }
         let mut hash = Xxh3Default::default();
-        (place.topic_id, place.part, place.next, place.epoch, self.form, self.json_values).hash(&mut hash);
-        let part = log.partition(place.part);
-        if log.is_remote(place.part) || Self::is_evicted(log, place) {
+        (place.topic_id, place.handle, place.next, place.epoch, self.form, self.json_values).hash(&mut hash);
+        let partition = log.partition(place.handle);
+        if log.is_remote(place.handle) || Self::is_evicted(log, place) {
             return None;
         }
         let is_deleted = log.topics().is_deleted(place.topic, place.topic_id);
-        (part.start_offset(), part.visible, is_deleted, self.is_labelled, now_ns.div_euclid(1_000_000_000))
+        (
+            partition.start_offset(),
+            partition.visible,
+            is_deleted,
+            self.is_labelled,
+            now_ns.div_euclid(1_000_000_000),
+        )
             .hash(&mut hash);
         if self.checkpoints != Checkpoints::Off {
             self.checkpoints.hash(&mut hash);
@@ -264,7 +270,7 @@ impl Reader {
         if !self.filter.is_empty() {
             self.filter.hash(&mut hash);
         }
-        Some((u128::from(hash.finish()) << 64) | u128::from(place.next) ^ (u128::from(place.part) << 32))
+        Some((u128::from(hash.finish()) << 64) | u128::from(place.next) ^ (u128::from(place.handle) << 32))
     }
 
     /// Copies the position of a reader whose pull output this reader has reused.
@@ -278,11 +284,12 @@ impl Reader {
 
     /// Returns true if the next record at `place` must be read from a lower tier of this node.
     fn is_evicted(log: &Log, place: &Place) -> bool {
-        if !log.storage.disk.has_disk() || log.is_remote(place.part) {
+        if !log.storage.disk.has_disk() || log.is_remote(place.handle) {
             return false;
         }
-        let part = log.partition(place.part);
-        place.since_ns != 0 || (place.next < part.memory_start() && part.start_offset() <= place.next)
+        let partition = log.partition(place.handle);
+        place.since_ns != 0
+            || (place.next < partition.memory_start() && partition.start_offset() <= place.next)
     }
 
     /// Starts with the first partition that needs a disk read. A page ends at such a partition, so steady traffic on an
@@ -320,7 +327,7 @@ impl Reader {
             if log.topics().is_deleted(place.topic, place.topic_id) {
                 continue;
             }
-            if log.is_remote(place.part) {
+            if log.is_remote(place.handle) {
                 if self.needs_remote_page(log, place) {
                     return Some(place.want(log, 0));
                 }
@@ -330,7 +337,7 @@ impl Reader {
                 continue;
             }
             if !Self::is_evicted(log, place) {
-                if log.partition(place.part).visible > place.next {
+                if log.partition(place.handle).visible > place.next {
                     return None; // this partition is next and is in memory
                 }
                 continue;
@@ -360,7 +367,7 @@ impl Reader {
     pub fn catch_up(&mut self, log: &Log) {
         for place in self.places.iter_mut().filter(|_| self.names_no_offset) {
             if !log.topics().is_deleted(place.topic, place.topic_id) {
-                place.next = place.next.max(log.extent(place.part).low);
+                place.next = place.next.max(log.extent(place.handle).start_offset);
             }
         }
     }
@@ -370,17 +377,20 @@ impl Reader {
         // A page may be incomplete if its slot left this node during the disk read.
         let (topic_id, number) = page.place();
         let has_left = !log.leadership().leads_all()
-            && log.topics().find_partition(topic_id, number).is_some_and(|part| log.is_remote(part));
+            && log
+                .topics()
+                .find_partition(topic_id, number)
+                .is_some_and(|partition| log.is_remote(partition));
         if has_left || divergence::complete(log, &mut self.places, &page) {
             return;
         }
         divergence::stamp(log, &mut self.places);
         for place in &mut self.places {
             if page.place() == (place.topic_id, place.number) && place.since_ns != 0 {
-                let part = log.partition(place.part);
-                place.next = page.first_record().max(part.start_offset());
-                if place.next >= part.memory_start() {
-                    place.next = log.storage.first_since(place.part, place.since_ns, &log.replication);
+                let partition = log.partition(place.handle);
+                place.next = page.first_record().max(partition.start_offset());
+                if place.next >= partition.memory_start() {
+                    place.next = log.storage.first_since(place.handle, place.since_ns, &log.replication);
                 }
                 place.since_ns = 0;
             }
@@ -411,17 +421,17 @@ impl Reader {
             return false;
         }
         let known = self.places.len();
-        let by_part: HashMap<u32, usize> = self.places.iter().map(|place| place.part).zip(0..).collect();
+        let by_part: HashMap<u32, usize> = self.places.iter().map(|place| place.handle).zip(0..).collect();
         let mut grew = false;
-        for (number, &part) in (0..).zip(entry.parts.as_slice()) {
+        for (number, &handle) in (0..).zip(entry.handles.as_slice()) {
             if self.partition.is_some_and(|wanted| wanted != number) {
                 continue;
             }
-            match by_part.get(&part).map(|at| &mut self.places[*at]) {
+            match by_part.get(&handle).map(|at| &mut self.places[*at]) {
                 Some(known) if known.topic_id == entry.id => continue,
                 // The handle of a purged topic's partition has been reused for this topic.
-                Some(left_over) => *left_over = place(log, topic, part, 0),
-                None => self.places.push(place(log, topic, part, 0)),
+                Some(left_over) => *left_over = place(log, topic, handle, 0),
+                None => self.places.push(place(log, topic, handle, 0)),
             }
             grew = true;
         }
@@ -462,7 +472,7 @@ impl Reader {
         }
         let start = out.len();
         for at in 0..self.places.len() {
-            log.seal_partition(self.places[at].part);
+            log.seal_partition(self.places[at].handle);
             if let Check::Diverged(offset) = self.places[at].check {
                 if self.form == Form::Binary {
                     // A binary stream has sent its status and cannot carry a gap event.
@@ -484,7 +494,7 @@ impl Reader {
                 self.remote.release(&self.places[at]);
                 continue;
             }
-            let Extent { low: start_offset, is_remote, .. } = log.extent(self.places[at].part);
+            let Extent { start_offset, is_remote, .. } = log.extent(self.places[at].handle);
             if self.places[at].next < start_offset {
                 self.write_gap(at, start_offset, "retention", out);
             }
@@ -531,18 +541,18 @@ impl Reader {
         if self.form != Form::Binary || !self.filter.is_empty() || self.left.is_some() {
             return None;
         }
-        log.seal_partition(place.part);
-        if place.next < log.partition(place.part).start_offset()
+        log.seal_partition(place.handle);
+        if place.next < log.partition(place.handle).start_offset()
             || log.topics().is_deleted(place.topic, place.topic_id)
         {
             return None;
         }
-        let batch = log.partitions().batches(place.part, place.next, &log.storage.memory).next()?;
+        let batch = log.partitions().batches(place.handle, place.next, &log.storage.memory).next()?;
         let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= now_ns;
         if batch.bytes.len() < bytes_min || expires || batch.base < place.next {
             return None;
         }
-        if log.is_remote(place.part) || Self::is_evicted(log, &place) || place.check != Check::Valid {
+        if log.is_remote(place.handle) || Self::is_evicted(log, &place) || place.check != Check::Valid {
             return None;
         }
         let (slice, end) = (log.storage.memory.lease(&batch)?, batch.end());
@@ -638,7 +648,7 @@ impl Pull<'_, '_> {
             }
         }
         for batch in
-            log.partitions().batches(place.part, self.reader.places[self.at].next, &log.storage.memory)
+            log.partitions().batches(place.handle, self.reader.places[self.at].next, &log.storage.memory)
         {
             if !self.batch(log, &batch, &origin, &mut scratch, out, pulled) {
                 pulled.more = true;
@@ -647,7 +657,7 @@ impl Pull<'_, '_> {
         }
         // Any remaining offsets below the visible end have expired.
         let next = &mut self.reader.places[self.at].next;
-        *next = log.partition(place.part).visible.max(*next);
+        *next = log.partition(place.handle).visible.max(*next);
     }
 
     /// Writes records from a page. Returns false at a limit or if another page is needed.
@@ -688,7 +698,7 @@ impl Pull<'_, '_> {
     /// Reports missing offsets between the cursor and `to` as a gap.
     fn hole(&mut self, log: &Log, to: u64, out: &mut Vec<u8>) {
         let place = self.reader.places[self.at];
-        if let Some((to, reason)) = log.gap_at(place.part, place.next, to) {
+        if let Some((to, reason)) = log.gap_at(place.handle, place.next, to) {
             let is_jump =
                 self.reader.crosses_restore_jumps && log.storage.recovered.is_restore_jump(place.next, to);
             self.reader.write_gap(self.at, to, if is_jump { "lost_tail" } else { reason }, out);

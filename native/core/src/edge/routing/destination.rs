@@ -71,8 +71,11 @@ impl Edge {
 
     /// Returns the slot of a message's partition or, if that is unknown here, of its topic's record.
     fn slot_of_message(&self, id: &ids::MessageId) -> u16 {
-        let part = self.log.topics().find_partition(id.topic_id, id.partition);
-        part.map_or_else(|| self.log.topics().slot_of_id(id.topic_id), |part| self.log.partition(part).slot)
+        let handle = self.log.topics().find_partition(id.topic_id, id.partition);
+        handle.map_or_else(
+            || self.log.topics().slot_of_id(id.topic_id),
+            |handle| self.log.partition(handle).slot,
+        )
     }
 
     /// Routes a pattern read, list or search to the coordinator, or with `None` to this node.
@@ -95,8 +98,8 @@ impl Edge {
     fn slot_of_read(&mut self, head: &Head<'_>, topic: &str) -> Option<u16> {
         let Some(first) = slot_of_name(topic) else { return self.slot_of_wide_read(head) };
         let known = self.log.topic(topic.as_bytes());
-        let named = partition_of(head.query).and_then(|number| self.parts_of(known).get(number as usize));
-        Some(named.map_or(first, |part| self.log.partition(*part).slot))
+        let named = partition_of(head.query).and_then(|number| self.handles_of(known).get(number as usize));
+        Some(named.map_or(first, |handle| self.log.partition(*handle).slot))
     }
 
     /// Returns true if a read for this node names a partition or offset that has not arrived yet.
@@ -229,8 +232,8 @@ impl Edge {
     fn missing_data(&mut self, head: &Head<'_>, fast_route: Option<&FastRoute<'_>>) -> Option<String> {
         let Some(FastRoute::Fetch(topic)) = fast_route else { return None };
         let known = self.log.topic(topic.as_bytes());
-        let lags = |part: &u32| !self.log.is_remote(*part) && !self.log.knows_end(*part);
-        (self.parts_of(known).iter().any(lags) && self.is_ahead(head, known)).then(|| topic.to_string())
+        let lags = |handle: &u32| !self.log.is_remote(*handle) && !self.log.knows_end(*handle);
+        (self.handles_of(known).iter().any(lags) && self.is_ahead(head, known)).then(|| topic.to_string())
     }
 
     /// Returns true if this replica may serve the read although no leader can be elected.
@@ -261,18 +264,19 @@ impl Edge {
     fn replica_for(&mut self, connection: &Connection, head: &Head<'_>, topic: &str) -> Option<u16> {
         let (here, known) = (self.log.leadership().here(), self.log.topic(topic.as_bytes()));
         let slot = slot_of_name(topic).and_then(|_| self.slot_of_read(head, topic))?;
-        let parts = self.parts_of(known);
-        let named = partition_of(head.query).and_then(|number| parts.get(number as usize));
-        let parts = named.map_or(parts, std::slice::from_ref).to_vec();
+        let handles = self.handles_of(known);
+        let named = partition_of(head.query).and_then(|number| handles.get(number as usize));
+        let handles = named.map_or(handles, std::slice::from_ref).to_vec();
         if self.log.leadership().slots().replicas(slot).contains(&here) {
             // If this replica lags, other followers may too, so fall back to the leader.
-            let is_in_sync = |part: &u32| {
-                self.log.is_local(*part) && self.log.replication.is_current(self.log.partition(*part).slot)
+            let is_in_sync = |handle: &u32| {
+                self.log.is_local(*handle)
+                    && self.log.replication.is_current(self.log.partition(*handle).slot)
             };
             let is_replica = known.is_some()
                 && self.log.replication.position(slot).is_some()
-                && self.replicates(here, &parts);
-            let is_readable = is_replica && parts.iter().all(is_in_sync);
+                && self.replicates(here, &handles);
+            let is_readable = is_replica && handles.iter().all(is_in_sync);
             return (is_readable && !self.is_ahead(head, known)).then_some(here);
         }
         if connection.hops > 0 || connection.upstream.as_deref().is_some_and(Upstream::has_retried) {
@@ -281,7 +285,7 @@ impl Edge {
         let random = self.log.next_random();
         let slots = self.log.leadership().slots();
         let members = slots.replicas(slot).iter().copied();
-        let others = members.filter(|member| self.replicates(*member, &parts));
+        let others = members.filter(|member| self.replicates(*member, &handles));
         let others = others.map(|member| (member, &*slots.members()[usize::from(member)]));
         // Pipelined reads go to the same node so that they do not block each other.
         let last = connection.upstream.as_deref().and_then(Upstream::busy_member);
@@ -294,21 +298,21 @@ impl Edge {
     }
 
     /// Returns true if `member` replicates all of these partitions.
-    fn replicates(&self, member: u16, parts: &[u32]) -> bool {
+    fn replicates(&self, member: u16, handles: &[u32]) -> bool {
         let slots = self.log.leadership().slots();
-        parts.iter().all(|part| slots.replicas(self.log.partition(*part).slot).contains(&member))
+        handles.iter().all(|handle| slots.replicas(self.log.partition(*handle).slot).contains(&member))
     }
 
     /// Returns true if a read starts beyond the local log in a partition that another node leads.
     pub(crate) fn is_ahead(&self, head: &Head<'_>, topic: Option<u32>) -> bool {
-        let parts = self.parts_of(topic);
-        (parts.is_empty()
-            || !parts.iter().all(|part| self.log.leadership().leads(*part, self.log.partitions())))
+        let handles = self.handles_of(topic);
+        (handles.is_empty()
+            || !handles.iter().all(|handle| self.log.leadership().leads(*handle, self.log.partitions())))
             && Fetch::parse(head.query, head.get_str(Known::LastEventId), 0)
                 .is_ok_and(|fetch| fetch.is_ahead(&self.log, topic))
     }
 
-    fn parts_of(&self, topic: Option<u32>) -> &[u32] {
-        topic.map_or(&[], |topic| self.log.topics().get(topic).parts.as_slice())
+    fn handles_of(&self, topic: Option<u32>) -> &[u32] {
+        topic.map_or(&[], |topic| self.log.topics().get(topic).handles.as_slice())
     }
 }

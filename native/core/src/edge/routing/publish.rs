@@ -47,11 +47,11 @@ impl Edge {
         let Some(index) = self.log.topic(topic.as_bytes()) else {
             return slot_of_name(topic).map_or(PublishTarget::Invalid, PublishTarget::Slot);
         };
-        let parts = self.log.topics().get(index).parts.as_slice();
-        let slot_of = |part: u32| self.log.partition(part).slot;
+        let handles = self.log.topics().get(index).handles.as_slice();
+        let slot_of = |handle: u32| self.log.partition(handle).slot;
         let leader = |slot: u16| self.log.leadership().slots().leader(slot);
-        let first = slot_of(parts[0]);
-        if parts[1..].iter().all(|part| leader(slot_of(*part)) == leader(first)) {
+        let first = slot_of(handles[0]);
+        if handles[1..].iter().all(|handle| leader(slot_of(*handle)) == leader(first)) {
             return PublishTarget::Slot(first);
         }
         let (now_ns, address) = (0, Address::default());
@@ -62,7 +62,9 @@ impl Edge {
         };
         let options = requested.options;
         if let Some(number) = options.partition {
-            return PublishTarget::Slot(parts.get(number as usize).map_or(first, |part| slot_of(*part)));
+            return PublishTarget::Slot(
+                handles.get(number as usize).map_or(first, |handle| slot_of(*handle)),
+            );
         }
         let content_type = head.get(Known::ContentType);
         let is = |wanted| is_media_type(content_type, wanted);
@@ -127,15 +129,15 @@ impl Edge {
 
     /// Returns true if any partition of the topic has no leader.
     pub(crate) fn lacks_leader(&self, topic: Option<u32>) -> bool {
-        let parts = topic.map_or(&[][..], |topic| self.log.topics().get(topic).parts.as_slice());
-        parts
+        let handles = topic.map_or(&[][..], |topic| self.log.topics().get(topic).handles.as_slice());
+        handles
             .iter()
-            .any(|part| self.log.leadership().slots().leader(self.log.partition(*part).slot) == NO_LEADER)
+            .any(|handle| self.log.leadership().slots().leader(self.log.partition(*handle).slot) == NO_LEADER)
     }
 
     fn bound_slot(&self, topic: u32, record: &NewRecord<'_>, options: &Options) -> Option<u16> {
-        let part = self.log.topics().partition_for(topic, record, options).ok().flatten()?;
-        Some(self.log.partition(part).slot)
+        let handle = self.log.topics().partition_for(topic, record, options).ok().flatten()?;
+        Some(self.log.partition(handle).slot)
     }
 
     /// Returns the slot for messages that may go to any partition.

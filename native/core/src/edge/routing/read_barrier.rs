@@ -34,20 +34,23 @@ fn unconfirmed(log: &mut Log, topic: &str, number: Option<u32>) -> Vec<u32> {
     let matching =
         if is_pattern(topic) { query::matching(log, topic).unwrap_or_default() } else { Vec::new() };
     let topics = log.topic(topic.as_bytes()).into_iter().chain(matching);
-    let parts = topics.flat_map(|topic| log.topics().get(topic).parts.as_slice()).copied();
-    let parts =
-        parts.filter(|part| number.is_none_or(|number| number == u32::from(log.partition(*part).number)));
-    parts
-        .filter(|part| !(log.leadership().leads(*part, log.partitions()) && log.knows_end(*part)))
+    let handles = topics.flat_map(|topic| log.topics().get(topic).handles.as_slice()).copied();
+    let handles = handles
+        .filter(|handle| number.is_none_or(|number| number == u32::from(log.partition(*handle).number)));
+    handles
+        .filter(|handle| !(log.leadership().leads(*handle, log.partitions()) && log.knows_end(*handle)))
         .take(READ_PARTITIONS_MAX)
         .collect()
 }
 
 /// Returns the error for a partition whose leader cannot be reached.
 pub(crate) fn unreachable(log: &Log, handle: u32) -> Problem {
-    let part = log.partition(handle);
-    let topic = log.topics().get(part.topic).name_str();
-    no_leader(&format!("partition {} of topic {topic} has no reachable leader at the moment", part.number))
+    let partition = log.partition(handle);
+    let topic = log.topics().get(partition.topic).name_str();
+    no_leader(&format!(
+        "partition {} of topic {topic} has no reachable leader at the moment",
+        partition.number
+    ))
 }
 
 impl Edge {
@@ -67,9 +70,9 @@ impl Edge {
         else {
             return Ok(false);
         };
-        let parts = unconfirmed(log, &topic, query::partition_of(head.query));
+        let handles = unconfirmed(log, &topic, query::partition_of(head.query));
         let lacks_topics = is_pattern(&topic) && !log.replication.knows_topics();
-        if parts.is_empty() && !lacks_topics {
+        if handles.is_empty() && !lacks_topics {
             return Ok(false);
         }
         let Ok(fetch) = Fetch::parse(head.query, head.get_str(Known::LastEventId), now_ns) else {
@@ -83,33 +86,33 @@ impl Edge {
         let accepts_replica = is_tailing || is_follower_read(head) || self.no_quorum.is_some();
         let is_late = now_ns >= since_ns + LEADER_WAIT_NS;
         let mut waits = lacks_topics && !is_late;
-        for part in parts {
-            if accepts_replica && !log.is_remote(part) {
-                if log.remote.is_unconfirmed(part, log.topics(), log.partitions(), log.leadership()) {
+        for handle in handles {
+            if accepts_replica && !log.is_remote(handle) {
+                if log.remote.is_unconfirmed(handle, log.topics(), log.partitions(), log.leadership()) {
                     // Do not wait: the response only lets later reads be `up_to_date` again.
-                    log.remote.refresh(part, round, &log.storage);
+                    log.remote.refresh(handle, round, &log.storage);
                 }
                 continue;
             }
-            if is_late && !log.is_remote(part) {
-                if !log.leadership().leads(part, log.partitions())
-                    && log.remote.refresh(part, round, &log.storage) == Refresh::Pending
+            if is_late && !log.is_remote(handle) {
+                if !log.leadership().leads(handle, log.partitions())
+                    && log.remote.refresh(handle, round, &log.storage) == Refresh::Pending
                 {
-                    log.apply_report(part, None, 0);
+                    log.apply_report(handle, None, 0);
                 }
                 continue;
             }
-            waits |= log.leadership().leads(part, log.partitions())
-                || match log.remote.refresh(part, round, &log.storage) {
+            waits |= log.leadership().leads(handle, log.partitions())
+                || match log.remote.refresh(handle, round, &log.storage) {
                     Refresh::Pending => true,
                     Refresh::Done => false,
-                    Refresh::Failed if log.is_remote(part) => {
+                    Refresh::Failed if log.is_remote(handle) => {
                         connection.read_barrier = None;
-                        return Err(unreachable(log, part));
+                        return Err(unreachable(log, handle));
                     }
                     Refresh::Failed => {
                         // Ask again: a new leader responds once it has committed earlier epochs.
-                        log.remote.refresh(part, log.remote.next_refresh_round(), &log.storage);
+                        log.remote.refresh(handle, log.remote.next_refresh_round(), &log.storage);
                         true
                     }
                 };

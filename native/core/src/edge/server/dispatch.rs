@@ -78,9 +78,9 @@ impl Edge {
                     return Ok(served);
                 }
             }
-            let asks =
+            let needs_position_report =
                 head.framing == Framing::Chunked || (head.expect_continue && !connection.has_continued);
-            if asks && (connection.is_forwarding() || connection.holds()) {
+            if needs_position_report && (connection.is_forwarding() || connection.holds()) {
                 connection.is_blocked = true;
                 return Ok(Served::Incomplete);
             }

@@ -105,7 +105,7 @@ impl Activity {
         let named = traffic.series.iter().map(|series| (series.name.clone(), series.total)).collect();
         if now_ns - *traffic.ranked_ns.get_or_insert(now_ns) >= seconds(RANK_INTERVAL_S) {
             traffic.ranked_ns = Some(now_ns);
-            traffic.rank(&topics);
+            traffic.rank(topics);
         }
         (named, traffic.other)
     }

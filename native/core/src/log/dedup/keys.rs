@@ -19,7 +19,7 @@ pub struct DedupEntry {
     /// Hash of the key.
     pub key: u128,
     /// Partition handle.
-    pub part: u32,
+    pub handle: u32,
     /// Hash of key, headers and value.
     pub content: u64,
     /// Offset of the stored record.
@@ -77,8 +77,8 @@ impl Keys {
 
     /// Returns the unexpired entry for a key in one partition.
     #[must_use]
-    pub fn find(&self, key: u128, part: u32, now_ns: i64) -> Option<DedupEntry> {
-        let known = |e: &DedupEntry| e.key == key && e.part == part && e.until_ns > now_ns;
+    pub fn find(&self, key: u128, handle: u32, now_ns: i64) -> Option<DedupEntry> {
+        let known = |e: &DedupEntry| e.key == key && e.handle == handle && e.until_ns > now_ns;
         let hash = table_hash(self.seed, key);
         self.tables[table_of(hash)].find(hash, known).copied()
     }
@@ -116,7 +116,7 @@ impl Keys {
 
     /// Inserts a key after a successful [`Keys::reserve`].
     pub fn insert(&mut self, entry: DedupEntry) {
-        self.by_end.push(Reverse((entry.until_ns, entry.key, entry.part)));
+        self.by_end.push(Reverse((entry.until_ns, entry.key, entry.handle)));
         let seed = self.seed;
         let hash = table_hash(seed, entry.key);
         self.tables[table_of(hash)].insert_unique(hash, entry, |e| table_hash(seed, e.key));
@@ -131,21 +131,21 @@ impl Keys {
         if entry.until_ns <= now_ns {
             return;
         }
-        let same = |e: &DedupEntry| e.key == entry.key && e.part == entry.part;
+        let same = |e: &DedupEntry| e.key == entry.key && e.handle == entry.handle;
         let hash = table_hash(self.seed, entry.key);
         match self.tables[table_of(hash)].find_mut(hash, same) {
             Some(known) if known.offset >= entry.offset => {}
             Some(known) => {
                 *known = entry;
-                self.by_end.push(Reverse((entry.until_ns, entry.key, entry.part)));
+                self.by_end.push(Reverse((entry.until_ns, entry.key, entry.handle)));
             }
             None => self.insert(entry),
         }
     }
 
     /// Removes the key of a truncated record.
-    pub(crate) fn remove(&mut self, key: u128, part: u32, offset: u64) {
-        let same = |e: &DedupEntry| e.key == key && e.part == part && e.offset == offset;
+    pub(crate) fn remove(&mut self, key: u128, handle: u32, offset: u64) {
+        let same = |e: &DedupEntry| e.key == key && e.handle == handle && e.offset == offset;
         let hash = table_hash(self.seed, key);
         if let Ok(slot) = self.tables[table_of(hash)].find_entry(hash, same) {
             slot.remove();
@@ -160,27 +160,27 @@ impl Keys {
         for entry in self.tables.iter_mut().flatten() {
             entry.until_ns = entry.until_ns.saturating_add((end_ns - start_ns).max(0));
         }
-        self.by_end = self.tables.iter().flatten().map(|e| Reverse((e.until_ns, e.key, e.part))).collect();
+        self.by_end = self.tables.iter().flatten().map(|e| Reverse((e.until_ns, e.key, e.handle))).collect();
     }
 
     /// Extends the keys of the given partitions to their new deduplication windows. Never shortens
     /// an entry.
     pub(crate) fn extend(&mut self, windows_s: &HashMap<u32, u64>, until_ns: impl Fn(i64, u64) -> i64) {
         for entry in self.tables.iter_mut().flatten() {
-            let Some(&window_s) = windows_s.get(&entry.part) else { continue };
+            let Some(&window_s) = windows_s.get(&entry.handle) else { continue };
             let later_ns = until_ns(entry.append_ms, window_s);
             if later_ns > entry.until_ns {
                 entry.until_ns = later_ns;
-                self.by_end.push(Reverse((later_ns, entry.key, entry.part)));
+                self.by_end.push(Reverse((later_ns, entry.key, entry.handle)));
             }
         }
     }
 
     /// Removes the keys of purged partitions.
-    pub fn forget(&mut self, parts: &HashSet<u32>) {
+    pub fn forget(&mut self, handles: &HashSet<u32>) {
         if !self.is_empty() {
-            self.retain(|entry| !parts.contains(&entry.part));
-            self.by_end.retain(|Reverse((_, _, part))| !parts.contains(part));
+            self.retain(|entry| !handles.contains(&entry.handle));
+            self.by_end.retain(|Reverse((_, _, handle))| !handles.contains(handle));
         }
     }
 
@@ -198,12 +198,12 @@ impl Keys {
     /// Removes up to `count_max` expired keys.
     pub(crate) fn expire(&mut self, now_ns: i64, count_max: usize) {
         let mut count = 0;
-        while let Some(&Reverse((until, key, part))) = self.by_end.peek() {
+        while let Some(&Reverse((until, key, handle))) = self.by_end.peek() {
             if until > now_ns || count == count_max {
                 break;
             }
             self.by_end.pop();
-            let same = |e: &DedupEntry| e.key == key && e.part == part && e.until_ns == until;
+            let same = |e: &DedupEntry| e.key == key && e.handle == handle && e.until_ns == until;
             let hash = table_hash(self.seed, key);
             if let Ok(slot) = self.tables[table_of(hash)].find_entry(hash, same) {
                 slot.remove();
@@ -225,7 +225,7 @@ mod tests {
         let mut keys = Keys::new(1);
         let entry = |name: &[u8], offset, until_ns| DedupEntry {
             key: key_hash(name),
-            part: 0,
+            handle: 0,
             content: 1,
             offset,
             append_ms: 0,
@@ -248,7 +248,7 @@ mod tests {
         let mut keys = Keys::new(1_000);
         let entry = |number: u64, until_ns| DedupEntry {
             key: key_hash(&number.to_le_bytes()),
-            part: 0,
+            handle: 0,
             content: 1,
             offset: number,
             append_ms: 0,
@@ -280,7 +280,7 @@ mod tests {
         for (name, until_ns) in [(b"a", 1000), (b"b", 10)] {
             keys.reserve(0).unwrap();
             let key = key_hash(name);
-            keys.insert(DedupEntry { key, part: 0, content: 1, offset: 4, append_ms: 0, until_ns });
+            keys.insert(DedupEntry { key, handle: 0, content: 1, offset: 4, append_ms: 0, until_ns });
         }
         keys.reserve(10).unwrap();
         assert_eq!((keys.len(), keys.find_anywhere(key_hash(b"a"), 10).is_some()), (1, true));
@@ -290,7 +290,7 @@ mod tests {
     fn full_key_table_rejects_until_keys_expire() {
         let mut keys = Keys::new(1);
         let key = key_hash(b"k");
-        let entry = DedupEntry { key, part: 3, content: 1, offset: 4, append_ms: 0, until_ns: 100 };
+        let entry = DedupEntry { key, handle: 3, content: 1, offset: 4, append_ms: 0, until_ns: 100 };
         keys.reserve(0).unwrap();
         keys.insert(entry);
         assert_eq!(keys.find(key, 3, 99), Some(entry));

@@ -192,12 +192,12 @@ impl Deduplicator {
         partitions: &Partitions,
         clock: &LogClock,
     ) {
-        let Some(part) = topics.find_partition(entry.topic_id, entry.partition) else { return };
-        let window_s = topics.get(partitions[part].topic).config().dedup_window_s;
+        let Some(handle) = topics.find_partition(entry.topic_id, entry.partition) else { return };
+        let window_s = topics.get(partitions[handle].topic).config().dedup_window_s;
         let until_ns = clock.downtime.kept_until(entry.append_ns, entry.append_ns + seconds(window_s));
         let known = DedupEntry {
             key: entry.key,
-            part,
+            handle,
             content: entry.content,
             offset: entry.offset,
             append_ms: millis(entry.append_ns),

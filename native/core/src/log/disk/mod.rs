@@ -66,7 +66,7 @@ impl Room {
 
 struct Unsynced {
     end_lsn: u64,
-    shows: VisibilityUpdate,
+    update: VisibilityUpdate,
 }
 
 /// Progress of the disk tier relative to the ring.
@@ -93,7 +93,7 @@ pub(super) struct Commits {
     counted: VecDeque<(u64, u64)>,
     synced_records: u64,
     /// Partitions whose start offset has changed and is not yet persisted.
-    lows: HashSet<u32>,
+    dirty_starts: HashSet<u32>,
     /// Ids of purged topics.
     forgotten: Vec<u64>,
 
@@ -122,7 +122,7 @@ impl Commits {
             room: Room::ENDLESS,
             counted: VecDeque::new(),
             synced_records: 0,
-            lows: HashSet::new(),
+            dirty_starts: HashSet::new(),
             forgotten: Vec::new(),
 
             needs_queue_format: AtomicBool::new(false),
@@ -137,9 +137,9 @@ impl Commits {
         self.synced_lsn.min(self.sealed_lsn)
     }
 
-    pub(super) fn hide(&mut self, end_lsn: u64, shows: VisibilityUpdate) {
+    pub(super) fn hide(&mut self, end_lsn: u64, update: VisibilityUpdate) {
         self.is_awaited = true;
-        self.hidden.push_back(Unsynced { end_lsn, shows });
+        self.hidden.push_back(Unsynced { end_lsn, update });
     }
 
     /// Next offset of a partition of an internal topic; `None` for topics of clients.
@@ -355,12 +355,12 @@ impl DiskTier {
             commits.synced_records = records;
             commits.counted.pop_front();
         }
-        let mut shown = Vec::new();
+        let mut updates = Vec::new();
         while commits.hidden.front().is_some_and(|h| h.end_lsn <= end_lsn) {
             let Some(hidden) = commits.hidden.pop_front() else { break };
-            shown.push(hidden.shows);
+            updates.push(hidden.update);
         }
-        Some(shown)
+        Some(updates)
     }
 
     /// Records that the log is indexed up to `end_lsn`.
@@ -408,20 +408,20 @@ impl DiskTier {
     #[inline]
     pub(super) fn mark_start_dirty(&mut self, handle: u32) {
         if let Some(commits) = &mut self.commits {
-            commits.lows.insert(handle);
+            commits.dirty_starts.insert(handle);
         }
     }
 
     /// Reverses [`DiskTier::mark_start_dirty`].
     pub(super) fn clear_start_dirty(&mut self, handle: u32) {
         if let Some(commits) = &mut self.commits {
-            commits.lows.remove(&handle);
+            commits.dirty_starts.remove(&handle);
         }
     }
 
     /// Returns whether a partition's start offset is waiting to be persisted.
     pub(super) fn is_start_dirty(&self, handle: u32) -> bool {
-        self.commits.as_ref().is_some_and(|commits| commits.lows.contains(&handle))
+        self.commits.as_ref().is_some_and(|commits| commits.dirty_starts.contains(&handle))
     }
 
     /// Takes up to `count_max` changed start offsets to persist, as (topic id, partition, offset).
@@ -432,13 +432,13 @@ impl DiskTier {
         partitions: &Partitions,
     ) -> Vec<(u64, u16, u64)> {
         let Some(commits) = &mut self.commits else { return Vec::new() };
-        let taken: Vec<u32> = commits.lows.iter().copied().take(count_max).collect();
+        let taken: Vec<u32> = commits.dirty_starts.iter().copied().take(count_max).collect();
         for handle in &taken {
-            commits.lows.remove(handle);
+            commits.dirty_starts.remove(handle);
         }
         let start_offset_of = |handle: u32| {
-            let part = &partitions[handle];
-            (topics.get(part.topic).id, part.number, part.low)
+            let partition = &partitions[handle];
+            (topics.get(partition.topic).id, partition.number, partition.retained_start)
         };
         taken.into_iter().map(start_offset_of).collect()
     }

@@ -7,7 +7,7 @@ use super::level::Level;
 use super::DiskTier;
 use crate::envelope::ENVELOPE_LEN;
 use crate::log::clock::LogClock;
-use crate::log::partitions::stored_batch::{Lifespans, StoredBatch};
+use crate::log::partitions::stored_batch::{StoredBatch, TtlIndex};
 use crate::log::partitions::Partitions;
 use crate::log::topics::internal::LOCAL_PARTITION;
 use crate::log::topics::Topics;
@@ -79,7 +79,7 @@ impl RecoveredOffsets {
             && self
                 .start_beyond_index
                 .get(&handle)
-                .is_some_and(|(known_end, low)| (*known_end..*low).contains(&from))
+                .is_some_and(|(known_end, start_offset)| (*known_end..*start_offset).contains(&from))
     }
 
     /// Returns the offset at which a partition resumed after recovery.
@@ -98,9 +98,9 @@ impl RecoveredOffsets {
     }
 
     /// Records a start offset below which batches may still arrive.
-    pub(crate) fn note_start_beyond_index(&mut self, handle: u32, low: u64) {
-        self.start_beyond_index.insert(handle, (0, low));
-        self.set_restored_end(handle, low);
+    pub(crate) fn note_start_beyond_index(&mut self, handle: u32, start_offset: u64) {
+        self.start_beyond_index.insert(handle, (0, start_offset));
+        self.set_restored_end(handle, start_offset);
     }
 
     /// Forgets a partition whose slot was dropped.
@@ -139,10 +139,13 @@ impl RecoveredOffsets {
         partitions: &Partitions,
     ) -> Vec<(u32, u64)> {
         let early = std::mem::take(&mut self.early_start_offsets);
-        let early =
-            early.into_iter().filter_map(|(id, number, low)| Some((topics.find_partition(id, number)?, low)));
-        let is_below = |(handle, low): &(u32, u64)| partitions[*handle].low < *low;
-        let beyond = self.start_beyond_index.iter().map(|(handle, (_, low))| (*handle, *low));
+        let early = early.into_iter().filter_map(|(id, number, start_offset)| {
+            Some((topics.find_partition(id, number)?, start_offset))
+        });
+        let is_below =
+            |(handle, start_offset): &(u32, u64)| partitions[*handle].retained_start < *start_offset;
+        let beyond =
+            self.start_beyond_index.iter().map(|(handle, (_, start_offset))| (*handle, *start_offset));
         beyond.chain(early).filter(is_below).collect()
     }
 
@@ -154,10 +157,10 @@ impl RecoveredOffsets {
 
     /// Keeps the offset jump of a bucket restore from applying to topics created after
     /// `created_ns`. Call it before [`Storage::finish_restore`]. The restore marks positions within the
-    /// log's first entry header as damaged.
+    /// log's first entry header as corrupt.
     pub fn exempt_from_restore_jump(&mut self, created_ns: i64, topics: &Topics) {
         for topic in topics.created_after(Some((created_ns, u64::MAX))) {
-            for handle in topic.parts.as_slice() {
+            for handle in topic.handles.as_slice() {
                 self.note_newest(*handle, ENVELOPE_LEN as u64);
             }
         }
@@ -166,8 +169,8 @@ impl RecoveredOffsets {
     /// Keeps the crashes and corruption below each slot's floor from causing an offset jump, which
     /// the other replicas would not make. Call it before [`Storage::finish_restore`].
     pub fn restore_floors(&mut self, floors: &BTreeMap<u16, u64>, partitions: &Partitions) {
-        for (handle, part) in (0_u32..).zip(partitions.iter()) {
-            if let Some(floor) = floors.get(&part.slot) {
+        for (handle, partition) in (0_u32..).zip(partitions.iter()) {
+            if let Some(floor) = floors.get(&partition.slot) {
                 // A crash at the floor itself also preceded the drop.
                 self.note_newest(handle, floor.saturating_add(1));
             }
@@ -202,7 +205,7 @@ impl RecoveredOffsets {
     pub fn restore_batch(
         &mut self,
         batch: &StoredBatch,
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         topics: &Topics,
         partitions: &mut Partitions,
         disk: &mut DiskTier,
@@ -218,16 +221,16 @@ impl RecoveredOffsets {
             return;
         }
         let index = topics.find_id(batch.topic_id);
-        let parts = index.map_or(&[][..], |index| topics.get(index).parts.as_slice());
-        let Some(&handle) = parts.get(batch.partition as usize) else {
+        let handles = index.map_or(&[][..], |index| topics.get(index).handles.as_slice());
+        let Some(&handle) = handles.get(batch.partition as usize) else {
             self.topic_without_record.get_or_insert(batch.topic_id);
             return;
         };
         self.note_newest(handle, batch.end_lsn);
-        let part = &mut partitions[handle];
-        part.newest_ns = part.newest_ns.max(batch.append_ns);
+        let partition = &mut partitions[handle];
+        partition.newest_ns = partition.newest_ns.max(batch.append_ns);
         // Skip offsets below the start offset or already restored from the cloud.
-        let start = batch.base.max(part.end);
+        let start = batch.base.max(partition.end);
         if end <= start {
             if let Some((known_end, _)) = self.start_beyond_index.get_mut(&handle) {
                 *known_end = end.max(*known_end);
@@ -235,15 +238,15 @@ impl RecoveredOffsets {
             return;
         }
         // The gap holds offsets that expired and were cleaned, were lost, or are corrupt.
-        let (gap, live) = (start - part.end, end - start);
-        part.end = end;
-        part.visible = part.end;
+        let (gap, live) = (start - partition.end, end - start);
+        partition.end = end;
+        partition.visible = partition.end;
         partitions.expiry.add_unreadable(handle, gap);
         partitions.count_restored(handle, live, topics);
         // Expiry has not run yet. The first pass will subtract expired records.
-        let weight = partitions.usage_of(handle, batch, lifespans, start, topics);
-        debug_assert_eq!(weight.records, live);
-        partitions.add_disk_usage(handle, &weight, batch.append_ns, topics);
+        let usage = partitions.usage_of(handle, batch, ttls, start, topics);
+        debug_assert_eq!(usage.records, live);
+        partitions.add_disk_usage(handle, &usage, batch.append_ns, topics);
     }
 
     /// Restores a partition's persisted log start offset.
@@ -251,28 +254,28 @@ impl RecoveredOffsets {
         &mut self,
         topic_id: u64,
         number: u16,
-        low: u64,
+        start_offset: u64,
         topics: &Topics,
         partitions: &mut Partitions,
         disk: &mut DiskTier,
     ) {
         if let Some(next) = disk.next_internal_offset(topic_id, number) {
-            *next = (*next).max(low);
+            *next = (*next).max(start_offset);
             return;
         }
         let Some(handle) = topics.find_partition(topic_id, number) else {
             if disk.has_disk() {
-                self.early_start_offsets.push((topic_id, number, low));
+                self.early_start_offsets.push((topic_id, number, start_offset));
             }
             return;
         };
-        let part = &mut partitions[handle];
-        if disk.has_disk() && low > part.end {
-            self.start_beyond_index.insert(handle, (part.end, low));
+        let partition = &mut partitions[handle];
+        if disk.has_disk() && start_offset > partition.end {
+            self.start_beyond_index.insert(handle, (partition.end, start_offset));
         }
-        part.low = part.low.max(low);
-        part.end = part.end.max(low);
-        part.visible = part.end;
+        partition.retained_start = partition.retained_start.max(start_offset);
+        partition.end = partition.end.max(start_offset);
+        partition.visible = partition.end;
     }
 
     /// Applies the offset jumps of [`Storage::finish_restore`]. `levels` is indexed by partition handle.
@@ -283,14 +286,14 @@ impl RecoveredOffsets {
         levels: &[Level],
         partitions: &mut Partitions,
     ) -> Option<u64> {
-        self.start_beyond_index.retain(|handle, (_, low)| partitions[*handle].end == *low);
+        self.start_beyond_index.retain(|handle, (_, start_offset)| partitions[*handle].end == *start_offset);
         let newest = std::mem::take(&mut self.newest_lsn);
         self.lost_lsns = (
             unclean.iter().map(|(end, _)| *end).max().unwrap_or_default(),
             corrupt_lsns.iter().copied().max().unwrap_or_default(),
         );
         if !(unclean.is_empty() && corrupt_lsns.is_empty()) {
-            self.skipped_from = partitions.iter().map(|part| part.end).collect();
+            self.skipped_from = partitions.iter().map(|partition| partition.end).collect();
         }
         for (handle, level) in partitions.handles().zip(levels) {
             let newest = newest.get(handle as usize).copied().unwrap_or_default();
@@ -299,12 +302,12 @@ impl RecoveredOffsets {
                 count +=
                     unclean.iter().filter(|(end, _)| *end >= newest).map(|(_, times)| times).sum::<u64>();
             }
-            let part = &mut partitions[handle];
-            part.end += count * LOST_TAIL_OFFSETS;
-            part.visible = part.end;
+            let partition = &mut partitions[handle];
+            partition.end += count * LOST_TAIL_OFFSETS;
+            partition.visible = partition.end;
             partitions.expiry.add_unreadable(handle, count * LOST_TAIL_OFFSETS);
         }
-        self.restored_ends = partitions.iter().map(|part| part.end).collect();
+        self.restored_ends = partitions.iter().map(|partition| partition.end).collect();
         self.topic_without_record.take()
     }
 }

@@ -6,7 +6,7 @@ use crate::log::clock::whole_second;
 
 /// A partition's records in one cloud segment that expire together, as listed in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ColdRange {
+pub struct CloudRange {
     /// Id of the topic.
     pub topic_id: u64,
     /// Partition number.
@@ -27,7 +27,7 @@ pub struct ColdRange {
     pub last_expiry_ns: i64,
 }
 
-impl ColdRange {
+impl CloudRange {
     /// Returns the last record's expiry rounded up to a second, or `None` if it never expires.
     pub(super) fn expiry_ns(&self) -> Option<i64> {
         (self.last_expiry_ns != 0).then(|| whole_second(self.last_expiry_ns))
@@ -44,28 +44,36 @@ impl ColdRange {
     }
 
     /// Returns the start offset after removing `excess` from this range. `held` is its size from
-    /// offset `low`.
-    pub(crate) fn start_after(&self, low: u64, held: Expiring, excess: &Excess, is_newest: bool) -> u64 {
+    /// offset `start_offset`.
+    pub(crate) fn start_after(
+        &self,
+        start_offset: u64,
+        held: Expiring,
+        excess: &Excess,
+        is_newest: bool,
+    ) -> u64 {
         let is_whole = self.newest_ns < excess.before_ns
             || (excess.records > 0 && held.records <= excess.records)
             || (excess.bytes > 0 && held.bytes <= excess.bytes && !is_newest);
-        excess.end.min(if is_whole { self.end } else { self.cut(low, held, excess, is_newest) })
+        excess.end.min(if is_whole { self.end } else { self.cut(start_offset, held, excess, is_newest) })
     }
 
     /// Returns the new start offset when retention removes only part of this range. `held` is the
-    /// range's size from `low`. The byte limit never removes a partition's newest record.
-    fn cut(&self, low: u64, held: Expiring, excess: &Excess, is_newest: bool) -> u64 {
-        let start = low.max(self.first);
+    /// range's size from `start_offset`. The byte limit never removes a partition's newest record.
+    fn cut(&self, start_offset: u64, held: Expiring, excess: &Excess, is_newest: bool) -> u64 {
+        let start = start_offset.max(self.first);
         let span = self.end - start;
         let behind = |count: u64, all: u64| {
             let offsets = (u128::from(count) * u128::from(span)).div_ceil(u128::from(all.max(1)));
             start + u64::try_from(offsets).map_or(span, |offsets| offsets.min(span))
         };
-        let by_count = if excess.records > 0 { behind(excess.records, held.records) } else { low };
+        let by_count = if excess.records > 0 { behind(excess.records, held.records) } else { start_offset };
         let by_bytes = match excess.bytes {
-            0 => low,
+            0 => start_offset,
             // Round down, so that no more than the excess is removed.
-            bytes if excess.is_bytes_maximum => (behind(bytes + 1, held.bytes).saturating_sub(1)).max(low),
+            bytes if excess.is_bytes_maximum => {
+                (behind(bytes + 1, held.bytes).saturating_sub(1)).max(start_offset)
+            }
             bytes => behind(bytes, held.bytes),
         };
         by_count.max(if is_newest { by_bytes.min(self.end - 1) } else { by_bytes })

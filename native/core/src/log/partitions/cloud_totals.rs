@@ -2,10 +2,10 @@
 //!
 //! Records arrive here when their window leaves the disk, or from manifests at startup.
 
-use super::cloud_range::ColdRange;
+use super::cloud_range::CloudRange;
 use super::expiry_schedule::Expiring;
-use super::partition::{Cold, Tier};
-use super::stored_batch::{Lifespans, StoredBatch};
+use super::partition::{CloudPrefix, Tier};
+use super::stored_batch::{StoredBatch, TtlIndex};
 use super::Partitions;
 use crate::log::clock::whole_second;
 use crate::log::topics::Topics;
@@ -23,7 +23,7 @@ impl Partitions {
     /// Returns whether a partition has retained offsets that are only in the cloud tier.
     #[must_use]
     pub fn has_cloud_prefix(&self, topic_id: u64, number: u16, topics: &Topics) -> bool {
-        topics.find_partition(topic_id, number).is_some_and(|handle| self[handle].cold.is_some())
+        topics.find_partition(topic_id, number).is_some_and(|handle| self[handle].cloud.is_some())
     }
 
     /// Moves batches of one evicted window from the disk totals to the cloud totals. `oldest_ns` is
@@ -34,7 +34,7 @@ impl Partitions {
     pub fn move_to_cloud(
         &mut self,
         batches: &[StoredBatch],
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         oldest_ns: i64,
         topics: &Topics,
     ) -> Result<(), Problem> {
@@ -47,68 +47,62 @@ impl Partitions {
             }
         }
         for batch in batches {
-            self.move_batch_to_cloud(batch, lifespans, oldest_ns, topics);
+            self.move_batch_to_cloud(batch, ttls, oldest_ns, topics);
         }
         Ok(())
     }
 
-    fn move_batch_to_cloud(
-        &mut self,
-        batch: &StoredBatch,
-        lifespans: &Lifespans,
-        oldest_ns: i64,
-        topics: &Topics,
-    ) {
+    fn move_batch_to_cloud(&mut self, batch: &StoredBatch, ttls: &TtlIndex, oldest_ns: i64, topics: &Topics) {
         let Some(handle) = topics.find_partition(batch.topic_id, batch.partition) else { return };
-        let part = &self[handle];
-        let start = batch.base.max(part.low).max(part.cold_end());
+        let partition = &self[handle];
+        let start = batch.base.max(partition.retained_start).max(partition.cloud_end());
         if batch.end() <= start {
             return;
         }
-        let weight = self.usage_of(handle, batch, lifespans, start, topics);
-        self.remove_disk_usage(handle, &weight, topics);
-        let number = self[handle].cold.as_ref().map_or(start + 1, |cold| cold.number);
-        for &(at_ns, records) in &weight.dates {
+        let usage = self.usage_of(handle, batch, ttls, start, topics);
+        self.remove_disk_usage(handle, &usage, topics);
+        let number = self[handle].cloud.as_ref().map_or(start + 1, |cloud| cloud.number);
+        for &(at_ns, records) in &usage.expiries {
             self.expiry.schedule_evicted(at_ns, handle, number, Expiring { records, bytes: 0 });
         }
-        if weight.last_ns != 0 {
-            let dated = Expiring { records: 0, bytes: weight.bytes };
-            self.expiry.schedule_evicted(weight.last_ns, handle, number, dated);
+        if usage.last_ns != 0 {
+            let expiring = Expiring { records: 0, bytes: usage.bytes };
+            self.expiry.schedule_evicted(usage.last_ns, handle, number, expiring);
         }
-        let part = &mut self.entries[handle as usize];
-        part.moved.oldest_ns = oldest_ns.max(batch.append_ns);
-        part.bytes += weight.bytes;
-        let cold = part.cold.get_or_insert_with(|| Box::new(Cold::new(start)));
-        if weight.records > 0 {
-            cold.held.add(weight.records, weight.bytes, (batch.append_ns, batch.append_ns));
+        let partition = &mut self.entries[handle as usize];
+        partition.on_disk.oldest_ns = oldest_ns.max(batch.append_ns);
+        partition.bytes += usage.bytes;
+        let cloud = partition.cloud.get_or_insert_with(|| Box::new(CloudPrefix::new(start)));
+        if usage.records > 0 {
+            cloud.held.add(usage.records, usage.bytes, (batch.append_ns, batch.append_ns));
         }
-        cold.end = batch.end();
+        cloud.end = batch.end();
         self.has_cloud = true;
         if topics.get(self[handle].topic).deleted_ns == 0 {
-            self.cloud_records += weight.records;
+            self.cloud_records += usage.records;
         }
         self.mark_oldest_stale(handle, Tier::Disk);
     }
 
     /// Adds a recovered range to a partition's offsets and cloud totals.
-    pub(crate) fn add_cloud_range(&mut self, handle: u32, range: &ColdRange, topics: &Topics) {
-        let part = &mut self.entries[handle as usize];
-        part.newest_ns = part.newest_ns.max(range.newest_ns);
-        let start = range.first.max(part.end);
+    pub(crate) fn add_cloud_range(&mut self, handle: u32, range: &CloudRange, topics: &Topics) {
+        let partition = &mut self.entries[handle as usize];
+        partition.newest_ns = partition.newest_ns.max(range.newest_ns);
+        let start = range.first.max(partition.end);
         if range.end <= start {
             return;
         }
         let held = range.from(start);
-        let gap = start - part.end;
-        part.end = range.end;
-        part.visible = part.end;
-        part.bytes += held.bytes;
-        let cold = part.cold.get_or_insert_with(|| Box::new(Cold::new(start)));
-        cold.held.add(held.records, held.bytes, (range.oldest_ns, range.newest_ns));
-        cold.end = range.end;
+        let gap = start - partition.end;
+        partition.end = range.end;
+        partition.visible = partition.end;
+        partition.bytes += held.bytes;
+        let cloud = partition.cloud.get_or_insert_with(|| Box::new(CloudPrefix::new(start)));
+        cloud.held.add(held.records, held.bytes, (range.oldest_ns, range.newest_ns));
+        cloud.end = range.end;
         self.has_cloud = true;
         if let Some(at_ns) = range.expiry_ns() {
-            self.expiry.schedule_evicted(at_ns, handle, cold.number, held);
+            self.expiry.schedule_evicted(at_ns, handle, cloud.number, held);
         }
         self.expiry.add_unreadable(handle, gap + (range.end - start) - held.records);
         self.counters.restored_records += held.records;
@@ -121,15 +115,16 @@ impl Partitions {
 
     /// Returns the partition handle and start offset if the range has retained cloud-only offsets.
     /// Uploaded data that is still on disk counts in the disk tier.
-    pub(crate) fn reaches_cloud_prefix(&self, range: &ColdRange, topics: &Topics) -> Option<(u32, u64)> {
+    pub(crate) fn reaches_cloud_prefix(&self, range: &CloudRange, topics: &Topics) -> Option<(u32, u64)> {
         let handle = topics.find_partition(range.topic_id, range.partition)?;
-        let part = &self[handle];
-        (range.end > part.low && range.first < part.cold_end()).then_some((handle, part.low))
+        let partition = &self[handle];
+        (range.end > partition.retained_start && range.first < partition.cloud_end())
+            .then_some((handle, partition.retained_start))
     }
 
     /// Returns the unexpired records and bytes of a range from offset `from`.
-    pub(crate) fn live_from(&self, handle: u32, range: &ColdRange, from: u64) -> Expiring {
-        let is_over = range.expiry_ns().is_some_and(|at_ns| at_ns <= self.expiry.moved_until_ns(handle));
+    pub(crate) fn live_from(&self, handle: u32, range: &CloudRange, from: u64) -> Expiring {
+        let is_over = range.expiry_ns().is_some_and(|at_ns| at_ns <= self.expiry.evicted_until_ns(handle));
         if is_over {
             Expiring::default()
         } else {
@@ -142,31 +137,32 @@ impl Partitions {
     pub(crate) fn cut_cloud_range(
         &mut self,
         handle: u32,
-        range: &ColdRange,
+        range: &CloudRange,
         to: u64,
         topics: &Topics,
     ) -> u64 {
-        let (low, over) = (self[handle].low, self.expiry.unreadable_count(handle));
-        let (before, after) = (self.live_from(handle, range, low), self.live_from(handle, range, to));
-        let part = &mut self.entries[handle as usize];
-        let Some(cold) = part.cold.as_mut() else { return 0 };
-        let (span, left) = (to - low, cold.end - to);
+        let (start_offset, over) = (self[handle].retained_start, self.expiry.unreadable_count(handle));
+        let (before, after) =
+            (self.live_from(handle, range, start_offset), self.live_from(handle, range, to));
+        let partition = &mut self.entries[handle as usize];
+        let Some(cloud) = partition.cloud.as_mut() else { return 0 };
+        let (span, left) = (to - start_offset, cloud.end - to);
         // Counts for part of a range can be estimates. Clamp them so that expired records do not
         // exceed those counted, and remaining records do not exceed the remaining offsets.
         let live = (before.records - after.records)
             .max(span.saturating_sub(over))
-            .max(cold.held.records.saturating_sub(left))
+            .max(cloud.held.records.saturating_sub(left))
             .min(span)
-            .min(cold.held.records);
-        let bytes = (before.bytes - after.bytes).min(cold.held.bytes);
+            .min(cloud.held.records);
+        let bytes = (before.bytes - after.bytes).min(cloud.held.bytes);
         if let Some(at_ns) = range.expiry_ns() {
-            self.expiry.unschedule_evicted(at_ns, handle, cold.number, Expiring { records: live, bytes });
+            self.expiry.unschedule_evicted(at_ns, handle, cloud.number, Expiring { records: live, bytes });
         }
-        cold.held.records -= live;
-        cold.held.bytes -= bytes;
-        cold.held.raise_oldest(range.oldest_ns);
-        part.bytes -= bytes;
-        part.low = to;
+        cloud.held.records -= live;
+        cloud.held.bytes -= bytes;
+        cloud.held.raise_oldest(range.oldest_ns);
+        partition.bytes -= bytes;
+        partition.retained_start = to;
         if topics.get(self[handle].topic).deleted_ns == 0 {
             self.cloud_records -= live;
         }
@@ -176,24 +172,24 @@ impl Partitions {
 
     /// Clears a partition's cloud totals and returns the number of readable records they held.
     pub(crate) fn drop_cloud_prefix(&mut self, handle: u32, topics: &Topics) -> u64 {
-        let part = &mut self.entries[handle as usize];
-        let Some(cold) = part.cold.take() else { return 0 };
-        part.bytes -= cold.held.bytes;
+        let partition = &mut self.entries[handle as usize];
+        let Some(cloud) = partition.cloud.take() else { return 0 };
+        partition.bytes -= cloud.held.bytes;
         if topics.get(self[handle].topic).deleted_ns == 0 {
-            self.cloud_records -= cold.held.records;
+            self.cloud_records -= cloud.held.records;
         }
-        cold.held.records
+        cloud.held.records
     }
 
     /// Subtracts expired records from the cloud totals, unless generation `number` is stale.
-    pub(super) fn expire_in_cloud(&mut self, handle: u32, number: u64, dated: Expiring, topics: &Topics) {
-        let part = &mut self.entries[handle as usize];
-        let Some(cold) = part.cold.as_mut().filter(|cold| cold.number == number) else { return };
-        let records = dated.records.min(cold.held.records);
-        let bytes = dated.bytes.min(cold.held.bytes);
-        cold.held.records -= records;
-        cold.held.bytes -= bytes;
-        part.bytes -= bytes;
+    pub(super) fn expire_in_cloud(&mut self, handle: u32, number: u64, expiring: Expiring, topics: &Topics) {
+        let partition = &mut self.entries[handle as usize];
+        let Some(cloud) = partition.cloud.as_mut().filter(|cloud| cloud.number == number) else { return };
+        let records = expiring.records.min(cloud.held.records);
+        let bytes = expiring.bytes.min(cloud.held.bytes);
+        cloud.held.records -= records;
+        cloud.held.bytes -= bytes;
+        partition.bytes -= bytes;
         if topics.get(self[handle].topic).deleted_ns == 0 {
             self.cloud_records -= records;
         }
@@ -202,38 +198,42 @@ impl Partitions {
     }
 
     /// Lowers a partition's cloud totals to `totals`: (expiry time or 0, records, bytes). Returns
-    /// `false`, without a change, unless its cloud-only offsets are still `low..end`.
+    /// `false`, without a change, unless its cloud-only offsets are still `start_offset..end`.
     pub fn recount_cloud(
         &mut self,
         handle: u32,
-        (low, end): (u64, u64),
+        (start_offset, end): (u64, u64),
         totals: &[(i64, u64, u64)],
         topics: &Topics,
     ) -> bool {
-        let expired_ns = self.expiry.moved_until_ns(handle);
-        let part = &mut self.entries[handle as usize];
-        let Some(cold) = part.cold.as_mut().filter(|cold| (part.low, cold.end) == (low, end)) else {
+        let expired_ns = self.expiry.evicted_until_ns(handle);
+        let partition = &mut self.entries[handle as usize];
+        let Some(cloud) = partition
+            .cloud
+            .as_mut()
+            .filter(|cloud| (partition.retained_start, cloud.end) == (start_offset, end))
+        else {
             return false;
         };
         let live = || totals.iter().filter(|(at_ns, ..)| *at_ns == 0 || whole_second(*at_ns) > expired_ns);
-        let removed = cold.held.records.saturating_sub(live().map(|total| total.1).sum());
+        let removed = cloud.held.records.saturating_sub(live().map(|total| total.1).sum());
         if removed == 0 {
             return true;
         }
-        cold.number = cold.number.wrapping_add(GENERATION_STEP).max(1);
+        cloud.number = cloud.number.wrapping_add(GENERATION_STEP).max(1);
         for &(at_ns, records, bytes) in live().filter(|(at_ns, ..)| *at_ns != 0) {
             self.expiry.schedule_evicted(
                 whole_second(at_ns),
                 handle,
-                cold.number,
+                cloud.number,
                 Expiring { records, bytes },
             );
         }
         let bytes = live().map(|total| total.2).sum();
-        part.bytes = part.bytes - cold.held.bytes + bytes;
-        cold.held.bytes = bytes;
-        cold.held.records -= removed;
-        if topics.get(part.topic).deleted_ns == 0 {
+        partition.bytes = partition.bytes - cloud.held.bytes + bytes;
+        cloud.held.bytes = bytes;
+        cloud.held.records -= removed;
+        if topics.get(partition.topic).deleted_ns == 0 {
             self.cloud_records -= removed;
         }
         self.count_compacted(handle, removed, Tier::Cloud, topics);

@@ -20,7 +20,7 @@ pub struct Counters {
     /// Records whose TTL expired before they were removed.
     pub expired_records: u64,
     /// Records truncated because the slot's leader does not have them.
-    pub cut_records: u64,
+    pub truncated_records: u64,
     /// Slots that elected a leader which may lack records acknowledged at `quorum`.
     pub doubtful_slots: u64,
     /// Publishes rejected because of a write backlog.

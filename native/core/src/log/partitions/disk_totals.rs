@@ -5,7 +5,7 @@
 
 use super::expiry_schedule::Expiring;
 use super::partition::Tier;
-use super::stored_batch::{Lifespans, StoredBatch, Usage};
+use super::stored_batch::{StoredBatch, TtlIndex, Usage};
 use super::Partitions;
 use crate::disk::ExpiryEntry;
 use crate::envelope::Envelope;
@@ -21,30 +21,30 @@ impl Partitions {
         &self,
         handle: u32,
         batch: &StoredBatch,
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         from: u64,
         topics: &Topics,
     ) -> Usage {
         let offsets = from.max(batch.base)..batch.end();
-        let mut weight = Usage { records: offsets.end.saturating_sub(offsets.start), ..Usage::default() };
-        let until_ns = self.expiry.moved_until_ns(handle);
-        let mut dated = 0;
-        for run in lifespans.of(batch.topic_id, batch.partition, &offsets) {
+        let mut usage = Usage { records: offsets.end.saturating_sub(offsets.start), ..Usage::default() };
+        let until_ns = self.expiry.evicted_until_ns(handle);
+        let mut expiring = 0;
+        for run in ttls.of(batch.topic_id, batch.partition, &offsets) {
             let count = run.end().min(offsets.end) - run.first.max(offsets.start);
             let at_ns = self.run_expiry_ns(handle, run, topics);
             if at_ns <= until_ns {
-                weight.records -= count;
+                usage.records -= count;
             } else if at_ns < i64::MAX {
-                dated += count;
-                weight.dates.push((at_ns, count));
-                weight.last_ns = weight.last_ns.max(at_ns);
+                expiring += count;
+                usage.expiries.push((at_ns, count));
+                usage.last_ns = usage.last_ns.max(at_ns);
             }
         }
-        if dated < weight.records {
-            weight.last_ns = 0;
+        if expiring < usage.records {
+            usage.last_ns = 0;
         }
-        weight.bytes = if weight.records > 0 { u64::from(batch.length) } else { 0 };
-        weight
+        usage.bytes = if usage.records > 0 { u64::from(batch.length) } else { 0 };
+        usage
     }
 
     /// Returns the expiry time of a TTL run, or `i64::MAX` for never.
@@ -62,66 +62,66 @@ impl Partitions {
     pub fn stored_expiry(
         &self,
         batch: &StoredBatch,
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         topics: &Topics,
         clock: &LogClock,
     ) -> Option<i64> {
         let Some(handle) = topics.find_partition(batch.topic_id, batch.partition) else {
             return Some(i64::MIN);
         };
-        let (mut dated, mut last_ns) = (0, i64::MIN);
-        for run in lifespans.of(batch.topic_id, batch.partition, &(batch.base..batch.end())) {
-            dated += run.end().min(batch.end()) - run.first.max(batch.base);
+        let (mut expiring, mut last_ns) = (0, i64::MIN);
+        for run in ttls.of(batch.topic_id, batch.partition, &(batch.base..batch.end())) {
+            expiring += run.end().min(batch.end()) - run.first.max(batch.base);
             last_ns = last_ns.max(self.run_expiry_ns(handle, run, topics));
         }
-        let ends = dated == u64::from(batch.records) && last_ns < i64::MAX;
+        let ends = expiring == u64::from(batch.records) && last_ns < i64::MAX;
         ends.then(|| clock.downtime.kept_until(batch.append_ns, last_ns))
     }
 
     /// Adds a batch to the disk totals and schedules its expiry.
-    pub(crate) fn add_disk_usage(&mut self, handle: u32, weight: &Usage, append_ns: i64, topics: &Topics) {
-        if weight.records == 0 {
+    pub(crate) fn add_disk_usage(&mut self, handle: u32, usage: &Usage, append_ns: i64, topics: &Topics) {
+        if usage.records == 0 {
             return;
         }
-        for &(at_ns, records) in &weight.dates {
+        for &(at_ns, records) in &usage.expiries {
             self.expiry.schedule_evicted(at_ns, handle, 0, Expiring { records, bytes: 0 });
         }
-        if weight.last_ns != 0 {
-            let dated = Expiring { records: 0, bytes: weight.bytes };
-            self.expiry.schedule_evicted(weight.last_ns, handle, 0, dated);
+        if usage.last_ns != 0 {
+            let expiring = Expiring { records: 0, bytes: usage.bytes };
+            self.expiry.schedule_evicted(usage.last_ns, handle, 0, expiring);
         }
-        let part = &mut self.entries[handle as usize];
-        part.bytes += weight.bytes;
-        part.moved.add(weight.records, weight.bytes, (append_ns, append_ns));
+        let partition = &mut self.entries[handle as usize];
+        partition.bytes += usage.bytes;
+        partition.on_disk.add(usage.records, usage.bytes, (append_ns, append_ns));
         if topics.get(self[handle].topic).deleted_ns == 0 {
-            self.disk_records += weight.records;
+            self.disk_records += usage.records;
         }
     }
 
     /// Reverses [`Partitions::add_disk_usage`] for the unexpired part of a batch.
-    pub(crate) fn remove_disk_usage(&mut self, handle: u32, weight: &Usage, topics: &Topics) {
-        for &(at_ns, records) in &weight.dates {
+    pub(crate) fn remove_disk_usage(&mut self, handle: u32, usage: &Usage, topics: &Topics) {
+        for &(at_ns, records) in &usage.expiries {
             self.expiry.unschedule_evicted(at_ns, handle, 0, Expiring { records, bytes: 0 });
         }
-        if weight.last_ns != 0 {
+        if usage.last_ns != 0 {
             self.expiry.unschedule_evicted(
-                weight.last_ns,
+                usage.last_ns,
                 handle,
                 0,
-                Expiring { records: 0, bytes: weight.bytes },
+                Expiring { records: 0, bytes: usage.bytes },
             );
         }
-        self.subtract_from_disk(handle, Expiring { records: weight.records, bytes: weight.bytes }, topics);
+        self.subtract_from_disk(handle, Expiring { records: usage.records, bytes: usage.bytes }, topics);
     }
 
     /// Subtracts up to `gone` from a partition's disk totals and returns the amount subtracted.
     pub(crate) fn subtract_from_disk(&mut self, handle: u32, gone: Expiring, topics: &Topics) -> Expiring {
-        let part = &mut self.entries[handle as usize];
-        let records = gone.records.min(part.moved.records);
-        let bytes = gone.bytes.min(part.moved.bytes);
-        part.moved.records -= records;
-        part.moved.bytes -= bytes;
-        part.bytes -= bytes;
+        let partition = &mut self.entries[handle as usize];
+        let records = gone.records.min(partition.on_disk.records);
+        let bytes = gone.bytes.min(partition.on_disk.bytes);
+        partition.on_disk.records -= records;
+        partition.on_disk.bytes -= bytes;
+        partition.bytes -= bytes;
         if topics.get(self[handle].topic).deleted_ns == 0 {
             self.disk_records -= records;
         }
@@ -138,12 +138,12 @@ impl Partitions {
         topics: &Topics,
         memory: &MemoryTier,
     ) {
-        let (low, base) = (self[handle].low, base_offset(batch));
-        let rest = self.unexpired(handle, envelope, batch, &(low..u64::MAX), topics);
+        let (start_offset, base) = (self[handle].retained_start, base_offset(batch));
+        let rest = self.unexpired(handle, envelope, batch, &(start_offset..u64::MAX), topics);
         self.unschedule_expiry(handle, base, rest.next_ns);
-        let part = &mut self.entries[handle as usize];
-        part.index.pop();
-        part.bytes -= total as u64;
+        let partition = &mut self.entries[handle as usize];
+        partition.index.pop();
+        partition.bytes -= total as u64;
         let stored = StoredBatch {
             topic_id: envelope.topic_id,
             partition: envelope.partition,
@@ -153,15 +153,15 @@ impl Partitions {
             append_ns: envelope.append_ns,
             end_lsn: 0,
         };
-        let lifespans = Lifespans::of_batch(envelope, batch);
-        let mut weight = self.usage_of(handle, &stored, &lifespans, low, topics);
-        if weight.records > rest.live {
+        let ttls = TtlIndex::of_batch(envelope, batch);
+        let mut usage = self.usage_of(handle, &stored, &ttls, start_offset, topics);
+        if usage.records > rest.live {
             // In-memory expiry has already counted some records in this second.
             self.expire_current_second(handle, topics, memory);
-            weight = self.usage_of(handle, &stored, &lifespans, low, topics);
+            usage = self.usage_of(handle, &stored, &ttls, start_offset, topics);
         }
-        self.count_expired(handle, rest.live - weight.records, topics);
-        self.add_disk_usage(handle, &weight, envelope.append_ns, topics);
+        self.count_expired(handle, rest.live - usage.records, topics);
+        self.add_disk_usage(handle, &usage, envelope.append_ns, topics);
     }
 
     /// Returns the offset after the first `count` readable records from offset `from` of a batch,
@@ -170,15 +170,15 @@ impl Partitions {
         &self,
         handle: u32,
         batch: &StoredBatch,
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         from: u64,
         count: u64,
         topics: &Topics,
     ) -> u64 {
         let offsets = from.max(batch.base)..batch.end();
-        let until_ns = self.expiry.moved_until_ns(handle);
+        let until_ns = self.expiry.evicted_until_ns(handle);
         let mut to = offsets.start + count;
-        for run in lifespans.of(batch.topic_id, batch.partition, &offsets) {
+        for run in ttls.of(batch.topic_id, batch.partition, &offsets) {
             if run.first >= to {
                 break;
             }
@@ -192,10 +192,10 @@ impl Partitions {
     /// Records a partition's oldest remaining batch between the steps of deleting a window.
     pub fn note_oldest(&mut self, batch: &StoredBatch, topics: &Topics) {
         let Some(handle) = topics.find_partition(batch.topic_id, batch.partition) else { return };
-        let part = &mut self.entries[handle as usize];
-        if batch.end() > part.low.max(part.cold_end()) {
+        let partition = &mut self.entries[handle as usize];
+        if batch.end() > partition.retained_start.max(partition.cloud_end()) {
             // Earlier steps set the time to the start of the next window.
-            part.moved.oldest_ns = part.moved.oldest_ns.min(batch.append_ns);
+            partition.on_disk.oldest_ns = partition.on_disk.oldest_ns.min(batch.append_ns);
             self.mark_oldest_stale(handle, Tier::Disk);
         }
     }
@@ -206,22 +206,26 @@ impl Partitions {
     pub fn is_deletable(
         &self,
         batch: &StoredBatch,
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         topics: &Topics,
         clock: &LogClock,
     ) -> bool {
         let Some(handle) = topics.find_partition(batch.topic_id, batch.partition) else { return true };
-        let part = &self[handle];
-        let is_stored = batch.end() <= part.memory_start() && part.cold.is_none();
+        let partition = &self[handle];
+        let is_stored = batch.end() <= partition.memory_start() && partition.cloud.is_none();
         let has_lived = |run: &ExpiryEntry| {
             clock.downtime.kept_until(run.append_ns, self.run_expiry_ns(handle, run, topics))
                 <= clock.now_ns()
         };
-        batch.end() <= part.low
+        batch.end() <= partition.retained_start
             || (is_stored
-                && self.usage_of(handle, batch, lifespans, part.low, topics).records == 0
-                && lifespans
-                    .of(batch.topic_id, batch.partition, &(part.low.max(batch.base)..batch.end()))
+                && self.usage_of(handle, batch, ttls, partition.retained_start, topics).records == 0
+                && ttls
+                    .of(
+                        batch.topic_id,
+                        batch.partition,
+                        &(partition.retained_start.max(batch.base)..batch.end()),
+                    )
                     .all(has_lived))
     }
 
@@ -229,7 +233,7 @@ impl Partitions {
     /// partition.
     #[must_use]
     pub fn is_needed(&self, topic_id: u64, number: u16, end: u64, topics: &Topics) -> bool {
-        topics.find_partition(topic_id, number).is_some_and(|handle| end > self[handle].low)
+        topics.find_partition(topic_id, number).is_some_and(|handle| end > self[handle].retained_start)
     }
 
     /// Updates the disk totals after `batch` shrank to `length` bytes, which is 0 if it was removed.
@@ -238,15 +242,16 @@ impl Partitions {
         &mut self,
         batch: &StoredBatch,
         length: u32,
-        before: &Lifespans,
-        after: &Lifespans,
+        before: &TtlIndex,
+        after: &TtlIndex,
         topics: &Topics,
     ) {
         let Some(handle) = topics.find_partition(batch.topic_id, batch.partition) else { return };
-        let (low, oldest_ns) = (self[handle].low, self[handle].moved.oldest_ns);
-        let old = self.usage_of(handle, batch, before, low, topics);
+        let (start_offset, oldest_ns) = (self[handle].retained_start, self[handle].on_disk.oldest_ns);
+        let old = self.usage_of(handle, batch, before, start_offset, topics);
         let records = if length == 0 { 0 } else { batch.records };
-        let new = self.usage_of(handle, &StoredBatch { records, length, ..*batch }, after, low, topics);
+        let new =
+            self.usage_of(handle, &StoredBatch { records, length, ..*batch }, after, start_offset, topics);
         self.remove_disk_usage(handle, &old, topics);
         self.add_disk_usage(handle, &new, oldest_ns, topics);
         self.count_compacted(handle, old.records.saturating_sub(new.records), Tier::Disk, topics);
@@ -272,14 +277,15 @@ impl Partitions {
 
     /// Clears a partition's disk totals and returns the number of readable records they held.
     pub(crate) fn drop_disk_totals(&mut self, handle: u32, topics: &Topics) -> u64 {
-        let part = &mut self.entries[handle as usize];
-        let (low, end, held) = (part.low, part.memory_start(), std::mem::take(&mut part.moved));
-        part.low = end;
-        part.bytes -= held.bytes;
+        let partition = &mut self.entries[handle as usize];
+        let (start_offset, end, held) =
+            (partition.retained_start, partition.memory_start(), std::mem::take(&mut partition.on_disk));
+        partition.retained_start = end;
+        partition.bytes -= held.bytes;
         if topics.get(self[handle].topic).deleted_ns == 0 {
             self.disk_records -= held.records;
         }
-        self.count_trimmed(handle, end - low, held.records, topics);
+        self.count_trimmed(handle, end - start_offset, held.records, topics);
         held.records
     }
 }

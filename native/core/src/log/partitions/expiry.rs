@@ -12,7 +12,7 @@ use crate::log::clock::{whole_second, LogClock, SECOND_NS};
 use crate::log::entries::{base_offset, is_compacted};
 use crate::log::memory::MemoryTier;
 use crate::log::topics::record::TopicRecord;
-use crate::log::topics::ttl_history::{expiry_ns, given_ttl_s, lifetimes_of};
+use crate::log::topics::ttl_history::{effective_ttl_history, expiry_ns, given_ttl_s};
 use crate::log::topics::Topics;
 use crate::problem::{Code, Problem};
 use crate::ring::Position;
@@ -55,10 +55,10 @@ impl Partitions {
         memory: &MemoryTier,
     ) -> Vec<(u32, u64, Unexpired)> {
         let mut found = Vec::new();
-        if topics.ttl_history(topic) == lifetimes_of(&record.lifetimes, record.config.ttl_s) {
+        if topics.ttl_history(topic) == effective_ttl_history(&record.ttl_history, record.config.ttl_s) {
             return found;
         }
-        for &handle in topics.get(topic).parts.as_slice() {
+        for &handle in topics.get(topic).handles.as_slice() {
             let index = &self[handle].index;
             for entry in (0..index.len()).filter_map(|at| index.get(at)) {
                 if (1..=self.expiry.until_ns).contains(&memory.envelope_at(entry).0.expiry_ns) {
@@ -77,11 +77,11 @@ impl Partitions {
     /// the topic record that sets their TTL.
     pub(crate) fn recount_expiry(
         &mut self,
-        looked_at: Vec<(u32, u64, Unexpired)>,
+        batches: Vec<(u32, u64, Unexpired)>,
         topics: &Topics,
         memory: &mut MemoryTier,
     ) {
-        for (handle, base, before) in looked_at {
+        for (handle, base, before) in batches {
             let index = &self[handle].index;
             let entry = index.get(index.find(base)).expect("applying a topic record removes no batch");
             let now = self.unexpired_at(handle, entry.position, topics, memory);
@@ -115,7 +115,13 @@ impl Partitions {
         memory: &MemoryTier,
     ) -> Unexpired {
         let (envelope, total, bytes) = memory.stored_at(position);
-        self.unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(self[handle].low..u64::MAX), topics)
+        self.unexpired(
+            handle,
+            &envelope,
+            &bytes[ENVELOPE_LEN..total],
+            &(self[handle].retained_start..u64::MAX),
+            topics,
+        )
     }
 
     /// Returns the partitions that have records which will expire. It visits every such batch.
@@ -246,7 +252,7 @@ impl Partitions {
         if over > 0 {
             // Clamp the count: records in a mixed-TTL batch depend on the topic's TTL, which a
             // replica may learn late.
-            let left = self[handle].end - self[handle].low;
+            let left = self[handle].end - self[handle].retained_start;
             self.expiry.set_unreadable(handle, over.saturating_sub(span.saturating_sub(live)).min(left));
         }
         if topics.get(self[handle].topic).deleted_ns != 0 {
@@ -324,33 +330,37 @@ impl Partitions {
         while let Some(first) =
             self.expiry.evicted_schedule.first_entry().filter(|first| first.key().0 <= until_ns)
         {
-            let (second_ns, handle, cold) = *first.key();
+            let (second_ns, handle, generation) = *first.key();
             // Never split one partition's second across passes.
             let counted = (second_ns, handle + 1);
-            if looked >= PASS_DATES_MAX && counted > self.expiry.moved_until {
+            if looked >= PASS_DATES_MAX && counted > self.expiry.evicted_until {
                 return;
             }
             looked += 1;
-            self.expiry.moved_until = self.expiry.moved_until.max(counted);
-            let dated = first.remove();
-            self.apply_expiry(handle, cold, dated, topics);
+            self.expiry.evicted_until = self.expiry.evicted_until.max(counted);
+            let expiring = first.remove();
+            self.apply_expiry(handle, generation, expiring, topics);
         }
-        self.expiry.moved_until = self.expiry.moved_until.max((until_ns + SECOND_NS, 0));
+        self.expiry.evicted_until = self.expiry.evicted_until.max((until_ns + SECOND_NS, 0));
     }
 
     /// Expires a partition's evicted data through the second that in-memory expiry has reached, so
     /// that the tiers agree about batches that have since been evicted.
     pub(super) fn expire_current_second(&mut self, handle: u32, topics: &Topics, memory: &MemoryTier) {
         let second_ns = whole_second(self.expiry.until_ns);
-        if memory.is_last_tier() || self.expiry.moved_until_ns(handle) >= second_ns {
+        if memory.is_last_tier() || self.expiry.evicted_until_ns(handle) >= second_ns {
             return;
         }
         let of_partition = (second_ns, handle, 0)..=(second_ns, handle, u64::MAX);
-        let ending: Vec<_> =
-            self.expiry.evicted_schedule.range(of_partition).map(|(key, dated)| (*key, *dated)).collect();
-        for (key, dated) in ending {
+        let ending: Vec<_> = self
+            .expiry
+            .evicted_schedule
+            .range(of_partition)
+            .map(|(key, expiring)| (*key, *expiring))
+            .collect();
+        for (key, expiring) in ending {
             self.expiry.evicted_schedule.remove(&key);
-            self.apply_expiry(handle, key.2, dated, topics);
+            self.apply_expiry(handle, key.2, expiring, topics);
         }
         if self.expiry.ahead.0 != second_ns {
             self.expiry.ahead = (second_ns, HashSet::new());
@@ -359,12 +369,12 @@ impl Partitions {
     }
 
     /// Applies one scheduled expiry to the disk or cloud totals.
-    fn apply_expiry(&mut self, handle: u32, cold: u64, dated: Expiring, topics: &Topics) {
-        if cold != 0 {
-            self.expire_in_cloud(handle, cold, dated, topics);
+    fn apply_expiry(&mut self, handle: u32, generation: u64, expiring: Expiring, topics: &Topics) {
+        if generation != 0 {
+            self.expire_in_cloud(handle, generation, expiring, topics);
             return;
         }
-        let gone = self.subtract_from_disk(handle, dated, topics);
+        let gone = self.subtract_from_disk(handle, expiring, topics);
         self.count_expired(handle, gone.records, topics);
         self.mark_oldest_stale(handle, Tier::Disk);
     }
@@ -388,8 +398,8 @@ impl Partitions {
         topics: &Topics,
         memory: &MemoryTier,
     ) -> bool {
-        let part = &self[handle];
-        let entry = part.index.get(part.index.find(base)).filter(|entry| entry.base == base);
+        let partition = &self[handle];
+        let entry = partition.index.get(partition.index.find(base)).filter(|entry| entry.base == base);
         let (envelope, total, bytes) =
             memory.stored_at(entry.expect("scheduled batches are in the index").position);
         // The leader may not have known of a shorter topic TTL, so the first pass also counts
@@ -402,9 +412,9 @@ impl Partitions {
             &bytes[ENVELOPE_LEN..total],
             |offset, expiry_ns| {
                 if expiry_ns == 0 || expiry_ns > self.expiry.until_ns {
-                    live += u64::from(offset >= part.low);
+                    live += u64::from(offset >= partition.retained_start);
                     next_ns = earlier(next_ns, expiry_ns);
-                } else if offset >= part.low && (is_first || expiry_ns >= since_ns) {
+                } else if offset >= partition.retained_start && (is_first || expiry_ns >= since_ns) {
                     over += 1;
                 }
             },
@@ -419,15 +429,15 @@ impl Partitions {
 
     /// Removes fully expired batches, given by ascending base offset, from a partition's index.
     fn drop_empty(&mut self, handle: u32, bases: &[u64], topics: &Topics, memory: &mut MemoryTier) {
-        let part = &self[handle];
-        let entries = bases.iter().filter_map(|base| part.index.get(part.index.find(*base)));
+        let partition = &self[handle];
+        let entries = bases.iter().filter_map(|base| partition.index.get(partition.index.find(*base)));
         let bytes: u64 = entries.map(|entry| memory.envelope_at(entry).1 as u64).sum();
-        if memory.is_pinned(part.topic, topics) {
+        if memory.is_pinned(partition.topic, topics) {
             memory.unpin(bytes);
         }
-        let part = &mut self.entries[handle as usize];
-        part.bytes -= bytes;
-        part.index.remove(bases);
+        let partition = &mut self.entries[handle as usize];
+        partition.bytes -= bytes;
+        partition.index.remove(bases);
     }
 
     /// Returns when all records of a stored envelope can be deleted: the last expiry plus known

@@ -13,25 +13,25 @@ pub(crate) struct Expiring {
 
 /// The expiry schedule and TTL histories of a log.
 #[derive(Default)]
-pub(crate) struct Lifetimes {
+pub(crate) struct ExpirySchedule {
     /// In-memory batches with pending expiries: (next expiry, partition handle, base offset).
     pub(super) due: BTreeSet<(i64, u32, u64)>,
     /// Per partition, the number of retained offsets that have no readable record.
     pub(super) unreadable: HashMap<u32, u64>,
     /// Expiry schedule of evicted data, keyed by (second, partition, generation). The generation is
-    /// 0 on disk, or else the number of the [`super::partition::Cold`].
+    /// 0 on disk, or else the number of the `CloudPrefix`.
     pub(super) evicted_schedule: BTreeMap<(i64, u32, u64), Expiring>,
 
     /// Time up to which in-memory expiry has been applied.
     pub(crate) until_ns: i64,
     /// Expiry progress on disk and in the cloud: all earlier seconds, and partitions below this
     /// handle in this second.
-    pub(super) moved_until: (i64, u32),
+    pub(super) evicted_until: (i64, u32),
     /// A second, and the partitions whose evicted data was expired through it ahead of the others.
     pub(super) ahead: (i64, HashSet<u32>),
 }
 
-impl Lifetimes {
+impl ExpirySchedule {
     /// Returns the number of retained offsets in a partition that have no readable record.
     pub(crate) fn unreadable_count(&self, handle: u32) -> u64 {
         self.unreadable.get(&handle).copied().unwrap_or_default()
@@ -54,19 +54,25 @@ impl Lifetimes {
     }
 
     /// Schedules evicted records and bytes to expire at `at_ns`.
-    pub(super) fn schedule_evicted(&mut self, at_ns: i64, handle: u32, cold: u64, dated: Expiring) {
-        let sum = self.evicted_schedule.entry((at_ns, handle, cold)).or_default();
-        sum.records += dated.records;
-        sum.bytes += dated.bytes;
+    pub(super) fn schedule_evicted(&mut self, at_ns: i64, handle: u32, generation: u64, expiring: Expiring) {
+        let sum = self.evicted_schedule.entry((at_ns, handle, generation)).or_default();
+        sum.records += expiring.records;
+        sum.bytes += expiring.bytes;
     }
 
     /// Cancels the scheduled expiry of records and bytes that were removed or changed tier.
-    pub(super) fn unschedule_evicted(&mut self, at_ns: i64, handle: u32, cold: u64, dated: Expiring) {
-        let key = (at_ns, handle, cold);
+    pub(super) fn unschedule_evicted(
+        &mut self,
+        at_ns: i64,
+        handle: u32,
+        generation: u64,
+        expiring: Expiring,
+    ) {
+        let key = (at_ns, handle, generation);
         // The amounts may not match if the window's index was rebuilt after corruption.
         let Some(sum) = self.evicted_schedule.get_mut(&key) else { return };
-        sum.records = sum.records.saturating_sub(dated.records);
-        sum.bytes = sum.bytes.saturating_sub(dated.bytes);
+        sum.records = sum.records.saturating_sub(expiring.records);
+        sum.bytes = sum.bytes.saturating_sub(expiring.bytes);
         if *sum == Expiring::default() {
             self.evicted_schedule.remove(&key);
         }
@@ -90,17 +96,20 @@ impl Lifetimes {
 
     /// Returns a partition's evicted data that expires in the current second, and so may have
     /// expired already.
-    pub(crate) fn expiring_this_second(&self, handle: u32, cold: u64, now_ns: i64) -> Expiring {
-        let of = |cold| {
-            self.evicted_schedule.get(&(whole_second(now_ns), handle, cold)).copied().unwrap_or_default()
+    pub(crate) fn expiring_this_second(&self, handle: u32, generation: u64, now_ns: i64) -> Expiring {
+        let of = |generation| {
+            self.evicted_schedule
+                .get(&(whole_second(now_ns), handle, generation))
+                .copied()
+                .unwrap_or_default()
         };
-        let (disk, cloud) = (of(0), if cold == 0 { Expiring::default() } else { of(cold) });
+        let (disk, cloud) = (of(0), if generation == 0 { Expiring::default() } else { of(generation) });
         Expiring { records: disk.records + cloud.records, bytes: disk.bytes + cloud.bytes }
     }
 
     /// Returns the second through which a partition's disk and cloud expiry has been applied.
-    pub(super) fn moved_until_ns(&self, handle: u32) -> i64 {
-        let (second_ns, end) = self.moved_until;
+    pub(super) fn evicted_until_ns(&self, handle: u32) -> i64 {
+        let (second_ns, end) = self.evicted_until;
         let until_ns = if handle < end { second_ns } else { second_ns - SECOND_NS };
         let (ahead_ns, handles) = &self.ahead;
         if *ahead_ns > until_ns && handles.contains(&handle) {
@@ -111,13 +120,13 @@ impl Lifetimes {
     }
 
     /// Returns the time through which disk and cloud expiry has been applied to all partitions.
-    pub(crate) fn evicted_until_ns(&self) -> i64 {
-        self.moved_until.0 - 1
+    pub(crate) fn applied_until_ns(&self) -> i64 {
+        self.evicted_until.0 - 1
     }
 
     /// Returns whether expiry of disk and cloud data lags behind `now_ns`.
     pub(crate) fn is_late(&self, now_ns: i64) -> bool {
-        self.moved_until.0 <= now_ns
+        self.evicted_until.0 <= now_ns
     }
 
     /// Returns whether in-memory records have expired but are still counted.

@@ -19,14 +19,14 @@ pub(super) mod visibility;
 
 use super::dedup::producers::{Producer, ProducerSnapshot, Producers, SequenceCheck};
 use super::memory::MemoryTier;
-use super::topics::{Parts, Topics};
+use super::topics::{PartitionHandles, Topics};
 use crate::batch::Header;
 use crate::disk::{has_slot, SlotBits};
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::problem::Problem;
 use counters::Counters;
-use expiry_schedule::Lifetimes;
-use oldest_record::Oldest;
+use expiry_schedule::ExpirySchedule;
+use oldest_record::OldestLookups;
 use partition::{IndexEntry, Partition, NOT_PENDING};
 use std::ops::IndexMut;
 use visibility::VisibilityFeed;
@@ -47,8 +47,8 @@ pub struct Partitions {
     /// Readable records of live topics that are only in the cloud tier.
     cloud_records: u64,
     has_cloud: bool,
-    pub(super) expiry: Lifetimes,
-    oldest: Oldest,
+    pub(super) expiry: ExpirySchedule,
+    oldest: OldestLookups,
     /// Watched partitions that changed in this tick.
     woken: Vec<u32>,
     visibility_feed: VisibilityFeed,
@@ -102,15 +102,15 @@ impl Partitions {
     }
 
     /// Iterates over the partitions in handle order, including unused ones.
-    pub(super) fn iter(&self) -> std::slice::Iter<'_, Partition> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Partition> {
         self.entries.iter()
     }
 
     /// Adds a partition to the table and returns its handle, which may be a reused one.
-    pub(super) fn allocate(&mut self, part: Partition) -> u32 {
+    pub(super) fn allocate(&mut self, partition: Partition) -> u32 {
         let is_own = |handle: &u32| {
             let old = &self[*handle];
-            (old.topic, old.number) == (part.topic, part.number)
+            (old.topic, old.number) == (partition.topic, partition.number)
         };
         let own = self
             .rolled_back_handles
@@ -120,11 +120,11 @@ impl Partitions {
         if let Some(handle) = own.or_else(|| self.free_handles.pop()) {
             // Readers of the purged topic may still be counted until they unregister.
             let watchers = self[handle].watchers;
-            self[handle] = Partition { watchers, ..part };
+            self[handle] = Partition { watchers, ..partition };
             return handle;
         }
         let handle = u32::try_from(self.entries.len()).expect("fewer than 2^32 partitions");
-        self.entries.push(part);
+        self.entries.push(partition);
         handle
     }
 
@@ -137,69 +137,70 @@ impl Partitions {
     /// rolled back.
     pub(super) fn drop_rolled_back_partitions(&mut self, index: u32, topics: &mut Topics) {
         let topic = topics.get(index);
-        let (parts, wanted) = (topic.parts.as_slice(), topic.config().partitions as usize);
-        if parts.len() <= wanted {
+        let (handles, wanted) = (topic.handles.as_slice(), topic.config().partitions as usize);
+        if handles.len() <= wanted {
             return;
         }
-        let used = parts.iter().rposition(|handle| self[*handle].end > 0).map_or(0, |at| at + 1);
-        let (left, void) = parts.split_at(used.max(wanted));
-        let left = if let [one] = left { Parts::One(*one) } else { Parts::Many(left.into()) };
+        let used = handles.iter().rposition(|handle| self[*handle].end > 0).map_or(0, |at| at + 1);
+        let (left, void) = handles.split_at(used.max(wanted));
+        let left =
+            if let [one] = left { PartitionHandles::One(*one) } else { PartitionHandles::Many(left.into()) };
         self.rolled_back_handles.extend(void);
-        topics.get_mut(index).parts = left;
+        topics.get_mut(index).handles = left;
     }
 
     /// Purges a deleted topic and returns all its partition handles.
     pub(super) fn purge_topic(&mut self, index: u32, topics: &mut Topics) -> Vec<u32> {
         let is_own = |handle: &u32| self[*handle].topic == index;
-        let (mut parts, others): (Vec<u32>, _) = self.rolled_back_handles.iter().copied().partition(is_own);
+        let (mut handles, others): (Vec<u32>, _) = self.rolled_back_handles.iter().copied().partition(is_own);
         self.rolled_back_handles = others;
-        parts.extend(topics.purge(index).as_slice());
-        parts
+        handles.extend(topics.purge(index).as_slice());
+        handles
     }
 
     /// Moves a topic's records from the live totals to the deleted total.
     pub(super) fn count_as_deleted(&mut self, index: u32, topics: &Topics) {
         self.deleted_records += self.topic_records(index, topics);
-        let (moved, cold) = self.evicted_records_of(index, topics);
-        self.disk_records -= moved;
-        self.cloud_records -= cold;
+        let (on_disk, cloud) = self.evicted_records_of(index, topics);
+        self.disk_records -= on_disk;
+        self.cloud_records -= cloud;
     }
 
     /// Moves a topic's records from the deleted total back to the live totals.
     pub(super) fn count_as_live(&mut self, index: u32, topics: &Topics) {
         self.deleted_records -= self.topic_records(index, topics);
-        let (moved, cold) = self.evicted_records_of(index, topics);
-        self.disk_records += moved;
-        self.cloud_records += cold;
+        let (on_disk, cloud) = self.evicted_records_of(index, topics);
+        self.disk_records += on_disk;
+        self.cloud_records += cloud;
     }
 
     pub(super) fn topic_bytes(&self, topic: u32, topics: &Topics) -> u64 {
-        topics.get(topic).parts.as_slice().iter().map(|p| self[*p].bytes).sum()
+        topics.get(topic).handles.as_slice().iter().map(|p| self[*p].bytes).sum()
     }
 
     fn topic_records(&self, topic: u32, topics: &Topics) -> u64 {
-        topics.get(topic).parts.as_slice().iter().map(|p| self.readable(*p)).sum()
+        topics.get(topic).handles.as_slice().iter().map(|p| self.readable(*p)).sum()
     }
 
     /// Returns a topic's disk-only and cloud-only record counts.
     fn evicted_records_of(&self, topic: u32, topics: &Topics) -> (u64, u64) {
-        let parts = || topics.get(topic).parts.as_slice().iter().map(|p| &self[*p]);
-        (parts().map(|p| p.moved.records).sum(), parts().map(|p| p.in_cloud().records).sum())
+        let handles = || topics.get(topic).handles.as_slice().iter().map(|p| &self[*p]);
+        (handles().map(|p| p.on_disk.records).sum(), handles().map(|p| p.in_cloud().records).sum())
     }
 
     /// Records of a partition that can be read, those of the open tick included.
     #[must_use]
     pub fn readable(&self, handle: u32) -> u64 {
-        let part = &self[handle];
-        part.end - part.low - self.expiry.unreadable_count(handle)
+        let partition = &self[handle];
+        partition.end - partition.retained_start - self.expiry.unreadable_count(handle)
     }
 
     /// Returns an upper bound on a partition's visible records. Retention ignores records that
     /// could still be lost or truncated.
     pub(super) fn visible_records(&self, handle: u32) -> u64 {
-        let part = &self[handle];
-        let has_hidden = part.hidden_bytes > 0 || part.pending != NOT_PENDING;
-        let hidden = if has_hidden { part.end - part.visible } else { 0 };
+        let partition = &self[handle];
+        let has_hidden = partition.hidden_bytes > 0 || partition.pending != NOT_PENDING;
+        let hidden = if has_hidden { partition.end - partition.visible } else { 0 };
         self.readable(handle).saturating_sub(hidden)
     }
 
@@ -212,10 +213,10 @@ impl Partitions {
             evicted_records,
             retired_records,
             expired_records,
-            cut_records,
+            truncated_records,
             ..
         } = self.counters;
-        let gone = evicted_records + retired_records + expired_records + cut_records;
+        let gone = evicted_records + retired_records + expired_records + truncated_records;
         records + restored_records - gone - self.deleted_records
     }
 
@@ -264,16 +265,19 @@ impl Partitions {
     /// Empties a partition and subtracts its records from the totals.
     pub(super) fn clear_partition(&mut self, handle: u32, topics: &Topics) {
         let readable = self.readable(handle);
-        let part = &mut self.entries[handle as usize];
-        self.counters.cut_records += readable;
-        if topics.get(part.topic).deleted_ns == 0 {
-            self.disk_records -= part.moved.records;
-            self.cloud_records -= part.in_cloud().records;
+        let partition = &mut self.entries[handle as usize];
+        self.counters.truncated_records += readable;
+        if topics.get(partition.topic).deleted_ns == 0 {
+            self.disk_records -= partition.on_disk.records;
+            self.cloud_records -= partition.in_cloud().records;
         } else {
             self.deleted_records -= readable;
         }
-        *part = Partition { watchers: part.watchers, ..Partition::new(part.topic, part.number, part.slot) };
-        if part.watchers > 0 {
+        *partition = Partition {
+            watchers: partition.watchers,
+            ..Partition::new(partition.topic, partition.number, partition.slot)
+        };
+        if partition.watchers > 0 {
             self.woken.push(handle);
         }
         self.expiry.set_unreadable(handle, 0);
@@ -281,7 +285,7 @@ impl Partitions {
 
     /// Counts readable records that were truncated.
     pub(super) fn count_truncated(&mut self, topic: u32, count: u64, topics: &Topics) {
-        self.counters.cut_records += count;
+        self.counters.truncated_records += count;
         if topics.get(topic).deleted_ns != 0 {
             self.deleted_records -= count;
         }
@@ -301,11 +305,11 @@ impl Partitions {
             (u64::from(envelope.records_count), u64::from(header.records_count.unsigned_abs()));
         // A snapshot can contain compacted batches.
         self.expiry.add_unreadable(handle, span.saturating_sub(count));
-        let part = &mut self.entries[handle as usize];
-        part.index.push(entry);
-        part.newest_ns = part.newest_ns.max(envelope.append_ns);
-        part.bytes += (ENVELOPE_LEN + header.length) as u64;
-        part.end = entry.base + span;
+        let partition = &mut self.entries[handle as usize];
+        partition.index.push(entry);
+        partition.newest_ns = partition.newest_ns.max(envelope.append_ns);
+        partition.bytes += (ENVELOPE_LEN + header.length) as u64;
+        partition.end = entry.base + span;
         self.count_restored(handle, count, topics);
         self.schedule_expiry(handle, entry.base, envelope.expiry_ns);
         self.expire_late(handle, entry.base, envelope.expiry_ns, topics, memory);
@@ -314,9 +318,9 @@ impl Partitions {
     /// Returns whether a topic has data in a slot other than the one that holds its record.
     pub(super) fn is_used_elsewhere(&self, topic_id: u64, topics: &Topics) -> bool {
         let Some(index) = topics.find_id(topic_id) else { return false };
-        let mut parts = topics.get(index).parts.as_slice().iter().map(|handle| &self[*handle]);
-        let config_slot = parts.next().map(|part| part.slot);
-        parts.any(|part| part.end > 0 && Some(part.slot) != config_slot)
+        let mut own = topics.get(index).handles.as_slice().iter().map(|handle| &self[*handle]);
+        let config_slot = own.next().map(|partition| partition.slot);
+        own.any(|partition| partition.end > 0 && Some(partition.slot) != config_slot)
     }
 
     /// Returns a partition's committed end offset, or 0 if its topic is unknown.
@@ -330,12 +334,12 @@ impl Partitions {
     #[must_use]
     pub fn written_partitions(&self, slots: &SlotBits, topics: &Topics) -> (Vec<(u64, u16)>, u64) {
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for (handle, part) in (0_u32..).zip(self.iter()) {
-            if part.end > 0 && has_slot(slots, part.slot) {
-                let id = topics.get(part.topic).id;
-                if topics.find_partition(id, part.number) == Some(handle) {
-                    found.push((id, part.number));
-                    bytes += part.bytes.saturating_sub(part.in_cloud().bytes);
+        for (handle, partition) in (0_u32..).zip(self.iter()) {
+            if partition.end > 0 && has_slot(slots, partition.slot) {
+                let id = topics.get(partition.topic).id;
+                if topics.find_partition(id, partition.number) == Some(handle) {
+                    found.push((id, partition.number));
+                    bytes += partition.bytes.saturating_sub(partition.in_cloud().bytes);
                 }
             }
         }

@@ -5,7 +5,7 @@
 //! oldest first and never rescan offsets.
 
 use super::partition::Tier;
-use super::stored_batch::{Lifespans, StoredBatch};
+use super::stored_batch::{StoredBatch, TtlIndex};
 use super::Partitions;
 use crate::log::clock::whole_second;
 use crate::log::memory::Batch;
@@ -25,12 +25,12 @@ struct StaleTimes {
 
 /// The stale partitions of both tiers.
 #[derive(Default)]
-pub(super) struct Oldest {
+pub(super) struct OldestLookups {
     disk: StaleTimes,
     cloud: StaleTimes,
 }
 
-impl Oldest {
+impl OldestLookups {
     fn of(&mut self, tier: Tier) -> &mut StaleTimes {
         match tier {
             Tier::Disk => &mut self.disk,
@@ -40,10 +40,10 @@ impl Oldest {
 
     /// Removes the partitions of purged topics.
     pub(crate) fn forget(&mut self, handles: &HashSet<u32>) {
-        for doubts in [&mut self.disk, &mut self.cloud] {
-            doubts.by_time.retain(|(_, handle)| !handles.contains(handle));
-            doubts.handles.retain(|handle| !handles.contains(handle));
-            doubts.passed.retain(|handle, _| !handles.contains(handle));
+        for stale in [&mut self.disk, &mut self.cloud] {
+            stale.by_time.retain(|(_, handle)| !handles.contains(handle));
+            stale.handles.retain(|handle| !handles.contains(handle));
+            stale.passed.retain(|handle, _| !handles.contains(handle));
         }
     }
 }
@@ -64,11 +64,11 @@ pub struct OldestLookup {
 impl Partitions {
     /// Marks a partition's oldest-record time in a tier as stale.
     pub(crate) fn mark_oldest_stale(&mut self, handle: u32, tier: Tier) {
-        let part = &self[handle];
-        let held = if tier == Tier::Disk { part.moved } else { part.in_cloud() };
-        let doubts = self.oldest.of(tier);
-        if held.records > 0 && doubts.handles.insert(handle) {
-            doubts.by_time.insert((held.oldest_ns, handle));
+        let partition = &self[handle];
+        let held = if tier == Tier::Disk { partition.on_disk } else { partition.in_cloud() };
+        let stale = self.oldest.of(tier);
+        if held.records > 0 && stale.handles.insert(handle) {
+            stale.by_time.insert((held.oldest_ns, handle));
         }
     }
 
@@ -93,8 +93,7 @@ impl Partitions {
             self.oldest.of(tier).handles.remove(&handle);
             let offsets = self.offsets_to_search(handle, tier);
             if !offsets.is_empty() {
-                let part = &self[handle];
-                let (topic_id, partition) = (topics.get(part.topic).id, part.number);
+                let (topic_id, partition) = (topics.get(self[handle].topic).id, self[handle].number);
                 found.push(OldestLookup { topic_id, partition, from: offsets.start, end: offsets.end });
             }
         }
@@ -104,16 +103,18 @@ impl Partitions {
     /// The offsets of a partition in a tier that may have its oldest record.
     fn offsets_to_search(&mut self, handle: u32, tier: Tier) -> std::ops::Range<u64> {
         let passed = self.oldest.of(tier).passed.get(&handle).copied().unwrap_or_default();
-        let part = &self[handle];
+        let partition = &self[handle];
         match tier {
-            Tier::Disk => part.low.max(part.cold_end()).max(passed)..part.memory_start(),
-            Tier::Cloud => part.low.max(passed)..part.cold_end(),
+            Tier::Disk => {
+                partition.retained_start.max(partition.cloud_end()).max(passed)..partition.memory_start()
+            }
+            Tier::Cloud => partition.retained_start.max(passed)..partition.cloud_end(),
         }
     }
 
     /// Searches the next disk batches for the oldest readable record and updates its time. Returns
     /// `false` if the search must continue.
-    pub fn find_on_disk(&mut self, batches: &[StoredBatch], lifespans: &Lifespans, topics: &Topics) -> bool {
+    pub fn find_on_disk(&mut self, batches: &[StoredBatch], ttls: &TtlIndex, topics: &Topics) -> bool {
         for batch in batches {
             let Some(handle) = topics.find_partition(batch.topic_id, batch.partition) else { return true };
             let offsets = self.offsets_to_search(handle, Tier::Disk);
@@ -123,8 +124,8 @@ impl Partitions {
             if batch.end() <= offsets.start {
                 continue;
             }
-            if self.usage_of(handle, batch, lifespans, offsets.start, topics).records > 0 {
-                self[handle].moved.oldest_ns = batch.append_ns;
+            if self.usage_of(handle, batch, ttls, offsets.start, topics).records > 0 {
+                self[handle].on_disk.oldest_ns = batch.append_ns;
                 return true;
             }
             self.oldest.disk.passed.insert(handle, batch.end());
@@ -145,7 +146,7 @@ impl Partitions {
         let Some(handle) = topics.find_partition(topic_id, partition) else { return true };
         let offsets = self.offsets_to_search(handle, Tier::Cloud);
         // Use the same cutoff as the record counts.
-        let until_ns = self.expiry.moved_until_ns(handle);
+        let until_ns = self.expiry.evicted_until_ns(handle);
         for batch in batches {
             if batch.base >= offsets.end {
                 return true; // the rest has been removed
@@ -162,8 +163,8 @@ impl Partitions {
                 topics,
             );
             if is_there {
-                if let Some(cold) = &mut self.entries[handle as usize].cold {
-                    cold.held.oldest_ns = batch.envelope.append_ns;
+                if let Some(cloud) = &mut self.entries[handle as usize].cloud {
+                    cloud.held.oldest_ns = batch.envelope.append_ns;
                 }
                 return true;
             }

@@ -166,7 +166,7 @@ pub enum Tier {
 
 /// Totals of a partition's data that is only on disk, or only in the cloud.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moved {
+pub struct TierTotals {
     /// Records that can be read.
     pub records: u64,
     /// Bytes of the batches that have such records, envelopes included.
@@ -178,7 +178,7 @@ pub struct Moved {
     pub newest_ns: i64,
 }
 
-impl Moved {
+impl TierTotals {
     /// Adds data to the totals. `times` holds its earliest and latest append time.
     pub(crate) fn add(&mut self, records: u64, bytes: u64, times: (i64, i64)) {
         if self.records == 0 {
@@ -197,9 +197,9 @@ impl Moved {
 
 /// The prefix of a partition that exists only in the cloud tier.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Cold {
+pub struct CloudPrefix {
     /// Record and byte totals.
-    pub held: Moved,
+    pub held: TierTotals,
     /// Offset after the last cloud-only record. Always above the log start offset.
     pub end: u64,
     /// Generation number: the first offset plus one. Expiries scheduled for earlier generations are
@@ -207,7 +207,7 @@ pub struct Cold {
     pub(crate) number: u64,
 }
 
-impl Cold {
+impl CloudPrefix {
     /// Creates an empty prefix starting at offset `first`.
     pub(crate) fn new(first: u64) -> Self {
         Self { number: first + 1, ..Self::default() }
@@ -227,8 +227,8 @@ pub struct Partition {
     /// Number of readers waiting for new records.
     pub watchers: u32,
     /// The first offset that this replica retains and counts. See [`Partition::start_offset`].
-    pub low: u64,
-    /// The highest replicated start offset. `low` lags while evicted data is being removed.
+    pub retained_start: u64,
+    /// The highest replicated start offset. `retained_start` lags while evicted data is being removed.
     pub committed_start: u64,
     /// Next offset to assign.
     pub end: u64,
@@ -241,9 +241,9 @@ pub struct Partition {
     /// Latest append time of any of its batches, including removed ones; 0 if it has had none.
     pub newest_ns: i64,
     /// Its records that are only on disk.
-    pub moved: Moved,
+    pub on_disk: TierTotals,
     /// Its records that are only in the cloud. Boxed because most partitions have none.
-    pub cold: Option<Box<Cold>>,
+    pub cloud: Option<Box<CloudPrefix>>,
     /// Its batches in the ring.
     pub index: Index,
     /// Producer sequence state, allocated on first use.
@@ -255,10 +255,10 @@ impl Partition {
     #[inline]
     #[must_use]
     pub fn start_offset(&self) -> u64 {
-        if self.committed_start > self.low {
-            self.committed_start.min(self.visible).max(self.low)
+        if self.committed_start > self.retained_start {
+            self.committed_start.min(self.visible).max(self.retained_start)
         } else {
-            self.low
+            self.retained_start
         }
     }
 
@@ -269,14 +269,14 @@ impl Partition {
 
     /// Returns the offset after the cloud-only data, or 0 if there is none.
     #[must_use]
-    pub fn cold_end(&self) -> u64 {
-        self.cold.as_ref().map_or(0, |cold| cold.end)
+    pub fn cloud_end(&self) -> u64 {
+        self.cloud.as_ref().map_or(0, |cloud| cloud.end)
     }
 
     /// Returns the totals of the cloud-only data.
     #[must_use]
-    pub fn in_cloud(&self) -> Moved {
-        self.cold.as_ref().map_or_else(Moved::default, |cold| cold.held)
+    pub fn in_cloud(&self) -> TierTotals {
+        self.cloud.as_ref().map_or_else(TierTotals::default, |cloud| cloud.held)
     }
 
     /// Returns the first offset served from memory. Retained offsets below it are on disk or in the
@@ -284,7 +284,7 @@ impl Partition {
     #[must_use]
     pub fn memory_start(&self) -> u64 {
         let first = self.index.get(0).map_or(self.visible, |e| e.base.min(self.visible));
-        first.max(self.low)
+        first.max(self.retained_start)
     }
 
     /// An empty partition.
@@ -296,15 +296,15 @@ impl Partition {
             slot,
             pending: NOT_PENDING,
             watchers: 0,
-            low: 0,
+            retained_start: 0,
             committed_start: 0,
             end: 0,
             visible: 0,
             bytes: 0,
             hidden_bytes: 0,
             newest_ns: 0,
-            moved: Moved::default(),
-            cold: None,
+            on_disk: TierTotals::default(),
+            cloud: None,
             index: Index::Empty,
             producers: None,
         }

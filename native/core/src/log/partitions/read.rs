@@ -35,11 +35,11 @@ impl Partitions {
         offset: u64,
         memory: &'a MemoryTier,
     ) -> impl Iterator<Item = Batch<'a>> + 'a {
-        let part = &self[handle];
-        let first = part.index.find(offset);
-        (first..part.index.len())
-            .map(move |at| memory.batch(part.index.get(at).expect("inside the index")))
-            .take_while(move |batch| batch.base < part.visible)
+        let partition = &self[handle];
+        let first = partition.index.find(offset);
+        (first..partition.index.len())
+            .map(move |at| memory.batch(partition.index.get(at).expect("inside the index")))
+            .take_while(move |batch| batch.base < partition.visible)
             .skip_while(move |batch| batch.end() <= offset)
     }
 
@@ -63,9 +63,9 @@ impl Partitions {
     /// Returns `ns` if a seek to that time must search evicted data, or 0 if memory suffices.
     #[must_use]
     pub fn time_on_disk(&self, handle: u32, ns: i64, memory: &MemoryTier, disk: &DiskTier) -> i64 {
-        let part = &self[handle];
-        let is_whole = !disk.has_disk() || part.low >= part.memory_start();
-        let oldest = part.index.get(0).map(|entry| memory.envelope_at(entry).0.append_ns);
+        let partition = &self[handle];
+        let is_whole = !disk.has_disk() || partition.retained_start >= partition.memory_start();
+        let oldest = partition.index.get(0).map(|entry| memory.envelope_at(entry).0.append_ns);
         if is_whole || oldest.is_some_and(|oldest| oldest < ns) {
             0
         } else {
@@ -84,8 +84,8 @@ impl Partitions {
     /// Oldest and newest append time of a partition, ns since the Unix epoch.
     #[must_use]
     pub fn time_range(&self, handle: u32, memory: &MemoryTier) -> Option<(i64, i64)> {
-        let part = &self[handle];
-        let left = [part.in_cloud(), part.moved].into_iter().filter(|held| held.records > 0);
+        let partition = &self[handle];
+        let left = [partition.in_cloud(), partition.on_disk].into_iter().filter(|held| held.records > 0);
         let left = left.map(|held| (held.oldest_ns, held.newest_ns));
         left.chain(self.memory_times(handle, memory)).reduce(|(oldest, _), (_, newest)| (oldest, newest))
     }
@@ -100,10 +100,10 @@ impl Partitions {
         bytes_max: usize,
         memory: &MemoryTier,
     ) -> (Vec<u8>, u64) {
-        let part = &self[handle];
-        let (mut out, end) = (Vec::new(), offsets.end.min(part.visible));
-        let entries = (part.index.find(offsets.start)..).map_while(|at| part.index.get(at));
-        for entry in entries.take_while(|entry| entry.base < part.visible) {
+        let partition = &self[handle];
+        let (mut out, end) = (Vec::new(), offsets.end.min(partition.visible));
+        let entries = (partition.index.find(offsets.start)..).map_while(|at| partition.index.get(at));
+        for entry in entries.take_while(|entry| entry.base < partition.visible) {
             if entry.base >= end || out.len() >= bytes_max.max(1) {
                 return (out, entry.base);
             }
@@ -112,7 +112,7 @@ impl Partitions {
                 out.extend_from_slice(&bytes[..length]);
             }
         }
-        (out, part.visible)
+        (out, partition.visible)
     }
 }
 

@@ -52,11 +52,11 @@ impl StoredBatch {
 
 /// TTLs of on-disk records by partition and offset. Records that are not listed never expire.
 #[derive(Default)]
-pub struct Lifespans {
+pub struct TtlIndex {
     pub(crate) runs: Vec<ExpiryEntry>,
 }
 
-impl Lifespans {
+impl TtlIndex {
     /// Reads TTL index values (section 5).
     ///
     /// # Errors
@@ -120,7 +120,7 @@ pub(crate) struct Usage {
     /// The batch size, or 0 if it has no readable records.
     pub bytes: u64,
     /// (Expiry second, record count) pairs in offset order.
-    pub dates: Vec<(i64, u64)>,
+    pub expiries: Vec<(i64, u64)>,
     /// Expiry time of the last record, or 0 for never.
     pub last_ns: i64,
 }

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 #[derive(Clone, Copy)]
 pub(crate) struct VisibilityUpdate {
     /// The partition.
-    pub part: u32,
+    pub handle: u32,
     /// Bytes of the batch with its envelope.
     pub length: u32,
     /// Offset after its last record.
@@ -22,16 +22,16 @@ pub(crate) struct VisibilityUpdate {
 /// The most recent visibility changes, with one entry per change.
 #[derive(Default)]
 pub struct VisibilityFeed {
-    parts: VecDeque<u32>,
+    handles: VecDeque<u32>,
     end: u64,
 }
 
 impl VisibilityFeed {
-    pub(crate) fn push(&mut self, part: u32) {
-        if self.parts.len() >= VISIBLE_PARTITIONS_MAX {
-            self.parts.pop_front();
+    pub(crate) fn push(&mut self, handle: u32) {
+        if self.handles.len() >= VISIBLE_PARTITIONS_MAX {
+            self.handles.pop_front();
         }
-        self.parts.push_back(part);
+        self.handles.push_back(handle);
         self.end += 1;
     }
 
@@ -45,17 +45,17 @@ impl VisibilityFeed {
     /// dropped.
     #[must_use]
     pub fn since(&self, position: u64) -> Option<impl ExactSizeIterator<Item = u32> + '_> {
-        let count = usize::try_from(self.end - position).ok().filter(|count| *count <= self.parts.len())?;
-        Some(self.parts.range(self.parts.len() - count..).copied())
+        let count = usize::try_from(self.end - position).ok().filter(|count| *count <= self.handles.len())?;
+        Some(self.handles.range(self.handles.len() - count..).copied())
     }
 }
 
 impl Partitions {
     pub(crate) fn wake_topic(&mut self, topic: u32, topics: &Topics) {
-        for part in topics.get(topic).parts.as_slice() {
-            self.visibility_feed.push(*part);
-            if self[*part].watchers > 0 {
-                self.woken.push(*part);
+        for handle in topics.get(topic).handles.as_slice() {
+            self.visibility_feed.push(*handle);
+            if self[*handle].watchers > 0 {
+                self.woken.push(*handle);
             }
         }
     }
@@ -72,10 +72,10 @@ impl Partitions {
     /// Notifies subscriptions if the log start offset has risen above `previous_start`. A removed
     /// record may have been blocking later records of its key.
     pub(crate) fn notify_if_trimmed(&mut self, handle: u32, previous_start: u64) {
-        let part = &self.entries[handle as usize];
-        if (previous_start + 1..part.visible).contains(&part.start_offset()) {
+        let partition = &self.entries[handle as usize];
+        if (previous_start + 1..partition.visible).contains(&partition.start_offset()) {
             self.visibility_feed.push(handle);
-            if part.watchers > 0 && self.woken.last() != Some(&handle) {
+            if partition.watchers > 0 && self.woken.last() != Some(&handle) {
                 self.woken.push(handle);
             }
         }
@@ -107,14 +107,14 @@ impl Partitions {
 
     /// Makes batches visible and returns the watched partitions among them.
     #[inline]
-    pub(crate) fn apply_visibility(&mut self, shown: &[VisibilityUpdate]) -> Vec<u32> {
+    pub(crate) fn apply_visibility(&mut self, updates: &[VisibilityUpdate]) -> Vec<u32> {
         let mut woken = Vec::new();
-        for &VisibilityUpdate { part: handle, length, end } in shown {
-            let part = &mut self.entries[handle as usize];
-            part.visible = part.visible.max(end);
-            part.hidden_bytes = part.hidden_bytes.saturating_sub(u64::from(length));
+        for &VisibilityUpdate { handle, length, end } in updates {
+            let partition = &mut self.entries[handle as usize];
+            partition.visible = partition.visible.max(end);
+            partition.hidden_bytes = partition.hidden_bytes.saturating_sub(u64::from(length));
             self.visibility_feed.push(handle);
-            if part.watchers > 0 {
+            if partition.watchers > 0 {
                 woken.push(handle);
             }
         }
@@ -128,13 +128,13 @@ mod tests {
 
     #[test]
     fn lagging_consumer_detects_dropped_changes() {
-        let mut shown = VisibilityFeed::default();
-        (0..VISIBLE_PARTITIONS_MAX as u32).for_each(|part| shown.push(part));
-        assert_eq!(shown.since(0).map(|parts| parts.len()), Some(VISIBLE_PARTITIONS_MAX));
-        shown.push(7);
-        assert!(shown.since(0).is_none());
-        let newest: Vec<u32> = shown.since(shown.end() - 2).unwrap().collect();
+        let mut feed = VisibilityFeed::default();
+        (0..VISIBLE_PARTITIONS_MAX as u32).for_each(|handle| feed.push(handle));
+        assert_eq!(feed.since(0).map(|handles| handles.len()), Some(VISIBLE_PARTITIONS_MAX));
+        feed.push(7);
+        assert!(feed.since(0).is_none());
+        let newest: Vec<u32> = feed.since(feed.end() - 2).unwrap().collect();
         assert_eq!(newest, [VISIBLE_PARTITIONS_MAX as u32 - 1, 7]);
-        assert_eq!(shown.since(shown.end()).unwrap().len(), 0);
+        assert_eq!(feed.since(feed.end()).unwrap().len(), 0);
     }
 }

@@ -29,7 +29,7 @@ use crate::log::storage::Storage;
 use crate::log::topics::config::Config;
 use crate::log::topics::internal::{internal_id, state_bytes_max};
 use crate::log::topics::record::TopicRecord;
-use crate::log::topics::{Parts, Topic};
+use crate::log::topics::{PartitionHandles, Topic};
 use crate::log::Log;
 use crate::problem::{Code, Problem};
 use crate::ring::Position;
@@ -102,16 +102,16 @@ impl Log {
         };
         let batch = &bytes[ENVELOPE_LEN..];
         let (base, end) = (base_offset(batch), base_offset(batch) + u64::from(envelope.records_count));
-        let (mut before, cold_end) =
-            (self.storage.partitions[handle].end, self.storage.partitions[handle].cold_end());
+        let (mut before, cloud_end) =
+            (self.storage.partitions[handle].end, self.storage.partitions[handle].cloud_end());
         let is_rewind = base < before && self.storage.recovered.is_restored(handle, before);
         let is_below_start_offset =
             is_rewind && self.storage.recovered.is_below_start_offset(handle, base, before);
         // The leader uploaded this batch before this node indexed it, so it counts in the cloud
         // tier.
-        let is_cold = is_rewind && end <= cold_end;
+        let is_in_cloud = is_rewind && end <= cloud_end;
         let is_skipped = is_rewind && self.storage.recovered.has_skipped(handle, base, before);
-        if base < before && !(is_below_start_offset || is_cold || is_skipped) {
+        if base < before && !(is_below_start_offset || is_in_cloud || is_skipped) {
             let detail = format!("offset {base} follows {before} in the log");
             return Err(Problem::new(Code::InvalidBatch, detail));
         }
@@ -124,7 +124,7 @@ impl Log {
             }
         })?;
         let header = Header::parse(batch)?.expect("it was verified");
-        if base < before && !is_cold {
+        if base < before && !is_in_cloud {
             self.storage.rewind_partition(handle, base);
         }
         if is_below_start_offset {
@@ -136,7 +136,7 @@ impl Log {
             producer: self.storage.partitions.undo_producer(handle, &header),
         };
         let position = self.storage.append_next(envelope, bytes, &mut self.replication);
-        if !is_cold {
+        if !is_in_cloud {
             self.storage.partitions.count_batch(
                 handle,
                 envelope,
@@ -168,7 +168,7 @@ impl Log {
         self.storage.dedup.keys.expire_for_replicated(keys.len(), self.storage.clock.now_ns());
         for Keyed { delta, key, content } in keys {
             let offset = base + u64::from(delta);
-            let known = DedupEntry { key, part: handle, content, offset, append_ms, until_ns };
+            let known = DedupEntry { key, handle, content, offset, append_ms, until_ns };
             self.storage.dedup.keys.restore(known, self.storage.clock.now_ns());
         }
         if header.producer_id >= 0 {
@@ -221,27 +221,24 @@ impl Log {
     ) {
         let end_lsn = self.storage.memory.ring().head_lsn();
         self.storage.partitions[handle].hidden_bytes += length as u64;
-        let shows = VisibilityUpdate {
-            part: handle,
-            length: u32::try_from(length).expect("a batch is bounded"),
-            end,
-        };
+        let update =
+            VisibilityUpdate { handle, length: u32::try_from(length).expect("a batch is bounded"), end };
         if self.replication.is_replicated(envelope.slot) {
             self.replication.track_envelope(
                 envelope,
                 length,
-                is_late.then_some(shows),
+                is_late.then_some(update),
                 undo,
                 &self.storage.topics,
                 &self.storage.memory,
             );
         } else if is_late {
             if let Some(commits) = &mut self.storage.disk.commits {
-                commits.hide(end_lsn, shows);
+                commits.hide(end_lsn, update);
             }
         }
         if !is_late {
-            let woken = self.make_visible(&[shows]);
+            let woken = self.make_visible(&[update]);
             self.storage.partitions.wake_later(woken);
         }
     }
@@ -289,14 +286,14 @@ impl Log {
         let was_live = known.is_some_and(|index| self.storage.topics.get(index).deleted_ns == 0);
         match known {
             Some(index) if was_live && record.deleted_ns != 0 => {
-                self.storage.partitions.count_as_deleted(index, &self.storage.topics)
+                self.storage.partitions.count_as_deleted(index, &self.storage.topics);
             }
             Some(index) if !was_live && record.deleted_ns == 0 => {
-                self.storage.partitions.count_as_live(index, &self.storage.topics)
+                self.storage.partitions.count_as_live(index, &self.storage.topics);
             }
             _ => {}
         }
-        let looked_at = known
+        let batches = known
             .map(|index| {
                 self.storage.partitions.batches_to_recount(
                     index,
@@ -312,10 +309,10 @@ impl Log {
         {
             // Batches in other slots may have arrived before this record. Their leader used the new
             // window.
-            self.storage.dedup.extend_windows(self.storage.topics.get(index).parts.as_slice(), window_s);
+            self.storage.dedup.extend_windows(self.storage.topics.get(index).handles.as_slice(), window_s);
         }
         self.restore_topic(record);
-        self.storage.partitions.recount_expiry(looked_at, &self.storage.topics, &mut self.storage.memory);
+        self.storage.partitions.recount_expiry(batches, &self.storage.topics, &mut self.storage.memory);
         let index = self.storage.topics.find_id(record.id).expect("the topic was just applied");
         self.storage.topics.announce(index);
         self.storage.partitions.wake_topic(index, &self.storage.topics);
@@ -332,11 +329,11 @@ impl Log {
             self.storage.topics.get_mut(index).config = boxed;
             match (self.storage.topics.get(index).deleted_ns, record.deleted_ns) {
                 (0, deleted) if deleted != 0 => {
-                    self.storage.topics.hide(index, deleted);
+                    self.storage.topics.mark_deleted(index, deleted);
                     self.storage.topics.add_deleted(index);
                 }
                 (deleted, 0) if deleted != 0 => {
-                    self.storage.topics.unhide(index);
+                    self.storage.topics.mark_live(index);
                     self.storage.topics.remove_deleted(index);
                 }
                 // The topic may have been undeleted and deleted again.
@@ -344,26 +341,29 @@ impl Log {
             }
         } else {
             let at = self.storage.topics.next_index();
-            let parts = self.storage.add_partitions(at, &record.name, 0..record.config.partitions);
-            let parts =
-                if let [one] = parts[..] { Parts::One(one) } else { Parts::Many(parts.into_boxed_slice()) };
+            let handles = self.storage.add_partitions(at, &record.name, 0..record.config.partitions);
+            let handles = if let [one] = handles[..] {
+                PartitionHandles::One(one)
+            } else {
+                PartitionHandles::Many(handles.into_boxed_slice())
+            };
             let config = (record.config != Config::default()).then(|| Box::new(record.config.clone()));
             let topic = Topic {
                 name: record.name.clone(),
                 id: record.id,
-                parts,
+                handles,
                 config,
                 created_ns: record.created_ns,
                 deleted_ns: 0,
             };
             self.storage.topics.insert(topic);
             if record.deleted_ns != 0 {
-                self.storage.topics.hide(at, record.deleted_ns);
+                self.storage.topics.mark_deleted(at, record.deleted_ns);
                 self.storage.topics.add_deleted(at);
             }
         }
         let index = self.storage.topics.find_id(record.id).expect("it was just inserted");
-        self.storage.topics.restore_ttl_history(index, &record.lifetimes, &mut self.storage.clock);
+        self.storage.topics.restore_ttl_history(index, &record.ttl_history, &mut self.storage.clock);
         if record.config.has_retention() {
             self.retention.add_topic(index);
         }
@@ -374,10 +374,11 @@ impl Storage {
     /// Rewinds a partition's end to `to`, to accept offsets that recovery skipped or that are below
     /// the start offset.
     fn rewind_partition(&mut self, handle: u32, to: u64) {
-        let part = &mut self.partitions[handle];
-        let skipped = part.end - part.low.max(to);
-        let is_below_start_offset = to < part.low;
-        (part.low, part.end, part.visible) = (part.low.min(to), to, part.visible.min(to));
+        let partition = &mut self.partitions[handle];
+        let skipped = partition.end - partition.retained_start.max(to);
+        let is_below_start_offset = to < partition.retained_start;
+        (partition.retained_start, partition.end, partition.visible) =
+            (partition.retained_start.min(to), to, partition.visible.min(to));
         self.partitions
             .expiry
             .set_unreadable(handle, self.partitions.expiry.unreadable_count(handle).saturating_sub(skipped));

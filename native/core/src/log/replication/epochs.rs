@@ -13,19 +13,19 @@ struct End {
 }
 
 /// Log end and epoch history for all slots.
-pub(crate) struct Ends {
+pub(crate) struct SlotEnds {
     ends: Box<[End]>,
     /// First sequence of each epoch of a slot.
     epochs: BTreeMap<(u16, u32), u64>,
 }
 
-impl Default for Ends {
+impl Default for SlotEnds {
     fn default() -> Self {
         Self { ends: vec![End::default(); SLOTS_COUNT].into_boxed_slice(), epochs: BTreeMap::new() }
     }
 }
 
-impl Ends {
+impl SlotEnds {
     /// The next sequence of a slot.
     pub fn next(&self, slot: u16) -> u64 {
         self.ends[usize::from(slot)].next
@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn epoch_history_follows_appends_and_truncations() {
-        let mut ends = Ends::default();
+        let mut ends = SlotEnds::default();
         for epoch in [1, 1, 3, 3, 4] {
             ends.assign_sequence(7, epoch);
         }
-        let epochs = |ends: &Ends| (0..6).map(|sequence| ends.epoch_at(7, sequence)).collect::<Vec<_>>();
+        let epochs = |ends: &SlotEnds| (0..6).map(|sequence| ends.epoch_at(7, sequence)).collect::<Vec<_>>();
         assert_eq!(epochs(&ends), [1, 1, 3, 3, 4, 0]);
         assert_eq!([0, 1, 2, 3, 4, 9].map(|epoch| ends.end_of_epoch(7, epoch)), [0, 2, 2, 4, 5, 5]);
         ends.truncate(7, 3);

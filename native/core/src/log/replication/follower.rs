@@ -20,7 +20,7 @@ pub struct MessageOutcome {
     /// Watched partitions with newly visible records.
     pub woken: Vec<u32>,
     /// Send [`Replication::build_position_report`] to the leader now.
-    pub asks: bool,
+    pub needs_position_report: bool,
     /// Memory was full. Send [`Replication::build_position_report`] to the leader when there is space.
     pub is_full: bool,
     /// Errors by slot. The rejected envelopes will be requested again.
@@ -113,13 +113,13 @@ impl Replication {
         peer: u16,
         (slot, epoch): (u16, u32),
         committed: u64,
-        shown: &mut Vec<VisibilityUpdate>,
+        updates: &mut Vec<VisibilityUpdate>,
     ) {
         let Some(following) = self.following(peer, slot, epoch) else { return };
         following.leader_high_watermark = following.leader_high_watermark.max(committed);
         let to = following.leader_high_watermark.min(following.matched);
         if let Some(replicas) = &mut self.replicas {
-            replicas.commit(slot, to, shown);
+            replicas.commit(slot, to, updates);
         }
     }
 
@@ -144,7 +144,7 @@ impl Replication {
         &mut self,
         peer: u16,
         run: &Run,
-        heard: &mut MessageOutcome,
+        outcome: &mut MessageOutcome,
     ) -> Result<Option<(u64, bool)>, Problem> {
         let slot = run.slot;
         let committed = self.replicas.as_deref_mut().and_then(|r| r.stream(slot)).map_or(0, |s| s.committed);
@@ -154,7 +154,7 @@ impl Replication {
         if run.from > end {
             // An earlier run was lost or rejected.
             if was_started {
-                heard.asks = true;
+                outcome.needs_position_report = true;
                 self.following(peer, slot, run.epoch).expect("checked above").is_started = false;
             }
             return Ok(None);
@@ -164,7 +164,7 @@ impl Replication {
             let back = self.ends.first_of(slot, mine).unwrap_or_default().max(committed);
             let following = self.following(peer, slot, run.epoch).expect("checked above");
             (following.retry_from, following.is_started) = (Some(back), false);
-            heard.asks = true;
+            outcome.needs_position_report = true;
             return Ok(None);
         }
         Ok(Some((committed, is_new)))
@@ -206,13 +206,13 @@ impl Log {
         now_ns: i64,
     ) -> Result<MessageOutcome, Problem> {
         let (kind, rest) = wire::open(message)?;
-        let (mut heard, mut shown) = (MessageOutcome::default(), Vec::new());
+        let (mut outcome, mut updates) = (MessageOutcome::default(), Vec::new());
         match kind {
             Kind::Positions => self.replication.handle_positions(peer, &wire::entries(kind, rest)?),
-            Kind::Acks => self.replication.handle_acks(peer, &wire::entries(kind, rest)?, &mut shown),
+            Kind::Acks => self.replication.handle_acks(peer, &wire::entries(kind, rest)?, &mut updates),
             Kind::Committed => {
                 for Entry { slot, epoch, end, .. } in wire::entries(kind, rest)? {
-                    self.replication.handle_high_watermark(peer, (slot, epoch), end, &mut shown);
+                    self.replication.handle_high_watermark(peer, (slot, epoch), end, &mut updates);
                 }
             }
             Kind::Runs => {
@@ -223,12 +223,12 @@ impl Log {
                     runs.push(run);
                 }
                 for (run, envelopes) in &runs {
-                    let taken = self.apply_run(peer, run, envelopes, &mut heard);
+                    let taken = self.apply_run(peer, run, envelopes, &mut outcome);
                     self.replication.handle_high_watermark(
                         peer,
                         (run.slot, run.epoch),
                         run.committed,
-                        &mut shown,
+                        &mut updates,
                     );
                     let Err(problem) = taken else { continue };
                     if let Some(following) = self.replication.following(peer, run.slot, run.epoch) {
@@ -236,9 +236,9 @@ impl Log {
                     }
                     // Do not block on memory: a later message may carry the commit that frees it.
                     if problem.code == Code::DiskBehind {
-                        heard.is_full = true;
+                        outcome.is_full = true;
                     } else {
-                        heard.faults.push((run.slot, problem));
+                        outcome.faults.push((run.slot, problem));
                     }
                 }
                 let is_awaited = runs.iter().any(|(run, _)| run.flags & FLAG_ACK_EARLY != 0);
@@ -247,8 +247,8 @@ impl Log {
                 }
             }
         }
-        heard.woken = self.make_visible(&shown);
-        Ok(heard)
+        outcome.woken = self.make_visible(&updates);
+        Ok(outcome)
     }
 
     /// Appends the new envelopes of a run, first truncating the local log where it diverges.
@@ -257,10 +257,12 @@ impl Log {
         peer: u16,
         run: &Run,
         envelopes: &[u8],
-        heard: &mut MessageOutcome,
+        outcome: &mut MessageOutcome,
     ) -> Result<(), Problem> {
         let slot = run.slot;
-        let Some((committed, is_new)) = self.replication.begin_run(peer, run, heard)? else { return Ok(()) };
+        let Some((committed, is_new)) = self.replication.begin_run(peer, run, outcome)? else {
+            return Ok(());
+        };
         let (mut next, mut rest) = (run.from, envelopes);
         let mut taken = Ok(());
         while !rest.is_empty() {
@@ -270,8 +272,9 @@ impl Log {
             }
         }
         // Envelopes from earlier epochs beyond the leader's log end can never commit.
-        let is_void = |epoch: u32| (1..run.epoch).contains(&epoch);
-        if taken.is_ok() && run.flags & FLAG_END != 0 && is_void(self.replication.ends.epoch_at(slot, next)) {
+        let is_stale = |epoch: u32| (1..run.epoch).contains(&epoch);
+        if taken.is_ok() && run.flags & FLAG_END != 0 && is_stale(self.replication.ends.epoch_at(slot, next))
+        {
             taken = self.truncate_divergent(slot, next, committed);
         }
         self.replication.finish_run(run, next, is_new, taken.is_ok());
@@ -325,10 +328,11 @@ impl Log {
                 self.apply_replicated_states(&envelope, bytes)?;
             } else if let Err(problem) = self.apply_envelope(&envelope, bytes, is_new) {
                 if problem.code != Code::TopicNotFound
-                    || !self.storage.handle_unknown_partition(&envelope, bytes, &mut self.replication)
+                    || !self.replication.handle_unknown_partition(&envelope)
                 {
                     return Err(problem);
                 }
+                self.storage.append_unapplied(&envelope, bytes, &mut self.replication);
             }
         }
         (*next, *rest) = (sequence + 1, &rest[length..]);

@@ -37,7 +37,7 @@ impl Replication {
     /// trusts its copy while that slot has no leader.
     pub(crate) fn knows_config(&self, topic: u32, topics: &Topics, partitions: &Partitions) -> bool {
         let Some(replicas) = self.replicas.as_deref() else { return true };
-        let config_slot = partitions[topics.get(topic).parts.as_slice()[0]].slot;
+        let config_slot = partitions[topics.get(topic).handles.as_slice()[0]].slot;
         let is_led = self.leadership.slots().leader(config_slot) != NO_LEADER;
         replicas.streams[usize::from(config_slot)].as_deref().is_none_or(|stream| {
             (!is_led && !stream.is_behind) || stream.is_in_sync() || self.has_metadata(config_slot)
@@ -53,7 +53,7 @@ impl Replication {
         partitions: &Partitions,
     ) -> bool {
         let topic = topics.get(topic);
-        let slot = partitions[topic.parts.as_slice()[0]].slot;
+        let slot = partitions[topic.handles.as_slice()[0]].slot;
         let stream = self.replicas.as_deref().and_then(|it| it.streams[usize::from(slot)].as_deref());
         let is_of = |open: &Uncommitted| match &open.undo {
             Undo::States { topics: previous, .. } => previous.iter().any(|(id, _)| *id == topic.id),
@@ -94,7 +94,7 @@ impl Replication {
 
     /// Returns whether every stored partition of a topic, and its record, are up to date.
     pub(crate) fn is_topic_current(&self, topic: u32, topics: &Topics, partitions: &Partitions) -> bool {
-        let mut slots = topics.get(topic).parts.as_slice().iter().map(|handle| partitions[*handle].slot);
+        let mut slots = topics.get(topic).handles.as_slice().iter().map(|handle| partitions[*handle].slot);
         let is_in_sync = |slot: u16| self.stream_of(slot).is_none_or(Stream::is_in_sync);
         slots.clone().next().is_some_and(|slot| self.stores(slot) || self.has_metadata(slot))
             && slots.all(|slot| !self.stores(slot) || is_in_sync(slot))
@@ -108,9 +108,9 @@ impl Replication {
         topics: &Topics,
         partitions: &Partitions,
     ) -> Option<u64> {
-        let part = &partitions[handle];
-        let config = topics.get(part.topic).config.as_deref()?;
-        let end = part.visible.min(*config.purged_below.get(usize::from(part.number))?);
-        (offset < end && !self.has_uncommitted_config(part.topic, topics, partitions)).then_some(end)
+        let partition = &partitions[handle];
+        let config = topics.get(partition.topic).config.as_deref()?;
+        let end = partition.visible.min(*config.purged_below.get(usize::from(partition.number))?);
+        (offset < end && !self.has_uncommitted_config(partition.topic, topics, partitions)).then_some(end)
     }
 }

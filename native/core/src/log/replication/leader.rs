@@ -1,6 +1,6 @@
 //! Leader side of replication: sends envelopes and tracks each follower's progress.
 
-use super::epochs::Ends;
+use super::epochs::SlotEnds;
 use super::replicas::{queue_send, Follower, Role, Stream, Uncommitted, Undo, Want};
 use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, RUN_LEN};
 use super::Replication;
@@ -13,7 +13,7 @@ use crate::log::topics::Topics;
 
 /// Returns the sequence from which to stream, given a follower's log end and last epoch. The
 /// follower reports back if the prefix does not match.
-fn begin(ends: &Ends, entry: &Entry) -> u64 {
+fn begin(ends: &SlotEnds, entry: &Entry) -> u64 {
     entry.end.min(ends.end_of_epoch(entry.slot, entry.last))
 }
 
@@ -30,7 +30,7 @@ impl Replication {
     pub fn feed(&mut self, peer: u16, bytes_max: usize, memory: &MemoryTier) -> Option<Vec<u8>> {
         let memory_lsn = memory.ring().memory_tail();
         let replicas = self.replicas.as_deref_mut()?;
-        let hurry = if replicas.has_quorum_waiters() { FLAG_ACK_EARLY } else { 0 };
+        let ack_early = if replicas.has_quorum_waiters() { FLAG_ACK_EARLY } else { 0 };
         let state = replicas.peers.get_mut(&peer).filter(|state| !state.send_queue.is_empty())?;
         let mut out = wire::begin(Kind::Runs);
         // Consecutive messages have similar sizes, and growing the buffer would copy it repeatedly.
@@ -73,7 +73,7 @@ impl Replication {
             // Cleaning or corruption can leave sequence gaps in memory too.
             let is_dense = stream.held.len() as u64 == end - first;
             let gaps = if is_dense { 0 } else { FLAG_GAPS };
-            let flags = gaps | hurry | if next == end { FLAG_END } else { 0 };
+            let flags = gaps | ack_early | if next == end { FLAG_END } else { 0 };
             Run { slot, flags, epoch, from, before, length, committed }.write(&mut out, head);
             (follower.next, follower.high_watermark) = (Some(next), committed);
             if next < end {
@@ -152,7 +152,7 @@ impl Replication {
     }
 
     /// Handles a follower's ack and advances the high watermarks.
-    pub(super) fn handle_acks(&mut self, peer: u16, entries: &[Entry], shown: &mut Vec<VisibilityUpdate>) {
+    pub(super) fn handle_acks(&mut self, peer: u16, entries: &[Entry], updates: &mut Vec<VisibilityUpdate>) {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         for entry in entries {
             let Some(stream) = replicas.stream(entry.slot).filter(|stream| stream.epoch == entry.epoch)
@@ -167,7 +167,7 @@ impl Replication {
             (follower.end, follower.synced) = (end.max(had), synced.max(had_synced));
             follower.has_acked = true;
             if synced > had_synced {
-                replicas.advance_high_watermark(entry.slot, &self.ends, shown);
+                replicas.advance_high_watermark(entry.slot, &self.ends, updates);
             }
             if end > had {
                 replicas.release_quorum_waits(entry.slot, &self.ends);
@@ -179,7 +179,7 @@ impl Replication {
         &mut self,
         envelope: &Envelope,
         length: usize,
-        shows: Option<VisibilityUpdate>,
+        update: Option<VisibilityUpdate>,
         undo: Undo,
         topics: &Topics,
         memory: &MemoryTier,
@@ -187,7 +187,7 @@ impl Replication {
         let lsn = memory.ring().head_lsn() - length as u64;
         let sequence = envelope.sequence;
         let length = u32::try_from(length).expect("an envelope is bounded");
-        let makes = match &undo {
+        let creates_topic = match &undo {
             Undo::States { topics: previous, .. } => {
                 previous.iter().find(|topic| topics.is_wider(topic)).map(|(id, _)| *id)
             }
@@ -198,7 +198,7 @@ impl Replication {
             replicas.track_envelope(
                 envelope.slot,
                 held,
-                Uncommitted { sequence, tick: 0, is_on_majority: false, shows, undo, creates_topic: makes },
+                Uncommitted { sequence, tick: 0, is_on_majority: false, update, undo, creates_topic },
             );
         }
     }

@@ -107,16 +107,16 @@ impl Leadership {
     /// values pick the same partition.
     #[must_use]
     pub fn sticky_partition(&self, topic: u32, sticky: u64, topics: &Topics, partitions: &Partitions) -> u32 {
-        let parts = topics.get(topic).parts.as_slice();
+        let handles = topics.get(topic).handles.as_slice();
         let hash = xxh3_64(&sticky.to_le_bytes());
         let pick = |count: usize| usize::try_from(hash % count as u64).expect("below a usize");
         if !self.leads_all {
-            let led = || parts.iter().copied().filter(|part| self.leads(*part, partitions));
-            if let Some(part) = led().nth(pick(led().count().max(1))) {
-                return part;
+            let led = || handles.iter().copied().filter(|handle| self.leads(*handle, partitions));
+            if let Some(handle) = led().nth(pick(led().count().max(1))) {
+                return handle;
             }
         }
-        parts[pick(parts.len())]
+        handles[pick(handles.len())]
     }
 
     /// Sets the slots whose subscriptions and groups this node serves. Subscription requests for
@@ -178,10 +178,10 @@ impl Leadership {
         if self.leads(handle, partitions) {
             return Ok(());
         }
-        let part = &partitions[handle];
-        let topic = topics.get(part.topic).name_str();
+        let partition = &partitions[handle];
+        let topic = topics.get(partition.topic).name_str();
         let detail =
-            format!("another node leads partition {} of topic {topic}; retry the request", part.number);
+            format!("another node leads partition {} of topic {topic}; retry the request", partition.number);
         Err(Problem::new(Code::NoLeader, detail))
     }
 

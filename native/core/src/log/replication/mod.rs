@@ -6,6 +6,8 @@
 //! Committed envelopes are fsynced on a majority and never truncated. A leader commits nothing
 //! until a majority has an envelope of its own epoch. Follower positions are valid for one epoch.
 //! See `docs/design/replication.md` and Ongaro 2014.
+//!
+//! Start with `replicas` for the state of a slot, then read `leader`, `follower` and `apply`.
 
 pub(super) mod apply;
 pub(super) mod epochs;
@@ -29,7 +31,7 @@ pub(super) mod wire;
 use super::memory::MemoryTier;
 use super::partitions::visibility::VisibilityUpdate;
 use crate::slots::SlotTable;
-use epochs::Ends;
+use epochs::SlotEnds;
 use features::Features;
 use leadership::Leadership;
 use metadata::Metadata;
@@ -45,7 +47,7 @@ pub struct Replication {
     pub features: Features,
     /// The topic and subscription records that every node needs.
     pub metadata: Metadata,
-    pub(super) ends: Ends,
+    pub(super) ends: SlotEnds,
     /// `None` until a slot is replicated.
     pub(super) replicas: Option<Box<Replicas>>,
     pub(super) start_offsets: StartOffsets,
@@ -57,7 +59,7 @@ impl Replication {
             leadership: Leadership::new(slots),
             features: Features::default(),
             metadata: Metadata::default(),
-            ends: Ends::default(),
+            ends: SlotEnds::default(),
             replicas: None,
             start_offsets: StartOffsets::default(),
         }
@@ -97,11 +99,11 @@ impl Replication {
         self.ends.restore(slot, epoch, sequence);
     }
 
-    /// Handles a local fsync up to `end_lsn`, adding the resulting visibility updates to `shown`.
+    /// Handles a local fsync up to `end_lsn`, adding the resulting visibility updates to `updates`.
     #[inline]
-    pub(super) fn synced_replicas(&mut self, end_lsn: u64, shown: &mut Vec<VisibilityUpdate>) {
+    pub(super) fn synced_replicas(&mut self, end_lsn: u64, updates: &mut Vec<VisibilityUpdate>) {
         if let Some(replicas) = &mut self.replicas {
-            replicas.synced(end_lsn, &self.ends, shown);
+            replicas.synced(end_lsn, &self.ends, updates);
         }
     }
 

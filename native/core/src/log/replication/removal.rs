@@ -80,13 +80,14 @@ impl Log {
             replicas.unsynced.retain(|unsynced| !slots.contains(&unsynced.slot));
         }
         let (mut partitions, mut handles) = (Vec::new(), Vec::new());
-        for (handle, part) in
-            (0_u32..).zip(self.storage.partitions.iter()).filter(|(_, part)| slots.contains(&part.slot))
+        for (handle, partition) in (0_u32..)
+            .zip(self.storage.partitions.iter())
+            .filter(|(_, partition)| slots.contains(&partition.slot))
         {
-            let topic_id = self.storage.topics.get(part.topic).id;
+            let topic_id = self.storage.topics.get(partition.topic).id;
             // Unused handles still name their previous topic.
-            if self.storage.topics.find_partition(topic_id, part.number) == Some(handle) {
-                partitions.push((topic_id, part.number));
+            if self.storage.topics.find_partition(topic_id, partition.number) == Some(handle) {
+                partitions.push((topic_id, partition.number));
                 handles.push(handle);
             }
         }

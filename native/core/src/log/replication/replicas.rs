@@ -1,12 +1,12 @@
 //! The replication state of each slot, and the rules that commit its envelopes.
 
-use super::epochs::Ends;
+use super::epochs::SlotEnds;
 use super::ticks::Ticks;
 use crate::limits::{SLOTS_COUNT, WINDOW_BYTES_MAX};
 use crate::log::dedup::producers::ProducerSnapshot;
 use crate::log::memory::Location;
 use crate::log::partitions::visibility::VisibilityUpdate;
-use crate::log::topics::internal::State;
+use crate::log::topics::internal::StateRecord;
 use crate::log::topics::record::TopicRecord;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -82,7 +82,7 @@ pub(crate) struct Uncommitted {
     /// Whether a majority of the replicas has it in memory.
     pub(super) is_on_majority: bool,
     /// The visibility update to apply on commit.
-    pub(super) shows: Option<VisibilityUpdate>,
+    pub(super) update: Option<VisibilityUpdate>,
     pub(super) undo: Undo,
     /// The topic for which it creates partitions, if any.
     pub(super) creates_topic: Option<u64>,
@@ -261,7 +261,7 @@ pub(crate) struct Replicas {
     /// Committed internal-topic envelopes not yet scanned for subscription records.
     pub(super) unread: Vec<Location>,
     /// Committed subscription records waiting for [`Log::take_subscription_records`].
-    pub(super) subscription_records: Vec<State>,
+    pub(super) subscription_records: Vec<StateRecord>,
     /// Slots for which a subscription shard record has been reported.
     pub(super) reported_shard_slots: std::collections::BTreeSet<u16>,
     /// Slots that fetch and accept nothing until their drop is durable.
@@ -324,11 +324,11 @@ impl Replicas {
         self.awaiting_majority.add(tick);
     }
 
-    /// Releases a tick's wait for one aborted envelope. `was_spread` means that its
+    /// Releases a tick's wait for one aborted envelope. `was_on_majority` means that its
     /// in-memory wait was already released.
-    pub(super) fn settle(&mut self, tick: u64, was_spread: bool) {
+    pub(super) fn settle(&mut self, tick: u64, was_on_majority: bool) {
         self.uncommitted.remove(tick);
-        if !was_spread {
+        if !was_on_majority {
             self.awaiting_majority.remove(tick);
         }
     }
@@ -387,8 +387,8 @@ impl Replicas {
         }
     }
 
-    /// Handles a local fsync up to `end_lsn`, adding the resulting visibility updates to `shown`.
-    pub fn synced(&mut self, end_lsn: u64, ends: &Ends, shown: &mut Vec<VisibilityUpdate>) {
+    /// Handles a local fsync up to `end_lsn`, adding the resulting visibility updates to `updates`.
+    pub fn synced(&mut self, end_lsn: u64, ends: &SlotEnds, updates: &mut Vec<VisibilityUpdate>) {
         while self.unsynced.front().is_some_and(|unsynced| unsynced.end_lsn <= end_lsn) {
             let Some(Unsynced { slot, next, .. }) = self.unsynced.pop_front() else { break };
             let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { continue };
@@ -404,7 +404,7 @@ impl Replicas {
             }
             match &mut stream.role {
                 Role::Following(following) => queue_ack(&mut self.peers, slot, following),
-                Role::Leading(_) => self.advance_high_watermark(slot, ends, shown),
+                Role::Leading(_) => self.advance_high_watermark(slot, ends, updates),
                 Role::Leaderless => {}
             }
         }
@@ -431,18 +431,18 @@ impl Replicas {
     pub(super) fn advance_high_watermark(
         &mut self,
         slot: u16,
-        ends: &Ends,
-        shown: &mut Vec<VisibilityUpdate>,
+        ends: &SlotEnds,
+        updates: &mut Vec<VisibilityUpdate>,
     ) {
         let Some(stream) = self.stream(slot) else { return };
         let Some(to) = stream.majority() else { return };
         if ends.first_of(slot, stream.epoch).is_some_and(|first| first < to) {
-            self.commit(slot, to, shown);
+            self.commit(slot, to, updates);
         }
     }
 
     /// Releases the `quorum` waits for envelopes that a majority now has in memory.
-    pub(super) fn release_quorum_waits(&mut self, slot: u16, ends: &Ends) {
+    pub(super) fn release_quorum_waits(&mut self, slot: u16, ends: &SlotEnds) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         let Some(to) = stream.majority_of(ends.next(slot), |follower| follower.end) else { return };
         if ends.first_of(slot, stream.epoch).is_none_or(|first| first >= to) {
@@ -457,7 +457,7 @@ impl Replicas {
 
     /// Reinstates `quorum` waits after a follower lost data or was replaced, so that a retried
     /// publish waits for a current majority.
-    pub(super) fn restore_quorum_waits(&mut self, slot: u16, ends: &Ends) {
+    pub(super) fn restore_quorum_waits(&mut self, slot: u16, ends: &SlotEnds) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         let Some(to) = stream.majority_of(ends.next(slot), |follower| follower.end) else { return };
         let first = stream.uncommitted.partition_point(|open| open.sequence < to);
@@ -468,7 +468,7 @@ impl Replicas {
     }
 
     /// Commits a slot's envelopes below sequence `to`.
-    pub(super) fn commit(&mut self, slot: u16, to: u64, shown: &mut Vec<VisibilityUpdate>) {
+    pub(super) fn commit(&mut self, slot: u16, to: u64, updates: &mut Vec<VisibilityUpdate>) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         if to <= stream.committed {
             return;
@@ -483,7 +483,7 @@ impl Replicas {
             if matches!(open.undo, Undo::States { .. }) {
                 self.unread.push(held);
             }
-            shown.extend(open.shows);
+            updates.extend(open.update);
             self.uncommitted.remove(open.tick);
             if !open.is_on_majority {
                 self.awaiting_majority.remove(open.tick);
@@ -500,9 +500,9 @@ impl Replicas {
 }
 
 /// Clears a pending partition creation after its record is committed or truncated.
-pub(super) fn finish_creation(unmade: &mut Vec<u64>, topic_id: Option<u64>) {
-    if let Some(at) = unmade.iter().position(|id| Some(*id) == topic_id) {
-        unmade.swap_remove(at);
+pub(super) fn finish_creation(pending: &mut Vec<u64>, topic_id: Option<u64>) {
+    if let Some(at) = pending.iter().position(|id| Some(*id) == topic_id) {
+        pending.swap_remove(at);
     }
 }
 

@@ -233,8 +233,8 @@ impl Replication {
     /// Unblocks later responses once the caller has failed those from [`Replication::aborted_mark`] onward.
     pub fn clear_aborted_mark(&mut self) {
         let Some(replicas) = &mut self.replicas else { return };
-        for (tick, was_spread) in std::mem::take(&mut replicas.aborted_ticks) {
-            replicas.settle(tick, was_spread);
+        for (tick, was_on_majority) in std::mem::take(&mut replicas.aborted_ticks) {
+            replicas.settle(tick, was_on_majority);
         }
     }
 
@@ -290,7 +290,7 @@ impl Replication {
     #[must_use]
     pub fn is_being_created(&self, topic: u32, topics: &Topics) -> bool {
         let topic = topics.get(topic);
-        topic.parts.as_slice().len() > 1
+        topic.handles.as_slice().len() > 1
             && self.replicas.as_deref().is_some_and(|replicas| replicas.pending_creations.contains(&topic.id))
     }
 
@@ -313,13 +313,13 @@ impl Replication {
         if replicas.pending_creations.is_empty() {
             return Ok(());
         }
-        let part = &storage.partitions[handle];
-        let topic = storage.topics.get(part.topic);
-        let config_slot = storage.partitions[topic.parts.as_slice()[0]].slot;
-        if part.slot == config_slot || !replicas.pending_creations.contains(&topic.id) {
+        let partition = &storage.partitions[handle];
+        let topic = storage.topics.get(partition.topic);
+        let config_slot = storage.partitions[topic.handles.as_slice()[0]].slot;
+        if partition.slot == config_slot || !replicas.pending_creations.contains(&topic.id) {
             return Ok(());
         }
-        let detail = format!("partition {} of topic {} is being created", part.number, topic.name_str());
+        let detail = format!("partition {} of topic {} is being created", partition.number, topic.name_str());
         Err(Problem::new(Code::DiskBehind, detail))
     }
 }

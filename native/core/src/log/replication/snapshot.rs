@@ -49,9 +49,9 @@ impl Replication {
     /// Uses up the first sequence of the slots that have state but no entries, and returns them.
     /// `with_records` lists the slots that have subscription records.
     pub fn reserve_sequences(&mut self, with_records: &[u16], partitions: &Partitions) -> Vec<u16> {
-        let with_state = partitions.iter().filter(|part| part.end > 0 || part.number == 0);
+        let with_state = partitions.iter().filter(|partition| partition.end > 0 || partition.number == 0);
         let mut reserved = Vec::new();
-        for slot in with_state.map(|part| part.slot).chain(with_records.iter().copied()) {
+        for slot in with_state.map(|partition| partition.slot).chain(with_records.iter().copied()) {
             if self.ends.next(slot) == 0 {
                 self.ends.restore(slot, 0, 0);
                 reserved.push(slot);
@@ -106,33 +106,39 @@ impl Storage {
     pub fn partition_offsets(&self, topic_id: u64, number: u16) -> Option<PartitionOffsets> {
         let handle = self.topics.find_partition(topic_id, number).filter(|_| self.disk.has_disk())?;
         let resumed = self.recovered.restored_end(handle).unwrap_or_default();
-        Some((topic_id, number, self.partitions[handle].low, resumed.min(self.partitions[handle].end)))
+        Some((
+            topic_id,
+            number,
+            self.partitions[handle].retained_start,
+            resumed.min(self.partitions[handle].end),
+        ))
     }
 
     /// Adopts the source's log start offsets where they are beyond all local data. The others
     /// follow from the replicated records.
     pub fn install_starts(&mut self, partitions: &[PartitionOffsets], replication: &mut Replication) {
         let mut emptied = HashSet::new();
-        for &(topic_id, number, low, _) in partitions {
+        for &(topic_id, number, start_offset, _) in partitions {
             let Some(handle) = self.topics.find_partition(topic_id, number) else { continue };
-            let part = &self.partitions[handle];
-            let end = part.end;
-            if low <= end || !replication.is_installing(part.slot) {
+            let partition = &self.partitions[handle];
+            let end = partition.end;
+            if start_offset <= end || !replication.is_installing(partition.slot) {
                 continue;
             }
-            if part.low < end {
+            if partition.retained_start < end {
                 self.partitions.counters.retired_records += self.trim_evicted(handle, replication);
                 self.retire_below(handle, end, replication);
                 emptied.insert(handle);
             }
-            let part = &mut self.partitions[handle];
-            (part.low, part.end, part.visible) = (low, low, low);
+            let partition = &mut self.partitions[handle];
+            (partition.retained_start, partition.end, partition.visible) =
+                (start_offset, start_offset, start_offset);
             self.mark_start_offset_dirty(handle, replication);
             // A batch that is still to come can start below this offset.
             if !self.disk.has_disk() {
                 return;
             }
-            self.recovered.note_start_beyond_index(handle, low);
+            self.recovered.note_start_beyond_index(handle, start_offset);
         }
         if !emptied.is_empty() {
             self.partitions.expiry.forget(&emptied);
@@ -170,9 +176,9 @@ impl Storage {
     /// partition's slot if that skips offsets, which the caller must persist.
     pub fn resume_partition(&mut self, topic_id: u64, number: u16, offset: u64) -> Option<u16> {
         let handle = self.topics.find_partition(topic_id, number).filter(|_| self.disk.has_disk())?;
-        let part = &mut self.partitions[handle];
-        let (end, slot) = (part.end, part.slot);
-        if part.hidden_bytes > 0 {
+        let partition = &mut self.partitions[handle];
+        let (end, slot) = (partition.end, partition.slot);
+        if partition.hidden_bytes > 0 {
             return None;
         }
         self.recovered.set_restored_end(handle, end.max(offset));
@@ -180,7 +186,7 @@ impl Storage {
             return None;
         }
         self.recovered.skip_offsets(handle, end);
-        (part.end, part.visible) = (offset, offset);
+        (partition.end, partition.visible) = (offset, offset);
         self.partitions.expiry.add_unreadable(handle, offset - end);
         Some(slot)
     }
@@ -190,13 +196,13 @@ impl Log {
     /// Commits all envelopes of installing slots. Recovery replays them as uncommitted.
     pub fn commit_installed(&mut self, slots: &[u16]) {
         let Some(replicas) = self.replication.replicas.as_deref_mut() else { return };
-        let mut shown = Vec::new();
+        let mut updates = Vec::new();
         for &slot in slots {
             if replicas.stream(slot).is_some_and(|stream| stream.is_installing) {
-                replicas.commit(slot, self.replication.ends.next(slot), &mut shown);
+                replicas.commit(slot, self.replication.ends.next(slot), &mut updates);
             }
         }
-        self.make_visible(&shown);
+        self.make_visible(&updates);
     }
 
     /// Appends and commits a page's envelopes, skipping those that the log has. Returns `false` if
@@ -226,16 +232,19 @@ impl Log {
 
     fn install_entry(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
         let handle = self.storage.topics.find_partition(envelope.topic_id, envelope.partition);
-        let start = handle.map(|handle| (handle, self.storage.partitions[handle].low));
+        let start = handle.map(|handle| (handle, self.storage.partitions[handle].retained_start));
         let end = base_offset(&bytes[ENVELOPE_LEN..]) + u64::from(envelope.records_count);
-        if start.is_some_and(|(handle, low)| end <= low.max(self.storage.partitions[handle].cold_end())) {
+        if start.is_some_and(|(handle, start_offset)| {
+            end <= start_offset.max(self.storage.partitions[handle].cloud_end())
+        }) {
             return Ok(());
         }
         self.apply_envelope(envelope, bytes, false)?;
         self.commit_installed(&[envelope.slot]);
-        if let Some((handle, low)) = start.filter(|(handle, low)| self.storage.partitions[*handle].low < *low)
+        if let Some((handle, start_offset)) = start
+            .filter(|(handle, start_offset)| self.storage.partitions[*handle].retained_start < *start_offset)
         {
-            self.storage.retire_below(handle, low, &mut self.replication);
+            self.storage.retire_below(handle, start_offset, &mut self.replication);
         }
         Ok(())
     }

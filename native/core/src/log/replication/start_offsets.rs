@@ -6,14 +6,14 @@
 
 use super::leadership::Place;
 use super::Replication;
+use crate::log::disk::DiskTier;
 use crate::log::partitions::Partitions;
-use crate::log::storage::Storage;
 use crate::log::topics::internal::START_OFFSET;
 use crate::log::topics::Topics;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Partitions per sweep that are checked for a start offset that the other replicas lack.
-const CHECKED_PARTS_MAX: usize = 65_536;
+const CHECKED_PARTITIONS_MAX: usize = 65_536;
 
 /// A partition and its log start offset.
 #[derive(Clone, Copy)]
@@ -92,44 +92,55 @@ impl Replication {
 
     /// Returns the highest start offset of a partition that is in the log, committed or not.
     pub(crate) fn recorded_start(&self, handle: u32, topics: &Topics, partitions: &Partitions) -> u64 {
-        let part = &partitions[handle];
-        let id = (topics.get(part.topic).id, part.number);
-        let mut records = self.start_offsets.uncommitted.get(&part.slot).into_iter().flatten().rev();
+        let partition = &partitions[handle];
+        let id = (topics.get(partition.topic).id, partition.number);
+        let mut records = self.start_offsets.uncommitted.get(&partition.slot).into_iter().flatten().rev();
         let newest = records.find(|(_, start)| (start.topic_id, start.partition) == id);
-        newest.map_or(0, |(_, start)| start.offset).max(part.committed_start)
+        newest.map_or(0, |(_, start)| start.offset).max(partition.committed_start)
     }
 
     /// Queues a start offset for replication, if this node leads the partition and it is new.
-    pub(crate) fn propose_start(&mut self, handle: u32, offset: u64, storage: &mut Storage) {
-        let part = &storage.partitions[handle];
-        if offset <= part.committed_start || !self.decides_start(handle, &storage.partitions) {
+    pub(crate) fn propose_start(
+        &mut self,
+        handle: u32,
+        offset: u64,
+        topics: &Topics,
+        partitions: &Partitions,
+        disk: &mut DiskTier,
+    ) {
+        let partition = &partitions[handle];
+        if offset <= partition.committed_start || !self.decides_start(handle, partitions) {
             return;
         }
-        let id = (storage.topics.get(part.topic).id, part.number);
+        let id = (topics.get(partition.topic).id, partition.number);
         let proposed = self.start_offsets.proposed.entry(id).or_default();
         *proposed = offset.max(*proposed);
-        storage.disk.touch();
+        disk.touch();
     }
 
     /// Proposes the start offsets that advanced here without a record, before this node became
     /// leader or while the cluster had an older member.
-    pub(crate) fn propose_unrecorded_starts(&mut self, storage: &mut Storage) {
+    pub(crate) fn propose_unrecorded_starts(
+        &mut self,
+        topics: &Topics,
+        partitions: &Partitions,
+        disk: &mut DiskTier,
+    ) {
         if !self.has_replicas() {
             return;
         }
         let first = self.start_offsets.check_from;
-        let end = storage.partitions.handles().len().min(first + CHECKED_PARTS_MAX);
+        let end = partitions.handles().len().min(first + CHECKED_PARTITIONS_MAX);
         for handle in (first..end).map(|at| at as u32) {
-            let part = &storage.partitions[handle];
+            let partition = &partitions[handle];
             // Unused handles still name their previous topic.
-            if part.low > part.committed_start
-                && storage.topics.find_partition(storage.topics.get(part.topic).id, part.number)
-                    == Some(handle)
+            if partition.retained_start > partition.committed_start
+                && topics.find_partition(topics.get(partition.topic).id, partition.number) == Some(handle)
             {
-                self.propose_start(handle, part.low, storage);
+                self.propose_start(handle, partition.retained_start, topics, partitions, disk);
             }
         }
-        self.start_offsets.check_from = if end == storage.partitions.handles().len() { 0 } else { end };
+        self.start_offsets.check_from = if end == partitions.handles().len() { 0 } else { end };
     }
 
     /// Takes the start offsets whose records have committed.

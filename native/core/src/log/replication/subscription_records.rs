@@ -11,7 +11,7 @@ use crate::log::disk::DiskTier;
 use crate::log::entries::parsed;
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::topics::internal::{
-    key_in_slot, kind_of, State, CONFIG, IN_SLOT, LEASES, PART, PROGRESS, START_OFFSET,
+    key_in_slot, kind_of, StateRecord, CONFIG, IN_SLOT, LEASES, PROGRESS, SHARD_PROGRESS, START_OFFSET,
 };
 use crate::log::Log;
 use std::collections::BTreeMap;
@@ -58,10 +58,10 @@ impl Replication {
         let Some(replicas) = self.replicas.as_mut().filter(|replicas| !replicas.unread.is_empty()) else {
             return;
         };
-        let (unread, mut told) =
+        let (unread, mut records) =
             (std::mem::take(&mut replicas.unread), std::mem::take(&mut replicas.subscription_records));
-        let mut parted = std::mem::take(&mut replicas.reported_shard_slots);
-        let mut may_hold = has_holds || told.iter().any(|(key, _)| kind_of(key) == Some(CONFIG));
+        let mut shard_slots = std::mem::take(&mut replicas.reported_shard_slots);
+        let mut may_hold = has_holds || records.iter().any(|(key, _)| kind_of(key) == Some(CONFIG));
         let mut metadata = std::mem::take(&mut self.metadata);
         for held in unread {
             memory.read_internal(held, |envelope, key, value| {
@@ -76,25 +76,25 @@ impl Replication {
                 let is_reported = match (kind_of(key), key) {
                     (None | Some(LEASES | START_OFFSET), _) => false,
                     (Some(PROGRESS), _) => may_hold,
-                    (Some(PART), &[_, high, low, ..]) => {
-                        parted.insert(u16::from_be_bytes([high, low])) || may_hold
+                    (Some(SHARD_PROGRESS), &[_, high, low, ..]) => {
+                        shard_slots.insert(u16::from_be_bytes([high, low])) || may_hold
                     }
                     _ => true,
                 };
                 if is_reported {
-                    told.push((key.to_vec(), value.map(<[u8]>::to_vec)));
+                    records.push((key.to_vec(), value.map(<[u8]>::to_vec)));
                 }
             });
         }
         self.metadata = metadata;
         let replicas = self.replicas.as_mut().expect("checked above");
-        (replicas.subscription_records, replicas.reported_shard_slots) = (told, parted);
+        (replicas.subscription_records, replicas.reported_shard_slots) = (records, shard_slots);
     }
 
     /// Returns the latest committed subscription record per key in the unsealed log. Returns `None`
     /// until all slots are replicated.
     #[must_use]
-    pub fn unsealed_subscriptions(&self, memory: &MemoryTier, disk: &DiskTier) -> Option<Vec<State>> {
+    pub fn unsealed_subscriptions(&self, memory: &MemoryTier, disk: &DiskTier) -> Option<Vec<StateRecord>> {
         let (commits, replicas) = (disk.commits.as_ref()?, self.replicas.as_deref()?);
         if replicas.streams.iter().any(Option::is_none) {
             return None;
@@ -144,7 +144,7 @@ impl Replication {
         kinds: &[Vec<u8>],
         memory: &MemoryTier,
         disk: &DiskTier,
-    ) -> Vec<State> {
+    ) -> Vec<StateRecord> {
         let (Some(commits), Some(replicas)) = (disk.commits.as_ref(), self.replicas.as_deref()) else {
             return Vec::new();
         };
@@ -182,7 +182,7 @@ impl Log {
     ///
     /// Progress records are included only if there may be retention holds, plus the first shard
     /// record of each slot. Lease and start offset records are never included.
-    pub fn take_subscription_records(&mut self) -> Vec<State> {
+    pub fn take_subscription_records(&mut self) -> Vec<StateRecord> {
         self.read_committed();
         self.replication
             .replicas

@@ -26,7 +26,7 @@ impl Log {
     /// Rolls back a slot's envelopes from sequence `from`, newest first. Returns the LSN of the
     /// oldest.
     pub(super) fn roll_back(&mut self, slot: u16, from: u64) -> Option<u64> {
-        let (mut first_lsn, mut void_lsns) = (None, Vec::new());
+        let (mut first_lsn, mut truncated_lsns) = (None, Vec::new());
         while let Some((held, open)) = self.replication.pop_newest(slot, from) {
             first_lsn = Some(held.lsn);
             let bytes =
@@ -42,7 +42,7 @@ impl Log {
                         self.storage.partitions[handle].topic,
                         &mut self.storage.topics,
                     );
-                    void_lsns.push(held.lsn);
+                    truncated_lsns.push(held.lsn);
                 }
                 Undo::States { offset, topics } => {
                     if let Some(next) =
@@ -65,9 +65,9 @@ impl Log {
                 }
             }
         }
-        if !void_lsns.is_empty() {
-            void_lsns.sort_unstable();
-            self.storage.dedup.forget_keyed(&void_lsns);
+        if !truncated_lsns.is_empty() {
+            truncated_lsns.sort_unstable();
+            self.storage.dedup.forget_keyed(&truncated_lsns);
         }
         self.replication.finish_truncation(slot, from);
         first_lsn
@@ -76,8 +76,8 @@ impl Log {
     /// Rolls back a topic whose creation record was truncated.
     fn forget_new_topic(&mut self, id: u64) {
         let Some(index) = self.storage.topics.find_id(id) else { return };
-        let parts = self.storage.topics.get(index).parts.as_slice();
-        if parts.iter().all(|handle| self.storage.partitions[*handle].end == 0) {
+        let handles = self.storage.topics.get(index).handles.as_slice();
+        if handles.iter().all(|handle| self.storage.partitions[*handle].end == 0) {
             self.storage.topics.remove_deleted(index);
             self.roll_back_creation(index);
         } else {
@@ -99,24 +99,28 @@ impl Storage {
     fn roll_back_batch(&mut self, handle: u32, end: u64, envelope: &Envelope, bytes: &[u8]) {
         let batch = &bytes[ENVELOPE_LEN..];
         let (base, readable) = (base_offset(batch), self.partitions.readable(handle));
-        let part = &self.partitions[handle];
-        let (low, topic) = (part.low, part.topic);
+        let partition = &self.partitions[handle];
+        let (start_offset, topic) = (partition.retained_start, partition.topic);
         let mut live = 0;
         // A batch that expired or was removed by retention is no longer in the totals.
-        if part.index.last().is_some_and(|newest| newest.base == base) {
-            let rest = self.partitions.unexpired(handle, envelope, batch, &(low..u64::MAX), &self.topics);
+        if partition.index.last().is_some_and(|newest| newest.base == base) {
+            let rest =
+                self.partitions.unexpired(handle, envelope, batch, &(start_offset..u64::MAX), &self.topics);
             live = rest.live;
             self.partitions.unschedule_expiry(handle, base, rest.next_ns);
-            let part = &mut self.partitions[handle];
-            part.index.pop_newest();
-            part.bytes -= bytes.len() as u64;
+            let partition = &mut self.partitions[handle];
+            partition.index.pop_newest();
+            partition.bytes -= bytes.len() as u64;
         }
-        let part = &mut self.partitions[handle];
-        part.end = end;
-        part.low = low.min(end).min(base);
-        part.visible = part.visible.min(end);
-        part.hidden_bytes = part.hidden_bytes.saturating_sub(bytes.len() as u64);
-        let (over, is_lowered) = (part.end - part.low - (readable - live), part.low < low);
+        let partition = &mut self.partitions[handle];
+        partition.end = end;
+        partition.retained_start = start_offset.min(end).min(base);
+        partition.visible = partition.visible.min(end);
+        partition.hidden_bytes = partition.hidden_bytes.saturating_sub(bytes.len() as u64);
+        let (over, is_lowered) = (
+            partition.end - partition.retained_start - (readable - live),
+            partition.retained_start < start_offset,
+        );
         if base < end {
             // This was the first batch after recovery, so restore the offset jump.
             self.recovered.set_restored_end(handle, end);

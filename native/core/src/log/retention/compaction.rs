@@ -12,11 +12,11 @@ pub struct CompactedPartition {
     /// The slots of the partition and of its topic's record.
     pub slots: (u16, u16),
     /// Log start offset.
-    pub low: u64,
+    pub start_offset: u64,
     /// Records below this offset are committed, evicted and not held. 0 suspends compaction.
     pub end: u64,
     /// Offset after the cloud-only data, or 0.
-    pub cold_end: u64,
+    pub cloud_end: u64,
     /// Later records are within the minimum compaction lag.
     pub cutoff_ns: i64,
     /// Tombstone retention that began by this time has ended.
@@ -41,19 +41,19 @@ impl Retention {
             .filter(|index| storage.topics.may_have_compacted(**index))
         {
             let topic = storage.topics.get(index);
-            let (config, handles) = (topic.config(), topic.parts.as_slice());
+            let (config, handles) = (topic.config(), topic.handles.as_slice());
             let is_active = storage.topics.compacts(index)
                 && topic.deleted_ns == 0
                 && replication.knows_config(index, &storage.topics, &storage.partitions)
                 && !replication.has_uncommitted_config(index, &storage.topics, &storage.partitions);
             for &handle in handles {
-                let part = &storage.partitions[handle];
+                let partition = &storage.partitions[handle];
                 found.push(CompactedPartition {
-                    id: (topic.id, part.number),
-                    slots: (part.slot, storage.partitions[handles[0]].slot),
-                    low: part.low,
+                    id: (topic.id, partition.number),
+                    slots: (partition.slot, storage.partitions[handles[0]].slot),
+                    start_offset: partition.retained_start,
                     end: if is_active {
-                        part.memory_start().min(self.held_from(
+                        partition.memory_start().min(self.held_from(
                             handle,
                             &storage.topics,
                             &storage.partitions,
@@ -62,7 +62,7 @@ impl Retention {
                     } else {
                         0
                     },
-                    cold_end: part.cold_end(),
+                    cloud_end: partition.cloud_end(),
                     cutoff_ns: storage
                         .clock
                         .downtime

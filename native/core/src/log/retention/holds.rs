@@ -96,13 +96,14 @@ impl Retention {
             // Holds on a new topic are registered at the end of the tick.
             return 0;
         }
-        let part = &partitions[handle];
-        let id = topics.get(part.topic).id;
-        let held = self.holds.floors.range((id, part.number, 0)..=(id, part.number, u64::MAX)).next();
+        let partition = &partitions[handle];
+        let id = topics.get(partition.topic).id;
+        let held =
+            self.holds.floors.range((id, partition.number, 0)..=(id, partition.number, u64::MAX)).next();
         // A replica that is catching up may have missed a backward seek.
         held.map_or(
             u64::MAX,
-            |((_, _, floor), _)| if replication.knows_committed_in(part.slot) { *floor } else { 0 },
+            |((_, _, floor), _)| if replication.knows_committed_in(partition.slot) { *floor } else { 0 },
         )
     }
 

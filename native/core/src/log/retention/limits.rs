@@ -20,7 +20,7 @@ pub struct Overdue {
     /// Partition number.
     pub partition: u16,
     /// Log start offset: the first offset that may still be read.
-    pub low: u64,
+    pub start_offset: u64,
     /// First offset that is in memory.
     pub end: u64,
     /// Remove batches appended before this time, ns since the Unix epoch.
@@ -30,7 +30,7 @@ pub struct Overdue {
     /// Number of readable records to remove, oldest first.
     pub records: u64,
     /// Offset after the cloud-only data, or 0 if there is none.
-    pub cold_end: u64,
+    pub cloud_end: u64,
 }
 
 impl Retention {
@@ -48,18 +48,18 @@ impl Retention {
         replication: &Replication,
     ) -> Vec<Overdue> {
         let (mut found, count) = (Vec::new(), self.topics.len());
-        let (first, first_part) = self.overdue_from;
+        let (first, first_partition) = self.overdue_from;
         for step in 0..=count {
             let at = (first + step) % count.max(1);
             let Some(&index) = self.topics.get(at) else { break };
-            let parts_count = storage.topics.get(index).parts.as_slice().len();
+            let partitions_count = storage.topics.get(index).handles.as_slice().len();
             let numbers = match step {
-                0 => first_part.min(parts_count)..parts_count,
-                last if last == count => 0..first_part.min(parts_count),
-                _ => 0..parts_count,
+                0 => first_partition.min(partitions_count)..partitions_count,
+                last if last == count => 0..first_partition.min(partitions_count),
+                _ => 0..partitions_count,
             };
             for number in numbers {
-                let handle = storage.topics.get(index).parts.as_slice()[number];
+                let handle = storage.topics.get(index).handles.as_slice()[number];
                 let Some(due) = self.overdue_partition(handle, now_ns, storage, replication) else {
                     continue;
                 };
@@ -81,8 +81,8 @@ impl Retention {
         storage: &Storage,
         replication: &Replication,
     ) -> Option<Overdue> {
-        let part = &storage.partitions[handle];
-        let oldest = [part.in_cloud(), part.moved].into_iter().find(|held| held.records > 0)?;
+        let partition = &storage.partitions[handle];
+        let oldest = [partition.in_cloud(), partition.on_disk].into_iter().find(|held| held.records > 0)?;
         let direct =
             Some(self.excess(handle, now_ns, storage, replication)).filter(|excess| !excess.is_none());
         let is_proposal = direct.is_none();
@@ -92,18 +92,18 @@ impl Retention {
             return None;
         }
         if is_proposal {
-            self.plans.insert(handle, Plan::new(part.low));
+            self.plans.insert(handle, Plan::new(partition.retained_start));
         }
-        let part = &storage.partitions[handle];
+        let partition = &storage.partitions[handle];
         Some(Overdue {
-            topic_id: storage.topics.get(part.topic).id,
-            partition: part.number,
-            low: part.low,
-            end: part.memory_start(),
+            topic_id: storage.topics.get(partition.topic).id,
+            partition: partition.number,
+            start_offset: partition.retained_start,
+            end: partition.memory_start(),
             before_ns,
             bytes,
             records,
-            cold_end: part.cold_end(),
+            cloud_end: partition.cloud_end(),
         })
     }
 
@@ -116,12 +116,12 @@ impl Retention {
         storage: &Storage,
         replication: &Replication,
     ) -> Excess {
-        let part = &storage.partitions[handle];
+        let partition = &storage.partitions[handle];
         let purged = replication
-            .purged_end(handle, part.low, &storage.topics, &storage.partitions)
-            .filter(|_| replication.knows_config(part.topic, &storage.topics, &storage.partitions));
-        let end = part.start_offset().max(purged.unwrap_or_default());
-        if end > part.low {
+            .purged_end(handle, partition.retained_start, &storage.topics, &storage.partitions)
+            .filter(|_| replication.knows_config(partition.topic, &storage.topics, &storage.partitions));
+        let end = partition.start_offset().max(purged.unwrap_or_default());
+        if end > partition.retained_start {
             Excess { before_ns: i64::MAX, end, ..Excess::default() }
         } else if replication.replicates_start(handle, &storage.partitions) {
             Excess::default()
@@ -142,18 +142,18 @@ impl Retention {
         storage: &Storage,
         replication: &Replication,
     ) -> Excess {
-        let part = &storage.partitions[handle];
-        let topic = storage.topics.get(part.topic);
+        let partition = &storage.partitions[handle];
+        let topic = storage.topics.get(partition.topic);
         let Some(config) = topic.config.as_deref().filter(|_| topic.deleted_ns == 0) else {
             return Excess::default();
         };
         // The retention settings may be stale while the topic's metadata slot is catching up.
-        let end = if replication.knows_config(part.topic, &storage.topics, &storage.partitions) {
-            self.held_from(handle, &storage.topics, &storage.partitions, replication).min(part.visible)
+        let end = if replication.knows_config(partition.topic, &storage.topics, &storage.partitions) {
+            self.held_from(handle, &storage.topics, &storage.partitions, replication).min(partition.visible)
         } else {
             0
         };
-        if end <= part.low || config.cleanup_policy == CleanupPolicy::Compact {
+        if end <= partition.retained_start || config.cleanup_policy == CleanupPolicy::Compact {
             return Excess::default();
         }
         let age = config.retention_age_s;
@@ -166,11 +166,11 @@ impl Retention {
         {
             let ending = storage.partitions.expiry.expiring_this_second(
                 handle,
-                part.cold.as_ref().map_or(0, |cold| cold.number),
+                partition.cloud.as_ref().map_or(0, |cloud| cloud.number),
                 now_ns,
             );
             let over = |have: u64, bound: u64| if bound > 0 { have.saturating_sub(bound) } else { 0 };
-            let bytes = part.bytes.saturating_sub(part.hidden_bytes);
+            let bytes = partition.bytes.saturating_sub(partition.hidden_bytes);
             excess.bytes = over(bytes.saturating_sub(ending.bytes), config.retention_bytes);
             excess.is_bytes_maximum = config.kafka.as_ref().is_some_and(|kafka| kafka.is_retention_minimum);
             if excess.is_bytes_maximum && excess.bytes <= config.retention_bytes / MINIMUM_SLACK_SHARE {
@@ -195,7 +195,7 @@ impl Retention {
     ) -> Option<Excess> {
         let is_ready = replication.decides_start(handle, &storage.partitions)
             && replication.recorded_start(handle, &storage.topics, &storage.partitions)
-                <= storage.partitions[handle].low;
+                <= storage.partitions[handle].retained_start;
         is_ready
             .then(|| self.excess_over_limits(handle, now_ns, storage, replication))
             .filter(|excess| !excess.is_none())

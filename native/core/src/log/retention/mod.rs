@@ -9,10 +9,10 @@ pub(super) mod holds;
 pub(super) mod limits;
 pub(super) mod plan;
 
-use super::partitions::cloud_range::ColdRange;
+use super::partitions::cloud_range::CloudRange;
 use super::partitions::expiry_schedule::Expiring;
 use super::partitions::partition::Tier;
-use super::partitions::stored_batch::{Lifespans, StoredBatch};
+use super::partitions::stored_batch::{StoredBatch, TtlIndex};
 use super::partitions::Partitions;
 use super::replication::start_offsets::StartOffset;
 use super::replication::Replication;
@@ -69,8 +69,9 @@ impl Retention {
         self.sweep_from = 0;
 
         self.topics.retain(|&topic| {
-            let mut parts = topics.get(topic).parts.as_slice().iter().map(|handle| &partitions[*handle]);
-            topics.has_limits(topic) || parts.any(|part| part.low < part.committed_start)
+            let mut own = topics.get(topic).handles.as_slice().iter().map(|handle| &partitions[*handle]);
+            topics.has_limits(topic)
+                || own.any(|partition| partition.retained_start < partition.committed_start)
         });
     }
 
@@ -88,12 +89,12 @@ impl Retention {
         storage: &mut Storage,
         replication: &mut Replication,
     ) {
-        let part = &storage.partitions[handle];
-        if part.moved.records > 0 || part.in_cloud().records > 0 {
+        let partition = &storage.partitions[handle];
+        if partition.on_disk.records > 0 || partition.in_cloud().records > 0 {
             return; // the oldest data is evicted, so `Log::overdue` handles it
         }
         loop {
-            let part = &storage.partitions[handle];
+            let partition = &storage.partitions[handle];
             let start = storage
                 .partitions
                 .plan_in_memory(
@@ -102,8 +103,8 @@ impl Retention {
                     &storage.topics,
                     &storage.memory,
                 )
-                .max(part.start_offset());
-            if start == part.low {
+                .max(partition.start_offset());
+            if start == partition.retained_start {
                 break;
             }
             let removed_bytes = storage.retire_below(handle, start, replication);
@@ -112,11 +113,8 @@ impl Retention {
             }
         }
         if let Some(excess) = self.excess_to_propose(handle, now_ns, storage, replication) {
-            replication.propose_start(
-                handle,
-                storage.partitions.plan_in_memory(handle, excess, &storage.topics, &storage.memory),
-                storage,
-            );
+            let start = storage.partitions.plan_in_memory(handle, excess, &storage.topics, &storage.memory);
+            replication.propose_start(handle, start, &storage.topics, &storage.partitions, &mut storage.disk);
         }
     }
 
@@ -137,57 +135,58 @@ impl Retention {
     pub(super) fn retire_stored_batches(
         &mut self,
         batches: &[StoredBatch],
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         storage: &mut Storage,
         replication: &mut Replication,
     ) -> bool {
         if let Some(handle) =
             batches.first().and_then(|it| self.planned_partition(it.topic_id, it.partition, &storage.topics))
         {
-            return self.plan_stored(handle, batches, lifespans, storage, replication);
+            return self.plan_stored(handle, batches, ttls, storage, replication);
         }
         for batch in batches {
             let Some(handle) = storage.topics.find_partition(batch.topic_id, batch.partition) else {
                 return false;
             };
-            let part = &storage.partitions[handle];
-            if batch.end() <= part.low {
+            let partition = &storage.partitions[handle];
+            if batch.end() <= partition.retained_start {
                 continue;
             }
-            let is_stored = batch.base < part.memory_start() && part.cold.is_none();
+            let is_stored = batch.base < partition.memory_start() && partition.cloud.is_none();
             if !is_stored {
                 return false;
             }
             if self.excess(handle, storage.clock.now_ns(), storage, replication).is_none() {
-                storage.partitions[handle].moved.raise_oldest(batch.append_ns);
+                storage.partitions[handle].on_disk.raise_oldest(batch.append_ns);
                 return false;
             }
             // Offsets missing from the index count toward the excess, so remove them first.
             storage.partitions.counters.retired_records +=
-                storage.trim_disk(handle, batch, lifespans, batch.base, replication);
+                storage.trim_disk(handle, batch, ttls, batch.base, replication);
             let excess = self.excess(handle, storage.clock.now_ns(), storage, replication);
-            let part = &storage.partitions[handle];
-            let weight = storage.partitions.usage_of(handle, batch, lifespans, part.low, &storage.topics);
-            let is_newest = weight.records >= storage.partitions.visible_records(handle);
-            let live = Expiring { records: weight.records, bytes: weight.bytes };
+            let partition = &storage.partitions[handle];
+            let usage =
+                storage.partitions.usage_of(handle, batch, ttls, partition.retained_start, &storage.topics);
+            let is_newest = usage.records >= storage.partitions.visible_records(handle);
+            let live = Expiring { records: usage.records, bytes: usage.bytes };
             let to = if excess.takes(batch.append_ns, live, is_newest) {
                 batch.end()
             } else if excess.records > 0 {
                 storage.partitions.stored_offset_after(
                     handle,
                     batch,
-                    lifespans,
-                    part.low,
+                    ttls,
+                    partition.retained_start,
                     excess.records,
                     &storage.topics,
                 )
             } else {
-                part.low
+                partition.retained_start
             };
             let to = to.min(excess.end);
             storage.partitions.counters.retired_records +=
-                storage.trim_disk(handle, batch, lifespans, to, replication);
-            storage.partitions[handle].moved.raise_oldest(batch.append_ns);
+                storage.trim_disk(handle, batch, ttls, to, replication);
+            storage.partitions[handle].on_disk.raise_oldest(batch.append_ns);
             if to < batch.end() {
                 return false;
             }
@@ -199,7 +198,7 @@ impl Retention {
     /// Removes or plans to remove the excess from cloud ranges. See [`Log::retire_cloud`].
     pub(super) fn retire_cloud_ranges(
         &mut self,
-        ranges: &[ColdRange],
+        ranges: &[CloudRange],
         storage: &mut Storage,
         replication: &mut Replication,
     ) -> bool {
@@ -209,19 +208,21 @@ impl Retention {
             return self.plan_cloud(handle, ranges, storage, replication);
         }
         for range in ranges {
-            let Some((handle, low)) = storage.partitions.reaches_cloud_prefix(range, &storage.topics) else {
+            let Some((handle, start_offset)) =
+                storage.partitions.reaches_cloud_prefix(range, &storage.topics)
+            else {
                 continue;
             };
             let excess = self.excess(handle, storage.clock.now_ns(), storage, replication);
-            let held = storage.partitions.live_from(handle, range, low);
+            let held = storage.partitions.live_from(handle, range, start_offset);
             let is_newest = held.records >= storage.partitions.visible_records(handle);
-            let to = range.start_after(low, held, &excess, is_newest);
+            let to = range.start_after(start_offset, held, &excess, is_newest);
             storage.partitions.counters.retired_records +=
                 storage.trim_cloud_range(handle, range, to, replication);
-            storage.partitions.notify_if_trimmed(handle, low);
+            storage.partitions.notify_if_trimmed(handle, start_offset);
             if to < range.end {
-                if let Some(cold) = &mut storage.partitions[handle].cold {
-                    cold.held.raise_oldest(range.oldest_ns);
+                if let Some(cloud) = &mut storage.partitions[handle].cloud {
+                    cloud.held.raise_oldest(range.oldest_ns);
                 }
                 return false;
             }
@@ -271,9 +272,9 @@ impl Retention {
     /// Makes maintenance visit a partition that still stores records below its committed start
     /// offset, even if its topic has no retention limit.
     fn schedule_removal(&mut self, handle: u32, topics: &Topics, partitions: &Partitions) {
-        let part = &partitions[handle];
-        if part.low < part.committed_start && !topics.has_limits(part.topic) {
-            self.add_topic(part.topic);
+        let partition = &partitions[handle];
+        if partition.retained_start < partition.committed_start && !topics.has_limits(partition.topic) {
+            self.add_topic(partition.topic);
         }
     }
 }

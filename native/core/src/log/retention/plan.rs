@@ -5,10 +5,10 @@
 use super::Retention;
 use crate::envelope::ENVELOPE_LEN;
 use crate::log::memory::MemoryTier;
-use crate::log::partitions::cloud_range::ColdRange;
+use crate::log::partitions::cloud_range::CloudRange;
 use crate::log::partitions::excess::Excess;
 use crate::log::partitions::expiry_schedule::Expiring;
-use crate::log::partitions::stored_batch::{Lifespans, StoredBatch};
+use crate::log::partitions::stored_batch::{StoredBatch, TtlIndex};
 use crate::log::partitions::Partitions;
 use crate::log::replication::Replication;
 use crate::log::storage::Storage;
@@ -18,7 +18,7 @@ use crate::log::topics::Topics;
 #[derive(Clone, Copy)]
 pub(super) struct Plan {
     /// The local start offset when the walk began. The totals are invalid once it changes.
-    pub(super) low: u64,
+    pub(super) retained_start: u64,
     /// The proposed start offset.
     offset: u64,
     /// The readable data between the two.
@@ -27,8 +27,8 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Creates a plan that removes nothing yet.
-    pub(crate) fn new(low: u64) -> Self {
-        Self { low, offset: low, removed: Expiring::default() }
+    pub(crate) fn new(retained_start: u64) -> Self {
+        Self { retained_start, offset: retained_start, removed: Expiring::default() }
     }
 }
 
@@ -43,7 +43,7 @@ impl Retention {
         &mut self,
         handle: u32,
         batches: &[StoredBatch],
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         storage: &mut Storage,
         replication: &mut Replication,
     ) -> bool {
@@ -54,12 +54,12 @@ impl Retention {
             if batch.end() <= plan.offset {
                 return true;
             }
-            let part = &mut storage.partitions[handle];
-            if batch.base >= part.memory_start() || part.cold.is_some() {
+            let partition = &mut storage.partitions[handle];
+            if batch.base >= partition.memory_start() || partition.cloud.is_some() {
                 return false;
             }
-            if plan.offset == plan.low {
-                part.moved.raise_oldest(batch.append_ns);
+            if plan.offset == plan.retained_start {
+                partition.on_disk.raise_oldest(batch.append_ns);
             }
             if excess.is_none() {
                 return false;
@@ -70,7 +70,7 @@ impl Retention {
                 (from - plan.offset).saturating_sub(storage.partitions.expiry.unreadable_count(handle));
             excess.subtract(Expiring { records: unlisted, bytes: 0 });
             plan.removed.records += unlisted;
-            let usage = storage.partitions.usage_of(handle, batch, lifespans, from, &storage.topics);
+            let usage = storage.partitions.usage_of(handle, batch, ttls, from, &storage.topics);
             let is_newest =
                 plan.removed.records + usage.records >= storage.partitions.visible_records(handle);
             let removed = Expiring { records: usage.records, bytes: usage.bytes };
@@ -80,7 +80,7 @@ impl Retention {
                 storage.partitions.stored_offset_after(
                     handle,
                     batch,
-                    lifespans,
+                    ttls,
                     from,
                     excess.records,
                     &storage.topics,
@@ -95,7 +95,7 @@ impl Retention {
     pub(super) fn plan_cloud(
         &mut self,
         handle: u32,
-        ranges: &[ColdRange],
+        ranges: &[CloudRange],
         storage: &mut Storage,
         replication: &mut Replication,
     ) -> bool {
@@ -104,15 +104,15 @@ impl Retention {
             if range.end <= plan.offset {
                 return true;
             }
-            let Some(cold) = &mut storage.partitions[handle].cold else { return false };
-            if plan.offset == plan.low {
-                cold.held.raise_oldest(range.oldest_ns);
+            let Some(cloud) = &mut storage.partitions[handle].cloud else { return false };
+            if plan.offset == plan.retained_start {
+                cloud.held.raise_oldest(range.oldest_ns);
             }
-            let cold_end = cold.end;
+            let cloud_end = cloud.end;
             let held = storage.partitions.live_from(handle, range, plan.offset);
             let is_newest = plan.removed.records + held.records >= storage.partitions.visible_records(handle);
-            let to = range.start_after(plan.offset, held, &excess, is_newest).min(cold_end);
-            (range.end..cold_end).contains(&self.extend_plan(handle, plan, to, held, storage, replication))
+            let to = range.start_after(plan.offset, held, &excess, is_newest).min(cloud_end);
+            (range.end..cloud_end).contains(&self.extend_plan(handle, plan, to, held, storage, replication))
         })
     }
 
@@ -126,8 +126,9 @@ impl Retention {
         let plan = *self.plans.get(&handle)?;
         let mut excess = self.excess_over_limits(handle, storage.clock.now_ns(), storage, replication);
         excess.subtract(plan.removed);
-        (plan.low == storage.partitions[handle].low && replication.decides_start(handle, &storage.partitions))
-            .then_some((plan, excess))
+        (plan.retained_start == storage.partitions[handle].retained_start
+            && replication.decides_start(handle, &storage.partitions))
+        .then_some((plan, excess))
     }
 
     /// Proposes the start offset `to` and returns the plan's new offset. `removed` is the size of
@@ -146,7 +147,7 @@ impl Retention {
             plan.removed.records += removed.records;
             plan.removed.bytes += removed.bytes;
             self.plans.insert(handle, plan);
-            replication.propose_start(handle, to, storage);
+            replication.propose_start(handle, to, &storage.topics, &storage.partitions, &mut storage.disk);
         }
         plan.offset
     }
@@ -161,14 +162,14 @@ impl Partitions {
         topics: &Topics,
         memory: &MemoryTier,
     ) -> u64 {
-        let part = &self[handle];
-        let mut start = part.low;
-        for (at, entry) in (0..).map_while(|at| Some((at, part.index.get(at)?))) {
+        let partition = &self[handle];
+        let mut start = partition.retained_start;
+        for (at, entry) in (0..).map_while(|at| Some((at, partition.index.get(at)?))) {
             if excess.is_none() || start >= excess.end {
                 break;
             }
             let (envelope, total, bytes) = memory.stored_at(entry.position);
-            let is_newest = part.index.get(at + 1).is_none_or(|next| next.base >= part.visible);
+            let is_newest = partition.index.get(at + 1).is_none_or(|next| next.base >= partition.visible);
             let live = self
                 .unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(start..u64::MAX), topics)
                 .live;
@@ -182,6 +183,6 @@ impl Partitions {
             start = entry.base + u64::from(envelope.records_count);
             excess.subtract(live);
         }
-        start.min(excess.end).max(part.low)
+        start.min(excess.end).max(partition.retained_start)
     }
 }

@@ -49,12 +49,12 @@ impl Storage {
         expect: Option<Expect>,
         replication: &Replication,
     ) -> Result<(), Problem> {
-        let part = &self.partitions[handle];
-        let last = part.end.checked_sub(1);
+        let partition = &self.partitions[handle];
+        let last = partition.end.checked_sub(1);
         let holds = match expect {
             None => true,
             Some(Expect::Last(offset)) => last == Some(offset),
-            Some(Expect::Empty) => part.low == part.end,
+            Some(Expect::Empty) => partition.retained_start == partition.end,
         };
         if !holds {
             let last = last.map_or_else(|| "none".to_owned(), |l| l.to_string());
@@ -97,13 +97,13 @@ impl Storage {
         size: usize,
         replication: &Replication,
     ) -> Result<(), Problem> {
-        let refused = self.fits_disk(topic, handle, size, replication);
-        match refused.as_ref().map_err(|problem| problem.code) {
+        let rejection = self.fits_disk(topic, handle, size, replication);
+        match rejection.as_ref().map_err(|problem| problem.code) {
             Err(Code::DiskBehind) => self.partitions.counters.behind += 1,
             Err(_) => self.partitions.counters.without_room += 1,
             Ok(()) => {}
         }
-        refused
+        rejection
     }
 
     fn fits_disk(

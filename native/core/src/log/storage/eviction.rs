@@ -113,14 +113,14 @@ impl Storage {
 
     /// Removes a partition's oldest batch and returns its readable record count and size.
     pub(crate) fn drop_oldest(&mut self, handle: u32, replication: &mut Replication) -> (u64, u64) {
-        let part = &self.partitions[handle];
-        let entry = part.index.get(0).expect("the caller checked that the batch exists");
+        let partition = &self.partitions[handle];
+        let entry = partition.index.get(0).expect("the caller checked that the batch exists");
         let (envelope, total, bytes) = self.memory.stored_at(entry.position);
         let rest = self.partitions.unexpired(
             handle,
             &envelope,
             &bytes[ENVELOPE_LEN..total],
-            &(part.low..u64::MAX),
+            &(partition.retained_start..u64::MAX),
             &self.topics,
         );
         (self.pop_oldest(handle, envelope.records_count, total, rest, replication), total as u64)
@@ -136,12 +136,12 @@ impl Storage {
         rest: Unexpired,
         replication: &mut Replication,
     ) -> u64 {
-        let part = &mut self.partitions[handle];
-        let base = part.index.pop().expect("the caller checked that the batch exists").base;
+        let partition = &mut self.partitions[handle];
+        let base = partition.index.pop().expect("the caller checked that the batch exists").base;
         let end = base + u64::from(count);
-        let span = end.saturating_sub(part.low);
-        part.low = part.low.max(end);
-        part.bytes -= total as u64;
+        let span = end.saturating_sub(partition.retained_start);
+        partition.retained_start = partition.retained_start.max(end);
+        partition.bytes -= total as u64;
         self.partitions.unschedule_expiry(handle, base, rest.next_ns);
         self.partitions.count_trimmed(handle, span, rest.live, &self.topics);
         self.mark_start_offset_dirty(handle, replication);
@@ -152,7 +152,7 @@ impl Storage {
     /// most `bytes_max`.
     pub(crate) fn trim_deleted_topic(&mut self, topic: u32, bytes_max: u64, replication: &mut Replication) {
         let mut held = self.partitions.topic_bytes(topic, &self.topics);
-        for handle in self.topics.get(topic).parts.as_slice().to_vec() {
+        for handle in self.topics.get(topic).handles.as_slice().to_vec() {
             while held > bytes_max && !self.partitions[handle].index.is_empty() {
                 let (live, total) = self.drop_oldest(handle, replication);
                 held -= total;

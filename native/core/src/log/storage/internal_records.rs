@@ -34,7 +34,7 @@ impl Storage {
         if !self.disk.has_disk() {
             return;
         }
-        let slot = self.partitions[self.topics.get(index).parts.as_slice()[0]].slot;
+        let slot = self.partitions[self.topics.get(index).handles.as_slice()[0]].slot;
         let record = self.topics.topic_record(index);
         self.disk.require_format_of(&record);
         if replication.is_replicated(slot) {
@@ -108,10 +108,10 @@ impl Storage {
         now_ns: i64,
         replication: &mut Replication,
     ) -> Result<u64, Problem> {
-        let refused = |detail: String| Err(Problem::new(Code::InvalidParameter, detail));
+        let rejection = |detail: String| Err(Problem::new(Code::InvalidParameter, detail));
         if !self.disk.has_disk() || usize::from(slot) >= SLOTS_COUNT || records.is_empty() {
             let count = records.len();
-            return refused(format!("cannot append {count} records of kind {kind} to slot {slot}: requires a disk tier, a valid slot and at least one record"));
+            return rejection(format!("cannot append {count} records of kind {kind} to slot {slot}: requires a disk tier, a valid slot and at least one record"));
         }
         replication.check_leads(slot)?;
         let now_ns = self.clock.advance(now_ns);
@@ -121,7 +121,7 @@ impl Storage {
             let is_key = (1..=KEY_BYTES_MAX).contains(&key_len) && key_len != TOPIC_KEY_LEN;
             let size_max = state_bytes_max(kind);
             if !is_key || size > size_max {
-                return refused(format!(
+                return rejection(format!(
                     "record of kind {kind} with a key of {key_len} bytes (1 to {KEY_BYTES_MAX}, not {TOPIC_KEY_LEN}) and a value \
                      of {size} bytes (at most {size_max})"
                 ));
@@ -131,7 +131,7 @@ impl Storage {
         }
         let size = builder.encoded_len();
         if size > STATES_BYTES_MAX {
-            return refused(format!(
+            return rejection(format!(
                 "batch of {size} bytes of records of kind {kind} exceeds {STATES_BYTES_MAX}"
             ));
         }
@@ -222,8 +222,9 @@ impl Storage {
 
     #[inline(never)]
     fn append_start_record(&mut self, handle: u32, value: Option<&[u8]>, replication: &mut Replication) {
-        let part = &self.partitions[handle];
-        let (slot, key) = (part.slot, key_of(part.slot, self.topics.get(part.topic).id, part.number));
+        let partition = &self.partitions[handle];
+        let (slot, key) =
+            (partition.slot, key_of(partition.slot, self.topics.get(partition.topic).id, partition.number));
         self.record_subscriptions(slot, &[(&key, value)], self.clock.now_ns(), replication)
             .expect("a leader can always append a start offset");
     }

@@ -15,13 +15,13 @@ use super::dedup::Deduplicator;
 use super::disk::recovered_offsets::RecoveredOffsets;
 use super::disk::DiskTier;
 use super::memory::MemoryTier;
-use super::partitions::partition::{Moved, Partition};
+use super::partitions::partition::{Partition, TierTotals};
 use super::partitions::Partitions;
 use super::replication::Replication;
 use super::setup::Setup;
 use super::topic_admin::id_text;
 use super::topics::internal::{CONFIGS_ID, MANIFESTS_ID};
-use super::topics::{Parts, Topics};
+use super::topics::{PartitionHandles, Topics};
 use crate::envelope::{Envelope, KIND_BATCH};
 use crate::ids;
 use crate::limits::PARTITIONS_MAX;
@@ -80,11 +80,11 @@ impl Storage {
     /// Grows a topic to at least `count` partitions.
     pub(super) fn grow_partitions(&mut self, index: u32, count: u32) {
         let topic = self.topics.get(index);
-        let have = u32::try_from(topic.parts.as_slice().len()).expect("partitions_max is below 2^32");
+        let have = u32::try_from(topic.handles.as_slice().len()).expect("partitions_max is below 2^32");
         if count > have {
-            let (name, mut parts) = (topic.name.clone(), topic.parts.as_slice().to_vec());
-            parts.extend(self.add_partitions(index, &name, have..count));
-            self.topics.get_mut(index).parts = Parts::Many(parts.into_boxed_slice());
+            let (name, mut handles) = (topic.name.clone(), topic.handles.as_slice().to_vec());
+            handles.extend(self.add_partitions(index, &name, have..count));
+            self.topics.get_mut(index).handles = PartitionHandles::Many(handles.into_boxed_slice());
         }
     }
 
@@ -136,11 +136,13 @@ impl Storage {
         // deleted.
         let oldest = |handle: &u32| match &self.partitions[*handle] {
             // Only other nodes know what this partition retains.
-            part if !replication.stores(part.slot) => Some(i64::MIN),
-            part if part.low < part.memory_start() || is_unwritten(handle) => Some(i64::MIN),
+            partition if !replication.stores(partition.slot) => Some(i64::MIN),
+            partition if partition.retained_start < partition.memory_start() || is_unwritten(handle) => {
+                Some(i64::MIN)
+            }
             _ => self.partitions.time_range(*handle, &self.memory).map(|(oldest, _)| oldest),
         };
-        self.topics.get(topic).parts.as_slice().iter().filter_map(oldest).min()
+        self.topics.get(topic).handles.as_slice().iter().filter_map(oldest).min()
     }
 
     /// Saves a topic's record before a change, so that truncation can roll the change back.
@@ -154,14 +156,14 @@ impl Storage {
     /// Clears the tier totals of a topic being purged, and queues its persisted state for
     /// deletion.
     pub(super) fn note_forgotten(&mut self, topic: u32) {
-        let (id, handles) = (self.topics.get(topic).id, self.topics.get(topic).parts.as_slice().to_vec());
+        let (id, handles) = (self.topics.get(topic).id, self.topics.get(topic).handles.as_slice().to_vec());
         if !self.disk.has_disk() {
             return;
         }
         for handle in handles {
             self.disk.clear_start_dirty(handle);
-            self.partitions[handle].moved = Moved::default();
-            self.partitions[handle].cold = None;
+            self.partitions[handle].on_disk = TierTotals::default();
+            self.partitions[handle].cloud = None;
         }
         self.disk.queue_forgotten(id);
     }
@@ -194,8 +196,9 @@ impl Storage {
     #[must_use]
     pub fn may_discard(&self, topic_id: u64, number: u16, end: u64) -> bool {
         let Some(handle) = self.topics.find_partition(topic_id, number) else { return true };
-        let part = &self.partitions[handle];
-        end <= part.low || (end <= part.memory_start() && !self.disk.discards_new(part.topic, &self.topics))
+        let partition = &self.partitions[handle];
+        end <= partition.retained_start
+            || (end <= partition.memory_start() && !self.disk.discards_new(partition.topic, &self.topics))
     }
 
     /// Returns whether a topic's batches must be kept as long as their window. Later topic and

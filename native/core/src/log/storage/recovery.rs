@@ -4,7 +4,7 @@ use super::Storage;
 use crate::disk::ProducerEntry;
 use crate::log::clock::millis;
 use crate::log::dedup::producers::Producer;
-use crate::log::partitions::cloud_range::ColdRange;
+use crate::log::partitions::cloud_range::CloudRange;
 use crate::log::partitions::partition::Tier;
 use crate::log::replication::Replication;
 
@@ -14,19 +14,19 @@ impl Storage {
     /// Call this after restoring topics and start offsets, and before disk batches. Unknown topics
     /// and ranges already seen are ignored. `end_lsn` is an upper bound on the data's original
     /// LSNs.
-    pub fn restore_cloud(&mut self, ranges: &[ColdRange], end_lsn: u64) {
+    pub fn restore_cloud(&mut self, ranges: &[CloudRange], end_lsn: u64) {
         for range in ranges {
             self.restore_range(range, end_lsn);
         }
         let ([first, ..], Some(last)) = (ranges, ranges.last()) else { return };
         let Some(handle) = self.topics.find_partition(first.topic_id, first.partition) else { return };
         // Every range carries the append time of the first record, which may be gone.
-        if (first.first + 1..last.end).contains(&self.partitions[handle].low) {
+        if (first.first + 1..last.end).contains(&self.partitions[handle].retained_start) {
             self.partitions.mark_oldest_stale(handle, Tier::Cloud);
         }
     }
 
-    fn restore_range(&mut self, range: &ColdRange, end_lsn: u64) {
+    fn restore_range(&mut self, range: &CloudRange, end_lsn: u64) {
         self.clock.advance(range.newest_ns);
         let Some(handle) = self.topics.find_partition(range.topic_id, range.partition) else { return };
         if !self.disk.has_disk() {
@@ -39,14 +39,14 @@ impl Storage {
     /// Restores producer state from the window starting at `first_lsn`. Call this after
     /// [`Storage::finish_restore`].
     pub fn restore_producer(&mut self, first_lsn: u64, entry: &ProducerEntry, replication: &Replication) {
-        let Some(part) = self.topics.find_partition(entry.topic_id, entry.partition) else { return };
+        let Some(handle) = self.topics.find_partition(entry.topic_id, entry.partition) else { return };
         let lsn = first_lsn + u64::from(entry.lsn_rel);
         let may_have_lost =
-            self.recovered.may_have_lost(lsn, self.level_of(self.partitions[part].topic, replication));
+            self.recovered.may_have_lost(lsn, self.level_of(self.partitions[handle].topic, replication));
         let producer = Producer { id: entry.producer_id, epoch: entry.epoch, sequence: entry.sequence };
         let count = i32::try_from(entry.records).expect("records_max is below 2^31");
         let append_ms = millis(entry.append_ns);
-        self.partitions.producers(part).restore(producer, count, entry.base, append_ms, may_have_lost);
+        self.partitions.producers(handle).restore(producer, count, entry.base, append_ms, may_have_lost);
     }
 
     /// Finishes recovery. Returns the id of a topic that has batches but no record, if there is
@@ -66,16 +66,16 @@ impl Storage {
             return None;
         }
         let levels: Vec<_> =
-            self.partitions.iter().map(|part| self.level_of(part.topic, replication)).collect();
+            self.partitions.iter().map(|partition| self.level_of(partition.topic, replication)).collect();
         self.recovered.jump_lost_offsets(unclean, corrupt_lsns, &levels, &mut self.partitions)
     }
 
     /// Reapplies the persisted start offsets after replay, capped at each partition's end.
     pub(crate) fn restore_start_offsets(&mut self, replication: &mut Replication) {
-        for (handle, low) in self.recovered.take_replayed_starts(&self.topics, &self.partitions) {
-            self.retire_below(handle, low.min(self.partitions[handle].end), replication);
-            let part = &mut self.partitions[handle];
-            part.visible = part.visible.max(part.low);
+        for (handle, start_offset) in self.recovered.take_replayed_starts(&self.topics, &self.partitions) {
+            self.retire_below(handle, start_offset.min(self.partitions[handle].end), replication);
+            let partition = &mut self.partitions[handle];
+            partition.visible = partition.visible.max(partition.retained_start);
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use super::Storage;
 use crate::envelope::ENVELOPE_LEN;
-use crate::log::partitions::cloud_range::ColdRange;
+use crate::log::partitions::cloud_range::CloudRange;
 use crate::log::partitions::expiry_schedule::Expiring;
 use crate::log::partitions::partition::{IndexEntry, Tier};
-use crate::log::partitions::stored_batch::{Lifespans, StoredBatch};
+use crate::log::partitions::stored_batch::{StoredBatch, TtlIndex};
 use crate::log::replication::Replication;
 
 impl Storage {
@@ -28,22 +28,22 @@ impl Storage {
     /// Advances the start offset within the oldest batch. Returns the number of readable records
     /// removed.
     pub(crate) fn raise_start_offset(&mut self, handle: u32, to: u64, replication: &mut Replication) -> u64 {
-        let part = &self.partitions[handle];
-        let offsets = part.low..to;
+        let partition = &self.partitions[handle];
+        let offsets = partition.retained_start..to;
         if offsets.is_empty() {
             return 0;
         }
         let live = if self.partitions.expiry.unreadable_count(handle) > 0 {
-            part.index.get(0).map_or(0, |entry| {
+            partition.index.get(0).map_or(0, |entry| {
                 let (envelope, total, bytes) = self.memory.stored_at(entry.position);
                 self.partitions
                     .unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &offsets, &self.topics)
                     .live
             })
         } else {
-            to - part.low
+            to - partition.retained_start
         };
-        self.partitions[handle].low = to;
+        self.partitions[handle].retained_start = to;
         self.partitions.count_trimmed(handle, offsets.end - offsets.start, live, &self.topics);
         self.mark_start_offset_dirty(handle, replication);
         live
@@ -53,12 +53,18 @@ impl Storage {
     pub(crate) fn mark_start_offset_dirty(&mut self, handle: u32, replication: &mut Replication) {
         self.disk.mark_start_dirty(handle);
         if replication.has_replicas() {
-            replication.propose_start(handle, self.partitions[handle].low, self);
+            replication.propose_start(
+                handle,
+                self.partitions[handle].retained_start,
+                &self.topics,
+                &self.partitions,
+                &mut self.disk,
+            );
         }
         // Retention continues in memory when nothing older is readable, so it may have passed the
         // cloud data.
-        let part = &self.partitions[handle];
-        if part.cold.as_ref().is_some_and(|cold| cold.end <= part.low) {
+        let partition = &self.partitions[handle];
+        if partition.cloud.as_ref().is_some_and(|cloud| cloud.end <= partition.retained_start) {
             self.partitions.drop_cloud_prefix(handle, &self.topics);
         }
     }
@@ -66,11 +72,12 @@ impl Storage {
     /// Advances the log start offset past all cloud-only data. Returns the number of readable
     /// records removed.
     fn trim_cloud(&mut self, handle: u32, replication: &mut Replication) -> u64 {
-        let (low, end) = (self.partitions[handle].low, self.partitions[handle].cold_end());
+        let (start_offset, end) =
+            (self.partitions[handle].retained_start, self.partitions[handle].cloud_end());
         let live = self.partitions.drop_cloud_prefix(handle, &self.topics);
-        if end > low {
-            self.partitions[handle].low = end;
-            self.partitions.count_trimmed(handle, end - low, live, &self.topics);
+        if end > start_offset {
+            self.partitions[handle].retained_start = end;
+            self.partitions.count_trimmed(handle, end - start_offset, live, &self.topics);
             self.mark_start_offset_dirty(handle, replication);
         }
         live
@@ -81,15 +88,15 @@ impl Storage {
     pub(crate) fn trim_cloud_range(
         &mut self,
         handle: u32,
-        range: &ColdRange,
+        range: &CloudRange,
         to: u64,
         replication: &mut Replication,
     ) -> u64 {
-        let part = &self.partitions[handle];
-        if part.cold.is_none() || to <= part.low {
+        let partition = &self.partitions[handle];
+        if partition.cloud.is_none() || to <= partition.retained_start {
             return 0;
         }
-        if to >= part.cold_end() {
+        if to >= partition.cloud_end() {
             return self.trim_cloud(handle, replication);
         }
         let live = self.partitions.cut_cloud_range(handle, range, to, &self.topics);
@@ -104,38 +111,38 @@ impl Storage {
         &mut self,
         handle: u32,
         batch: &StoredBatch,
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         to: u64,
         replication: &mut Replication,
     ) -> u64 {
-        let cooled = self.trim_cloud(handle, replication);
-        let low = self.partitions[handle].low;
-        if to <= low {
-            return cooled;
+        let from_cloud = self.trim_cloud(handle, replication);
+        let start_offset = self.partitions[handle].retained_start;
+        if to <= start_offset {
+            return from_cloud;
         }
-        let weight = self.partitions.usage_of(handle, batch, lifespans, low, &self.topics);
-        self.partitions.remove_disk_usage(handle, &weight, &self.topics);
-        let rest = self.partitions.usage_of(handle, batch, lifespans, to, &self.topics);
+        let usage = self.partitions.usage_of(handle, batch, ttls, start_offset, &self.topics);
+        self.partitions.remove_disk_usage(handle, &usage, &self.topics);
+        let rest = self.partitions.usage_of(handle, batch, ttls, to, &self.topics);
         self.partitions.add_disk_usage(handle, &rest, batch.append_ns, &self.topics);
-        let (span, live) = (to - low, weight.records - rest.records);
+        let (span, live) = (to - start_offset, usage.records - rest.records);
         // Also subtract batches that were counted but are missing from an index rebuilt after
         // corruption.
         let unnamed =
             span.saturating_sub(self.partitions.expiry.unreadable_count(handle)).saturating_sub(live);
         self.partitions.subtract_from_disk(handle, Expiring { records: unnamed, bytes: 0 }, &self.topics);
         let live = live + unnamed;
-        self.partitions[handle].low = to;
+        self.partitions[handle].retained_start = to;
         self.partitions.count_trimmed(handle, span, live, &self.topics);
         self.mark_start_offset_dirty(handle, replication);
-        self.partitions.notify_if_trimmed(handle, low);
-        cooled + live
+        self.partitions.notify_if_trimmed(handle, start_offset);
+        from_cloud + live
     }
 
     /// Drops a partition's disk and cloud data from the totals when its topic is purged. Returns
     /// the number of readable records removed.
     pub(crate) fn trim_evicted(&mut self, handle: u32, replication: &mut Replication) -> u64 {
-        let cooled = self.trim_cloud(handle, replication);
-        cooled + self.partitions.drop_disk_totals(handle, &self.topics)
+        let from_cloud = self.trim_cloud(handle, replication);
+        from_cloud + self.partitions.drop_disk_totals(handle, &self.topics)
     }
 
     /// Advances the start offset past a batch regardless of retention, so that its window can be
@@ -143,17 +150,17 @@ impl Storage {
     pub fn discard_stored(
         &mut self,
         batch: &StoredBatch,
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         oldest_ns: i64,
         replication: &mut Replication,
     ) {
         let Some(handle) = self.topics.find_partition(batch.topic_id, batch.partition) else { return };
-        if batch.end() <= self.partitions[handle].low {
+        if batch.end() <= self.partitions[handle].retained_start {
             return;
         }
         self.partitions.counters.evicted_records +=
-            self.trim_disk(handle, batch, lifespans, batch.end(), replication);
-        self.partitions[handle].moved.oldest_ns = oldest_ns;
+            self.trim_disk(handle, batch, ttls, batch.end(), replication);
+        self.partitions[handle].on_disk.oldest_ns = oldest_ns;
         self.partitions.wake_readers(handle);
         self.partitions.mark_oldest_stale(handle, Tier::Disk);
     }
@@ -162,19 +169,19 @@ impl Storage {
     pub fn skip_expired_batches(
         &mut self,
         batch: &StoredBatch,
-        lifespans: &Lifespans,
+        ttls: &TtlIndex,
         replication: &mut Replication,
     ) {
         let Some(handle) = self.topics.find_partition(batch.topic_id, batch.partition) else { return };
-        let low = self.partitions[handle].low;
-        if batch.base > low || batch.end() <= low {
+        let start_offset = self.partitions[handle].retained_start;
+        if batch.base > start_offset || batch.end() <= start_offset {
             return;
         }
-        if self.partitions.is_deletable(batch, lifespans, &self.topics, &self.clock) {
-            self.trim_disk(handle, batch, lifespans, batch.end(), replication);
+        if self.partitions.is_deletable(batch, ttls, &self.topics, &self.clock) {
+            self.trim_disk(handle, batch, ttls, batch.end(), replication);
             self.partitions.mark_oldest_stale(handle, Tier::Disk);
-        } else if self.partitions[handle].cold.is_none() {
-            self.partitions[handle].moved.raise_oldest(batch.append_ns);
+        } else if self.partitions[handle].cloud.is_none() {
+            self.partitions[handle].on_disk.raise_oldest(batch.append_ns);
         }
     }
 }

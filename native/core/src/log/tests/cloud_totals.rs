@@ -28,13 +28,20 @@ pub(in crate::log) fn empty() -> Log {
 
 pub(in crate::log) fn topic(log: &mut Log, config: &Config) {
     let (name, config) = (b"t"[..].into(), config.clone());
-    log.restore_topic(&TopicRecord { id: ID, name, config, created_ns: 1, deleted_ns: 0, lifetimes: vec![] });
+    log.restore_topic(&TopicRecord {
+        id: ID,
+        name,
+        config,
+        created_ns: 1,
+        deleted_ns: 0,
+        ttl_history: vec![],
+    });
 }
 
 /// Offsets `[first, end)` with a record each, ten bytes and a second apart.
-pub(in crate::log) fn range(first: u64, end: u64) -> ColdRange {
+pub(in crate::log) fn range(first: u64, end: u64) -> CloudRange {
     let at_ns = |offset: u64| i64::try_from(offset).unwrap() * SECOND;
-    ColdRange {
+    CloudRange {
         topic_id: ID,
         partition: 0,
         first,
@@ -54,14 +61,14 @@ pub(in crate::log) fn batch(base: u64, end: u64) -> StoredBatch {
 }
 
 /// Returns an empty TTL index, in which no record expires.
-pub(in crate::log) fn forever() -> Lifespans {
-    Lifespans::default()
+pub(in crate::log) fn forever() -> TtlIndex {
+    TtlIndex::default()
 }
 
 /// Returns a TTL index that gives a whole batch `ttl_s`. 0 uses the topic's TTL.
-pub(in crate::log) fn living(batch: &StoredBatch, ttl_s: u32) -> Lifespans {
+pub(in crate::log) fn living(batch: &StoredBatch, ttl_s: u32) -> TtlIndex {
     let StoredBatch { topic_id, partition, base, records, append_ns, .. } = *batch;
-    Lifespans {
+    TtlIndex {
         runs: vec![ExpiryEntry {
             topic_id,
             first: base,
@@ -117,20 +124,20 @@ pub(in crate::log) fn sync(log: &mut Log, now_ns: i64) {
 /// bytes.
 fn totals(log: &Log) -> (u64, u64, (u64, u64), (u64, u64), u64) {
     let at = handle(log);
-    let part = log.partition(at);
-    let (cold, moved) = (part.in_cloud(), part.moved);
+    let partition = log.partition(at);
+    let (cloud, on_disk) = (partition.in_cloud(), partition.on_disk);
     assert_eq!(
         (log.partitions().cloud_records(), log.partitions().disk_records()),
-        (cold.records, moved.records)
+        (cloud.records, on_disk.records)
     );
     assert_eq!(log.partitions().records_held(), log.partitions().readable(at));
-    assert_eq!(part.cold.is_some(), part.cold_end() > part.low);
+    assert_eq!(partition.cloud.is_some(), partition.cloud_end() > partition.retained_start);
     (
-        part.low,
+        partition.retained_start,
         log.partitions().readable(at),
-        (cold.records, cold.bytes),
-        (moved.records, moved.bytes),
-        part.bytes,
+        (cloud.records, cloud.bytes),
+        (on_disk.records, on_disk.bytes),
+        partition.bytes,
     )
 }
 
@@ -156,7 +163,7 @@ fn moving_to_the_cloud_preserves_totals() {
         .unwrap();
     assert_eq!(totals(&log), (0, 20, (15, 150), (5, 50), 200));
     assert_eq!(
-        (log.partition(handle(&log)).cold_end(), log.partition(handle(&log)).moved.oldest_ns),
+        (log.partition(handle(&log)).cloud_end(), log.partition(handle(&log)).on_disk.oldest_ns),
         (15, 15 * SECOND)
     );
     // Already moved batches and unknown topics are ignored.
@@ -203,7 +210,7 @@ fn recovery_ignores_repeated_ranges_and_removed_offsets() {
         &mut log.storage.partitions,
         &mut log.storage.disk,
     );
-    let gone = ColdRange { topic_id: 9, ..range(0, 5) };
+    let gone = CloudRange { topic_id: 9, ..range(0, 5) };
     for found in [range(0, 5), range(5, 10), range(5, 10), range(0, 5), gone, range(12, 20), range(12, 20)] {
         log.storage.restore_cloud(&[found], 500);
     }
@@ -226,15 +233,15 @@ fn recovery_ignores_repeated_ranges_and_removed_offsets() {
     );
     assert_eq!(log.storage.finish_restore(&[], &[], &log.replication), None);
     assert_eq!(totals(&log), (7, 16, (11, 110), (5, 50), 160));
-    let part = log.partition(handle(&log));
-    assert_eq!((part.end, part.visible, part.cold_end()), (25, 25, 20));
+    let partition = log.partition(handle(&log));
+    assert_eq!((partition.end, partition.visible, partition.cloud_end()), (25, 25, 20));
     assert_eq!((log.counters().restored_records, log.now_ns()), (16, 20 * SECOND));
     // Offsets 10 and 11 are missing from both tiers.
     assert_eq!(log.gap_at(handle(&log), 10, 12), Some((12, "damaged")));
 }
 
 #[test]
-fn start_offset_inside_a_sparse_range_prorates_its_counts() {
+fn start_offset_inside_a_range_with_gaps_prorates_its_counts() {
     let mut log = empty();
     topic(&mut log, &Config::default());
     log.storage.recovered.restore_start_offset(
@@ -245,14 +252,14 @@ fn start_offset_inside_a_sparse_range_prorates_its_counts() {
         &mut log.storage.partitions,
         &mut log.storage.disk,
     );
-    let cold = ColdRange { records: 10, bytes: 7, ..range(0, 100) };
-    log.storage.restore_cloud(&[cold], 500);
+    let cloud = CloudRange { records: 10, bytes: 7, ..range(0, 100) };
+    log.storage.restore_cloud(&[cloud], 500);
     log.storage.finish_restore(&[], &[], &log.replication);
     assert_eq!(totals(&log), (25, 8, (8, 6), (0, 0), 6));
     log.put_topic(b"t", &Config { retention_count: 1, ..Config::default() }, 99 * SECOND).unwrap();
-    assert!(!log.retire_cloud(&[cold]));
+    assert!(!log.retire_cloud(&[cloud]));
     assert_eq!(totals(&log), (91, 1, (1, 1), (0, 0), 1));
-    log.skip_cloud_ranges(&[cold]);
+    log.skip_cloud_ranges(&[cloud]);
     assert_eq!(totals(&log), (100, 0, (0, 0), (0, 0), 0));
 }
 
@@ -275,9 +282,9 @@ fn expiry_is_subtracted_from_the_right_tier() {
     let mut log = empty();
     topic(&mut log, &Config { ttl_s: 100, ..Config::default() });
     for first in [0, 5] {
-        let cold = range(first, first + 5);
+        let cloud = range(first, first + 5);
         log.storage
-            .restore_cloud(&[ColdRange { last_expiry_ns: cold.newest_ns + 100 * SECOND, ..cold }], 500);
+            .restore_cloud(&[CloudRange { last_expiry_ns: cloud.newest_ns + 100 * SECOND, ..cloud }], 500);
     }
     let (short, long) = (batch(10, 20), batch(20, 30));
     log.storage.recovered.restore_batch(
@@ -320,8 +327,8 @@ fn expiry_is_subtracted_from_the_right_tier() {
 fn records_that_retention_took_do_not_expire_again() {
     let mut log = empty();
     topic(&mut log, &Config { ttl_s: 100, ..Config::default() });
-    let cold = ColdRange { last_expiry_ns: 109 * SECOND, ..range(0, 10) };
-    log.storage.restore_cloud(&[cold], 500);
+    let cloud = CloudRange { last_expiry_ns: 109 * SECOND, ..range(0, 10) };
+    log.storage.restore_cloud(&[cloud], 500);
     let stored = batch(10, 20);
     log.storage.recovered.restore_batch(
         &stored,
@@ -332,7 +339,7 @@ fn records_that_retention_took_do_not_expire_again() {
         &mut log.storage.clock,
     );
     log.storage.finish_restore(&[], &[], &log.replication);
-    log.skip_cloud_ranges(&[cold]);
+    log.skip_cloud_ranges(&[cloud]);
     assert_eq!(totals(&log), (10, 10, (0, 0), (10, 100), 100));
     log.expire(109 * SECOND);
     assert_eq!(totals(&log).1, 10, "this expiry belonged to removed records");
@@ -341,15 +348,15 @@ fn records_that_retention_took_do_not_expire_again() {
 }
 
 /// Offsets 0 to 4 and 5 to 9 on disk; the second five live for ten seconds.
-fn mixed(config: &Config) -> (Log, [StoredBatch; 2], Lifespans) {
+fn mixed(config: &Config) -> (Log, [StoredBatch; 2], TtlIndex) {
     let mut log = empty();
     topic(&mut log, config);
     let batches = [batch(0, 5), batch(5, 10)];
-    let lifespans = living(&batches[1], 10);
+    let ttls = living(&batches[1], 10);
     for one in &batches {
         log.storage.recovered.restore_batch(
             one,
-            &lifespans,
+            &ttls,
             &log.storage.topics,
             &mut log.storage.partitions,
             &mut log.storage.disk,
@@ -357,44 +364,44 @@ fn mixed(config: &Config) -> (Log, [StoredBatch; 2], Lifespans) {
         );
     }
     log.storage.finish_restore(&[], &[], &log.replication);
-    (log, batches, lifespans)
+    (log, batches, ttls)
 }
 
 #[test]
 fn expired_disk_records_do_not_count_toward_retention() {
-    let (mut log, batches, lifespans) = mixed(&Config { retention_count: 6, ..Config::default() });
+    let (mut log, batches, ttls) = mixed(&Config { retention_count: 6, ..Config::default() });
     assert_eq!(log.overdue(10, 14 * SECOND).len(), 1, "ten records exceed the limit of six");
     assert!(log.overdue(10, 15 * SECOND).is_empty(), "five records remain");
-    assert!(!log.retire_stored(&batches, &lifespans));
+    assert!(!log.retire_stored(&batches, &ttls));
     assert_eq!(totals(&log), (0, 5, (0, 0), (5, 50), 50));
-    let (mut log, batches, lifespans) = mixed(&Config { retention_count: 3, ..Config::default() });
+    let (mut log, batches, ttls) = mixed(&Config { retention_count: 3, ..Config::default() });
     log.expire(15 * SECOND);
-    assert!(!log.retire_stored(&batches, &lifespans));
+    assert!(!log.retire_stored(&batches, &ttls));
     assert_eq!(totals(&log), (2, 3, (0, 0), (3, 50), 50));
 }
 
 #[test]
 fn expired_disk_bytes_do_not_count_toward_retention() {
-    let (mut log, batches, lifespans) = mixed(&Config { retention_bytes: 60, ..Config::default() });
+    let (mut log, batches, ttls) = mixed(&Config { retention_bytes: 60, ..Config::default() });
     assert_eq!(log.overdue(10, 14 * SECOND)[0].bytes, 40);
     assert!(log.overdue(10, 15 * SECOND).is_empty());
-    assert!(!log.retire_stored(&batches, &lifespans));
+    assert!(!log.retire_stored(&batches, &ttls));
     assert_eq!(totals(&log), (0, 5, (0, 0), (5, 50), 50));
 }
 
 #[test]
 fn retention_ignores_records_expiring_in_this_second() {
-    let (mut log, batches, lifespans) = mixed(&Config { retention_count: 5, ..Config::default() });
+    let (mut log, batches, ttls) = mixed(&Config { retention_count: 5, ..Config::default() });
     // Five records expire at some point in this second.
     assert!(log.overdue(10, 15 * SECOND - 1).is_empty());
-    assert!(!log.retire_stored(&batches, &lifespans));
+    assert!(!log.retire_stored(&batches, &ttls));
     assert_eq!(totals(&log).0, 0);
 }
 
 #[test]
 fn partly_removed_batch_keeps_its_expiry_schedule() {
-    let (mut log, batches, lifespans) = mixed(&Config { retention_count: 2, ..Config::default() });
-    assert!(!log.retire_stored(&batches, &lifespans));
+    let (mut log, batches, ttls) = mixed(&Config { retention_count: 2, ..Config::default() });
+    assert!(!log.retire_stored(&batches, &ttls));
     assert_eq!(totals(&log), (8, 2, (0, 0), (2, 50), 50));
     log.expire(15 * SECOND);
     assert_eq!(totals(&log), (8, 0, (0, 0), (0, 0), 0));
@@ -403,8 +410,8 @@ fn partly_removed_batch_keeps_its_expiry_schedule() {
 
 #[test]
 fn batch_missing_from_a_rebuilt_index_is_removed_with_the_next() {
-    let (mut log, batches, lifespans) = mixed(&Config { retention_count: 1, ..Config::default() });
-    assert!(!log.retire_stored(&batches[1..], &lifespans));
+    let (mut log, batches, ttls) = mixed(&Config { retention_count: 1, ..Config::default() });
+    assert!(!log.retire_stored(&batches[1..], &ttls));
     assert_eq!((totals(&log).0, totals(&log).1), (9, 1));
 }
 
@@ -414,7 +421,7 @@ fn retention_looks_at_the_oldest_tier_first() {
     let due = |config: Config| {
         let mut log = two_tiers(&config);
         let found = log.overdue(10, now_ns);
-        found.first().map(|o| (o.low, o.end, o.before_ns, o.bytes, o.records, o.cold_end))
+        found.first().map(|o| (o.start_offset, o.end, o.before_ns, o.bytes, o.records, o.cloud_end))
     };
     assert_eq!(due(Config::default()), None);
     let none = i64::MIN;
@@ -455,7 +462,7 @@ fn retention_cuts_ranges_in_the_cloud() {
     let by_count = |retention_count| Config { retention_count, ..Config::default() };
     let by_bytes = |retention_bytes| Config { retention_bytes, ..Config::default() };
     let by_age = |retention_age_s| Config { retention_age_s, ..Config::default() };
-    for (config, low) in [
+    for (config, start_offset) in [
         (by_count(26), 4),
         (by_count(20), 10),
         (by_count(5), 25),
@@ -478,7 +485,16 @@ fn retention_cuts_ranges_in_the_cloud() {
         log.storage.finish_restore(&[], &[], &log.replication);
         log.expire(30 * SECOND);
         assert!(!log.retire_cloud(&ranges));
-        assert_eq!(totals(&log), (low, 30 - low, (30 - low, 300 - 10 * low), (0, 0), 300 - 10 * low));
+        assert_eq!(
+            totals(&log),
+            (
+                start_offset,
+                30 - start_offset,
+                (30 - start_offset, 300 - 10 * start_offset),
+                (0, 0),
+                300 - 10 * start_offset
+            )
+        );
     }
 }
 
@@ -487,7 +503,7 @@ fn expired_cloud_records_do_not_count_toward_retention() {
     let mut log = empty();
     topic(&mut log, &Config { retention_count: 6, ..Config::default() });
     // Every second range expires at 20 s.
-    let short = |first| ColdRange { last_expiry_ns: 20 * SECOND, ..range(first, first + 5) };
+    let short = |first| CloudRange { last_expiry_ns: 20 * SECOND, ..range(first, first + 5) };
     let ranges = [range(0, 5), short(5), range(10, 15), short(15)];
     for one in &ranges {
         log.storage.restore_cloud(&[*one], 500);
@@ -519,7 +535,7 @@ fn overdue_partitions_are_returned_round_robin() {
     let mut log = empty();
     topic(&mut log, &Config { partitions: 5, retention_bytes: 1, ..Config::default() });
     for partition in 0..5 {
-        log.storage.restore_cloud(&[ColdRange { partition, ..range(0, 5) }], 500);
+        log.storage.restore_cloud(&[CloudRange { partition, ..range(0, 5) }], 500);
     }
     log.storage.finish_restore(&[], &[], &log.replication);
     let mut seen = Vec::new();
@@ -558,7 +574,7 @@ fn a_deleted_topic_is_in_no_tier_until_it_is_back() {
         ),
         (None, 0, 0)
     );
-    assert_eq!((log.partition(at).bytes, log.partition(at).cold.is_none()), (0, true));
+    assert_eq!((log.partition(at).bytes, log.partition(at).cloud.is_none()), (0, true));
     assert_eq!(log.topics().find(b"t", name_hash(b"t")), None);
 }
 
@@ -566,7 +582,7 @@ fn a_deleted_topic_is_in_no_tier_until_it_is_back() {
 fn in_memory_retention_resumes_when_cloud_data_has_expired() {
     let mut log = empty();
     topic(&mut log, &Config { retention_count: 2, ..Config::default() });
-    log.storage.restore_cloud(&[ColdRange { last_expiry_ns: 20 * SECOND, ..range(0, 10) }], 500);
+    log.storage.restore_cloud(&[CloudRange { last_expiry_ns: 20 * SECOND, ..range(0, 10) }], 500);
     log.storage.finish_restore(&[], &[], &log.replication);
     log.expire(30 * SECOND);
     let index = log.topic(b"t").unwrap();
@@ -575,8 +591,8 @@ fn in_memory_retention_resumes_when_cloud_data_has_expired() {
         log.publish(index, &record, &Options::default(), 30 * SECOND).unwrap();
         sync(&mut log, 30 * SECOND);
     }
-    let (low, readable, cold, ..) = totals(&log);
-    assert_eq!((low, readable, cold), (11, 2, (0, 0)));
+    let (start_offset, readable, cloud, ..) = totals(&log);
+    assert_eq!((start_offset, readable, cloud), (11, 2, (0, 0)));
 }
 
 #[test]
@@ -630,13 +646,13 @@ fn step_size_is_limited_by_batches_and_ttl_runs() {
     let all = || short.iter().copied().chain([long, batch(5000, 9000), batch(9000, 9001)]);
     // Every record below offset 5000 has its own TTL entry.
     let of = |batch: StoredBatch| (batch.base..batch.end().min(5000)).map(move |at| lifetime(&batch, at, 1));
-    let lifespans = Lifespans { runs: all().flat_map(of).collect() };
+    let ttls = TtlIndex { runs: all().flat_map(of).collect() };
     let mut taken = Vec::new();
     while taken.iter().sum::<usize>() < 13 {
-        taken.push(lifespans.step(all().skip(taken.iter().sum())).len());
+        taken.push(ttls.step(all().skip(taken.iter().sum())).len());
     }
     assert_eq!(taken, [3, 3, 3, 1, 1, 2]);
-    assert_eq!(lifespans.step(std::iter::empty()), []);
+    assert_eq!(ttls.step(std::iter::empty()), []);
     assert_eq!(forever().step((0..5000).map(|at| batch(at, at + 1))).len(), 1024);
 }
 
@@ -646,18 +662,25 @@ fn mass_expiry_runs_in_bounded_passes() {
     for id in [0, 1, 2, 3, 4] {
         let config = Config { partitions: 1024, retention_count: 1, ..Config::default() };
         let (name, id) = ([b't', b'0' + id].into(), ID + u64::from(id));
-        log.restore_topic(&TopicRecord { id, name, config, created_ns: 1, deleted_ns: 0, lifetimes: vec![] });
+        log.restore_topic(&TopicRecord {
+            id,
+            name,
+            config,
+            created_ns: 1,
+            deleted_ns: 0,
+            ttl_history: vec![],
+        });
     }
     // The newer record of each partition expires first.
     let of_topic =
         |topic_id| (0..1024).map(move |partition| StoredBatch { topic_id, partition, ..batch(0, 2) });
     let batches: Vec<_> = (ID..ID + 5).flat_map(of_topic).collect();
     let runs = batches.iter().flat_map(|batch| [lifetime(batch, 0, 60), lifetime(batch, 1, 5)]).collect();
-    let lifespans = Lifespans { runs };
+    let ttls = TtlIndex { runs };
     for batch in &batches {
         log.storage.recovered.restore_batch(
             batch,
-            &lifespans,
+            &ttls,
             &log.storage.topics,
             &mut log.storage.partitions,
             &mut log.storage.disk,
@@ -670,9 +693,9 @@ fn mass_expiry_runs_in_bounded_passes() {
         for batch in &batches {
             let handle = log.topics().find_partition(batch.topic_id, batch.partition).unwrap();
             let part = log.partition(handle);
-            let (cold, moved) = (part.in_cloud(), part.moved);
-            assert_eq!(log.partitions().readable(handle), cold.records + moved.records);
-            assert_eq!(part.bytes, cold.bytes + moved.bytes);
+            let (cloud, on_disk) = (part.in_cloud(), part.on_disk);
+            assert_eq!(log.partitions().readable(handle), cloud.records + on_disk.records);
+            assert_eq!(part.bytes, cloud.bytes + on_disk.bytes);
             assert_eq!(part.bytes, if log.partitions().readable(handle) > 0 { 20 } else { 0 });
             held += log.partitions().readable(handle);
         }
@@ -682,11 +705,11 @@ fn mass_expiry_runs_in_bounded_passes() {
     let change = |log: &mut Log, first: usize| {
         check(log);
         for batch in batches.iter().skip(first).step_by(11) {
-            log.storage.partitions.move_to_cloud(&[*batch], &lifespans, 0, &log.storage.topics).unwrap();
+            log.storage.partitions.move_to_cloud(&[*batch], &ttls, 0, &log.storage.topics).unwrap();
         }
         check(log);
         for batch in batches.iter().skip(first + 1).step_by(11) {
-            log.storage.discard_stored(batch, &lifespans, 0, &mut log.replication);
+            log.storage.discard_stored(batch, &ttls, 0, &mut log.replication);
         }
         check(log);
     };
@@ -735,10 +758,10 @@ impl Stored {
         }
     }
 
-    /// Counts the unexpired records from offset `low`.
-    fn live(&self, low: u64, now_ns: i64) -> u64 {
+    /// Counts the unexpired records from offset `start_offset`.
+    fn live(&self, start_offset: u64, now_ns: i64) -> u64 {
         let records = (self.base..).zip(&self.records);
-        records.filter(|(offset, (_, at_ns))| *offset >= low && *at_ns > now_ns).count() as u64
+        records.filter(|(offset, (_, at_ns))| *offset >= start_offset && *at_ns > now_ns).count() as u64
     }
 }
 
@@ -782,13 +805,13 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 /// A log with one topic, and what was stored in it.
 struct World {
     log: Log,
-    /// Batches in the order of their offsets; those before `cold` are in the cloud, those before
-    /// `moved` on disk.
+    /// Batches in the order of their offsets; those before `cloud` are in the cloud, those before
+    /// `on_disk` on disk.
     stored: Vec<Stored>,
-    cold: usize,
-    moved: usize,
+    cloud: usize,
+    on_disk: usize,
     /// TTL index values of the sealed windows.
-    lifetimes: Vec<Vec<u8>>,
+    ttl_history: Vec<Vec<u8>>,
     topic_ttl_s: u64,
     now_ns: i64,
     /// Whether the start offset has split a cloud batch, which makes its byte count an estimate.
@@ -803,21 +826,21 @@ impl World {
         Self {
             log,
             stored: Vec::new(),
-            cold: 0,
-            moved: 0,
-            lifetimes: Vec::new(),
+            cloud: 0,
+            on_disk: 0,
+            ttl_history: Vec::new(),
             topic_ttl_s: 0,
             now_ns: SECOND,
             is_cut: false,
         }
     }
 
-    fn low(&self) -> u64 {
-        self.log.partition(handle(&self.log)).low
+    fn start_offset(&self) -> u64 {
+        self.log.partition(handle(&self.log)).retained_start
     }
 
-    fn lifespans(&self) -> Lifespans {
-        opened(&self.lifetimes)
+    fn ttls(&self) -> TtlIndex {
+        opened(&self.ttl_history)
     }
 
     fn publish(&mut self, ttls: &[Option<u32>]) {
@@ -844,10 +867,10 @@ impl World {
     fn seal(&mut self) {
         sync(&mut self.log, self.now_ns);
         if let Some(window) = self.log.storage.window(1, &self.log.replication) {
-            let parts: Vec<&[u8]> = window.slices.iter().map(|slice| &**slice).collect();
-            let built = disk::build(window.first_lsn, &parts, false, &[]).unwrap();
+            let handles: Vec<&[u8]> = window.slices.iter().map(|slice| &**slice).collect();
+            let built = disk::build(window.first_lsn, &handles, false, &[]).unwrap();
             let values = |section| built.pairs.iter().filter(move |pair| pair.key[8] == section);
-            self.lifetimes.extend(values(5).map(|pair| pair.value.to_vec()));
+            self.ttl_history.extend(values(5).map(|pair| pair.value.to_vec()));
             self.log.window_sealed(window.end_lsn);
         }
     }
@@ -859,10 +882,10 @@ impl World {
         for _ in 0..batches {
             self.log.storage.evict_oldest(1, &mut self.log.replication);
         }
-        let left = self.stored[self.moved..]
+        let left = self.stored[self.on_disk..]
             .iter()
             .take_while(|one| one.lsn < self.log.storage.memory.evicted_lsn());
-        self.moved += left.count();
+        self.on_disk += left.count();
     }
 
     /// Evicts everything.
@@ -871,25 +894,25 @@ impl World {
         let end_lsn = self.log.storage.memory.ring().head_lsn();
         while self.log.storage.age_out(i64::MAX, end_lsn, &mut self.log.replication) {}
         assert_eq!(self.log.storage.memory.ring().memory_tail(), self.log.storage.memory.ring().head_lsn());
-        self.moved = self.stored.len();
+        self.on_disk = self.stored.len();
     }
 
     fn move_oldest(&mut self, count: usize) {
-        let end = self.moved.min(self.cold + count);
-        let entries: Vec<_> = self.stored[self.cold..end].iter().map(Stored::as_indexed).collect();
+        let end = self.on_disk.min(self.cloud + count);
+        let entries: Vec<_> = self.stored[self.cloud..end].iter().map(Stored::as_indexed).collect();
         let oldest_ns = self.stored.get(end).map_or(0, |next| next.append_ns);
         self.log
             .storage
             .partitions
-            .move_to_cloud(&entries, &self.lifespans(), oldest_ns, &self.log.storage.topics)
+            .move_to_cloud(&entries, &self.ttls(), oldest_ns, &self.log.storage.topics)
             .unwrap();
-        self.cold = end;
+        self.cloud = end;
     }
 
     /// Returns the cloud data as manifest ranges, each with a single expiry.
-    fn ranges(&self) -> Vec<ColdRange> {
-        let mut ranges: Vec<ColdRange> = Vec::new();
-        for one in &self.stored[..self.cold] {
+    fn ranges(&self) -> Vec<CloudRange> {
+        let mut ranges: Vec<CloudRange> = Vec::new();
+        for one in &self.stored[..self.cloud] {
             let last_ns = one.records.iter().map(|(_, at_ns)| *at_ns).max();
             let (start, mut bytes) = (ranges.len(), u64::from(one.length));
             for (offset, (_, at_ns)) in (one.base..).zip(&one.records) {
@@ -901,7 +924,7 @@ impl World {
                         last.records += 1;
                         last.bytes += bytes;
                     }
-                    _ => ranges.push(ColdRange {
+                    _ => ranges.push(CloudRange {
                         records: 1,
                         bytes,
                         oldest_ns: one.append_ns,
@@ -915,7 +938,7 @@ impl World {
         ranges
     }
 
-    /// Raises the low offset over some of the ranges in the cloud.
+    /// Raises the start offset over some of the ranges in the cloud.
     fn pass_cold(&mut self, share: u8) {
         let mut ranges = self.ranges();
         ranges.truncate(usize::from(share) * ranges.len() / 255);
@@ -939,10 +962,10 @@ impl World {
                 break;
             }
         }
-        let on_disk: Vec<_> = self.stored[self.cold..self.moved].iter().map(Stored::as_indexed).collect();
-        let lifespans = self.lifespans();
+        let on_disk: Vec<_> = self.stored[self.cloud..self.on_disk].iter().map(Stored::as_indexed).collect();
+        let ttls = self.ttls();
         for some in on_disk.chunks(2) {
-            if !self.log.retire_stored(some, &lifespans) {
+            if !self.log.retire_stored(some, &ttls) {
                 break;
             }
         }
@@ -965,13 +988,13 @@ impl World {
         if self.log.topic(b"t").is_none() {
             return;
         }
-        let low = self.low();
+        let start_offset = self.start_offset();
         self.log = empty();
         topic(&mut self.log, &Config { ttl_s: self.topic_ttl_s, ..Config::default() });
         self.log.storage.recovered.restore_start_offset(
             ID,
             0,
-            low,
+            start_offset,
             &self.log.storage.topics,
             &mut self.log.storage.partitions,
             &mut self.log.storage.disk,
@@ -979,8 +1002,8 @@ impl World {
         for range in self.ranges() {
             self.log.storage.restore_cloud(&[range], 500);
         }
-        let lifespans = self.lifespans();
-        for one in &mut self.stored[self.cold..] {
+        let ttls = self.ttls();
+        for one in &mut self.stored[self.cloud..] {
             let own_ns = |ttl_s: u32| one.append_ns + i64::from(ttl_s) * SECOND;
             let is_own_first =
                 one.records.iter().filter_map(|(ttl_s, _)| *ttl_s).map(own_ns).min() == Some(one.earliest_ns);
@@ -992,7 +1015,7 @@ impl World {
             }
             self.log.storage.recovered.restore_batch(
                 &one.as_indexed(),
-                &lifespans,
+                &ttls,
                 &self.log.storage.topics,
                 &mut self.log.storage.partitions,
                 &mut self.log.storage.disk,
@@ -1004,12 +1027,12 @@ impl World {
 
     /// Records by tier that can be read.
     fn live(&self) -> [u64; 3] {
-        let low = self.low();
-        let sum = |held: &[Stored]| held.iter().map(|one| one.live(low, self.now_ns)).sum();
+        let start_offset = self.start_offset();
+        let sum = |held: &[Stored]| held.iter().map(|one| one.live(start_offset, self.now_ns)).sum();
         [
-            sum(&self.stored[..self.cold]),
-            sum(&self.stored[self.cold..self.moved]),
-            sum(&self.stored[self.moved..]),
+            sum(&self.stored[..self.cloud]),
+            sum(&self.stored[self.cloud..self.on_disk]),
+            sum(&self.stored[self.on_disk..]),
         ]
     }
 
@@ -1019,27 +1042,29 @@ impl World {
     }
 
     fn check(&mut self) {
-        let (cold_end, low) = (self.log.partition(handle(&self.log)).cold_end(), self.low());
-        let is_cut = self.stored[..self.cold].iter().any(|one| one.base < low && low < one.end());
-        self.is_cut = cold_end > low && (self.is_cut || is_cut);
+        let (cloud_end, start_offset) =
+            (self.log.partition(handle(&self.log)).cloud_end(), self.start_offset());
+        let is_cut =
+            self.stored[..self.cloud].iter().any(|one| one.base < start_offset && start_offset < one.end());
+        self.is_cut = cloud_end > start_offset && (self.is_cut || is_cut);
         if !self.is_whole_second() {
             return;
         }
-        let part = self.log.partition(handle(&self.log));
-        let (cold, moved, readable) =
-            (part.in_cloud(), part.moved, self.log.partitions().readable(handle(&self.log)));
+        let partition = self.log.partition(handle(&self.log));
+        let (cloud, disk, readable) =
+            (partition.in_cloud(), partition.on_disk, self.log.partitions().readable(handle(&self.log)));
         let [in_cloud, on_disk, in_memory] = self.live();
-        assert_eq!((moved.records, readable), (on_disk, cold.records + on_disk + in_memory));
+        assert_eq!((disk.records, readable), (on_disk, cloud.records + on_disk + in_memory));
         let bytes_of = |held: &[Stored]| {
-            let held = held.iter().filter(|one| one.live(part.low, self.now_ns) > 0);
+            let held = held.iter().filter(|one| one.live(partition.retained_start, self.now_ns) > 0);
             held.map(|one| u64::from(one.length)).sum::<u64>()
         };
-        assert_eq!(moved.bytes, bytes_of(&self.stored[self.cold..self.moved]));
-        assert_eq!(part.bytes, cold.bytes + moved.bytes + bytes_of(&self.stored[self.moved..]));
-        assert_eq!(part.cold.is_some(), part.cold_end() > part.low);
-        assert_eq!(cold.records, in_cloud);
+        assert_eq!(disk.bytes, bytes_of(&self.stored[self.cloud..self.on_disk]));
+        assert_eq!(partition.bytes, cloud.bytes + disk.bytes + bytes_of(&self.stored[self.on_disk..]));
+        assert_eq!(partition.cloud.is_some(), partition.cloud_end() > partition.retained_start);
+        assert_eq!(cloud.records, in_cloud);
         if !self.is_cut {
-            assert_eq!(cold.bytes, bytes_of(&self.stored[..self.cold]));
+            assert_eq!(cloud.bytes, bytes_of(&self.stored[..self.cloud]));
         }
         let is_live = self.log.topics().live() == 1;
         let counted = (
@@ -1047,13 +1072,13 @@ impl World {
             self.log.partitions().disk_records(),
             self.log.partitions().records_held(),
         );
-        let expected = if is_live { (cold.records, moved.records, readable) } else { (0, 0, 0) };
+        let expected = if is_live { (cloud.records, disk.records, readable) } else { (0, 0, 0) };
         assert_eq!(counted, expected);
     }
 }
 
-fn opened(values: &[Vec<u8>]) -> Lifespans {
-    Lifespans::open(&values.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap()
+fn opened(values: &[Vec<u8>]) -> TtlIndex {
+    TtlIndex::open(&values.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap()
 }
 
 #[test]
@@ -1065,20 +1090,20 @@ fn eviction_is_incremental_during_publishes() {
     }
     world.seal();
     let (at, end_lsn) = (handle(&world.log), world.log.storage.memory.ring().head_lsn());
-    let (mut moved, mut published) = (0, 0);
+    let (mut on_disk, mut published) = (0, 0);
     while world.log.storage.age_out(i64::MAX, end_lsn, &mut world.log.replication) {
-        let part = world.log.partition(at);
+        let partition = world.log.partition(at);
         // A second batch would exceed the limit of 512 TTL records per step.
-        assert_eq!(part.moved.records, moved + 300);
-        assert_eq!(part.memory_start(), part.moved.records);
-        moved = part.moved.records;
+        assert_eq!(partition.on_disk.records, on_disk + 300);
+        assert_eq!(partition.memory_start(), partition.on_disk.records);
+        on_disk = partition.on_disk.records;
         world.publish(&[None]);
         world.seal();
         published += 1;
         assert_eq!(world.log.partitions().readable(at), 6000 + published);
     }
     // The later appends remain in memory, in one chunk.
-    assert_eq!((moved, world.log.partition(at).index.len() as u64), (6000, published));
+    assert_eq!((on_disk, world.log.partition(at).index.len() as u64), (6000, published));
     assert_eq!(
         (world.log.storage.memory.ring().memory_tail(), world.log.storage.memory.ring().sealed_count()),
         (end_lsn, 0)
@@ -1097,7 +1122,7 @@ fn records_expired_in_memory_stay_expired_on_disk() {
     world.evict();
     for now_ns in [2_600_000_000, 3 * SECOND, 10 * SECOND] {
         world.log.expire(now_ns);
-        assert_eq!((totals(&world.log).1, world.log.partition(handle(&world.log)).moved.records), (2, 2));
+        assert_eq!((totals(&world.log).1, world.log.partition(handle(&world.log)).on_disk.records), (2, 2));
         assert_eq!(world.log.counters().expired_records, 1);
     }
     world.log.expire(11 * SECOND);
@@ -1147,15 +1172,15 @@ proptest! {
                 Op::PassCold { share } => world.pass_cold(share),
                 Op::Keep { count } => world.keep(count),
                 Op::Discard => {
-                    if let Some(oldest) = world.stored[world.cold..world.moved].first() {
+                    if let Some(oldest) = world.stored[world.cloud..world.on_disk].first() {
                         let oldest = oldest.as_indexed();
-                        world.log.storage.discard_stored(&oldest, &world.lifespans(), oldest.append_ns, &mut world.log.replication);
+                        world.log.storage.discard_stored(&oldest, &world.ttls(), oldest.append_ns, &mut world.log.replication);
                     }
                 }
                 Op::PassOver => {
-                    let lifespans = world.lifespans();
-                    for one in world.stored[world.cold..world.moved].iter().take(3) {
-                        world.log.storage.skip_expired_batches(&one.as_indexed(), &lifespans, &mut world.log.replication);
+                    let ttls = world.ttls();
+                    for one in world.stored[world.cloud..world.on_disk].iter().take(3) {
+                        world.log.storage.skip_expired_batches(&one.as_indexed(), &ttls, &mut world.log.replication);
                     }
                 }
                 Op::Restart => world.restart(),

@@ -44,7 +44,7 @@ fn pinned() -> Config {
 
 fn handle(log: &Log, name: &str) -> u32 {
     let topic = log.topics().find(name.as_bytes(), name_hash(name.as_bytes())).unwrap();
-    log.topics().get(topic).parts.as_slice()[0]
+    log.topics().get(topic).handles.as_slice()[0]
 }
 
 #[test]
@@ -91,9 +91,9 @@ fn eviction_terminates_with_pinned_chunks() {
     let mut log = log();
     log.put_topic(b"kept", &pinned(), 0).unwrap();
     let mut sizes = [1, 16_300].into_iter().cycle();
-    let mut refused = 0;
-    while refused < 3 {
-        refused += usize::from(put(&mut log, "kept", sizes.next().unwrap(), 0).is_err());
+    let mut rejection = 0;
+    while rejection < 3 {
+        rejection += usize::from(put(&mut log, "kept", sizes.next().unwrap(), 0).is_err());
         log.end_tick(0);
     }
     let end = log.partition(handle(&log, "kept")).end;
@@ -102,8 +102,8 @@ fn eviction_terminates_with_pinned_chunks() {
         log.end_tick(0);
         assert!(log.storage.memory.ring().bytes_allocated() <= 256 * 1024 + 17 * 1024);
     }
-    let part = log.partition(handle(&log, "kept"));
-    assert_eq!((part.low, part.end), (0, end));
+    let partition = log.partition(handle(&log, "kept"));
+    assert_eq!((partition.retained_start, partition.end), (0, end));
     assert_eq!(
         log.partitions()
             .batches(handle(&log, "kept"), 0, &log.storage.memory)
@@ -128,20 +128,23 @@ fn batches_that_moved_while_pinned_are_dropped_in_order_of_offsets() {
     }
     log.put_topic(b"t", &Config { dedup_window_s: 1, ..Config::default() }, 0).unwrap();
     let at = handle(&log, "t");
-    let mut low = 0;
-    while low < 10 {
+    let mut start_offset = 0;
+    while start_offset < 10 {
         put(&mut log, "other", 15_000, 0).unwrap();
         log.end_tick(0);
-        let part = log.partition(at);
-        assert!(part.low >= low);
-        low = part.low;
+        let partition = log.partition(at);
+        assert!(partition.retained_start >= start_offset);
+        start_offset = partition.retained_start;
         let held: usize = log
             .partitions()
-            .batches(at, low, &log.storage.memory)
+            .batches(at, start_offset, &log.storage.memory)
             .map(|b| ENVELOPE_LEN + b.bytes.len())
             .sum();
         assert_eq!(log.partition(at).bytes, held as u64);
-        assert_eq!(log.partitions().batches(at, low, &log.storage.memory).next().map_or(10, |b| b.base), low);
+        assert_eq!(
+            log.partitions().batches(at, start_offset, &log.storage.memory).next().map_or(10, |b| b.base),
+            start_offset
+        );
     }
     assert_eq!(log.storage.memory.pinned_bytes(), 0);
 }
@@ -164,7 +167,7 @@ fn relocated_batch_is_evicted_with_its_successor() {
         log.end_tick(0);
     }
     log.put_topic(b"t", &Config { dedup_window_s: 1, ..Config::default() }, 0).unwrap();
-    while log.partition(at(&log)).low < log.partition(at(&log)).end {
+    while log.partition(at(&log)).retained_start < log.partition(at(&log)).end {
         put(&mut log, "other", 5000, 0).unwrap();
         log.end_tick(0);
     }
@@ -181,7 +184,7 @@ fn retention_resumes_after_undelete() {
     assert!(log.undelete(b"t", None, false).is_ok());
     log.sweep(6 * SECOND);
     let at = handle(&log, "t");
-    assert_eq!((log.partition(at).low, log.partitions().records_held()), (1, 0));
+    assert_eq!((log.partition(at).retained_start, log.partitions().records_held()), (1, 0));
 }
 
 #[test]
@@ -193,7 +196,7 @@ fn deleted_topic_is_purged_after_its_grace_period() {
     assert_eq!((log.partitions().records_held(), log.partitions().readable(at)), (0, 1));
     log.sweep(11 * SECOND);
     assert_eq!((log.partitions().readable(at), log.partition(at).bytes), (0, 0));
-    assert!(!log.undelete(b"t", None, false).is_ok());
+    assert!(log.undelete(b"t", None, false).is_err());
 }
 
 #[test]
@@ -320,7 +323,7 @@ fn a_record_below_the_low_offset_is_not_found_though_its_batch_is_held() {
     }
     log.end_tick(0);
     let at = handle(&log, "t");
-    assert_eq!((log.partition(at).low, log.partition(at).index.len()), (3, 1));
+    assert_eq!((log.partition(at).retained_start, log.partition(at).index.len()), (3, 1));
     assert!(
         log.partitions().find_record(at, 2, 0, log.topics(), &log.storage.memory).is_none()
             && log.partitions().find_record(at, 3, 0, log.topics(), &log.storage.memory).is_some()
@@ -335,7 +338,7 @@ fn views_of_a_batch_outlive_its_eviction() {
     let at = handle(&log, "t");
     let batch = log.partitions().batches(at, 0, &log.storage.memory).next().unwrap();
     let (lease, bytes) = (log.storage.memory.lease(&batch).unwrap(), batch.bytes.to_vec());
-    while log.partition(at).low == 0 {
+    while log.partition(at).retained_start == 0 {
         put(&mut log, "other", 15_000, 0).unwrap();
         log.end_tick(0);
     }
@@ -437,7 +440,11 @@ fn expired_records_leave_the_totals() {
     assert_eq!(counts(3 * SECOND), (2, all, 0, None, 2));
     assert_eq!(counts(11 * SECOND), (1, Some((0, 0)), 0, None, 1));
     assert_eq!(log.counters().expired_records, 3);
-    assert_eq!((log.partition(t).low, log.partition(short).low), (0, 0), "expiry is not a gap");
+    assert_eq!(
+        (log.partition(t).retained_start, log.partition(short).retained_start),
+        (0, 0),
+        "expiry is not a gap"
+    );
 }
 
 #[test]
@@ -533,18 +540,18 @@ fn recovery_restores_the_ttl_history() {
         put_for(&mut log, "t", None, SECOND);
     }
     let topic = log.topic(b"t").unwrap();
-    let lifetimes = log.topics().ttl_history(topic);
-    assert_eq!(lifetimes.iter().map(|(_, ttl_s)| *ttl_s).collect::<Vec<_>>(), [4, 100, 0]);
+    let ttl_history = log.topics().ttl_history(topic);
+    assert_eq!(ttl_history.iter().map(|(_, ttl_s)| *ttl_s).collect::<Vec<_>>(), [4, 100, 0]);
     let (key, state) = log.topics().topic_state(log.topics().get(topic).id).unwrap();
     let mut started = empty();
     started.restore_topic(&TopicRecord::decode(&key, &state).unwrap());
     let topic = started.topic(b"t").unwrap();
-    assert_eq!(started.topics().ttl_history(topic), lifetimes);
+    assert_eq!(started.topics().ttl_history(topic), ttl_history);
     // New appends sort after the last change even though the clock moved backward.
-    assert!(started.storage.clock.advance(0) >= lifetimes[2].0);
+    assert!(started.storage.clock.advance(0) >= ttl_history[2].0);
     // A newer record with an empty TTL history clears the old history.
     let record = TopicRecord::decode(&key, &state).unwrap();
-    started.restore_topic(&TopicRecord { lifetimes: Vec::new(), ..record });
+    started.restore_topic(&TopicRecord { ttl_history: Vec::new(), ..record });
     assert_eq!(started.topics().ttl_history(topic), []);
 }
 
@@ -557,8 +564,8 @@ fn ttl_change_is_rejected_when_the_history_is_full() {
     for ttl_s in 1..=last_ttl_s {
         log.put_topic(b"t", &ttl(ttl_s), 0).unwrap();
     }
-    let refused = log.put_topic(b"t", &ttl(5), 0).unwrap_err();
-    assert_eq!((refused.code, &*refused.location), (Code::TopicConflict, "/ttl_s"));
+    let rejection = log.put_topic(b"t", &ttl(5), 0).unwrap_err();
+    assert_eq!((rejection.code, &*rejection.location), (Code::TopicConflict, "/ttl_s"));
     let topic = log.topic(b"t").unwrap();
     assert_eq!((log.topics().get(topic).config(), log.topics().ttl_s(topic, 0)), (ttl(last_ttl_s), 0));
     // Other settings can still change, and so can the TTL once the messages are removed.
@@ -594,7 +601,7 @@ fn retention_of_a_topic_with_discard_new_drops_the_oldest_and_rejects_nothing() 
         }
         let at = handle(&log, "kept");
         assert_eq!(
-            (log.partition(at).low, log.partitions().readable(at), log.counters().retired_records),
+            (log.partition(at).retained_start, log.partitions().readable(at), log.counters().retired_records),
             (197, 3, 197)
         );
         assert_eq!(log.storage.memory.pinned_bytes(), log.partition(at).bytes);
@@ -622,7 +629,7 @@ fn retention_by_count_keeps_the_newest_that_can_be_read() {
     }
     assert_eq!(offsets(&log, SECOND), [0, 1, 4, 5]);
     log.sweep(SECOND);
-    assert_eq!((log.partitions().readable(at), log.partition(at).low), (4, 0));
+    assert_eq!((log.partitions().readable(at), log.partition(at).retained_start), (4, 0));
     put_for(&mut log, "t", None, SECOND);
     assert_eq!((offsets(&log, SECOND), log.partitions().readable(at)), (vec![1, 4, 5, 6], 4));
     // Inside a batch, too.
@@ -637,7 +644,7 @@ fn retention_by_count_keeps_the_newest_that_can_be_read() {
     for _ in 0..2 {
         put_for(&mut log, "t", None, 3 * SECOND);
     }
-    assert_eq!((log.partitions().readable(at), log.partition(at).low), (4, 8));
+    assert_eq!((log.partitions().readable(at), log.partition(at).retained_start), (4, 8));
 }
 
 #[test]
@@ -693,7 +700,7 @@ fn reused_topic_entry_inherits_no_state() {
     let new = log.topic_to_publish(b"new", 11 * SECOND).unwrap();
     assert_eq!((new, handle(&log, "new")), (old, at), "entry and handle are used again");
     assert!(log.topics().is_deleted(old, old_id) && log.topics().find_id(old_id).is_none());
-    assert!(log.topic(b"old").is_none() && !log.undelete(b"old", None, false).is_ok());
+    assert!(log.topic(b"old").is_none() && log.undelete(b"old", None, false).is_err());
     let receipt = log.publish(new, &keyed(b"new"), &numbers, 11 * SECOND).unwrap();
     assert_eq!((receipt.offset, receipt.duplicate), (0, false));
     log.watch(at, true);
@@ -724,13 +731,20 @@ fn restored(unclean: &[(u64, u64)], corrupt_lsns: &[u64]) -> Log {
     for (id, name, level) in [(70, "m", Level::Memory), (71, "d", Level::Disk)] {
         let config = Config { level: Some(level), ..Config::default() };
         let name = name.as_bytes().into();
-        log.restore_topic(&TopicRecord { id, name, config, created_ns: 1, deleted_ns: 0, lifetimes: vec![] });
+        log.restore_topic(&TopicRecord {
+            id,
+            name,
+            config,
+            created_ns: 1,
+            deleted_ns: 0,
+            ttl_history: vec![],
+        });
         let (base, records) = (0, 10);
         let batch =
             StoredBatch { topic_id: id, partition: 0, base, records, length: 50, append_ns: 5, end_lsn: 100 };
         log.storage.recovered.restore_batch(
             &batch,
-            &Lifespans::default(),
+            &TtlIndex::default(),
             &log.storage.topics,
             &mut log.storage.partitions,
             &mut log.storage.disk,
@@ -772,7 +786,14 @@ fn start_offset_stays_zero_if_the_first_batch_is_corrupt() {
     let setup = Setup { disk_lsn: Some(1000), ..log().storage.setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
     let (name, config) = (b"t"[..].into(), Config::default());
-    log.restore_topic(&TopicRecord { id: 70, name, config, created_ns: 1, deleted_ns: 0, lifetimes: vec![] });
+    log.restore_topic(&TopicRecord {
+        id: 70,
+        name,
+        config,
+        created_ns: 1,
+        deleted_ns: 0,
+        ttl_history: vec![],
+    });
     let batch = StoredBatch {
         topic_id: 70,
         partition: 0,
@@ -784,7 +805,7 @@ fn start_offset_stays_zero_if_the_first_batch_is_corrupt() {
     };
     log.storage.recovered.restore_batch(
         &batch,
-        &Lifespans::default(),
+        &TtlIndex::default(),
         &log.storage.topics,
         &mut log.storage.partitions,
         &mut log.storage.disk,
@@ -792,7 +813,7 @@ fn start_offset_stays_zero_if_the_first_batch_is_corrupt() {
     );
     log.storage.recovered.restore_batch(
         &StoredBatch { topic_id: 99, ..batch },
-        &Lifespans::default(),
+        &TtlIndex::default(),
         &log.storage.topics,
         &mut log.storage.partitions,
         &mut log.storage.disk,
@@ -803,7 +824,7 @@ fn start_offset_stays_zero_if_the_first_batch_is_corrupt() {
         Some(99),
         "of this one only the messages are left"
     );
-    assert_eq!(log.partition(handle(&log, "t")).low, 0);
+    assert_eq!(log.partition(handle(&log, "t")).retained_start, 0);
 }
 
 #[test]
@@ -838,12 +859,12 @@ fn disk_rejections_are_counted_by_reason() {
     let setup = Setup { disk_lsn: Some(0), ..log().storage.setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
     log.put_topic(b"t", &Config::default(), 0).unwrap();
-    let refused = loop {
+    let rejection = loop {
         if let Err(problem) = put(&mut log, "t", 4000, 0) {
             break problem;
         }
     };
-    assert_eq!(refused.code, Code::DiskBehind);
+    assert_eq!(rejection.code, Code::DiskBehind);
     assert_eq!((log.counters().behind, log.counters().without_room), (1, 0));
     log.storage.disk.set_disk_full(true);
     assert_eq!(put(&mut log, "t", 4000, 0).unwrap_err().code, Code::StorageFull);

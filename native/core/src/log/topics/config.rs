@@ -134,7 +134,7 @@ impl Config {
 
     /// Returns whether compaction may have removed records, under this policy or an earlier one.
     #[must_use]
-    pub fn is_sparse(&self) -> bool {
+    pub fn may_have_compacted(&self) -> bool {
         self.was_compacted || self.cleanup_policy.compacts()
     }
 
@@ -145,7 +145,7 @@ impl Config {
             || self.retention_bytes > 0
             || self.retention_count > 0
             || !self.purged_below.is_empty()
-            || self.is_sparse()
+            || self.may_have_compacted()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Ids of the internal `$sys.*` topics, in which the log stores its own metadata.
+//! The internal `$sys.*` topics, in which the log stores its own metadata: ids, keys and limits.
 
 use crate::batch::Record;
 use crate::envelope::{KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS};
@@ -30,7 +30,7 @@ pub const PROGRESS: u8 = b'p';
 
 /// Key type of a sharded subscription's progress. The value starts with the subscription's
 /// revision.
-pub const PART: u8 = b'q';
+pub const SHARD_PROGRESS: u8 = b'q';
 
 /// Key type of a subscription's lease deadlines in one partition.
 pub const LEASES: u8 = b'l';
@@ -55,7 +55,7 @@ pub(crate) fn internal_id(kind: u8) -> Option<u64> {
 }
 
 /// A record's key and value. `None` is a tombstone.
-pub type State = (Vec<u8>, Option<Vec<u8>>);
+pub type StateRecord = (Vec<u8>, Option<Vec<u8>>);
 
 /// Returns the key prefix for a slot's records.
 #[must_use]

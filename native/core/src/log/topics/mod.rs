@@ -1,4 +1,6 @@
 //! The topic table: name and id to topic, topic to partitions.
+//!
+//! `config` has the settings, `record` their stored form, and `internal` the `$sys.*` topics.
 
 pub(super) mod config;
 pub(super) mod internal;
@@ -11,7 +13,7 @@ use crate::ids::{self, original_name, slot_of};
 use crate::problem::{Code, Problem};
 use config::Config;
 use hashbrown::HashTable;
-use internal::State;
+use internal::StateRecord;
 use new_record::{NewRecord, Options};
 use record::TopicRecord;
 use std::collections::BTreeSet;
@@ -19,20 +21,20 @@ use std::ops::Bound;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Handles of a topic's partitions. Most topics have one.
-pub enum Parts {
+pub enum PartitionHandles {
     /// The only partition.
     One(u32),
     /// By partition number.
     Many(Box<[u32]>),
 }
 
-impl Parts {
+impl PartitionHandles {
     /// All handles by partition number.
     #[must_use]
     pub fn as_slice(&self) -> &[u32] {
         match self {
-            Self::One(part) => std::slice::from_ref(part),
-            Self::Many(parts) => parts,
+            Self::One(handle) => std::slice::from_ref(handle),
+            Self::Many(handles) => handles,
         }
     }
 }
@@ -44,7 +46,7 @@ pub struct Topic {
     /// 64 random bits; 0 only in a free entry.
     pub id: u64,
     /// Its partitions.
-    pub parts: Parts,
+    pub handles: PartitionHandles,
     /// The configuration, or `None` if it is the default.
     pub config: Option<Box<Config>>,
     /// Creation time, ns since the Unix epoch.
@@ -210,7 +212,7 @@ impl Topics {
 
     /// Marks a topic as deleted and frees its name. Its id and partitions remain until
     /// [`Topics::purge`].
-    pub fn hide(&mut self, index: u32, now_ns: i64) {
+    pub fn mark_deleted(&mut self, index: u32, now_ns: i64) {
         let hash = name_hash(&self.entries[index as usize].name);
         if let Ok(slot) = self.by_name.find_entry(hash, |&at| at == index) {
             slot.remove();
@@ -219,13 +221,13 @@ impl Topics {
         }
     }
 
-    /// Renames a live or hidden topic. The new name must hash to the same slots.
+    /// Renames a live or deleted topic. The new name must hash to the same slots.
     pub fn rename(&mut self, index: u32, name: &[u8]) {
         if *self.get(index).name == *name {
             return;
         }
         let is_live = self.get(index).deleted_ns == 0;
-        self.hide(index, 1);
+        self.mark_deleted(index, 1);
         self.get_mut(index).name = name.into();
         if self.get(index).has_restored_name() {
             self.restored.insert(index);
@@ -233,7 +235,7 @@ impl Topics {
             self.restored.remove(&index);
         }
         if is_live {
-            self.unhide(index);
+            self.mark_live(index);
         }
     }
 
@@ -242,9 +244,9 @@ impl Topics {
         self.restored.iter()
     }
 
-    /// Makes a hidden topic live. Recovery applies records in id order, so until it ends another
+    /// Makes a deleted topic live. Recovery applies records in id order, so until it ends another
     /// topic may still have the same name.
-    pub fn unhide(&mut self, index: u32) {
+    pub fn mark_live(&mut self, index: u32) {
         let hash = name_hash(&self.entries[index as usize].name);
         self.entries[index as usize].deleted_ns = 0;
         let entries = &self.entries;
@@ -253,7 +255,7 @@ impl Topics {
     }
 
     /// Purges a deleted topic, frees its entry and returns its partition handles.
-    pub fn purge(&mut self, index: u32) -> Parts {
+    pub fn purge(&mut self, index: u32) -> PartitionHandles {
         let Topic { id, created_ns, .. } = self.entries[index as usize];
         if let Ok(slot) = self.by_id.find_entry(id, |&at| at == index) {
             slot.remove();
@@ -266,7 +268,7 @@ impl Topics {
         topic.id = 0;
         topic.name = Box::default();
         topic.config = None;
-        std::mem::replace(&mut topic.parts, Parts::Many(Box::default()))
+        std::mem::replace(&mut topic.handles, PartitionHandles::Many(Box::default()))
     }
 }
 
@@ -301,7 +303,7 @@ impl Topics {
     #[must_use]
     pub fn find_partition(&self, topic_id: u64, number: u16) -> Option<u32> {
         let topic = self.find_id(topic_id)?;
-        self.get(topic).parts.as_slice().get(number as usize).copied()
+        self.get(topic).handles.as_slice().get(number as usize).copied()
     }
 
     /// Returns whether the topic `id` was deleted or its table index now belongs to another topic.
@@ -320,7 +322,7 @@ impl Topics {
     /// Returns whether compaction may have removed records from a topic.
     #[must_use]
     pub fn may_have_compacted(&self, topic: u32) -> bool {
-        self.get(topic).config.as_deref().is_some_and(Config::is_sparse)
+        self.get(topic).config.as_deref().is_some_and(Config::may_have_compacted)
     }
 
     /// Returns whether a topic's own record calls for the removal of messages.
@@ -339,7 +341,7 @@ impl Topics {
             config: topic.config(),
             created_ns: topic.created_ns,
             deleted_ns: topic.deleted_ns,
-            lifetimes: self.recorded_ttl_history(index),
+            ttl_history: self.recorded_ttl_history(index),
         }
     }
 
@@ -356,14 +358,14 @@ impl Topics {
     }
 
     /// Returns whether a topic record has fewer partitions than the known one, and is thus older.
-    pub(super) fn is_outgrown(&self, (key, value): &State) -> bool {
+    pub(super) fn is_outgrown(&self, (key, value): &StateRecord) -> bool {
         let record = value.as_ref().and_then(|value| TopicRecord::decode(key, value));
         record.is_some_and(|record| record.config.partitions < self.partition_count(record.id))
     }
 
     /// Whether a topic has more partitions than it had.
     pub(super) fn is_wider(&self, (id, before): &(u64, Option<TopicRecord>)) -> bool {
-        let now = self.find_id(*id).map_or(0, |index| self.get(index).parts.as_slice().len());
+        let now = self.find_id(*id).map_or(0, |index| self.get(index).handles.as_slice().len());
         before.as_ref().map_or(0, |before| before.config.partitions as usize) < now
     }
 
@@ -450,17 +452,17 @@ impl Topics {
         record: &NewRecord<'_>,
         options: &Options,
     ) -> Result<Option<u32>, Problem> {
-        let parts = self.get(topic).parts.as_slice();
-        let count = u32::try_from(parts.len()).expect("partitions_max is below 2^32");
+        let handles = self.get(topic).handles.as_slice();
+        let count = u32::try_from(handles.len()).expect("partitions_max is below 2^32");
         if let Some(number) = options.partition {
-            return parts.get(number as usize).copied().map(Some).ok_or_else(|| {
+            return handles.get(number as usize).copied().map(Some).ok_or_else(|| {
                 let name = self.get(topic).name_str();
                 let detail = format!("partition {number} of topic {name} does not exist, it has {count}");
                 Problem::new(Code::InvalidParameter, detail)
             });
         }
         if count == 1 {
-            return Ok(Some(parts[0]));
+            return Ok(Some(handles[0]));
         }
         let number = if let Some(key) = record.key {
             let config = self.get(topic).config.as_deref();
@@ -472,7 +474,7 @@ impl Topics {
         } else {
             return Ok(None);
         };
-        Ok(Some(parts[number as usize]))
+        Ok(Some(handles[number as usize]))
     }
 }
 
@@ -483,7 +485,7 @@ mod tests {
 
     fn topic(name: &str, id: u64) -> Topic {
         let name = name.as_bytes().into();
-        Topic { name, id, parts: Parts::One(0), config: None, created_ns: 1, deleted_ns: 0 }
+        Topic { name, id, handles: PartitionHandles::One(0), config: None, created_ns: 1, deleted_ns: 0 }
     }
 
     #[test]
@@ -491,11 +493,11 @@ mod tests {
         let mut topics = Topics::default();
         let hash = name_hash(b"a");
         let first = topics.insert(topic("a", 7));
-        topics.hide(first, 5);
+        topics.mark_deleted(first, 5);
         assert_eq!((topics.find(b"a", hash), topics.find_id(7), topics.live()), (None, Some(first), 0));
         let second = topics.insert(topic("a", 8));
-        topics.unhide(first);
-        topics.hide(second, 6);
+        topics.mark_live(first);
+        topics.mark_deleted(second, 6);
         assert_eq!(topics.find(b"a", hash), Some(first));
         topics.purge(second);
         assert_eq!((topics.find_id(8), topics.known(), topics.len()), (None, 1, 2));
@@ -516,7 +518,7 @@ mod tests {
         assert_eq!((topics.creation_ns(40), topics.creation_ns(50)), (41, 50));
         // A list position stays valid after its topic is purged and the entry is reused.
         let index = topics.find_id(4).unwrap();
-        topics.hide(index, 60);
+        topics.mark_deleted(index, 60);
         topics.purge(index);
         assert_eq!(topics.insert(Topic { created_ns: 50, ..topic("e", 5) }), index);
         assert_eq!((names(&topics, None), names(&topics, Some((20, 4)))), ("acde".into(), "cde".into()));

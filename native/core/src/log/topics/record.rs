@@ -24,7 +24,7 @@ const HAS_KAFKA_SETTINGS: u8 = 4;
 /// Size of the fixed fields, which precede the TTL history.
 const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
 
-const LIFETIME_LEN: usize = 8 + 8;
+const TTL_ENTRY_LEN: usize = 8 + 8;
 
 /// Filler for the unused replica count field. Older versions require a value from 1 to 7.
 const REPLICAS: u32 = 3;
@@ -44,7 +44,7 @@ pub struct TopicRecord {
     pub deleted_ns: i64,
     /// TTL history as ascending (effective from, seconds) pairs, where 0 seconds means no TTL. At
     /// most `TTL_HISTORY_MAX` entries; empty if only the current TTL applies.
-    pub lifetimes: Vec<(i64, u64)>,
+    pub ttl_history: Vec<(i64, u64)>,
 }
 
 impl TopicRecord {
@@ -59,7 +59,7 @@ impl TopicRecord {
             Some(Level::Quorum) => 3,
         };
         let discard = u8::from(config.discard_new) | u8::from(config.discard_old) << 1;
-        debug_assert!(self.lifetimes.len() <= TTL_HISTORY_MAX);
+        debug_assert!(self.ttl_history.len() <= TTL_HISTORY_MAX);
         let flags = if config.purged_below.is_empty() { 0 } else { HAS_PURGE };
         let mut out = vec![VERSION, level, discard, flags];
         out.extend_from_slice(&config.partitions.to_le_bytes());
@@ -77,8 +77,8 @@ impl TopicRecord {
         out.extend_from_slice(&self.created_ns.to_le_bytes());
         out.extend_from_slice(&self.deleted_ns.to_le_bytes());
         debug_assert_eq!(out.len(), RECORD_LEN);
-        out.extend_from_slice(&(self.lifetimes.len() as u16).to_le_bytes());
-        for (since_ns, ttl_s) in &self.lifetimes {
+        out.extend_from_slice(&(self.ttl_history.len() as u16).to_le_bytes());
+        for (since_ns, ttl_s) in &self.ttl_history {
             out.extend_from_slice(&since_ns.to_le_bytes());
             out.extend_from_slice(&ttl_s.to_le_bytes());
         }
@@ -119,9 +119,9 @@ impl TopicRecord {
             return None;
         }
         let (count, rest) = rest.split_first_chunk()?;
-        let (lifetimes, rest) =
-            rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * LIFETIME_LEN)?;
-        let lifetimes = decode_lifetimes(lifetimes)?;
+        let (ttl_history, rest) =
+            rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * TTL_ENTRY_LEN)?;
+        let ttl_history = decode_ttl_history(ttl_history)?;
         let (purged_below, rest) =
             if bytes[3] & HAS_PURGE == HAS_PURGE { split_offsets(rest)? } else { (Vec::new(), rest) };
         let (key_settings, rest) = if bytes[3] & HAS_KEY_SETTINGS == 0 {
@@ -163,7 +163,7 @@ impl TopicRecord {
         check_config(&config).ok()?;
         let signed = |at: usize| i64::from_le_bytes(long(at).to_le_bytes());
         let (created_ns, deleted_ns) = (signed(6), signed(7));
-        Some(Self { id, name: name.into(), config, created_ns, deleted_ns, lifetimes })
+        Some(Self { id, name: name.into(), config, created_ns, deleted_ns, ttl_history })
     }
 }
 
@@ -198,16 +198,16 @@ fn split_offsets(bytes: &[u8]) -> Option<(Vec<u64>, &[u8])> {
 }
 
 /// Decodes a TTL history. Returns `None` if it is too long, unsorted or has an out-of-range TTL.
-fn decode_lifetimes(bytes: &[u8]) -> Option<Vec<(i64, u64)>> {
+fn decode_ttl_history(bytes: &[u8]) -> Option<Vec<(i64, u64)>> {
     let read = |entry: &[u8]| {
         let (since_ns, ttl_s) = entry.split_first_chunk()?;
         Some((i64::from_le_bytes(*since_ns), u64::from_le_bytes(ttl_s.try_into().ok()?)))
     };
-    let lifetimes = bytes.chunks_exact(LIFETIME_LEN).map(read).collect::<Option<Vec<_>>>()?;
-    let is_valid = lifetimes.len() <= TTL_HISTORY_MAX
-        && lifetimes.is_sorted_by(|one, next| one.0 < next.0)
-        && lifetimes.iter().all(|(_, ttl_s)| *ttl_s <= TTL_S_MAX);
-    is_valid.then_some(lifetimes)
+    let ttl_history = bytes.chunks_exact(TTL_ENTRY_LEN).map(read).collect::<Option<Vec<_>>>()?;
+    let is_valid = ttl_history.len() <= TTL_HISTORY_MAX
+        && ttl_history.is_sorted_by(|one, next| one.0 < next.0)
+        && ttl_history.iter().all(|(_, ttl_s)| *ttl_s <= TTL_S_MAX);
+    is_valid.then_some(ttl_history)
 }
 
 #[cfg(test)]
@@ -234,15 +234,15 @@ mod tests {
             ..Config::default()
         };
         let name = (*b"orders.new").into();
-        let lifetimes = vec![(i64::MIN, 0), (5, 60), (6, 9)];
-        let record = TopicRecord { id: 77, name, config, created_ns: 5, deleted_ns: -1, lifetimes };
+        let ttl_history = vec![(i64::MIN, 0), (5, 60), (6, 9)];
+        let record = TopicRecord { id: 77, name, config, created_ns: 5, deleted_ns: -1, ttl_history };
         let (key, bytes) = (77_u64.to_be_bytes(), record.encode());
         assert_eq!(TopicRecord::decode(&key, &bytes), Some(record));
-        for at in 0..=RECORD_LEN + 2 + 3 * LIFETIME_LEN {
+        for at in 0..=RECORD_LEN + 2 + 3 * TTL_ENTRY_LEN {
             assert_eq!(TopicRecord::decode(&key, &bytes[..at]), None);
         }
         // An unknown version, an overlong TTL history, and unsorted times.
-        for (at, byte) in [(0, VERSION + 1), (RECORD_LEN + 1, 1), (RECORD_LEN + 2 + LIFETIME_LEN, 7)] {
+        for (at, byte) in [(0, VERSION + 1), (RECORD_LEN + 1, 1), (RECORD_LEN + 2 + TTL_ENTRY_LEN, 7)] {
             let mut other = bytes.clone();
             other[at] = byte;
             assert_eq!(TopicRecord::decode(&key, &other), None, "byte {at} is {byte}");

@@ -29,7 +29,7 @@ pub fn given_ttl_s(envelope: &Envelope, batch: &[u8], of_topic: impl FnOnce() ->
 }
 
 /// Returns a topic's TTL history: `recorded`, or the current TTL alone if no history is recorded.
-pub(crate) fn lifetimes_of(recorded: &[(i64, u64)], ttl_s: u64) -> Vec<(i64, u64)> {
+pub(crate) fn effective_ttl_history(recorded: &[(i64, u64)], ttl_s: u64) -> Vec<(i64, u64)> {
     if recorded.is_empty() && ttl_s > 0 {
         return vec![(i64::MIN, ttl_s)];
     }
@@ -50,7 +50,7 @@ impl Topics {
     #[must_use]
     pub fn ttl_history(&self, topic: u32) -> Vec<(i64, u64)> {
         let ttl_s = self.get(topic).config.as_deref().map_or(0, |c| c.ttl_s);
-        lifetimes_of(&self.recorded_ttl_history(topic), ttl_s)
+        effective_ttl_history(&self.recorded_ttl_history(topic), ttl_s)
     }
 
     /// Returns the TTL history to store in the topic record. Empty if all retained records use the
@@ -60,11 +60,16 @@ impl Topics {
     }
 
     /// Loads the TTL history from a topic's newest record.
-    pub(crate) fn restore_ttl_history(&mut self, topic: u32, lifetimes: &[(i64, u64)], clock: &mut LogClock) {
-        if let Some((since_ns, _)) = lifetimes.last() {
+    pub(crate) fn restore_ttl_history(
+        &mut self,
+        topic: u32,
+        ttl_history: &[(i64, u64)],
+        clock: &mut LogClock,
+    ) {
+        if let Some((since_ns, _)) = ttl_history.last() {
             // New appends must sort after the change, even if the clock moved backward.
             clock.advance(*since_ns);
-            self.ttl_histories.insert(topic, lifetimes.to_vec());
+            self.ttl_histories.insert(topic, ttl_history.to_vec());
         } else {
             self.ttl_histories.remove(&topic);
         }

@@ -6,13 +6,14 @@ impl Scan<'_> {
     /// Replays restored progress, and settles the removed records that precede the first deliverable
     /// one. Returns `false` if the scan budget ran out, and sets `want` if a page is needed.
     pub fn dry_run(&mut self) -> bool {
-        let part = self.log.partition(self.source.part);
+        let partition = self.log.partition(self.source.handle);
         let removed = self.source.removed_count(self.log);
         let progress = &mut self.source.progress;
         progress.limit_to_version_2(self.log.replication.features.has_members_without_delays);
         let is_unknown = removed > 0 || !progress.is_counted() || progress.since_ns != 0;
         let is_checked = self.source.checked.unread == Some((removed, progress.next(), progress.seeks()));
-        let is_wanted = is_unknown && !is_checked || progress.may_count_removed_delays(part.low);
+        let is_wanted =
+            is_unknown && !is_checked || progress.may_count_removed_delays(partition.retained_start);
         if is_wanted && !progress.awaits_acks(self.now_ns) {
             progress.reopen_released(self.policy, self.now_ns);
             self.new_records();
@@ -20,9 +21,9 @@ impl Scan<'_> {
                 return !self.is_over_budget();
             }
             let progress = &self.source.progress;
-            self.source.checked.unread =
-                Some((removed, progress.next(), progress.seeks())).filter(|_| progress.next() < part.visible);
-            if progress.may_count_removed_delays(part.low) && !self.reload() {
+            self.source.checked.unread = Some((removed, progress.next(), progress.seeks()))
+                .filter(|_| progress.next() < partition.visible);
+            if progress.may_count_removed_delays(partition.retained_start) && !self.reload() {
                 return false;
             }
         }

@@ -44,10 +44,10 @@ impl RemotePages {
 impl Reader {
     /// Returns true if a reachable node has records at `place` that this reader has not fetched.
     pub(super) fn needs_remote_page(&self, log: &Log, place: &Place) -> bool {
-        let extent = log.extent(place.part);
+        let extent = log.extent(place.handle);
         extent.is_remote
             && (place.since_ns != 0 || (place.next < extent.visible && self.remote.get(place).is_none()))
-            && !log.is_unreachable(place.part)
+            && !log.is_unreachable(place.handle)
             && !log.topics().is_deleted(place.topic, place.topic_id)
     }
 
@@ -70,11 +70,11 @@ impl Reader {
             return Vec::new();
         }
         let (before, after) = self.places.split_at(self.turn % self.places.len());
-        let places = after.iter().chain(before).filter(|place| log.is_remote(place.part));
+        let places = after.iter().chain(before).filter(|place| log.is_remote(place.handle));
         let lookup = |place: &Place| match place.check {
             Check::Pending { since_ns, .. } => Some(Want { since_ns, ..place.want(log, 1) }),
             _ if log.topics().is_deleted(place.topic, place.topic_id) => None,
-            _ if !self.reports_gaps && log.is_unreachable(place.part) => None,
+            _ if !self.reports_gaps && log.is_unreachable(place.handle) => None,
             _ => (place.since_ns != 0).then(|| place.want(log, 1)),
         };
         let mut wants: Vec<Want> = places.clone().filter_map(lookup).collect();
@@ -91,7 +91,7 @@ impl Reader {
             let records = left.min(want.end - want.offset);
             wants.push(Want { records, ..want });
             left -= records;
-            let leader = log.leadership().leader_of(log.partition(place.part).slot);
+            let leader = log.leadership().leader_of(log.partition(place.handle).slot);
             if records > SMALL_PAGE_RECORDS && !leaders.contains(&leader) {
                 leaders.push(leader);
             }
@@ -127,6 +127,6 @@ impl Reader {
         self.places
             .iter()
             .filter(|place| !log.topics().is_deleted(place.topic, place.topic_id))
-            .map(|place| place.part)
+            .map(|place| place.handle)
     }
 }

@@ -5,7 +5,7 @@
 //! that is older than its metadata, it appends the newer records again in the same tick.
 
 use super::state::{belongs_to, topic_id_of};
-use super::wire::{is_subscription_record, malformed};
+use super::wire::{decode_version, is_subscription_record, malformed, version_slot, VERSION_KEY};
 use super::{is_metadata_key, LocalRecord, Metadata, Version};
 use crate::batch::{self, Builder};
 use crate::envelope::{
@@ -18,32 +18,15 @@ use crate::log::replication::replicas::{Stream, Undo};
 use crate::log::replication::Replication;
 use crate::log::storage::Storage;
 use crate::log::topics::internal::{
-    state, State, CONFIGS_ID, LOCAL_PARTITION, STATE_HEAD_MAX, SUBSCRIPTIONS_ID,
+    state, StateRecord, CONFIGS_ID, LOCAL_PARTITION, STATE_HEAD_MAX, SUBSCRIPTIONS_ID,
 };
 use crate::log::topics::record::TopicRecord;
 use crate::log::Log;
 use crate::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// First byte of the key under which a slot's metadata version is stored. The slot follows.
-const VERSION_KEY: u8 = b'w';
-
 /// A batch of local records ends once it has this size.
 const BATCH_BYTES: usize = 64 * 1024;
-
-/// Returns the slot whose metadata version is stored under `key`, if any.
-pub(super) fn version_slot(key: &[u8]) -> Option<u16> {
-    let [VERSION_KEY, high, low] = *key else { return None };
-    Some(u16::from_be_bytes([high, low]))
-}
-
-pub(super) fn decode_version(value: &[u8]) -> Option<Version> {
-    let (sequence, epoch) = value.split_first_chunk()?;
-    Some(Version {
-        sequence: u64::from_le_bytes(*sequence),
-        epoch: u32::from_le_bytes(epoch.try_into().ok()?),
-    })
-}
 
 impl Metadata {
     /// Returns whether a local record replaces the unsealed record with this key at `lsn`.
@@ -52,7 +35,7 @@ impl Metadata {
     }
 
     /// Returns the unsealed local subscription records whose keys start with `prefix`.
-    pub(crate) fn unsealed<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = State> + 'a {
+    pub(crate) fn unsealed<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = StateRecord> + 'a {
         let records = self.local.range(prefix.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
         records
             .filter(|(key, _)| !TopicRecord::has_key(key))
@@ -65,7 +48,7 @@ impl Metadata {
     }
 
     /// Returns the local records that replace records of an unsealed envelope.
-    pub(in crate::log) fn replacements_of(&self, held: Location, memory: &MemoryTier) -> Vec<State> {
+    pub(in crate::log) fn replacements_of(&self, held: Location, memory: &MemoryTier) -> Vec<StateRecord> {
         let keys = memory.metadata_keys_at(held).into_iter().filter(|key| self.is_replaced(key, held.lsn));
         keys.map(|key| (key.clone(), self.local[&key].value.clone())).collect()
     }
@@ -120,11 +103,12 @@ impl Storage {
     }
 
     /// Writes valid records of one slot to the log without applying them.
-    pub(crate) fn write_local(&mut self, slot: u16, records: &[State], replication: &mut Replication) {
+    pub(crate) fn write_local(&mut self, slot: u16, records: &[StateRecord], replication: &mut Replication) {
         for (kind, topic_id) in
             [(KIND_LOCAL_TOPICS, CONFIGS_ID), (KIND_LOCAL_SUBSCRIPTIONS, SUBSCRIPTIONS_ID)]
         {
-            let is_of_kind = |(key, _): &&State| TopicRecord::has_key(key) == (kind == KIND_LOCAL_TOPICS);
+            let is_of_kind =
+                |(key, _): &&StateRecord| TopicRecord::has_key(key) == (kind == KIND_LOCAL_TOPICS);
             let mut rest = records.iter().filter(is_of_kind).peekable();
             while rest.peek().is_some() {
                 let (mut builder, lsn) = (Builder::default(), self.memory.ring().head_lsn());
@@ -165,7 +149,7 @@ impl Storage {
 }
 
 impl DiskTier {
-    pub(super) fn has_room_for(&self, records: &[State], memory: &MemoryTier) -> bool {
+    pub(super) fn has_room_for(&self, records: &[StateRecord], memory: &MemoryTier) -> bool {
         let sizes = records
             .iter()
             .map(|(key, value)| STATE_HEAD_MAX + key.len() + value.as_ref().map_or(0, Vec::len));
@@ -179,9 +163,9 @@ impl Log {
     ///
     /// # Errors
     /// `invalid_batch` for a record that is too large or belongs to another slot.
-    pub fn append_local_records(&mut self, slot: u16, records: &[State]) -> Result<(), Problem> {
+    pub fn append_local_records(&mut self, slot: u16, records: &[StateRecord]) -> Result<(), Problem> {
         let records: Vec<_> = records.iter().filter(|(key, _)| !is_metadata_key(key)).cloned().collect();
-        let is_valid = |(key, value): &State| is_subscription_record(slot, key, value.as_deref());
+        let is_valid = |(key, value): &StateRecord| is_subscription_record(slot, key, value.as_deref());
         if usize::from(slot) >= SLOTS_COUNT || !records.iter().all(is_valid) {
             return Err(malformed(&format!("a subscription record is too large or not in slot {slot}")));
         }
@@ -198,7 +182,7 @@ impl Log {
     }
 
     /// Writes valid records of one slot to the log, and applies them.
-    pub(super) fn append_local(&mut self, slot: u16, records: &[State]) {
+    pub(super) fn append_local(&mut self, slot: u16, records: &[StateRecord]) {
         self.read_committed();
         self.storage.write_local(slot, records, &mut self.replication);
         for (key, value) in records {
@@ -254,9 +238,9 @@ impl Log {
         ) else {
             return;
         };
-        let mut shown = Vec::new();
-        replicas.commit(slot, last + 1, &mut shown);
-        let woken = self.make_visible(&shown);
+        let mut updates = Vec::new();
+        replicas.commit(slot, last + 1, &mut updates);
+        let woken = self.make_visible(&updates);
         self.storage.partitions.wake_later(woken);
         self.read_committed();
     }
@@ -311,7 +295,7 @@ impl Log {
         let keep = |key: Vec<u8>| {
             let index = self.storage.topics.find_id(topic_id_of(&key)?)?;
             let mut record = self.storage.topics.topic_record(index);
-            record.config.partitions = self.storage.topics.get(index).parts.as_slice().len() as u32;
+            record.config.partitions = self.storage.topics.get(index).handles.as_slice().len() as u32;
             let value = Some(record.encode());
             (committed.get(&key) != Some(&value)).then_some((key, value))
         };

@@ -10,7 +10,6 @@ use crate::envelope::Envelope;
 use crate::ids;
 use crate::log::replication::replicas::{Role, Undo};
 use crate::log::replication::Replication;
-use crate::log::storage::Storage;
 use crate::log::topics::Topics;
 use crate::log::Log;
 use crate::problem::Problem;
@@ -86,24 +85,18 @@ impl Log {
     }
 }
 
-impl Storage {
+impl Replication {
     /// Handles a leader's batch of an unknown partition. Returns `true` if its topic was purged, in
-    /// which case it is appended without being applied.
+    /// which case the caller appends it without applying it.
     #[cold]
-    pub(crate) fn handle_unknown_partition(
-        &mut self,
-        envelope: &Envelope,
-        bytes: &[u8],
-        replication: &mut Replication,
-    ) -> bool {
+    pub(crate) fn handle_unknown_partition(&mut self, envelope: &Envelope) -> bool {
         let Envelope { slot, topic_id, partition, .. } = *envelope;
-        let Some(stream) = replication.stream_of(slot) else { return false };
+        let Some(stream) = self.stream_of(slot) else { return false };
         let Role::Following(following) = &stream.role else { return false };
         let (leader, request) =
             (following.leader, TopicRequest { slot, epoch: stream.epoch, topic_id, partition });
-        let missing = &mut replication.metadata.missing;
+        let missing = &mut self.metadata.missing;
         if missing.is_purged(&request) {
-            self.append_unapplied(envelope, bytes, replication);
             return true;
         }
         if missing.blocked.get(&slot).is_none_or(|blocked| blocked.request != request) {
@@ -111,9 +104,7 @@ impl Storage {
         }
         false
     }
-}
 
-impl Replication {
     /// Takes the leaders from which a rejected batch can now be fetched again.
     pub fn take_unblocked_leaders(&mut self, topics: &Topics) -> BTreeSet<u16> {
         let (mut blocked, mut leaders) =

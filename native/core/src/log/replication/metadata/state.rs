@@ -1,7 +1,6 @@
 //! Reads a slot's committed metadata, and merges updates into it.
 
-use super::local_records::{decode_version, version_slot};
-use super::wire::{Reader, Scope, Update};
+use super::wire::{decode_version, version_slot, Reader, Scope, Update};
 use super::{is_metadata_key, slot_of_key, Metadata, Version};
 use crate::envelope::Envelope;
 use crate::log::clock::seconds;
@@ -9,7 +8,7 @@ use crate::log::memory::{Location, MemoryTier};
 use crate::log::replication::replicas::Undo;
 use crate::log::replication::Replication;
 use crate::log::storage::Storage;
-use crate::log::topics::internal::State;
+use crate::log::topics::internal::StateRecord;
 use crate::log::topics::record::TopicRecord;
 use crate::log::topics::Topics;
 use crate::log::Log;
@@ -187,7 +186,7 @@ impl Replication {
         slot: u16,
         keys: impl IntoIterator<Item = Vec<u8>>,
         topics: &Topics,
-    ) -> Vec<State> {
+    ) -> Vec<StateRecord> {
         // The topic table includes uncommitted changes, whose oldest undo has the committed record.
         let mut undone = BTreeMap::new();
         for open in self.stream_of(slot).iter().flat_map(|stream| stream.uncommitted.iter().rev()) {
@@ -211,7 +210,7 @@ impl Replication {
     }
 
     /// Returns all committed metadata records of a slot.
-    pub(super) fn slot_metadata(&self, slot: u16, topics: &Topics) -> Vec<State> {
+    pub(super) fn slot_metadata(&self, slot: u16, topics: &Topics) -> Vec<StateRecord> {
         self.committed_records(slot, self.metadata.metadata_keys(slot, topics), topics)
     }
 
@@ -253,7 +252,7 @@ impl MemoryTier {
 impl Storage {
     /// Returns the record that deletes something which the slot's leader no longer has. A topic is
     /// marked as past its grace period, and is then purged like any other.
-    pub(super) fn deletion_of(&self, key: Vec<u8>) -> Option<State> {
+    pub(super) fn deletion_of(&self, key: Vec<u8>) -> Option<StateRecord> {
         let Some(id) = topic_id_of(&key) else { return Some((key, None)) };
         let mut record = self.topics.topic_record(self.topics.find_id(id)?);
         if record.deleted_ns == 0 {

@@ -1,15 +1,16 @@
 //! Wire format of metadata messages. Numbers are little-endian. See `docs/design/protocols.md`.
 
-use super::local_records::version_slot;
 use super::{is_metadata_key, slot_of_key, Version};
 use crate::envelope::{KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::ids;
 use crate::limits::{KEY_BYTES_MAX, SLOTS_COUNT};
-use crate::log::topics::internal::{state_bytes_max, State, INTERNAL_ID_MAX};
+use crate::log::topics::internal::{state_bytes_max, StateRecord, INTERNAL_ID_MAX};
 use crate::log::topics::record::TopicRecord;
 use crate::problem::{Code, Problem};
 
 const VERSION: u8 = 1;
+/// First byte of the key under which a slot's metadata version is stored. The slot follows.
+pub(super) const VERSION_KEY: u8 = b'w';
 
 /// The length that stands for an absent value.
 const ABSENT: u32 = u32::MAX;
@@ -146,7 +147,7 @@ pub(super) struct Update {
     pub request_id: u32,
     pub version: Version,
     pub scope: Scope,
-    pub records: Vec<State>,
+    pub records: Vec<StateRecord>,
 }
 
 impl Update {
@@ -232,4 +233,18 @@ pub(super) fn is_subscription_record(slot: u16, key: &[u8], value: Option<&[u8]>
         && version_slot(key).is_none()
         && slot_of_key(key) == slot
         && value.map_or(0, <[u8]>::len) <= state_bytes_max(KIND_SUBSCRIPTIONS)
+}
+
+/// Returns the slot whose metadata version is stored under `key`, if any.
+pub(super) fn version_slot(key: &[u8]) -> Option<u16> {
+    let [VERSION_KEY, high, low] = *key else { return None };
+    Some(u16::from_be_bytes([high, low]))
+}
+
+pub(super) fn decode_version(value: &[u8]) -> Option<Version> {
+    let (sequence, epoch) = value.split_first_chunk()?;
+    Some(Version {
+        sequence: u64::from_le_bytes(*sequence),
+        epoch: u32::from_le_bytes(epoch.try_into().ok()?),
+    })
 }

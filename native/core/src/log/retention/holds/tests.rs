@@ -14,14 +14,14 @@ const NOW_NS: i64 = 30 * SECOND;
 fn retire(log: &mut Log) -> u64 {
     for _ in 0..4 {
         for due in log.overdue(10, NOW_NS) {
-            if due.cold_end > 0 {
+            if due.cloud_end > 0 {
                 log.retire_cloud(&[range(0, 5), range(5, 10)]);
             } else {
                 log.retire_stored(&[batch(10, 15), batch(15, 20)], &forever());
             }
         }
     }
-    log.partition(handle(log)).low
+    log.partition(handle(log)).retained_start
 }
 
 fn config() -> impl Strategy<Value = Config> {
@@ -72,7 +72,7 @@ fn publish(log: &mut Log) {
 #[test]
 fn new_topic_is_held_until_it_is_announced() {
     let one = Config { retention_count: 1, ..Config::default() };
-    for (has_holder, low) in [(true, 0), (false, 2)] {
+    for (has_holder, start_offset) in [(true, 0), (false, 2)] {
         let mut log = empty();
         log.retention.count_retention_hold(true);
         if !has_holder {
@@ -81,10 +81,10 @@ fn new_topic_is_held_until_it_is_announced() {
         log.put_topic(b"t", &one, NOW_NS).unwrap();
         publish(&mut log);
         let topic = log.storage.topics.take_created_topics()[0];
-        let part = log.topics().get(topic).parts.as_slice()[0];
-        assert_eq!(log.partition(part).low, low);
+        let handle = log.topics().get(topic).handles.as_slice()[0];
+        assert_eq!(log.partition(handle).retained_start, start_offset);
         log.sweep(NOW_NS);
-        assert_eq!(log.partition(part).low, 2, "no subscription holds it");
+        assert_eq!(log.partition(handle).retained_start, 2, "no subscription holds it");
     }
 }
 

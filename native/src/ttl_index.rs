@@ -7,17 +7,17 @@ use crate::errors::to_py;
 use crate::slice::View;
 
 #[pyclass(frozen, module = "sprawl._native")]
-pub struct Lifespans {
-    pub inner: log::Lifespans,
+pub struct TtlIndex {
+    pub inner: log::TtlIndex,
 }
 
 #[pymethods]
-impl Lifespans {
+impl TtlIndex {
     #[new]
     fn new(py: Python<'_>, values: Vec<View>) -> PyResult<Self> {
         let values: Vec<&[u8]> = values.iter().map(|value| &**value).collect();
         let total = values.iter().map(|value| value.len()).sum();
-        let opened = released(py, total, || log::Lifespans::open(&values));
+        let opened = released(py, total, || log::TtlIndex::open(&values));
         Ok(Self { inner: opened.map_err(|corruption| to_py(corruption.into()))? })
     }
 }

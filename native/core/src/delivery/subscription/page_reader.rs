@@ -9,7 +9,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 #[derive(Default)]
-pub(super) struct CloudReader {
+pub(super) struct PageReader {
     /// Source indexes that are waiting for a read, in request order.
     queue: VecDeque<(u32, Want)>,
     page: Option<Arc<Page>>,
@@ -17,7 +17,7 @@ pub(super) struct CloudReader {
     want: Option<Want>,
 }
 
-impl CloudReader {
+impl PageReader {
     pub fn want(&self) -> Option<Want> {
         self.want
     }
@@ -40,18 +40,18 @@ impl CloudReader {
 
     /// Queues a read for a source, unless it already has one queued.
     pub fn enqueue(&mut self, at: u32, source: &mut Source, want: Want) {
-        if !source.is_cold {
-            source.is_cold = true;
+        if !source.awaits_page {
+            source.awaits_page = true;
             self.queue.push_back((at, want));
         }
     }
 
     /// Caches the page that was read for a source and removes the source from the queue.
     pub fn complete(&mut self, at: u32, source: &mut Source, page: Arc<Page>) {
-        if std::mem::take(&mut source.is_cold) {
+        if std::mem::take(&mut source.awaits_page) {
             // Usually the front entry, unless the queue changed during the read.
             let place = self.queue.iter().position(|(waiting, _)| *waiting == at);
-            self.queue.remove(place.expect("a cold source is in the read queue"));
+            self.queue.remove(place.expect("a source that awaits a page is in the read queue"));
         }
         self.page = Some(page);
     }
@@ -68,11 +68,11 @@ impl CloudReader {
         while let Some(&(at, want)) = self.queue.front() {
             let source = &mut sources[at as usize];
             if !log.topics().is_deleted(source.topic, source.topic_id)
-                && want.offset >= log.partition(source.part).low
+                && want.offset >= log.partition(source.handle).retained_start
             {
                 return;
             }
-            source.is_cold = false;
+            source.awaits_page = false;
             self.queue.pop_front();
             ready.push(at);
         }

@@ -1,0 +1,53 @@
+//! The slots that this node leads and serves, and whether its replicas are current.
+use super::Engine;
+use crate::routing::SlotTable as PySlotTable;
+use pyo3::prelude::*;
+use std::sync::Arc;
+
+#[pymethods]
+impl Engine {
+    #[getter]
+    fn slots_changes(&self) -> u64 {
+        self.lock().edge.log.leadership().changes_count()
+    }
+
+    fn set_slots(&self, table: &PySlotTable) {
+        self.lock().edge.log.set_slots(Arc::clone(&table.0), &self.node_id);
+    }
+
+    fn set_delivering(&self, slots: Vec<u16>, by_name: bool) {
+        let log = &mut self.lock().edge.log;
+        log.replication.leadership.delivers_by_name = by_name;
+        log.replication.leadership.set_delivering(&slots);
+    }
+
+    #[getter]
+    fn leads_all(&self) -> bool {
+        self.lock().edge.log.leadership().leads_all()
+    }
+
+    fn led_slots(&self) -> Vec<u16> {
+        let log = &self.lock().edge.log;
+        let slots = (0_u16..).take(sprawl_core::limits::SLOTS_COUNT);
+        slots.filter(|slot| log.leadership().leader_of(*slot) == sprawl_core::log::Place::Here).collect()
+    }
+
+    fn leads_topic(&self, name: &str) -> bool {
+        self.lock().edge.log.leads_topic(name.as_bytes())
+    }
+
+    #[getter]
+    fn is_in_sync(&self) -> bool {
+        self.lock().edge.log.replication.is_in_sync()
+    }
+
+    #[getter]
+    fn has_all(&self) -> bool {
+        self.lock().edge.log.replication.has_all()
+    }
+
+    #[getter]
+    fn has_all_metadata(&self) -> bool {
+        self.lock().edge.log.replication.has_all_metadata()
+    }
+}

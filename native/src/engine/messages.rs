@@ -1,0 +1,95 @@
+//! Looks up single messages.
+use super::{id_text, Engine};
+use crate::errors::to_py;
+use crate::reader::{want_tuple, Page};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList};
+use sprawl_core::edge::{Edge, Lookup};
+use sprawl_core::ids;
+
+#[pymethods]
+impl Engine {
+    #[pyo3(signature = (topic_id, partition, offset, page=None))]
+    fn message<'py>(
+        &self,
+        py: Python<'py>,
+        topic_id: &str,
+        partition: u32,
+        offset: u64,
+        page: Option<&Page>,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let Some(id) = ids::parse_topic_id(topic_id.as_bytes()) else { return Ok(None) };
+        let mut inner = self.lock();
+        let log = &mut inner.edge.log;
+        let Some(index) = log.topics().find_id(id).filter(|t| log.topics().get(*t).deleted_ns == 0) else {
+            return Ok(None);
+        };
+        let Some(&handle) = log.topics().get(index).handles.as_slice().get(partition as usize) else {
+            return Ok(None);
+        };
+        stored(py, &mut inner.edge, handle, offset, page)
+    }
+
+    fn message_by_key(&self, key: &str) -> Option<(String, u16, u64)> {
+        let inner = self.lock();
+        let log = &inner.edge.log;
+        let hash = sprawl_core::batch::key_hash(key.as_bytes());
+        let known = log.storage.dedup.keys.find_anywhere(hash, log.now_ns())?;
+        let local = log.partition(known.handle);
+        let topic = log.topics().get(local.topic);
+        (topic.deleted_ns == 0).then(|| (id_text(topic.id), local.number, known.offset))
+    }
+}
+
+/// Looks up a record and returns it as a dict, or returns a page request tuple if it was evicted.
+fn stored<'py>(
+    py: Python<'py>,
+    edge: &mut Edge,
+    handle: u32,
+    offset: u64,
+    page: Option<&Page>,
+) -> PyResult<Option<Bound<'py, PyAny>>> {
+    let now_ns = edge.log.now_ns();
+    let page = page.map(|page| &*page.inner);
+    let found = match edge.look_up(handle, offset, page, now_ns).map_err(to_py)? {
+        Lookup::Found(found) => found,
+        Lookup::OnDisk(want) => return Ok(Some(want_tuple(&want).into_pyobject(py)?.into_any())),
+        Lookup::Unknown => return Ok(None),
+    };
+    let log = &edge.log;
+    let result = PyDict::new(py);
+    result.set_item("topic", log.topics().get(log.partition(handle).topic).name_str())?;
+    result.set_item("payload", PyBytes::new(py, &found.value))?;
+    if found.is_tombstone {
+        result.set_item("tombstone", true)?;
+    }
+    result.set_item("key", found.key.as_deref().map(|key| text_or_bytes(py, key)))?;
+    let (headers, mut nulls) = (PyList::empty(py), Vec::new());
+    for (name, value) in &found.headers {
+        if sprawl_core::delay::is_delay_header(name, value.as_deref().unwrap_or_default()) {
+            continue;
+        }
+        if value.is_none() {
+            nulls.push(headers.len());
+        }
+        headers.append((text_or_bytes(py, name), text_or_bytes(py, value.as_deref().unwrap_or_default())))?;
+    }
+    if !nulls.is_empty() {
+        result.set_item("null_headers", nulls)?;
+    }
+    result.set_item("headers", headers)?;
+    result.set_item("content_type", found.content_type.as_deref())?;
+    result.set_item("timestamp_ms", found.timestamp_ms)?;
+    result.set_item("ttl_s", found.ttl_s)?;
+    result.set_item("append_ns", found.append_ns)?;
+    let pairs = found.headers.iter().map(|(name, value)| (&name[..], value.as_deref().unwrap_or_default()));
+    result.set_item("due_ns", log.storage.clock.due_ns(pairs, found.append_ns))?;
+    Ok(Some(result.into_any()))
+}
+
+fn text_or_bytes<'py>(py: Python<'py>, bytes: &[u8]) -> Bound<'py, PyAny> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => pyo3::types::PyString::new(py, text).into_any(),
+        Err(_) => PyBytes::new(py, bytes).into_any(),
+    }
+}

@@ -1,0 +1,147 @@
+//! The `Engine` class: one node's log and edge, shared by all connections.
+//!
+//! This file creates and configures an engine. Each submodule adds the methods for one subject.
+mod durability;
+mod kafka_config;
+mod leadership;
+mod messages;
+mod recovery;
+mod requests;
+mod retention;
+mod stats;
+mod topic_config;
+mod topics;
+mod windows;
+
+pub use recovery::LogRecovery;
+
+use crate::errors::to_py;
+use crate::state::{EngineState, Inner};
+use pyo3::prelude::*;
+use sprawl_core::edge::admission::Admission;
+use sprawl_core::edge::Edge;
+use sprawl_core::ids;
+use sprawl_core::log::{CloudRange, Log, Setup};
+use sprawl_core::problem::{Code, Problem};
+use sprawl_core::segment::PartitionRange;
+use sprawl_core::slots::SlotTable;
+use std::sync::{Arc, MutexGuard};
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct Engine {
+    state: Arc<EngineState>,
+    node_id: Box<str>,
+}
+
+impl Engine {
+    /// Locks the engine; see [`EngineState::lock`].
+    pub fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.state.lock()
+    }
+}
+
+#[pymethods]
+impl Engine {
+    #[new]
+    #[pyo3(signature = (*, memory_bytes_max, chunk_bytes, dedup_keys_max, topics_max, seed, node_id, auto_create=true, delete_grace_s=86400, disk_lsn=None, is_volatile=false, publish_rate_per_address=0, publish_rate_per_topic=0))]
+    #[allow(clippy::too_many_arguments)] // keyword-only settings
+    fn new(
+        memory_bytes_max: usize,
+        chunk_bytes: usize,
+        dedup_keys_max: usize,
+        topics_max: usize,
+        seed: u64,
+        node_id: &str,
+        auto_create: bool,
+        delete_grace_s: u64,
+        disk_lsn: Option<u64>,
+        is_volatile: bool,
+        publish_rate_per_address: u64,
+        publish_rate_per_topic: u64,
+    ) -> PyResult<Self> {
+        let slots = SlotTable::single(node_id, 1)
+            .map_err(|error| to_py(Problem::new(Code::InvalidParameter, error.to_string())))?;
+        let setup = Setup {
+            memory_bytes_max,
+            chunk_bytes,
+            dedup_keys_max,
+            topics_max,
+            seed,
+            auto_create,
+            delete_grace_s,
+            disk_lsn,
+        };
+        let mut edge = Edge::new(Log::new(setup, Arc::new(slots)));
+        edge.log.storage.disk.is_volatile = is_volatile;
+        edge.admission = Admission::new(publish_rate_per_address, publish_rate_per_topic);
+        Ok(Self { state: Arc::new(EngineState::new(edge)), node_id: node_id.into() })
+    }
+
+    fn set_cors_origins(&self, origins: Vec<String>) {
+        self.lock().edge.cors_origins = sprawl_core::edge::cors::Origins::new(origins);
+    }
+
+    fn set_read_latencies(&self, nodes: Vec<(String, u64)>) {
+        let nodes = nodes.into_iter().map(|(id, latency_ns)| (id.into_boxed_str(), latency_ns)).collect();
+        self.lock().edge.set_peer_latencies(nodes);
+    }
+
+    #[setter]
+    fn set_is_draining(&self, value: bool) {
+        self.lock().edge.is_draining = value;
+    }
+
+    #[setter]
+    fn set_no_quorum(&self, value: Option<String>) {
+        self.lock().edge.no_quorum = value.map(String::into_boxed_str);
+    }
+
+    #[setter]
+    fn set_shows_committed(&self, value: bool) {
+        self.lock().edge.shows_committed = value;
+    }
+
+    #[setter]
+    fn set_is_replaceable(&self, value: bool) {
+        self.lock().edge.is_replaceable = value;
+    }
+
+    fn set_clock_lead(&self, lead_ns: i64) {
+        self.lock().edge.log.storage.clock.lead_ns = lead_ns;
+    }
+
+    fn add_downtime(&self, start_ns: i64, end_ns: i64) {
+        self.lock().edge.log.storage.add_downtime(start_ns, end_ns);
+    }
+
+    fn newest_ns(&self) -> i64 {
+        self.lock().edge.log.now_ns()
+    }
+
+    fn downtime(&self) -> Vec<(i64, i64)> {
+        self.lock().edge.log.storage.clock.downtime.spans().to_vec()
+    }
+
+    fn kept_until(&self, since_ns: i64, until_ns: i64) -> i64 {
+        self.lock().edge.log.storage.clock.downtime.kept_until(since_ns, until_ns)
+    }
+}
+
+fn id_text(id: u64) -> String {
+    ids::topic_id_text(id).iter().map(|b| char::from(*b)).collect()
+}
+
+/// Converts a manifest range for the log's cloud accounting.
+fn cloud_range(range: &PartitionRange) -> CloudRange {
+    CloudRange {
+        topic_id: range.topic_id,
+        partition: range.partition,
+        first: range.first,
+        end: range.last + 1,
+        records: u64::from(range.count),
+        bytes: range.log_bytes,
+        oldest_ns: range.oldest_ns,
+        newest_ns: range.newest_ns,
+        last_expiry_ns: range.last_expiry_ns,
+    }
+}

@@ -1,0 +1,147 @@
+//! Applies TTLs and retention limits to the disk and cloud tiers.
+use super::{cloud_range, Engine};
+use crate::errors::to_py;
+use crate::reader::Page;
+use crate::segment::{from_range, PyRange};
+use crate::slice::View;
+use crate::ttl_index::TtlIndex;
+use pyo3::prelude::*;
+use sprawl_core::log::{Overdue, StoredBatch, Tier};
+
+/// The fields of [`Overdue`] in order, with topic id and partition as a pair.
+type PyOverdue = ((u64, u16), u64, u64, i64, u64, u64, u64);
+
+/// Base offset, records, length, append time.
+type PyStored = (u64, u32, u32, i64);
+
+#[pymethods]
+impl Engine {
+    fn sweep(&self, now_ns: i64) -> bool {
+        self.lock().edge.log.sweep(now_ns)
+    }
+
+    fn expire(&self) -> bool {
+        let mut inner = self.lock();
+        let log = &mut inner.edge.log;
+        log.expire(log.now_ns());
+        log.partitions().has_expiry_backlog(&log.storage.clock)
+    }
+
+    fn overdue(&self, count_max: usize) -> Vec<PyOverdue> {
+        let mut inner = self.lock();
+        let log = &mut inner.edge.log;
+        let found = log.overdue(count_max, log.now_ns());
+        let describe = |o: Overdue| {
+            let place = (o.topic_id, o.partition);
+            (place, o.start_offset, o.end, o.before_ns, o.bytes, o.records, o.cloud_end)
+        };
+        found.into_iter().map(describe).collect()
+    }
+
+    fn retire(&self, place: (u64, u16), batches: Vec<PyStored>, ttl_index: &TtlIndex) -> usize {
+        let step = ttl_index.inner.step(stored_of(place, batches).into_iter());
+        if self.lock().edge.log.retire_stored(&step, &ttl_index.inner) {
+            step.len()
+        } else {
+            0
+        }
+    }
+
+    fn retire_cloud(&self, spans: Vec<PyRange>) -> bool {
+        let ranges: Vec<_> = spans.into_iter().map(|span| cloud_range(&from_range(span))).collect();
+        self.lock().edge.log.retire_cloud(&ranges)
+    }
+
+    fn skip_cloud_ranges(&self, spans: Vec<PyRange>) {
+        let ranges: Vec<_> = spans.into_iter().map(|span| cloud_range(&from_range(span))).collect();
+        self.lock().edge.log.skip_cloud_ranges(&ranges);
+    }
+
+    fn discard(&self, place: (u64, u16), batches: Vec<PyStored>, ttl_index: &TtlIndex) {
+        let log = &mut self.lock().edge.log;
+        for batch in stored_of(place, batches) {
+            log.storage.discard_stored(&batch, &ttl_index.inner, batch.append_ns, &mut log.replication);
+        }
+    }
+
+    fn stored_expiry(&self, place: (u64, u16), batch: PyStored, ttl_index: &TtlIndex) -> Option<i64> {
+        let log = &self.lock().edge.log;
+        log.partitions().stored_expiry(
+            &stored_of(place, vec![batch])[0],
+            &ttl_index.inner,
+            log.topics(),
+            &log.storage.clock,
+        )
+    }
+
+    fn last_expiry(&self, bytes: View) -> PyResult<Option<i64>> {
+        let log = &self.lock().edge.log;
+        log.partitions().last_expiry(&bytes, log.topics(), &log.storage.clock).map_err(to_py)
+    }
+
+    fn has_cloud_prefix(&self, topic_id: u64, partition: u16) -> bool {
+        let log = &self.lock().edge.log;
+        log.partitions().has_cloud_prefix(topic_id, partition, log.topics())
+    }
+
+    fn is_needed(&self, topic_id: u64, partition: u16, end: u64) -> bool {
+        let log = &self.lock().edge.log;
+        log.partitions().is_needed(topic_id, partition, end, log.topics())
+    }
+
+    fn take_oldest_lookups(&self, is_cloud: bool, count_max: usize) -> Vec<(u64, u16, u64, u64)> {
+        let log = &mut self.lock().edge.log;
+        let taken =
+            log.storage.partitions.take_oldest_lookups(tier(is_cloud), count_max, &log.storage.topics);
+        taken.iter().map(|found| (found.topic_id, found.partition, found.from, found.end)).collect()
+    }
+
+    fn requeue_oldest_lookup(&self, topic_id: u64, partition: u16, is_cloud: bool) {
+        let log = &mut self.lock().edge.log;
+        log.storage.partitions.requeue_oldest_lookup(
+            topic_id,
+            partition,
+            tier(is_cloud),
+            &log.storage.topics,
+        );
+    }
+
+    fn find_on_disk(&self, place: (u64, u16), batches: Vec<PyStored>, ttl_index: &TtlIndex) -> bool {
+        let log = &mut self.lock().edge.log;
+        log.storage.partitions.find_on_disk(&stored_of(place, batches), &ttl_index.inner, &log.storage.topics)
+    }
+
+    fn find_in_cloud(&self, page: &Page) -> bool {
+        let (topic_id, partition) = page.inner.place();
+        let log = &mut self.lock().edge.log;
+        log.storage.partitions.find_in_cloud(
+            topic_id,
+            partition,
+            page.inner.all(),
+            page.inner.end(),
+            &log.storage.topics,
+        )
+    }
+}
+
+/// Converts one partition's batch tuples. `end_lsn` is unused and left at 0.
+fn stored_of((topic_id, partition): (u64, u16), batches: Vec<PyStored>) -> Vec<StoredBatch> {
+    let stored = |(base, records, length, append_ns)| StoredBatch {
+        topic_id,
+        partition,
+        base,
+        records,
+        length,
+        append_ns,
+        end_lsn: 0,
+    };
+    batches.into_iter().map(stored).collect()
+}
+
+fn tier(is_cloud: bool) -> Tier {
+    if is_cloud {
+        Tier::Cloud
+    } else {
+        Tier::Disk
+    }
+}

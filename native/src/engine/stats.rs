@@ -1,0 +1,115 @@
+//! Counters, gauges and write rates.
+use super::Engine;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use sprawl_core::edge::stats::Publishes;
+use sprawl_core::log::Work;
+
+/// Slot, records, bytes.
+type PyWork = (u16, u64, u64);
+
+#[pymethods]
+impl Engine {
+    fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        let mut inner = self.lock();
+        let now_ns = inner.edge.log.now_ns();
+        inner.edge.log.expire(now_ns);
+        let (log, stats) = (&inner.edge.log, inner.edge.stats);
+        let counted = log.counters();
+        let counters = PyDict::new(py);
+        for (name, value) in [
+            ("messages_received", counted.records),
+            ("message_bytes", counted.value_bytes),
+            ("batches", counted.batches),
+            ("duplicates", counted.duplicates),
+            ("evicted_messages", counted.evicted_records),
+            ("retired_messages", counted.retired_records),
+            ("slots_in_doubt", counted.doubtful_slots),
+            ("disk_behind", counted.behind),
+            ("disk_without_room", counted.without_room),
+            ("bytes_in", stats.bytes_in),
+            ("bytes_out", stats.bytes_out),
+            ("publish_requests", stats.publish_requests),
+            ("fetch_requests", stats.fetch_requests),
+            ("cold_requests", stats.cold_requests),
+            ("refused_requests", stats.rejected_requests),
+            ("malformed_requests", stats.malformed_requests),
+            ("limited_publishes", stats.limited_publishes),
+            ("forwarded_requests", stats.forwarded_requests),
+            ("forwarded_publishes", stats.forwarded_publishes),
+            ("misrouted_requests", stats.misrouted_requests),
+            ("messages_delivered", stats.delivered_messages),
+            ("route_cache_hits", log.routes.hits()),
+            ("route_cache_misses", log.routes.misses()),
+        ] {
+            counters.set_item(name, value)?;
+        }
+        let gauges = PyDict::new(py);
+        for (name, value) in [
+            ("topics", log.topics().live() as u64),
+            ("memory_bytes", log.storage.memory.ring().bytes_allocated() as u64),
+            ("memory_bytes_max", log.storage.memory.ring().bytes_max() as u64),
+            ("log_bytes", log.storage.memory.ring().head_lsn() - log.storage.memory.ring().memory_tail()),
+            ("head_lsn", log.storage.memory.ring().head_lsn()),
+            ("memory_tail", log.storage.memory.ring().memory_tail()),
+            ("messages", log.partitions().records_held()),
+            ("route_cache_size", log.routes.len() as u64),
+            ("route_cache_capacity", log.routes.capacity() as u64),
+            ("dedup_keys", log.storage.dedup.keys.len() as u64),
+            ("buffered_bytes", inner.edge.buffered() as u64),
+            ("unsent_bytes", inner.edge.unsent.used()),
+            ("held_answers_bytes", inner.edge.held_response_bytes() as u64),
+            ("moved_messages", log.partitions().disk_records()),
+            ("cold_messages", log.partitions().cloud_records()),
+            ("unsynced_messages", log.storage.disk.unsynced_records(log.partitions())),
+            ("unsynced_bytes", log.storage.disk.unsynced_bytes(&log.storage.memory)),
+        ] {
+            gauges.set_item(name, value)?;
+        }
+        let result = PyDict::new(py);
+        result.set_item("counters", counters)?;
+        result.set_item("gauges", gauges)?;
+        Ok(result)
+    }
+
+    fn memory_times(&self) -> Option<(i64, i64)> {
+        self.lock().edge.log.storage.memory.ring_times()
+    }
+
+    fn topic_traffic(&self, now_ns: i64) -> Vec<(Option<String>, u64, u64)> {
+        let log = &mut self.lock().edge.log;
+        let (named, other) = log.activity.topic_traffic(now_ns, &log.storage.topics);
+        let named = named.into_iter().map(|(name, total)| (Some(name), total));
+        named.chain([(None, other)]).map(|(name, total)| (name, total.records, total.bytes)).collect()
+    }
+
+    fn busiest(
+        &self,
+        since: u64,
+        looks_max: usize,
+        count_max: usize,
+        watched: Vec<String>,
+    ) -> (Vec<(String, u64)>, u64) {
+        let log = &self.lock().edge.log;
+        log.storage.busiest_topics(since, looks_max, count_max, &watched, log.leadership())
+    }
+
+    fn take_work(&self, count_max: usize, record_bytes: u64) -> (Vec<PyWork>, Vec<PyWork>, (u64, u64)) {
+        let log = &mut self.lock().edge.log;
+        let taken = log.activity.take_slot_load(count_max, record_bytes.max(1), &log.replication.leadership);
+        let plain = |slots: Vec<(u16, Work)>| {
+            slots.into_iter().map(|(slot, work)| (slot, work.records, work.bytes)).collect()
+        };
+        let total = taken.led_total;
+        (plain(taken.led), plain(taken.followed), (total.records, total.bytes))
+    }
+
+    fn publish_latency(&self) -> (Vec<u64>, u128) {
+        let latency = &self.lock().edge.publish_latency;
+        (latency.counts.to_vec(), latency.sum_ns)
+    }
+
+    fn complete_publishes(&self, count: u64, started_ns: i64, now_ns: i64) {
+        self.lock().edge.publish_latency.complete(Publishes { started_ns, count }, now_ns);
+    }
+}

@@ -1,0 +1,138 @@
+//! Converts a topic's settings from and to Python dicts.
+use super::Engine;
+use crate::errors::to_py;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use sprawl_core::log::{CleanupPolicy, Config, Level, Log, Put};
+use sprawl_core::partitioner::Partitioner;
+use sprawl_core::problem::{Code, Problem};
+
+#[pymethods]
+impl Engine {
+    fn topic_put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<&'static str> {
+        let mut inner = self.lock();
+        let log = &mut inner.edge.log;
+        let old = log.topic(name.as_bytes()).map_or_else(Config::default, |t| log.topics().get(t).config());
+        let retention = match config.get_item("retention")? {
+            Some(value) if !value.is_none() => value.cast_into::<PyDict>()?,
+            _ => PyDict::new(config.py()),
+        };
+        let kept = discard(&old, log);
+        let asked: String = member(config, "discard", kept.to_owned())?;
+        let (discard_new, discard_old) = match &*asked {
+            same if same == kept => (old.discard_new, old.discard_old),
+            "new" => (true, false),
+            _ => (false, true),
+        };
+        // A topic may keep its current level even if the node no longer offers it.
+        let kept_level = durability(&old, log);
+        let asked_level: String = member(config, "durability", kept_level.to_owned())?;
+        let compacts = old.cleanup_policy.compacts();
+        let implied_policy = match member(config, "compaction", compacts)? {
+            same if same == compacts => old.cleanup_policy,
+            true => CleanupPolicy::Compact,
+            false => CleanupPolicy::Delete,
+        };
+        let cleanup_policy =
+            choice(config, "cleanup_policy", &CleanupPolicy::ALL, CleanupPolicy::as_str, implied_policy)?;
+        let mut new = Config {
+            partitions: member(config, "partitions", old.partitions)?,
+            level: if asked_level == kept_level {
+                old.level
+            } else {
+                level(&asked_level, log.storage.levels(&log.replication))?
+            },
+            ttl_s: member(config, "ttl_s", old.ttl_s)?,
+            retention_age_s: member(&retention, "age_s", old.retention_age_s)?,
+            retention_bytes: member(&retention, "bytes", old.retention_bytes)?,
+            retention_count: member(&retention, "count", old.retention_count)?,
+            discard_new,
+            discard_old,
+            dedup_window_s: member(config, "dedup_window_s", old.dedup_window_s)?,
+            message_bytes_max: member(config, "max_message_bytes", old.message_bytes_max)?,
+            partitioner: choice(
+                config,
+                "partitioner",
+                &Partitioner::ALL,
+                Partitioner::as_str,
+                old.partitioner,
+            )?,
+            cleanup_policy,
+            was_compacted: old.may_have_compacted() && !cleanup_policy.compacts(),
+            tombstone_retention_s: member(config, "tombstone_retention_s", old.tombstone_retention_s)?,
+            min_compaction_lag_s: member(config, "min_compaction_lag_s", old.min_compaction_lag_s)?,
+            ..old.clone()
+        };
+        new.kafka = super::kafka_config::updated(config, &old, &new)?;
+        let now_ns = log.now_ns();
+        match log.put_topic(name.as_bytes(), &new, now_ns).map_err(to_py)? {
+            Put::Created => Ok("created"),
+            Put::Updated => Ok("updated"),
+            Put::Same => Ok("same"),
+        }
+    }
+}
+
+fn member<'py, T>(config: &Bound<'py, PyDict>, name: &str, current: T) -> PyResult<T>
+where
+    T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
+{
+    match config.get_item(name)? {
+        Some(value) if !value.is_none() => value.extract(),
+        _ => Ok(current),
+    }
+}
+
+fn discard(config: &Config, log: &Log) -> &'static str {
+    if config.discards_new(log.storage.disk.has_disk() && !log.storage.disk.is_volatile) {
+        "new"
+    } else {
+        "old"
+    }
+}
+
+fn durability(config: &Config, log: &Log) -> &'static str {
+    config.level.map_or("default", |level| level.name(log.replication.copies(), log.storage.disk.is_volatile))
+}
+
+fn level(name: &str, offered: &[&str]) -> PyResult<Option<Level>> {
+    sprawl_core::edge::level(name.as_bytes(), offered).map_err(|problem| to_py(problem.at("/durability")))
+}
+
+/// Returns the option that the setting `field` names, or `default` if the setting is absent.
+fn choice<T: Copy>(
+    config: &Bound<'_, PyDict>,
+    field: &str,
+    options: &[T],
+    name_of: fn(T) -> &'static str,
+    default: T,
+) -> PyResult<T> {
+    let name: String = member(config, field, name_of(default).to_owned())?;
+    let found = options.iter().copied().find(|option| name_of(*option) == name);
+    found.ok_or_else(|| to_py(Problem::new(Code::InvalidMember, format!("unknown {field} {name:?}"))))
+}
+
+/// Returns the settings as the `config` member of a topic description.
+pub fn to_dict<'py>(py: Python<'py>, config: &Config, log: &Log) -> PyResult<Bound<'py, PyDict>> {
+    let retention = PyDict::new(py);
+    retention.set_item("age_s", config.retention_age_s)?;
+    retention.set_item("bytes", config.retention_bytes)?;
+    retention.set_item("count", config.retention_count)?;
+    let members = PyDict::new(py);
+    members.set_item("partitions", config.partitions)?;
+    members.set_item("retention", retention)?;
+    members.set_item("ttl_s", config.ttl_s)?;
+    members.set_item("durability", durability(config, log))?;
+    members.set_item("discard", discard(config, log))?;
+    members.set_item("dedup_window_s", config.dedup_window_s)?;
+    members.set_item("compaction", config.cleanup_policy.compacts())?;
+    members.set_item("cleanup_policy", config.cleanup_policy.as_str())?;
+    members.set_item("tombstone_retention_s", config.tombstone_retention_s)?;
+    members.set_item("min_compaction_lag_s", config.min_compaction_lag_s)?;
+    members.set_item("partitioner", config.partitioner.as_str())?;
+    members.set_item("max_message_bytes", config.message_bytes_max)?;
+    if let Some(kafka) = &config.kafka {
+        members.set_item("kafka", super::kafka_config::to_dict(py, kafka)?)?;
+    }
+    Ok(members)
+}

@@ -1,0 +1,175 @@
+//! Lists, exports, deletes and purges topics.
+use super::{id_text, topic_config, Engine};
+use crate::errors::to_py;
+use crate::partition_info::{partition_info, tiers};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList};
+use sprawl_core::ids;
+use sprawl_core::log::{Creation, Log};
+use sprawl_core::problem::{Code, Problem};
+
+/// Topic id, name and TTL history, as needed to build a segment.
+type PyTopic = (u64, Option<String>, Vec<(i64, u64)>);
+
+/// A topic's creation time and id, its record, and the start and end offset of each partition.
+type ExportedTopic = (Creation, Vec<u8>, Vec<(u64, u64)>);
+
+/// Key and value.
+type PyState<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
+
+#[pymethods]
+impl Engine {
+    fn topic_get<'py>(&self, py: Python<'py>, name: &str) -> PyResult<Option<Bound<'py, PyDict>>> {
+        let mut inner = self.lock();
+        let log = &mut inner.edge.log;
+        log.expire(log.now_ns());
+        let Some(index) = log.topic(name.as_bytes()) else { return Ok(None) };
+        topic_info(py, log, index).map(Some)
+    }
+
+    #[pyo3(signature = (prefix, after, limit, *, deleted = false, search = ""))]
+    fn topics_page<'py>(
+        &self,
+        py: Python<'py>,
+        prefix: &str,
+        after: Option<Creation>,
+        limit: usize,
+        deleted: bool,
+        search: &str,
+    ) -> PyResult<(Bound<'py, PyList>, Option<Creation>)> {
+        // Limit the scan, so that a rare prefix among a million topics does not block the event
+        // loop.
+        const LOOKED_AT_MAX: usize = 20_000;
+        let mut inner = self.lock();
+        let log = &mut inner.edge.log;
+        log.expire(log.now_ns());
+        let listed = PyList::empty(py);
+        let mut last = after;
+        for (looked_at, topic) in log.topics().created_after(after).enumerate() {
+            if listed.len() >= limit || looked_at >= LOOKED_AT_MAX {
+                return Ok((listed, last));
+            }
+            last = Some((topic.created_ns, topic.id));
+            if (topic.deleted_ns != 0) != deleted
+                || topic.is_purged()
+                || !topic.name.starts_with(prefix.as_bytes())
+            {
+                continue;
+            }
+            let matches = |part: &[u8]| part.eq_ignore_ascii_case(search.as_bytes());
+            if !search.is_empty() && !topic.name.windows(search.len()).any(matches) {
+                continue;
+            }
+            let handles = topic.handles.as_slice();
+            let tiers = tiers(py, log, handles)?;
+            let times: Vec<_> =
+                handles.iter().filter_map(|p| log.partitions().time_range(*p, &log.storage.memory)).collect();
+            let entry = PyDict::new(py);
+            entry.set_item("name", topic.name_str())?;
+            entry.set_item("topic_id", id_text(topic.id))?;
+            entry.set_item("partitions", handles.len())?;
+            let records: u64 = handles.iter().map(|p| log.partitions().readable(*p)).sum();
+            entry.set_item("records", records)?;
+            entry.set_item("bytes", handles.iter().map(|p| log.partition(*p).bytes).sum::<u64>())?;
+            entry.set_item("oldest_ns", times.iter().map(|t| t.0).min())?;
+            entry.set_item("newest_ns", times.iter().map(|t| t.1).max())?;
+            entry.set_item("created_ns", topic.created_ns)?;
+            if deleted {
+                entry.set_item("deleted_ns", topic.deleted_ns)?;
+            }
+            entry.set_item("tiers", tiers)?;
+            listed.append(entry)?;
+        }
+        Ok((listed, None))
+    }
+
+    fn topic_purge(&self, name: &str, offsets: Vec<u64>) -> PyResult<()> {
+        self.lock().edge.log.purge_messages(name.as_bytes(), &offsets).map_err(to_py)
+    }
+
+    fn topic_purge_deleted<'py>(
+        &self,
+        py: Python<'py>,
+        name: &str,
+        topic_id: Option<&str>,
+    ) -> PyResult<Bound<'py, PyDict>> {
+        let topic_id = topic_id.map(parse_deleted_id).transpose()?;
+        let log = &mut self.lock().edge.log;
+        let index = log.purge_deleted(name.as_bytes(), topic_id).map_err(to_py)?;
+        topic_info(py, log, index)
+    }
+
+    fn topic_delete(&self, name: &str, now_ns: i64) -> PyResult<bool> {
+        let log = &mut self.lock().edge.log;
+        log.replication.check_topic_leader(name.as_bytes()).map_err(to_py)?;
+        Ok(log.delete_topic(name.as_bytes(), now_ns))
+    }
+
+    #[pyo3(signature = (name, topic_id = None, *, rename = false))]
+    fn topic_undelete(&self, name: &str, topic_id: Option<&str>, rename: bool) -> PyResult<String> {
+        let topic_id = topic_id.map(parse_deleted_id).transpose()?;
+        let log = &mut self.lock().edge.log;
+        log.replication.check_topic_leader(name.as_bytes()).map_err(to_py)?;
+        let index = log.undelete(name.as_bytes(), topic_id, rename).map_err(to_py)?;
+        Ok(log.topics().get(index).name_str().to_owned())
+    }
+
+    fn is_known(&self, topic_id: u64) -> bool {
+        self.lock().edge.log.topics().find_id(topic_id).is_some()
+    }
+
+    fn topics_for_segment(&self, ids: Vec<u64>) -> Vec<PyTopic> {
+        let inner = self.lock();
+        let log = &inner.edge.log;
+        let described = |id: u64| match log.topics().find_id(id) {
+            Some(index) => {
+                let name = log.topics().get(index).name_str().to_owned();
+                (id, Some(name), log.topics().ttl_history(index))
+            }
+            None => (id, None, Vec::new()),
+        };
+        ids.into_iter().map(described).collect()
+    }
+
+    fn topic_states<'py>(&self, py: Python<'py>, ids: Vec<u64>) -> Vec<PyState<'py>> {
+        let inner = self.lock();
+        let states = ids.into_iter().filter_map(|id| inner.edge.log.topics().topic_state(id));
+        states.map(|(key, value)| (PyBytes::new(py, &key), PyBytes::new(py, &value))).collect()
+    }
+
+    fn export_topics(&self, after: Option<Creation>, limit: usize) -> Vec<ExportedTopic> {
+        let log = &self.lock().edge.log;
+        let exported = log.topics().created_after(after).take(limit).filter_map(|topic| {
+            let (_, record) = log.topics().topic_state(topic.id)?;
+            let partitions = topic.handles.as_slice().iter().map(|handle| log.partition(*handle));
+            Some((
+                (topic.created_ns, topic.id),
+                record,
+                partitions.map(|partition| (partition.start_offset(), partition.end)).collect(),
+            ))
+        });
+        exported.collect()
+    }
+}
+
+/// Describes a topic and the local replicas of its partitions.
+fn topic_info<'py>(py: Python<'py>, log: &mut Log, index: u32) -> PyResult<Bound<'py, PyDict>> {
+    let handles = log.topics().get(index).handles.as_slice().to_vec();
+    let listed = PyList::empty(py);
+    for handle in handles {
+        listed.append(partition_info(py, log, handle)?)?;
+    }
+    let topic = log.topics().get(index);
+    let result = PyDict::new(py);
+    result.set_item("name", topic.name_str())?;
+    result.set_item("topic_id", id_text(topic.id))?;
+    result.set_item("config", topic_config::to_dict(py, &topic.config(), log)?)?;
+    result.set_item("partitions", listed)?;
+    result.set_item("created_ns", topic.created_ns)?;
+    Ok(result)
+}
+
+fn parse_deleted_id(text: &str) -> PyResult<u64> {
+    let detail = "topic_id is not a topic id; GET /v1/topics?deleted=true lists them";
+    ids::parse_topic_id(text.as_bytes()).ok_or_else(|| to_py(Problem::new(Code::InvalidParameter, detail)))
+}
