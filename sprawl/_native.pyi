@@ -100,9 +100,6 @@ def topic_id_text(topic_id: int) -> str:
 def topic_id_parse(text: str) -> int | None:
     """Parse the output of ``topic_id_text``, or return None if it is invalid."""
 
-def check_topic(name: str) -> None:
-    """Raise SprawlError (``invalid_topic``) unless ``name`` is a valid client topic name."""
-
 def message_id(topic_id: int, partition: int, number: int, is_delayed: bool = False) -> str:
     """Format a message id as ``{topic id}-{partition}-{offset}``, or ``…-d{number}`` if delayed."""
 
@@ -146,7 +143,7 @@ class _WindowHeader(TypedDict):
     oldest_ns: int
     newest_ns: int
     bloom_bytes: int
-    pieces: tuple[int, int, int, int, int, int, int]
+    value_counts: tuple[int, int, int, int, int, int, int]
 
 def cut_log(lsn: int, parts: Sequence[_Buffer]) -> list[tuple[bytes, Slice]]:
     """Split log bytes starting at ``lsn`` into key-value pairs for the ``log`` database.
@@ -351,24 +348,24 @@ def find_sequences(
 def last_sequences(value: _Buffer) -> list[tuple[int, int, int]]:
     """Return (slot, sequence, epoch) for each slot's last batch in a slot index value."""
 
-def snapshot_entries(value: _Buffer) -> list[tuple[bytes, bytes | None]]:
-    """Decode a snapshot value into sorted (key, state) pairs. Raises LogDamaged.
+def state_entries(value: _Buffer) -> list[tuple[bytes, bytes | None]]:
+    """Decode a value of the state section into sorted (key, state) pairs. Raises LogDamaged.
 
     A state of None is a tombstone.
     """
 
-def snapshot_pack(states: Sequence[tuple[_Buffer, _Buffer | None]]) -> list[Slice]:
-    """Encode the latest state of each key into snapshot values, sorted by key.
+def state_pack(states: Sequence[tuple[_Buffer, _Buffer | None]]) -> list[Slice]:
+    """Encode the latest state of each key into values of the state section, sorted by key.
 
     Raises LogDamaged for an empty key, a key over ``KEY_BYTES_MAX``, or a state over
     ``PROGRESS_BYTES_MAX``.
     """
 
 @final
-class Lifespans:
+class TtlIndex:
     """The TTLs of on-disk records, by partition and offset."""
 
-    def __new__(cls, values: Sequence[_Buffer]) -> Lifespans:
+    def __new__(cls, values: Sequence[_Buffer]) -> TtlIndex:
         """Load TTL index values (section 5).
 
         Releases the GIL from 64 KiB. Raises LogDamaged.
@@ -417,7 +414,7 @@ _Route: TypeAlias = tuple[int, int, int]
 
 @final
 class SlotTable:
-    """An immutable snapshot of slot → leader, replicas, epoch for all 4096 slots."""
+    """The immutable leader, replicas and epoch of each of the 4096 slots."""
 
     def __new__(
         cls, members: Sequence[str], entries: Sequence[_SlotEntry], table_epoch: int
@@ -1049,6 +1046,11 @@ class Engine:
     @property
     def snapshots(self) -> SlotSnapshots:
         """The slot snapshot operations of the log."""
+
+    @property
+    def recovery(self) -> LogRecovery:
+        """The operations that rebuild the state of the log."""
+
     def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
         """Return the encoded ``$sys.topics`` key and value of each known topic."""
 
@@ -1061,11 +1063,8 @@ class Engine:
         and the start and end offset of each partition.
         """
 
-    def set_cold(self, is_on: bool) -> None:
-        """Set whether to report a cloud tier even while it is empty."""
-
-    def cold_value(
-        self, value: _Buffer, lifespans: Lifespans, oldest_ns: int, start: int
+    def move_to_cloud(
+        self, value: _Buffer, ttl_index: TtlIndex, oldest_ns: int, start: int
     ) -> int | None:
         """Move one step of an index value's batches from the disk totals to the cloud totals.
 
@@ -1074,64 +1073,8 @@ class Engine:
         disk. Raises LogDamaged.
         """
 
-    def restore_cold(self, piece: _Buffer, end_lsn: int) -> None:
-        """Recover cloud totals from a manifest piece. Raises LogDamaged.
-
-        Call this in offset order, after topics and start offsets and before disk batches. Repeated
-        ranges, removed offsets and unknown topics are ignored. ``end_lsn`` is an upper bound on the
-        data's original LSNs.
-        """
-
-    def restore_topics(self, value: _Buffer) -> None:
-        """Recover the topic records in a snapshot value. Raises LogDamaged."""
-
-    def restore_batches(self, first_lsn: int, value: _Buffer, lifespans: Lifespans) -> None:
-        """Recover offsets and totals from a partition index value. Raises LogDamaged."""
-
-    def restore_sequences(self, value: _Buffer) -> None:
-        """Recover sequences and epochs from a slot index value. Raises LogDamaged."""
-
-    def restore_keys(self, value: _Buffer, now_ns: int) -> None:
-        """Recover the unexpired idempotency keys in an index value. Raises LogDamaged.
-
-        Call this after all downtime is recorded, oldest window first.
-        """
-
-    def restore_producers(self, first_lsn: int, value: _Buffer) -> None:
-        """Recover producer sequences from an index value. Raises LogDamaged.
-
-        Call this after ``finish_restore``, oldest window first.
-        """
-
     def remembered_since(self, now_ns: int) -> int:
         """Return the earliest append time still within any topic's deduplication window."""
-
-    def exempt_from_restore_jump(self, created_ns: int) -> None:
-        """Keep a bucket restore's offset jump from applying to topics created after this time."""
-
-    def restore_floors(self, floors: Sequence[tuple[int, int]]) -> None:
-        """Skip no offsets for the crashes and corruption below each (slot, floor)."""
-
-    def finish_restore(
-        self, unclean: Sequence[tuple[int, int]], corrupt_lsns: Sequence[int]
-    ) -> int | None:
-        """Finish recovery and return the id of a topic with batches but no record, if any.
-
-        ``unclean`` lists (log end LSN, count) for unclean shutdowns, and ``corrupt_lsns`` the ends
-        of corrupt ranges. Affected partitions skip offsets to avoid reusing them.
-        """
-
-    def restore_metadata(self, key: _Buffer, value: _Buffer) -> None:
-        """Restore a checkpointed ``$sys.subscriptions`` record for the metadata broadcast."""
-
-    def restore_topic(self, key: _Buffer, state: _Buffer) -> None:
-        """Recover a topic from its ``$sys.topics`` record. Raises LogDamaged."""
-
-    def restore_start_offset(self, topic_id: int, partition: int, low: int) -> None:
-        """Recover a partition's persisted log start offset."""
-
-    def restore_sequence(self, slot: int, sequence: int, epoch: int) -> None:
-        """Recover a slot's last sequence in deleted windows. Epoch 0 means unknown."""
 
     def expire(self) -> bool:
         """Run one bounded TTL pass. Return True if a backlog remains, which pauses ``overdue``."""
@@ -1147,7 +1090,7 @@ class Engine:
         self,
         place: tuple[int, int],
         batches: Sequence[tuple[int, int, int, int]],
-        lifespans: Lifespans,
+        ttl_index: TtlIndex,
     ) -> int:
         """Apply retention to the disk batches of ``place``, a (topic id, partition) pair.
 
@@ -1159,19 +1102,19 @@ class Engine:
         self,
         place: tuple[int, int],
         batches: Sequence[tuple[int, int, int, int]],
-        lifespans: Lifespans,
+        ttl_index: TtlIndex,
     ) -> None:
         """Advance the start offset past ``batches``, regardless of the topic's retention."""
 
     def stored_expiry(
-        self, place: tuple[int, int], batch: tuple[int, int, int, int], lifespans: Lifespans
+        self, place: tuple[int, int], batch: tuple[int, int, int, int], ttl_index: TtlIndex
     ) -> int | None:
         """Compute ``last_expiry`` for a batch from its index entries alone."""
 
-    def retire_cold(self, spans: Sequence[_PartitionRange]) -> bool:
+    def retire_cloud(self, spans: Sequence[_PartitionRange]) -> bool:
         """Apply retention to one partition's cloud ranges. Return True if more may follow."""
 
-    def skip_cold_ranges(self, spans: Sequence[_PartitionRange]) -> None:
+    def skip_cloud_ranges(self, spans: Sequence[_PartitionRange]) -> None:
         """Advance start offsets past whole cloud ranges, even if they are still readable."""
 
     def take_oldest_lookups(
@@ -1189,7 +1132,7 @@ class Engine:
         self,
         place: tuple[int, int],
         batches: Sequence[tuple[int, int, int, int]],
-        lifespans: Lifespans,
+        ttl_index: TtlIndex,
     ) -> bool:
         """Search the next disk batches for a partition's oldest readable record.
 
@@ -1199,15 +1142,15 @@ class Engine:
     def find_in_cloud(self, page: Page) -> bool:
         """Search a cloud page for the oldest readable record. Return False to continue."""
 
-    def is_cold(self, topic_id: int, partition: int) -> bool:
+    def has_cloud_prefix(self, topic_id: int, partition: int) -> bool:
         """Return whether a partition has retained offsets that are only in the cloud."""
 
     def discard_value(
-        self, value: _Buffer, lifespans: Lifespans, oldest_ns: int, start: int
+        self, value: _Buffer, ttl_index: TtlIndex, oldest_ns: int, start: int
     ) -> int | None:
         """Advance start offsets past an index value's batches, regardless of retention.
 
-        Works in steps like ``cold_value``. Raises LogDamaged.
+        Works in steps like ``move_to_cloud``. Raises LogDamaged.
         """
 
     def may_discard(self, value: _Buffer) -> bool:
@@ -1228,27 +1171,25 @@ class Engine:
         ``$sys.topics`` and ``$sys.manifest``. Raises LogDamaged.
         """
 
-    def live_bytes(
-        self, value: _Buffer, lifespans: Lifespans, start: int
-    ) -> tuple[int, int | None]:
+    def live_bytes(self, value: _Buffer, ttl_index: TtlIndex, start: int) -> tuple[int, int | None]:
         """Return the bytes of an index value's batches that cannot be deleted, and the next start.
 
-        Works in steps like ``cold_value``. Raises LogDamaged.
+        Works in steps like ``move_to_cloud``. Raises LogDamaged.
         """
 
-    def skip_expired_batches(self, value: _Buffer, lifespans: Lifespans, start: int) -> int | None:
+    def skip_expired_batches(self, value: _Buffer, ttl_index: TtlIndex, start: int) -> int | None:
         """Advance start offsets past the fully expired leading batches of an index value.
 
-        Applies only to disk-only data. Works in steps like ``cold_value``. Raises LogDamaged.
+        Applies only to disk-only data. Works in steps like ``move_to_cloud``. Raises LogDamaged.
         """
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Return whether offset ``end`` is past the start offset of a known partition."""
 
-    def is_sparse(self, topic_id: int) -> bool:
+    def may_have_compacted(self, topic_id: int) -> bool:
         """Return whether compaction may have removed records from a topic."""
 
-    def recount_cold(
+    def recount_cloud(
         self,
         partition: tuple[int, int],
         offsets: tuple[int, int],
@@ -1267,8 +1208,8 @@ class Engine:
     def recount_stored(
         self,
         resized: Sequence[tuple[int, int, int, int, int, int]],
-        before: Lifespans,
-        after: Lifespans,
+        before: TtlIndex,
+        after: TtlIndex,
     ) -> None:
         """Update the disk totals after compaction; see ``sprawl.log.compaction.plan.Resized``."""
 
@@ -1411,6 +1352,69 @@ class Engine:
 
     def stats(self) -> Stats:
         """Return the engine's counters and gauges."""
+
+@final
+class LogRecovery:
+    """Rebuilds an engine's state from indexes, checkpoints and manifests."""
+
+    def set_cloud(self, is_on: bool) -> None:
+        """Set whether to report a cloud tier even while it is empty."""
+
+    def restore_cloud(self, manifest_part: _Buffer, end_lsn: int) -> None:
+        """Recover cloud totals from a manifest part. Raises LogDamaged.
+
+        Call this in offset order, after topics and start offsets and before disk batches. Repeated
+        ranges, removed offsets and unknown topics are ignored. ``end_lsn`` is an upper bound on the
+        data's original LSNs.
+        """
+
+    def restore_topics(self, value: _Buffer) -> None:
+        """Recover the topic records in a value of the state section. Raises LogDamaged."""
+
+    def restore_batches(self, first_lsn: int, value: _Buffer, ttl_index: TtlIndex) -> None:
+        """Recover offsets and totals from a partition index value. Raises LogDamaged."""
+
+    def restore_sequences(self, value: _Buffer) -> None:
+        """Recover sequences and epochs from a slot index value. Raises LogDamaged."""
+
+    def restore_keys(self, value: _Buffer, now_ns: int) -> None:
+        """Recover the unexpired idempotency keys in an index value. Raises LogDamaged.
+
+        Call this after all downtime is recorded, oldest window first.
+        """
+
+    def restore_producers(self, first_lsn: int, value: _Buffer) -> None:
+        """Recover producer sequences from an index value. Raises LogDamaged.
+
+        Call this after ``finish_restore``, oldest window first.
+        """
+
+    def exempt_from_restore_jump(self, created_ns: int) -> None:
+        """Keep a bucket restore's offset jump from applying to topics created after this time."""
+
+    def restore_floors(self, floors: Sequence[tuple[int, int]]) -> None:
+        """Skip no offsets for the crashes and corruption below each (slot, floor)."""
+
+    def finish_restore(
+        self, unclean: Sequence[tuple[int, int]], corrupt_lsns: Sequence[int]
+    ) -> int | None:
+        """Finish recovery and return the id of a topic with batches but no record, if any.
+
+        ``unclean`` lists (log end LSN, count) for unclean shutdowns, and ``corrupt_lsns`` the ends
+        of corrupt ranges. Affected partitions skip offsets to avoid reusing them.
+        """
+
+    def restore_metadata(self, key: _Buffer, value: _Buffer) -> None:
+        """Restore a checkpointed ``$sys.subscriptions`` record for the metadata broadcast."""
+
+    def restore_topic(self, key: _Buffer, state: _Buffer) -> None:
+        """Recover a topic from its ``$sys.topics`` record. Raises LogDamaged."""
+
+    def restore_start_offset(self, topic_id: int, partition: int, start_offset: int) -> None:
+        """Recover a partition's persisted log start offset."""
+
+    def restore_sequence(self, slot: int, sequence: int, epoch: int) -> None:
+        """Recover a slot's last sequence in deleted windows. Epoch 0 means unknown."""
 
 @final
 class Connection:
@@ -2153,7 +2157,7 @@ class SegmentManifest:
         """
 
     def empty_part(self, slot: int) -> bytes:
-        """Encode a piece of this manifest that has no partitions."""
+        """Encode a part of this manifest that has no partitions."""
 
     def rewrite(
         self,
@@ -2171,10 +2175,10 @@ class SegmentManifest:
         """Split a partition's range into spans by expiry second, in offset order."""
 
     def slots(self, bytes_max: int) -> list[tuple[int, list[bytes]]]:
-        """Split the manifest by covered slot into pieces of at most ``bytes_max`` bytes.
+        """Split the manifest by covered slot into parts of at most ``bytes_max`` bytes.
 
-        Offsets ascend across pieces, and a slot without partitions has none. Releases the GIL.
-        Raises LogDamaged if ``bytes_max`` is too small for any piece.
+        Offsets ascend across parts, and a slot without partitions has none. Releases the GIL.
+        Raises LogDamaged if ``bytes_max`` is too small for any part.
         """
 
     def locate(

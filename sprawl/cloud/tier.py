@@ -435,5 +435,5 @@ class CloudTier:
                 return False
             if found.last >= cold.found.last:
                 break
-        self._engine.skip_cold_ranges(manifest.spans(topic_id, partition))
+        self._engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
         return True

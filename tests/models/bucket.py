@@ -5,7 +5,7 @@ import struct
 from collections.abc import Sequence
 from pathlib import Path
 
-from sprawl._native import SegmentManifest, build_segments, snapshot_pack
+from sprawl._native import SegmentManifest, build_segments, state_pack
 from tests.models import segment
 
 CLUSTER = "7c0ffee0000000000000000000000000"
@@ -34,7 +34,7 @@ def topic_record(
 
 def topics_copy(records: dict[int, bytes]) -> bytes:
     """Encode a snapshot of topic configurations."""
-    values = snapshot_pack([(key.to_bytes(8, "big"), record) for key, record in records.items()])
+    values = state_pack([(key.to_bytes(8, "big"), record) for key, record in records.items()])
     return b"".join(len(value).to_bytes(4, "little") + bytes(value) for value in values)
 
 

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from sprawl._native import (
     Engine,
-    Lifespans,
     Page,
     Replicas,
+    TtlIndex,
     build_window,
     decode_batches,
     index_without_slots,
     seal_window,
-    snapshot_entries,
-    snapshot_pack,
+    state_entries,
+    state_pack,
 )
 from sprawl.log.checkpoint.records import subscription_records
 from sprawl.log.read.pages import ReadRequest
@@ -123,12 +123,12 @@ class Disk:
             kept = [
                 (key, state)
                 for value in window.sections.get(_SNAPSHOT, ())
-                for key, state in snapshot_entries(value)
+                for key, state in state_entries(value)
                 if not key.startswith(prefixes) or Replicas.is_metadata_key(key)
             ]
             if filtered := index_without_slots(window.pairs, slot_bits(slots_of(slots))):
                 self.windows[at] = _window(window.first_lsn, window.end_lsn, filtered[1])
-            self.windows[at].sections[_SNAPSHOT] = list(map(bytes, snapshot_pack(kept)))
+            self.windows[at].sections[_SNAPSHOT] = list(map(bytes, state_pack(kept)))
 
     def install(self, slot: int, entries: list[bytes]) -> None:
         """Record the entries that a snapshot stands for, before its batches are written."""
@@ -164,26 +164,26 @@ class Disk:
         for interval in self.downtime:
             engine.add_downtime(*interval)
         for topic in self._topics.items():
-            engine.restore_topic(*topic)
+            engine.recovery.restore_topic(*topic)
         for end in self.snapshot_ends.values():
             engine.snapshots.install_end(end)
         for window in self.windows:
             for value in window.sections.get(_SNAPSHOT, ()):
-                engine.restore_topics(value)
+                engine.recovery.restore_topics(value)
         for key, record in self._checkpoint().items():
-            engine.restore_metadata(key, record)
+            engine.recovery.restore_metadata(key, record)
         for window in self.windows:
-            lifespans = Lifespans(window.sections.get(_EXPIRIES, []))
+            ttl_index = TtlIndex(window.sections.get(_EXPIRIES, []))
             for value in window.sections.get(_PARTITIONS, ()):
-                engine.restore_batches(window.first_lsn, value, lifespans)
+                engine.recovery.restore_batches(window.first_lsn, value, ttl_index)
             for value in window.sections.get(_SLOTS, ()):
-                engine.restore_sequences(value)
-        assert engine.finish_restore(list(self.unclean.items()), []) is None
+                engine.recovery.restore_sequences(value)
+        assert engine.recovery.finish_restore(list(self.unclean.items()), []) is None
         for window in self.windows:
             for value in window.sections.get(_KEYS, ()):
-                engine.restore_keys(value, now_ns)
+                engine.recovery.restore_keys(value, now_ns)
             for value in window.sections.get(_PRODUCERS, ()):
-                engine.restore_producers(window.first_lsn, value)
+                engine.recovery.restore_producers(window.first_lsn, value)
 
     def read(self, slot: int, first: int, end: int, bytes_max: int) -> tuple[bytes, int] | None:
         """Return at least one entry and the next sequence, or None if a snapshot is needed."""

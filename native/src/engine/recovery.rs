@@ -123,7 +123,7 @@ impl LogRecovery {
                     &log.storage.topics,
                     &log.storage.partitions,
                     &log.storage.clock,
-                )
+                );
             });
         });
         Ok(())

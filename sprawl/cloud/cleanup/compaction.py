@@ -114,7 +114,7 @@ class SegmentRewriter:
                 counted[partition.id] = version
                 continue
             totals = await self._run(partial(self._totals, partition))
-            if self._engine.recount_cold(
+            if self._engine.recount_cloud(
                 partition.id, (partition.start_offset, partition.cloud_end), totals
             ):
                 counted[partition.id] = version

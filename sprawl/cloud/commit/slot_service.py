@@ -138,7 +138,7 @@ class SlotService:
             scans.find_expired, self._engine, list(parts.values()), self._now_ns()
         )
         for manifest, topic_id, partition in found.ranges:
-            self._engine.skip_cold_ranges(manifest.spans(topic_id, partition))
+            self._engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
             # Let publishes run between ranges.
             await asyncio.sleep(0)
         keys = {part.key for part in parts.values()}

@@ -5,7 +5,7 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final
 
-from sprawl._native import snapshot_entries, snapshot_pack
+from sprawl._native import state_entries, state_pack
 from sprawl.cloud.commit.slot_leaders import SlotLeaders
 from sprawl.cloud.commit.slot_requests import GetState
 from sprawl.cloud.commit.slot_scans import slot_of_subscription_key
@@ -43,7 +43,7 @@ class SubscriptionsObject:
 
 def pack_states(states: Sequence[tuple[bytes, bytes]]) -> bytes:
     """Encode topic or subscription records as the body of an object."""
-    return pack_values(bytes(value) for value in snapshot_pack(states))
+    return pack_values(bytes(value) for value in state_pack(states))
 
 
 def _records_except(data: bytes, slots: set[int]) -> dict[bytes, bytes]:
@@ -51,7 +51,7 @@ def _records_except(data: bytes, slots: set[int]) -> dict[bytes, bytes]:
         return {
             key: record
             for value in unpack_values(data)
-            for key, record in snapshot_entries(value)
+            for key, record in state_entries(value)
             if record is not None and slot_of_subscription_key(key) not in slots
         }
     except (LogDamaged, ObjectDamaged):

@@ -91,7 +91,7 @@ class UploadedWindows:
             missing: dict[Partition, int] = {}
             for place, end in ends.items():
                 if (
-                    self._engine.is_sparse(place[0])
+                    self._engine.may_have_compacted(place[0])
                     and self._catalogue.last_offset(slot, *place) >= end - 1
                 ):
                     # Compaction explains the missing offsets, and the bucket has the end offset.

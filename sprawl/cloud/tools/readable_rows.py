@@ -6,7 +6,7 @@ the topic records of later uploads say which rows those are.
 
 from typing import Final, NamedTuple
 
-from sprawl._native import SegmentManifest, snapshot_entries
+from sprawl._native import SegmentManifest, state_entries
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_metadata
 from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
@@ -76,6 +76,6 @@ def _topic_records(bucket: Bucket, topics_object: ObjectInfo) -> dict[bytes, byt
     return {
         key: record
         for value in unpack_values(bucket.read(topics_object.key))
-        for key, record in snapshot_entries(value)
+        for key, record in state_entries(value)
         if record is not None
     }

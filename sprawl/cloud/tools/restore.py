@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
-from sprawl._native import SegmentManifest, snapshot_entries
+from sprawl._native import SegmentManifest, state_entries
 from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_metadata
 from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
 from sprawl.cloud.store.layout import (
@@ -304,7 +304,7 @@ def _records(bucket: Bucket, keys: Iterable[str], fault: Fault) -> dict[bytes, b
     for key in keys:
         try:
             for value in unpack_values(bucket.read(key)):
-                newest |= dict(snapshot_entries(value))
+                newest |= dict(state_entries(value))
         except (LogDamaged, ObjectDamaged) as error:
             fault(key, error.detail)
     return {key: record for key, record in newest.items() if record is not None}

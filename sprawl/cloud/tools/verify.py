@@ -15,7 +15,7 @@ from typing import Final
 
 import xxhash
 
-from sprawl._native import SegmentManifest, snapshot_entries, topic_id_text
+from sprawl._native import SegmentManifest, state_entries, topic_id_text
 from sprawl.cloud.commit.inventory import decode_inventory
 from sprawl.cloud.store.bucket_reader import (
     Bucket,
@@ -193,7 +193,7 @@ def _topics(bucket: Bucket, ledger: "_Ledger", report: Fault) -> None:
         ledger.finish(info.key.rpartition("/")[2])
         try:
             for value in unpack_values(bucket.read(info.key)):
-                ledger.add_topics(key for key, _ in snapshot_entries(value))
+                ledger.add_topics(key for key, _ in state_entries(value))
         except (LogDamaged, ObjectDamaged, ObjectNotFound) as error:
             report(info.key, error.detail)
 

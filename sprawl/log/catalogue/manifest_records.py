@@ -16,7 +16,7 @@ import struct
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
-from sprawl._native import SegmentManifest, snapshot_entries
+from sprawl._native import SegmentManifest, state_entries
 from sprawl.errors import LogDamaged
 from sprawl.limits import MANIFEST_PART_BYTES
 from sprawl.log.store.state_store import encode_counter
@@ -89,7 +89,7 @@ def manifest_records(value: bytes) -> list[Record]:
     """
     return [
         (key, state)
-        for key, state in snapshot_entries(value)
+        for key, state in state_entries(value)
         if state is not None
         and (key in (BUILD_KEY, OWNER_KEY) or len(key) in (SLOT_KEY.size, MANIFEST_PART_KEY.size))
     ]
@@ -102,7 +102,7 @@ def removed_parts(value: bytes) -> list[bytes]:
     """
     return [
         MANIFEST_STATE + key
-        for key, state in snapshot_entries(value)
+        for key, state in state_entries(value)
         if state is None and len(key) == MANIFEST_PART_KEY.size
     ]
 

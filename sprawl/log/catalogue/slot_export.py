@@ -55,7 +55,7 @@ def cloud_index_states(catalogue: Catalogue, records: Sequence[Record]) -> dict[
 
 
 def load_cloud_index(
-    restore_cold: Callable[[bytes, int], None],
+    restore_cloud: Callable[[bytes, int], None],
     catalogue: Catalogue,
     slot: int,
     records: Sequence[Record],
@@ -67,4 +67,4 @@ def load_cloud_index(
     catalogue.add(slot, records)
     for key, part in records:
         if len(key) == MANIFEST_PART_KEY.size:
-            restore_cold(part, 0)
+            restore_cloud(part, 0)

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
-from sprawl._native import Engine, last_entries, last_sequences, snapshot_entries
+from sprawl._native import Engine, last_entries, last_sequences, state_entries
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, STATES_PUT_MAX
 from sprawl.log.index.windows import INTERNAL_ID_MAX, Window
 from sprawl.log.store.index_store import DEDUP_SECTIONS, Section
@@ -61,22 +61,22 @@ _PARTITION_TYPES: Final = (b"q", b"t")
 def restore_topics(engine: Engine, store: StateStore) -> None:
     """Load the checkpointed topics. Call before loading windows, which may hold newer records."""
     for name, value in store.items(TOPIC_STATE):
-        engine.restore_topic(name[len(TOPIC_STATE) :], value)
+        engine.recovery.restore_topic(name[len(TOPIC_STATE) :], value)
 
 
 def restore_metadata(engine: Engine, store: StateStore) -> None:
     """Load the subscription records that all nodes share, and each slot's metadata version."""
     for name, value in store.items(_SUBSCRIPTION):
-        engine.restore_metadata(name[len(_SUBSCRIPTION) :], value)
+        engine.recovery.restore_metadata(name[len(_SUBSCRIPTION) :], value)
 
 
 def restore_ends(engine: Engine, store: StateStore) -> None:
     """Load log start offsets and slot sequences. Call after all topics are restored."""
     for name, value in store.items(_START_OFFSET):
         topic_id, partition = _PARTITION_KEY.unpack(name[len(_START_OFFSET) :])
-        engine.restore_start_offset(topic_id, partition, decode_counter(name, value))
+        engine.recovery.restore_start_offset(topic_id, partition, decode_counter(name, value))
     for last in last_deleted_sequences(store):
-        engine.restore_sequence(*last)
+        engine.recovery.restore_sequence(*last)
 
 
 def subscriptions_end(store: StateStore) -> int:
@@ -112,7 +112,7 @@ def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
     return {
         key: record
         for value in values
-        for key, record in snapshot_entries(value)
+        for key, record in state_entries(value)
         if len(key) in _SUBSCRIPTION_KEYS
     }
 
@@ -319,7 +319,7 @@ def slot_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
 
 
 def _topics(value: bytes, is_known: Callable[[int], bool]) -> Iterator[tuple[bytes, bytes]]:
-    for key, state in snapshot_entries(value):
+    for key, state in state_entries(value):
         # Manifests were checkpointed when committed, and subscriptions when sealed.
         if len(key) == _ID.size and state is not None and is_known(_ID.unpack(key)[0]):
             yield TOPIC_STATE + key, state

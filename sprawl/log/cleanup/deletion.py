@@ -117,7 +117,7 @@ class WindowDeleter:
                 # partition's end.
                 spans = await log.pool.run(partial(find_lost, oldest))
                 for at in range(0, len(spans), RETIRE_RANGES_MAX):
-                    log.engine.skip_cold_ranges(spans[at : at + RETIRE_RANGES_MAX])
+                    log.engine.skip_cloud_ranges(spans[at : at + RETIRE_RANGES_MAX])
                     await asyncio.sleep(0)
             await log.checkpointer.save_window(oldest)
             if oldest.cleaned_bytes:
@@ -130,7 +130,7 @@ class WindowDeleter:
     async def _remove_from_totals(self, window: Window, *, is_uploaded: bool) -> None:
         """Count the oldest window's batches as moved to the cloud, or as removed."""
         log, later = self._log, self._windows.all[1:]
-        count = log.engine.cold_value if is_uploaded else log.engine.discard_value
+        count = log.engine.move_to_cloud if is_uploaded else log.engine.discard_value
         # A window may be empty, or hold old entries from a snapshot.
         oldest_ns = min((w.oldest_ns for w in later if w.batches), default=window.newest_ns)
         ttls = await log.pool.run(partial(self._windows.ttls, window))
@@ -230,7 +230,7 @@ class ObsoleteWindowScan:
         """
         if position.expiry_ns is None or now_ns <= position.expiry_ns:
             return True
-        return position.blocker is not None and self._engine.is_cold(*position.blocker[:2])
+        return position.blocker is not None and self._engine.has_cloud_prefix(*position.blocker[:2])
 
     def _expiry_ns(
         self, window: Window, blocker: tuple[int, int, int], lsn: int, length: int

@@ -8,7 +8,7 @@ import asyncio
 from functools import partial
 from typing import NamedTuple
 
-from sprawl._native import Engine, Lifespans
+from sprawl._native import Engine, TtlIndex
 from sprawl.limits import (
     RETIRE_BATCHES_MAX,
     RETIRE_LOOKUP_BYTES,
@@ -53,14 +53,16 @@ async def apply_retention(log: OpenLog) -> None:
 async def _retire_from_cloud(log: OpenLog, overdue: Overdue) -> None:
     partition, offset = overdue.partition, overdue.start_offset
     while spans := await log.pool.run(partial(log.locator.cloud_spans, *partition, offset)):
-        if not log.engine.retire_cold(spans):
+        if not log.engine.retire_cloud(spans):
             return
         _, _, _, _, last, *_ = spans[-1]
         offset = last + 1
     if offset < overdue.cloud_end:
         # The leader deleted the rest from the cloud while it was still in a local window, so no
         # tier has it now.
-        log.engine.skip_cold_ranges([(*partition, 0, offset, overdue.cloud_end - 1, 0, 0, 0, 0, 0)])
+        log.engine.skip_cloud_ranges(
+            [(*partition, 0, offset, overdue.cloud_end - 1, 0, 0, 0, 0, 0)]
+        )
 
 
 async def _retire_from_disk(log: OpenLog, overdue: Overdue) -> None:
@@ -78,7 +80,7 @@ async def _retire_from_disk(log: OpenLog, overdue: Overdue) -> None:
 
 def retention_candidates(
     windows: Windows, overdue: Overdue, offset: int
-) -> tuple[list[BatchSummary], Lifespans] | None:
+) -> tuple[list[BatchSummary], TtlIndex] | None:
     """Return the next batches from ``offset`` that retention may remove, with their TTLs.
 
     The partition must have no cloud-only data. Return None if no batch is left. Blocks.

@@ -128,7 +128,7 @@ class WindowRewriter:
         size = 0
         for value in self._windows.partition_values(window):
             listed, live = all_entries(value), dict(self._engine.kept_ranges(value)[0])
-            topics = set(filter(self._engine.is_sparse, {entry[0] for entry in listed}))
+            topics = set(filter(self._engine.may_have_compacted, {entry[0] for entry in listed}))
             for topic_id, partition, base, records, lsn, length in listed:
                 if topic_id in topics and lsn in live:
                     entries.append(

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from sprawl._native import (
-    Lifespans,
+    TtlIndex,
     all_entries,
     bloom_admits,
     bloom_place,
@@ -109,7 +109,7 @@ def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader 
             header = window_header(value)
     if header is None:
         fault = fault or "it has no header"
-    elif tuple(counts[1:]) != header["pieces"]:
+    elif tuple(counts[1:]) != header["value_counts"]:
         fault = fault or f"sections 1 to 7 have {counts[1:]} values of {list(header['pieces'])}"
     return header, fault
 
@@ -124,7 +124,7 @@ def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
         oldest_ns=header["oldest_ns"],
         newest_ns=header["newest_ns"],
         cleaned_bytes=cleaned_bytes,
-        has_keys=header["pieces"][Section.KEYS - 1] > 0,
+        has_keys=header["value_counts"][Section.KEYS - 1] > 0,
     )
 
 
@@ -301,11 +301,11 @@ class Windows:
         if fault:
             raise IndexCorrupted(window, fault)
 
-    def ttls(self, window: Window) -> Lifespans:
+    def ttls(self, window: Window) -> TtlIndex:
         """Return the TTLs of a window's records. Raises LogDamaged."""
-        return Lifespans(list(self._index.values(window.first_lsn, Section.EXPIRIES)))
+        return TtlIndex(list(self._index.values(window.first_lsn, Section.EXPIRIES)))
 
-    def ttls_of(self, topic_id: int, partition: int, batches: Sequence[IndexedBatch]) -> Lifespans:
+    def ttls_of(self, topic_id: int, partition: int, batches: Sequence[IndexedBatch]) -> TtlIndex:
         """Return the TTLs for consecutive batches of a partition. Raises IndexCorrupted."""
         values: list[bytes] = []
         first, last = batches[0], batches[-1]
@@ -323,7 +323,7 @@ class Windows:
                         raise IndexCorrupted(window, error.detail) from error
                     values.append(found[1])
                     found = self._index.seek_ge(found[0] + b"\0", section)
-        return Lifespans(values)
+        return TtlIndex(values)
 
     def _find_window(
         self, windows: tuple[Window, ...], topic_id: int, partition: int, offset: int

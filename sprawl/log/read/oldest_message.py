@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice, takewhile
 
-from sprawl._native import Lifespans, Page
+from sprawl._native import Page, TtlIndex
 from sprawl.clock import SECOND_NS
 from sprawl.limits import (
     OLDEST_BATCHES_MAX,
@@ -67,7 +67,7 @@ class OldestMessageTimes:
 
     def _next_batches(
         self, partition_id: tuple[int, int], offset: int, end: int
-    ) -> tuple[list[BatchSummary], Lifespans] | None:
+    ) -> tuple[list[BatchSummary], TtlIndex] | None:
         """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
         inside = takewhile(
             lambda batch: batch.base < end, self._windows.batches(*partition_id, offset)

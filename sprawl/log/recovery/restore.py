@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl._native import Engine, Lifespans, SegmentManifest
+from sprawl._native import Engine, SegmentManifest, TtlIndex
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.catalogue.bucket_identity import (
     BINDING_STATE,
@@ -204,29 +204,29 @@ def _restore_windows(
     for window in found.windows:
         values = list(_values(store.index, found, window, Section.STATE))
         for value in values:
-            engine.restore_topics(value)
+            engine.recovery.restore_topics(value)
         if window.first_lsn >= settled_lsn:
             later |= subscription_records(values)
     restore_ends(engine, store.state)
     unapplied: dict[bytes, bytes] = {}
     if catalogue is not None:
-        engine.set_cold(True)
+        engine.recovery.set_cloud(True)
         unapplied = unapplied_manifest_states(store, found, catalogue)
         if revised := revision_states(unapplied):
             store.state.put(revised)
         catalogue.count_segments(unapplied)
         _restore_cloud_ranges(engine, store.state, found, catalogue)
     for window in found.windows:
-        lifespans = Lifespans(list(_values(store.index, found, window, Section.EXPIRIES)))
+        ttl_index = TtlIndex(list(_values(store.index, found, window, Section.EXPIRIES)))
         for value in _values(store.index, found, window, Section.PARTITIONS):
-            engine.restore_batches(window.first_lsn, value, lifespans)
+            engine.recovery.restore_batches(window.first_lsn, value, ttl_index)
         for value in _values(store.index, found, window, Section.SLOTS):
-            engine.restore_sequences(value)
+            engine.recovery.restore_sequences(value)
     if (restored := store.state.get(RESTORED_STATE)) is not None:
-        engine.exempt_from_restore_jump(decode_counter(RESTORED_STATE, restored))
+        engine.recovery.exempt_from_restore_jump(decode_counter(RESTORED_STATE, restored))
     floors = load_floors(store.state)
-    engine.restore_floors(list(floors.items()))
-    unconfigured_id = engine.finish_restore(found.unclean, found.corrupt_lsns)
+    engine.recovery.restore_floors(list(floors.items()))
+    unconfigured_id = engine.recovery.finish_restore(found.unclean, found.corrupt_lsns)
     if unconfigured_id is not None and found.is_corrupt:
         raise LogDamaged(
             f"the log holds messages of topic id {unconfigured_id:x}, but not the topic's config record"
@@ -269,9 +269,9 @@ def _restore_dedup(engine: Engine, store: LogStore, windows: Iterable[Window], n
                 values += [(section, value) for value in store.index.values(first_lsn, section)]
         for number, value in values:
             if number == Section.KEYS:
-                engine.restore_keys(value, now_ns)
+                engine.recovery.restore_keys(value, now_ns)
             else:
-                engine.restore_producers(first_lsn, value)
+                engine.recovery.restore_producers(first_lsn, value)
 
 
 def _restore_cloud_ranges(
@@ -286,12 +286,12 @@ def _restore_cloud_ranges(
     is_replica = store.get(REPLICA_STATE) is not None
     for end_lsn, part in catalogue.load():
         if end_lsn <= local_lsn:
-            engine.restore_cold(part, end_lsn)
+            engine.recovery.restore_cloud(part, end_lsn)
         elif is_replica:
             ((slot, _, first, _),) = SegmentManifest(part).covers
             if last_deleted_sequence(store, slot) >= first:
                 # Local windows describe their own batches. The rest precede them.
-                engine.restore_cold(part, local_lsn)
+                engine.recovery.restore_cloud(part, local_lsn)
 
 
 def unapplied_manifest_states(

@@ -77,13 +77,13 @@ class ManifestApplier:
         """Persist the catalogue changes, then apply them to the in-memory catalogue."""
         for manifest in update.removed.values():
             for topic_id, partition, slot, *_ in manifest.partitions:
-                if self._log.engine.is_sparse(topic_id) and await self._run(
+                if self._log.engine.may_have_compacted(topic_id) and await self._run(
                     partial(self._has_other_segments, update, slot, topic_id, partition)
                 ):
                     # Compaction can empty a segment that follows live ones.
                     continue
                 # The leader removes only unreadable data, so advance the log start offset past it.
-                self._log.engine.skip_cold_ranges(manifest.spans(topic_id, partition))
+                self._log.engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
             await asyncio.sleep(0)
         await self._log.checkpointer.save_start_offsets()
         if revised := await self._run(partial(revision_states, update.states)):

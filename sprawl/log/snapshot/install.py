@@ -85,7 +85,9 @@ class SnapshotInstaller:
         states = partial(cloud_index_states, catalogue, [record for _, record in page])
         await disk.committer.put_states(await disk.pool.run(states))
         for slot, records in _by_slot(page):
-            load = partial(load_cloud_index, self._engine.restore_cold, catalogue, slot, records)
+            load = partial(
+                load_cloud_index, self._engine.recovery.restore_cloud, catalogue, slot, records
+            )
             await disk.pool.run(load)
 
     async def _install_positions(self, content: Content) -> dict[bytes, bytes]:
@@ -105,9 +107,9 @@ class SnapshotInstaller:
         now_ns = self._disk.now_ns()
         for value in values:
             if value[1:2] == _KEYS_SECTION:
-                self._engine.restore_keys(value, now_ns)
+                self._engine.recovery.restore_keys(value, now_ns)
             else:
-                self._engine.restore_producers(0, value)
+                self._engine.recovery.restore_producers(0, value)
         return imported_dedup_states(values, now_ns)
 
 

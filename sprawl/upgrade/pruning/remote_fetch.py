@@ -14,7 +14,7 @@ from itertools import groupby, islice, takewhile
 from operator import or_
 from typing import Final
 
-from sprawl._native import Engine, Lifespans, Page, Replicas
+from sprawl._native import Engine, Page, Replicas, TtlIndex
 from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.errors import InvalidRequest, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import (
@@ -221,7 +221,7 @@ class RemoteFetcher:
 
     def _oldest(
         self, place: tuple[int, int], offset: int, end: int
-    ) -> tuple[list[BatchSummary], Lifespans] | None:
+    ) -> tuple[list[BatchSummary], TtlIndex] | None:
         """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
         below = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
         located = list(islice(below, RETIRE_BATCHES_MAX))

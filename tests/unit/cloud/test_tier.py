@@ -67,7 +67,7 @@ async def test_index_verified_at_startup_is_rechecked_only_for_the_build(
 
 
 class RecordingEngine:
-    """An engine wrapper that records the event loop turn of each ``skip_cold_ranges`` call."""
+    """An engine wrapper that records the event loop turn of each ``skip_cloud_ranges`` call."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -77,10 +77,10 @@ class RecordingEngine:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._engine, name)
 
-    def skip_cold_ranges(self, spans: Sequence[CloudSpan]) -> None:
+    def skip_cloud_ranges(self, spans: Sequence[CloudSpan]) -> None:
         self.turns.append(self._turn)
         asyncio.get_running_loop().call_soon(self._end_turn)
-        self._engine.skip_cold_ranges(spans)
+        self._engine.skip_cloud_ranges(spans)
 
     def _end_turn(self) -> None:
         self._turn += 1

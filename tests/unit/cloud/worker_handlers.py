@@ -4,7 +4,7 @@ from pathlib import Path
 
 import msgspec
 
-from sprawl._native import snapshot_pack
+from sprawl._native import state_pack
 from sprawl.cloud.store.layout import pack_values
 from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.cloud.upload.worker import handlers
@@ -32,7 +32,7 @@ class Work:
     def build(self, window: bytes) -> Response:
         topics = msgspec.json.encode(segment.topics())
         records = [(key.to_bytes(8, "big"), topic_record(n)) for key, n in segment.TOPICS.items()]
-        states = pack_values(bytes(value) for value in snapshot_pack(records))
+        states = pack_values(bytes(value) for value in state_pack(records))
         members: dict[str, object] = {"topics_bytes": len(topics), "states_bytes": len(states)}
         members["subscriptions_bytes"] = len(SETTLED)
         return self.call("segments.build", members, topics + states + SETTLED + window)

@@ -146,7 +146,7 @@ def test_offsets_skipped_by_a_crash_are_not_backlog() -> None:
     live, _ = harness.all.ask("work", "json", messages_max=1, bytes_max=1)
     harness.publish("jobs", *[{"payload": "x"}] * 100)
     # Recovery resumes the partition far above its newest message.
-    harness.engine.finish_restore([(1 << 40, 1)], [])
+    harness.engine.recovery.finish_restore([(1 << 40, 1)], [])
     harness.now_ns += 3_600 * SECOND_NS
     harness.tick()
     (stats,) = live.native.partition_stats(0, 1)

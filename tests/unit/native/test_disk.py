@@ -124,9 +124,9 @@ def test_window_matches_model(log: bytes, data: st.DataObject, verify: bool) -> 
     assert [key for key, _ in pairs] == sorted(key for key, _ in pairs)
     for key, value in pairs:
         _native.check_index_value(key, value)
-    found = [e for _, value in section(expected, 4) for e in _native.snapshot_entries(value)]
+    found = [e for _, value in section(expected, 4) for e in _native.state_entries(value)]
     assert dict(found) == model.states(model.stored(FIRST, log))
-    assert plain([(b"", v) for v in _native.snapshot_pack(found)]) == [
+    assert plain([(b"", v) for v in _native.state_pack(found)]) == [
         (b"", value) for _, value in section(expected, 4)
     ]
 
@@ -191,7 +191,7 @@ def test_lookups_cross_value_boundaries() -> None:
     )
     header, made = _native.build_window(FIRST, [log], True)
     pairs = plain(made)
-    assert header["pieces"] == (3, 2, 1, 0, 0, 0, 0)
+    assert header["value_counts"] == (3, 2, 1, 0, 0, 0, 0)
     one = section(pairs, 1)
     found: list[int] = []
     for _, value in one:
@@ -433,7 +433,7 @@ def test_ring_lists_keyed_batches_and_each_can_be_looked_up(
     keyed = struct.pack(f"<{len(has_keys)}I", *has_keys)
     header, made = _native.seal_window(FIRST, split_log(data, log), keyed)
     assert plain(made) == model.build(FIRST, log)
-    assert header["pieces"][5:] == (bool(expected), bool(model.numbered(items)))
+    assert header["value_counts"][5:] == (bool(expected), bool(model.numbered(items)))
     for key in ("k", "other", "none"):
         hashed = _native.key_hash(key)
         assert hashed == model.key_hash(key)

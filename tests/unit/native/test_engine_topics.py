@@ -138,6 +138,6 @@ def test_topic_pages_keep_creation_order_after_restart() -> None:
     restarted = engine(topics_max=10)
     # Startup loads the topics in id order.
     for key, state in sorted(native.topic_states([found for found in ids if found is not None])):
-        restarted.restore_topic(key, state)
+        restarted.recovery.restore_topic(key, state)
     assert [topic["name"] for topic in all_topics(restarted)] == names
     assert [topic["name"] for topic in topics_page(restarted, "", 10, token)[0]] == names[2:]

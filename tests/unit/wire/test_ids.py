@@ -9,6 +9,14 @@ from sprawl.errors import SprawlError
 from sprawl.limits import READ_PARTITIONS_MAX
 from tests.models import ids as model
 
+engine = _native.Engine(
+    memory_bytes_max=1 << 20,
+    chunk_bytes=1 << 16,
+    dedup_keys_max=1,
+    topics_max=1 << 20,
+    seed=1,
+    node_id="n",
+)
 u64 = st.integers(0, 2**64 - 1)
 places = st.tuples(u64, st.integers(0, 2**16 - 1))
 cursors = st.dictionaries(places, st.tuples(st.integers(0, 2**32 - 1), u64), max_size=64).map(
@@ -59,11 +67,11 @@ def test_invalid_message_id_is_rejected(text: str) -> None:
 )
 def test_topic_name_validation_matches_model(name: str) -> None:
     if model.is_topic(name):
-        _native.check_topic(name)
+        assert engine.topic_put(name, {}) in {"created", "same"}
         return
-    with pytest.raises(SprawlError) as refused:
-        _native.check_topic(name)
-    assert refused.value.code == "invalid_topic"
+    with pytest.raises(SprawlError) as rejected:
+        engine.topic_put(name, {})
+    assert rejected.value.code == "invalid_topic"
 
 
 @given(cursors)

@@ -16,7 +16,7 @@ use crate::limits::{
     BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX, KAFKA_FETCH_STATE_BYTES_MAX,
     UNSENT_BYTES_MAX,
 };
-use crate::log::both;
+use crate::log::stricter_mark;
 use crate::log::Log;
 use crate::problem::{Outcome, Problem};
 
@@ -98,7 +98,7 @@ impl Edge {
 
     /// Holds the current response until commit sequence `mark` is also reached.
     pub(super) fn wait_for(&mut self, mark: u64) {
-        self.hold = both(self.hold, mark);
+        self.hold = stricter_mark(self.hold, mark);
     }
 
     /// Returns and clears the commit sequence that the latest response waits for (0 for none).

@@ -77,12 +77,12 @@ fn content_hash(record: &NewRecord<'_>) -> u64 {
 }
 
 pub(super) struct OpenBatch {
-    pub(super) handle: u32,
+    handle: u32,
     builder: Builder,
-    pub(super) base: u64,
-    pub(super) append_ns: i64,
+    base: u64,
+    append_ns: i64,
     pub(super) expiry_ns: i64,
-    pub(super) producer: Option<Producer>,
+    producer: Option<Producer>,
     has_keys: bool,
 }
 

@@ -50,7 +50,7 @@ pub(crate) use clock::{seconds, whole_second};
 pub use dedup::keys::{DedupEntry, Keys};
 pub use dedup::producers::{Producer, Producers, SequenceCheck, PRODUCERS_MAX};
 pub use dedup::{Deduplicator, Unindexed};
-pub use disk::level::{both, Level};
+pub use disk::level::{stricter_mark, Level};
 pub use disk::recovered_offsets::{RecoveredOffsets, LOST_TAIL_OFFSETS};
 pub use disk::{DiskTier, GroupCommit, Room, Window};
 pub use memory::{Batch, MemoryTier};

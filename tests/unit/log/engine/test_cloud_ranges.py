@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from sprawl._native import (
-    Lifespans,
+    TtlIndex,
     build_window,
     decode_batches,
-    snapshot_entries,
+    state_entries,
     topic_id_parse,
 )
 from sprawl.errors import Expired, InvalidRequest, LogDamaged
@@ -153,10 +153,10 @@ def test_retention_removes_the_oldest_cloud_messages(world: World) -> None:
     ((place, low, end, before_ns, size, records, cold_end),) = world.engine.overdue(10)
     assert (low, end, before_ns < 0, size, records, cold_end) == (0, 5, True, 0, 2, 3)
     bytes_each = world.held("t")["cloud"][1] // 3
-    assert not world.engine.retire_cold(world.spans(place))
+    assert not world.engine.retire_cloud(world.spans(place))
     assert world.engine.overdue(10) == []
     assert world.held("t")["cloud"] == (1, bytes_each)
-    assert world.engine.is_cold(*place)
+    assert world.engine.has_cloud_prefix(*place)
     assert world.read("t", b"from=earliest") == [3, 4, 5, 6]
     with pytest.raises(Expired):
         world.engine.reader("t", b"from=offset:1", "ndjson", None, world.now_ns)
@@ -221,7 +221,7 @@ def test_expired_window_is_kept_while_older_messages_are_in_the_cloud() -> None:
     assert scan.obsolete_window() is None
     assert scan_of(world).obsolete_window() is None
     # Once the older data is gone, the log start offset can pass the window.
-    world.engine.skip_cold_ranges(world.spans((topic_id, 0)))
+    world.engine.skip_cloud_ranges(world.spans((topic_id, 0)))
     for looked in (scan, scan_of(world)):
         found = looked.obsolete_window()
         assert found is not None
@@ -231,13 +231,13 @@ def test_expired_window_is_kept_while_older_messages_are_in_the_cloud() -> None:
 def test_manifest_records_are_in_the_index_snapshot_section(world: World) -> None:
     world.seal()
     states = [
-        s for w in world.windows for value in w.values(SNAPSHOT) for s in snapshot_entries(value)
+        s for w in world.windows for value in w.values(SNAPSHOT) for s in state_entries(value)
     ]
     assert [state for key, state in states if len(key) != 8] == [p for _, p in world.pieces]
     written = [e for e in envelopes(world.log) if e.kind == 3]
     assert [(e.topic_id, e.partition == e.slot, e.records_count) for e in written] == [(2, True, 1)]
     for value in (value for w in world.windows for value in w.values(SNAPSHOT)):
-        world.engine.restore_topics(value)
+        world.engine.recovery.restore_topics(value)
 
 
 def test_offsets_of_manifest_records_ascend() -> None:
@@ -281,12 +281,12 @@ def test_batches_still_in_memory_cannot_move_to_the_cloud(world: World) -> None:
     before = world.held("t")
     (value,) = (value for key, value in items if key[8] == PARTITION_ORDER)
     with pytest.raises(InvalidRequest, match="in memory"):
-        world.engine.cold_value(value, Lifespans([]), NOW, 0)
+        world.engine.move_to_cloud(value, TtlIndex([]), NOW, 0)
     assert world.held("t") == before
     with pytest.raises(LogDamaged):
-        world.engine.cold_value(b"", Lifespans([]), NOW, 0)
+        world.engine.move_to_cloud(b"", TtlIndex([]), NOW, 0)
     with pytest.raises(LogDamaged):
-        world.engine.restore_cold(b"", 0)
+        world.engine.recovery.restore_cloud(b"", 0)
 
 
 STEPS = [*range(900, 6_000, 900), 6_000]
@@ -302,7 +302,7 @@ def test_discarding_for_space_is_incremental() -> None:
     start: int | None = 0
     for low in STEPS:
         assert start is not None
-        start = world.engine.discard_value(value, window.lifespans, world.now_ns, start)
+        start = world.engine.discard_value(value, window.ttl_index, world.now_ns, start)
         world.publish("t", 1)
         world.sync()
         held = world.held("t")
@@ -325,7 +325,7 @@ def test_skipping_expired_batches_is_incremental() -> None:
     def live_bytes() -> list[int]:
         sizes, start = [], 0
         while start is not None:
-            size, start = world.engine.live_bytes(value, window.lifespans, start)
+            size, start = world.engine.live_bytes(value, window.ttl_index, start)
             sizes.append(size)
         return sizes
 
@@ -337,7 +337,7 @@ def test_skipping_expired_batches_is_incremental() -> None:
     start: int | None = 0
     for low in STEPS:
         assert start is not None
-        start = world.engine.skip_expired_batches(value, window.lifespans, start)
+        start = world.engine.skip_expired_batches(value, window.ttl_index, start)
         world.publish("t", 1)
         assert [found[2] for found in world.engine.take_start_offsets(10)] == [low]
         assert world.held("t")["memory"][0] == STEPS.index(low) + 1
@@ -354,7 +354,7 @@ def test_cloud_tier_is_reported_once_enabled() -> None:
         return info["partitions"][0]["tiers"]
 
     assert list(tiers()) == ["memory", "disk"]
-    engine.set_cold(True)
+    engine.recovery.set_cloud(True)
     assert list(tiers()) == ["memory", "disk", "cloud"]
     assert tiers()["cloud"] == {"records": 0, "bytes": 0, "oldest_ns": None, "newest_ns": None}
 

@@ -7,10 +7,10 @@ from typing import Any, cast
 
 from sprawl._native import (
     Engine,
-    Lifespans,
     Page,
     SegmentManifest,
     Slice,
+    TtlIndex,
     build_segments,
     build_window,
     find_entries,
@@ -55,9 +55,9 @@ class Window:
         return [value for key, value in self.items if key[8] == section]
 
     @property
-    def lifespans(self) -> Lifespans:
+    def ttl_index(self) -> TtlIndex:
         """The TTLs of its records."""
-        return Lifespans(self.values(LIFETIMES))
+        return TtlIndex(self.values(LIFETIMES))
 
 
 @dataclass
@@ -129,7 +129,7 @@ class World:
             start: int | None = 0
             while start is not None:
                 oldest_ns = self.now_ns if not later else NOW
-                start = self.engine.cold_value(value, window.lifespans, oldest_ns, start)
+                start = self.engine.move_to_cloud(value, window.ttl_index, oldest_ns, start)
         self.windows = later
 
     def spans(self, place: tuple[int, int]) -> list[CloudSpan]:
@@ -189,17 +189,17 @@ class World:
         old, self.engine = self.engine, fresh(len(self.log))
         ids = [topic_id_parse(t["topic_id"]) for t in old.topics_page("", None, 100)[0]]
         for key, state in old.topic_states([topic_id for topic_id in ids if topic_id is not None]):
-            self.engine.restore_topic(key, state)
+            self.engine.recovery.restore_topic(key, state)
         for topic_id, partition, low in old.take_start_offsets(100):
-            self.engine.restore_start_offset(topic_id, partition, low)
+            self.engine.recovery.restore_start_offset(topic_id, partition, low)
         for end_lsn, piece in self.pieces:
-            self.engine.restore_cold(piece, end_lsn)
+            self.engine.recovery.restore_cloud(piece, end_lsn)
         for window in self.windows:
             for value in window.values(SNAPSHOT):
-                self.engine.restore_topics(value)
+                self.engine.recovery.restore_topics(value)
             for value in window.values(PARTITION_ORDER):
-                self.engine.restore_batches(window.first_lsn, value, window.lifespans)
-        assert self.engine.finish_restore([], []) is None
+                self.engine.recovery.restore_batches(window.first_lsn, value, window.ttl_index)
+        assert self.engine.recovery.finish_restore([], []) is None
 
 
 def envelopes(log: bytes) -> list[envelope.Envelope]:

@@ -8,7 +8,7 @@ use crate::edge::state::Edge;
 use crate::edge::stats::Publishes;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::WRITE_BUFFER_BYTES_MAX;
-use crate::log::both;
+use crate::log::stricter_mark;
 use crate::problem::{Code, Outcome, Problem};
 
 /// One call starts no further request once its reads have scanned this many batch bytes.
@@ -216,7 +216,7 @@ impl Edge {
             *publishes += u64::from(self.log.partitions().accepted_count() != accepted);
             let hold = self.take_hold();
             if hold > 0 {
-                *mark = both(*mark, hold);
+                *mark = stricter_mark(*mark, hold);
                 connection.held_from.get_or_insert(before);
             }
             if connection.is_blocked {

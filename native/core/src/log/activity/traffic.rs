@@ -39,7 +39,7 @@ impl Series {
 #[derive(Clone, Copy, Default)]
 struct Binding {
     topic_id: u64,
-    pub(super) series: u32,
+    series: u32,
     /// Records that were counted in `other`.
     overflow: u32,
 }

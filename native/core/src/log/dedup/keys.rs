@@ -34,7 +34,7 @@ pub struct DedupEntry {
 pub struct Keys {
     /// Sharded by one byte of the hash, because resizing a table blocks publishes.
     tables: Box<[HashTable<DedupEntry>]>,
-    pub(super) count: usize,
+    count: usize,
     /// Min-heap of (expiry, key, partition). Windows differ by topic, so insertion order is not
     /// expiry order.
     by_end: BinaryHeap<Reverse<(i64, u128, u32)>>,

@@ -22,9 +22,9 @@ pub struct Producer {
 #[derive(Clone, Copy)]
 struct Stored {
     sequence: i32,
-    pub(super) count: i32,
+    count: i32,
     base: u64,
-    pub(super) append_ms: i64,
+    append_ms: i64,
 }
 
 #[derive(Clone)]

@@ -5,7 +5,7 @@ pub(crate) const QUORUM_FLAG: u64 = 1 << 63;
 
 /// Combines two marks of the same tick into the stricter one. 0 means no wait.
 #[must_use]
-pub fn both(one: u64, other: u64) -> u64 {
+pub fn stricter_mark(one: u64, other: u64) -> u64 {
     // Committed data is also in the memory of a majority.
     if one == 0 || other == 0 {
         one.max(other)

@@ -23,7 +23,7 @@ pub(crate) struct ExpirySchedule {
     pub(super) evicted_schedule: BTreeMap<(i64, u32, u64), Expiring>,
 
     /// Time up to which in-memory expiry has been applied.
-    pub(crate) until_ns: i64,
+    pub(super) until_ns: i64,
     /// Expiry progress on disk and in the cloud: all earlier seconds, and partitions below this
     /// handle in this second.
     pub(super) evicted_until: (i64, u32),

@@ -76,7 +76,7 @@ impl Follower {
 
 /// An uncommitted envelope, which may still be truncated.
 pub(crate) struct Uncommitted {
-    pub(crate) sequence: u64,
+    pub(super) sequence: u64,
     /// The tick whose responses wait for it, or 0.
     pub(super) tick: u64,
     /// Whether a majority of the replicas has it in memory.
@@ -99,7 +99,7 @@ pub(super) struct Follower {
     /// read.
     pub(super) next: Option<u64>,
     /// The sequence after the last envelope that the follower has in memory.
-    pub(crate) end: u64,
+    pub(super) end: u64,
     pub(super) synced: u64,
     pub(super) is_send_queued: bool,
     /// The last high watermark sent to the follower.
@@ -130,7 +130,7 @@ pub(super) enum Role {
 
 /// Replication state of one slot.
 pub(crate) struct Stream {
-    pub(crate) epoch: u32,
+    pub(super) epoch: u32,
     pub(super) role: Role,
     /// Whether this node is a replica or a learner of the slot.
     pub(super) is_stored: bool,
@@ -228,7 +228,7 @@ pub(super) struct Peer {
 
 pub(super) struct Unsynced {
     pub(super) end_lsn: u64,
-    pub(crate) slot: u16,
+    pub(super) slot: u16,
     pub(super) next: u64,
 }
 

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// A write position, as an LSN and a slot sequence, whose durability can be checked later.
 #[derive(Clone, Copy, Default)]
 pub struct Written {
-    pub(crate) lsn: u64,
+    lsn: u64,
     slot: u16,
     sequence: u64,
 }
