@@ -195,14 +195,11 @@ impl CommitRun {
         until: Instant,
     ) -> Result<(), Error> {
         while !signal.take_call() {
-            // A separate statement, so that the engine lock is released before any I/O.
-            let taken = engine
-                .lock_detached()
-                .edge
-                .log
-                .storage
-                .disk
-                .take_commit(bytes_max, &engine.lock_detached().edge.log.storage.memory);
+            // A separate block, so that the engine lock is released before any I/O.
+            let taken = {
+                let storage = &mut engine.lock_detached().edge.log.storage;
+                storage.disk.take_commit(bytes_max, &storage.memory)
+            };
             let Some(commit) = taken else {
                 if signal.sleep(until) {
                     continue;
