@@ -1,70 +1,19 @@
 """A backup of a live log: a node that starts from it has the source's messages and state."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
-from typing import Any
 
-import msgspec
 import pytest
 
-from sprawl.backup.client import BackupClient
 from sprawl.backup.download import SlotDownload
-from sprawl.backup.progress import Progress
-from sprawl.backup.protocol import BackupRequest, Step
+from sprawl.backup.protocol import BackupRequest
 from sprawl.backup.server import BackupServer
 from sprawl.errors import NotFound, Unavailable
 from sprawl.log.checkpoint.records import load_subscriptions
-from sprawl.log.store.boot_records import boot_state
-from sprawl.log.store.journal import JOURNAL_NAME, make_journal
-from sprawl.log.store.log_store import LogStore
+from tests.support.storage.backups import Hook, no_hook, restored
 from tests.support.storage.copies import TOPICS, lived
 from tests.support.storage.local import SECOND, Storage
-
-Hook = Callable[[BackupRequest], Awaitable[None]]
-
-
-async def no_hook(_request: BackupRequest) -> None:
-    pass
-
-
-class DirectClient(BackupClient):
-    """Calls a server on another thread's event loop, and runs ``before`` ahead of each step."""
-
-    def __init__(self, server: BackupServer, before: Hook) -> None:
-        super().__init__("", "n")
-        self._server, self._before, self._loop = server, before, asyncio.get_running_loop()
-
-    def call(self, response_type: Any, step: Step, **fields: Any) -> Any:
-        async def run() -> object:
-            request = BackupRequest(step, "session", node=self.node_id, **fields)
-            await self._before(request)
-            return await self._server.advance(request)
-
-        response = asyncio.run_coroutine_threadsafe(run(), self._loop).result()
-        return msgspec.msgpack.decode(msgspec.msgpack.encode(response), type=response_type)
-
-
-async def restored(
-    source: Storage, directory: Path, before: Hook = no_hook, skipped: list[str] | None = None
-) -> Storage:
-    """Back up ``source`` into ``directory``, and open the result."""
-    clock = source.tier.clock
-    client = DirectClient(BackupServer(source.engine, source.tier, None), before)
-    report = pytest.fail if skipped is None else skipped.append
-
-    def download() -> None:
-        directory.mkdir()
-        with LogStore(directory, disk_bytes_max=0, is_new=True, clock=clock) as store:
-            end_lsn = SlotDownload([client], store, Progress(len, clock), report).run(0)
-            make_journal(store.path / JOURNAL_NAME, 1)
-            store.state.put(boot_state(1, end_lsn))
-
-    await asyncio.to_thread(download)
-    twin = Storage(directory, 2, source.now_ns)
-    twin.open()
-    return twin
 
 
 @pytest.fixture

@@ -1,0 +1,70 @@
+"""A backup of a log whose windows are uploaded before or during the export."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from sprawl._native import slot_of
+from sprawl.backup.protocol import BackupRequest
+from sprawl.cloud.store.location import StoreLocation
+from sprawl.worker.host import Worker
+from tests.support.storage.backups import restored
+from tests.support.storage.local import SECOND, Storage
+from tests.unit.cloud.tiering import EACH, is_uploaded, running, upload_until
+
+pytestmark = pytest.mark.parametrize("kind", ["folder"])
+
+# Shares a slot, and therefore an upload watermark, with topic "a".
+NEIGHBOR = next(name for n in range(1 << 20) if slot_of(name := f"t{n}", 0) == slot_of("a", 0))
+
+
+@pytest.fixture
+async def source(tmp_path: Path) -> AsyncIterator[Storage]:
+    (tmp_path / "source").mkdir()
+    storage = Storage(tmp_path / "source", 1, cloud_age_s=3_600)
+    storage.open()
+    yield storage
+    await storage.tier.stop()
+
+
+def offsets(storage: Storage, topic: str) -> tuple[int, int]:
+    partition = storage.held(topic)
+    return partition["low_offset"], partition["high_offset"]
+
+
+async def test_uploaded_window_that_is_still_on_disk_is_replaced_by_its_segment(
+    worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
+) -> None:
+    """The segment must also hold the end offset of a partition whose messages have expired."""
+    source.engine.topic_put(NEIGHBOR, {"ttl_s": 60})
+    await source.publish(NEIGHBOR, 3)
+    source.now_ns += 600 * SECOND
+    await source.publish("a", EACH)
+    source.tier.pins.is_pinned = lambda: True
+    async with running(source, worker, place) as cloud:
+        await upload_until(source, cloud, lambda: is_uploaded(source, "a"))
+
+    twin = await restored(source, tmp_path / "backup")
+    assert not twin.tier.windows.all
+    assert [offsets(twin, topic) for topic in (NEIGHBOR, "a")] == [(0, 3), (0, EACH)]
+    await twin.tier.stop()
+
+
+async def test_messages_uploaded_during_a_backup_are_in_its_log(
+    worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
+) -> None:
+    async with running(source, worker, place) as cloud:
+        await source.publish("a", EACH)
+        await upload_until(source, cloud, lambda: cloud.stats().moved_windows > 0)
+        await source.publish(NEIGHBOR, EACH)
+
+        async def upload(request: BackupRequest) -> None:
+            if request.step == "entries":
+                await upload_until(source, cloud, lambda: is_uploaded(source, NEIGHBOR))
+
+        twin = await restored(source, tmp_path / "backup", upload)
+    assert is_uploaded(twin, "a")
+    assert not is_uploaded(twin, NEIGHBOR)
+    assert [offset for offset, _ in (await twin.messages(NEIGHBOR))[NEIGHBOR]] == [*range(EACH)]
+    await twin.tier.stop()
