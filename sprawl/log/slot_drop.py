@@ -43,9 +43,9 @@ from sprawl.log.store.state_store import StateChanges, StateStore
 from sprawl.model import Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
-# The types of subscription records that only a slot's replicas have: progress, leases, group
-# members, committed offsets and log start offsets.
-_UNSHARED_TYPES: Final = b"pqlcoidet"
+# The types of subscription records that every node has: subscriptions, groups and migration
+# markers. Only a slot's replicas have the others. See `is_metadata_key` in the engine.
+_BROADCAST_TYPES: Final = b"sgm"
 
 
 class SlotDropper:
@@ -226,4 +226,4 @@ def _keys_of_slot(store: StateStore, slot: int) -> Iterator[bytes]:
     yield from store.names(MANIFEST_STATE + number)
     yield from store.names(SLOT_END_STATE + number)
     (prefix,) = subscription_states({b"/" + number: b""})
-    yield from (name for name in store.names(prefix) if name[len(prefix)] in _UNSHARED_TYPES)
+    yield from (name for name in store.names(prefix) if name[len(prefix)] not in _BROADCAST_TYPES)

@@ -94,7 +94,11 @@ async def test_drop_is_atomic_at_every_crash_point(pair, monkeypatch):
 async def test_checkpoints_of_deleted_windows_are_dropped(pair):
     _, follower = pair
     maintenance, prefix = follower.tier.maintenance, b"/" + SLOT.to_bytes(2)
-    config, progress = {prefix + b"s" + bytes(8): b"{}"}, {prefix + b"q" + bytes(18): b"x"}
+    config = {prefix + kind + bytes(8): b"{}" for kind in (b"s", b"g")}
+    # Negative offsets, leader epochs and group configs would be stale when the slot returns.
+    progress = {prefix + b"q" + bytes(18): b"x"} | {
+        prefix + kind + bytes(16): b"x" for kind in (b"o", b"n", b"x", b"f")
+    }
     await follower.tier.committer.put_states(subscription_states(config | progress))
     await maintenance.deleter.delete(follower.tier.windows.all[0])
     assert follower.tier.store.state.names(b"known:")
