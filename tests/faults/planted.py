@@ -136,8 +136,8 @@ def _no_journal_sync() -> None:
 
     opened = journal.Journal.__init__
 
-    def init(self: journal.Journal, path: Any) -> None:
-        opened(self, path)
+    def init(self: journal.Journal, path: Any, **options: Any) -> None:
+        opened(self, path, **options)
         self._file = Unsynced(path)  # type: ignore[assignment]
 
     journal.Journal.__init__ = init  # type: ignore[method-assign]
