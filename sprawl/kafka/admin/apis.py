@@ -17,6 +17,7 @@ def admin_apis() -> list[Api]:
         Api(31, 1, 3, security_api.delete_acls),
         Api(32, 1, 4, configs_api.describe_configs),
         Api(33, 0, 2, partial(configs_api.alter_configs, is_incremental=False)),
+        Api(34, 1, 2, partitions_api.alter_replica_log_dirs),
         Api(35, 1, 4, partitions_api.describe_log_dirs),
         Api(37, 0, 3, topics_api.create_partitions),
         Api(43, 0, 2, partitions_api.elect_leaders),

@@ -68,6 +68,7 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         "offsets.retention.minutes": INT_MAX,
     }
     configured: dict[str, object] = {
+        "advertised.listeners": _listener(call, broker),
         "auto.create.topics.enable": view.auto_create_topics,
         "broker.id": broker.id,
         "default.replication.factor": replicas,
@@ -86,6 +87,15 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         if default is not None and synonym:
             entries.append(_entry(synonym, kind, (synonym, default, _DEFAULT_SOURCE)))
     return sorted(entries, key=lambda entry: entry["name"])
+
+
+def _listener(call: Call, broker: Broker) -> str:
+    """Return a broker's address with its security protocol, which is the same on every node."""
+    protocol = "SSL" if call.node.view.settings.tls_cert else "PLAINTEXT"
+    if call.node.authenticator is not None:
+        protocol = f"SASL_{protocol}"
+    host = f"[{broker.host}]" if ":" in broker.host else broker.host
+    return f"{protocol}://{host}:{broker.port}"
 
 
 def _topic_definitions(replicas: int) -> dict[str, Definition]:

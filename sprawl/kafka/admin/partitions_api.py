@@ -80,6 +80,34 @@ async def describe_log_dirs(call: Call) -> Fields:
     return {"results": [directory]}
 
 
+async def alter_replica_log_dirs(call: Call) -> Fields:
+    """Accept only the directory that a replica is in already. A node has no other."""
+    denial = cluster_denial(call, "move replicas between log directories")
+    moves = [(one.path, topic) for one in call.request.dirs for topic in one.topics]
+    placed = {} if denial else await _partitions(call, (topic.name for _, topic in moves))
+
+    def code_of(path: str, topic: str, number: int) -> ErrorCode:
+        if denial:
+            return ErrorCode.cluster_authorization_failed
+        if path != call.node.view.disk_path:
+            return ErrorCode.log_dir_not_found
+        exists = 0 <= number < len(placed[topic])
+        is_local = exists and call.brokers.local.id in placed[topic][number]["replica_nodes"]
+        return ErrorCode.none if is_local else ErrorCode.replica_not_available
+
+    results = [
+        {
+            "topic_name": topic.name,
+            "partitions": [
+                {"partition_index": at, "error_code": code_of(path, topic.name, at)}
+                for at in topic.partitions
+            ],
+        }
+        async for path, topic in paced(moves)
+    ]
+    return {"results": results}
+
+
 async def elect_leaders(call: Call) -> Fields:
     """Report whether each partition has the requested leader. Sprawl elects leaders itself."""
     kind = getattr(call.request, "election_type", _PREFERRED)

@@ -12,7 +12,7 @@ from tests.kafka.groups.client import CREATE_PARTITIONS, CREATE_TOPICS, DELETE_T
 from tests.support.kafka.deployment import deploy, eventually, unique
 
 DESCRIBE_ACLS, CREATE_ACLS, DELETE_ACLS, DESCRIBE_CONFIGS = range(29, 33)
-DESCRIBE_LOG_DIRS, ELECT_LEADERS, ALTER_CONFIGS, REASSIGN = 35, 43, 44, 45
+ALTER_LOG_DIRS, DESCRIBE_LOG_DIRS, ELECT_LEADERS, ALTER_CONFIGS, REASSIGN = 34, 35, 43, 44, 45
 DESCRIBE_QUOTAS, ALTER_QUOTAS, DESCRIBE_SCRAM, ALTER_SCRAM = range(48, 52)
 LIST_CONFIG_RESOURCES, DESCRIBE_PARTITIONS = 74, 75
 
@@ -82,6 +82,18 @@ def test_log_directories_have_the_sizes_of_local_replicas(sprawl, client):
     eventually(lambda: sizes() == [False, True])
 
 
+def test_a_replica_can_only_stay_in_its_log_directory(sprawl, client):
+    topics = [{"name": sprawl.topic(), "partitions": [0, 1]}]
+    eventually(lambda: not client.metadata(topics[0]["name"]).topics[0].error_code)
+    (directory,) = client.ask(DESCRIBE_LOG_DIRS, topics=[]).results
+    for path, expected in (
+        (directory.log_dir, [ErrorCode.none, ErrorCode.replica_not_available]),
+        ("/elsewhere", [ErrorCode.log_dir_not_found] * 2),
+    ):
+        (result,) = client.ask(ALTER_LOG_DIRS, dirs=[{"path": path, "topics": topics}]).results
+        assert codes(result.partitions) == expected
+
+
 def test_elections_and_reassignments_change_nothing(sprawl, client):
     topic = sprawl.topic()
     placed = client.metadata(topic).topics[0].partitions[0]
@@ -126,6 +138,8 @@ def test_brokers_are_listed_and_their_configs_are_read_only(sprawl):
         (described,) = client.ask(DESCRIBE_CONFIGS, resources=[broker]).results
         values = {one.name: one.value for one in described.configs if one.read_only}
         assert (values["auto.create.topics.enable"], values["log.retention.ms"]) == ("true", "-1")
+        addresses = {f"PLAINTEXT://{sprawl.address(node)}" for node in sprawl.nodes}
+        assert values["advertised.listeners"] in addresses
         for operation, code in ((0, ErrorCode.invalid_request), (1, ErrorCode.none)):
             configs = [{"name": "log.retention.ms", "value": "1", "config_operation": operation}]
             response = client.ask(ALTER_CONFIGS, resources=[broker | {"configs": configs}])

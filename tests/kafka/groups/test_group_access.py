@@ -98,6 +98,8 @@ def test_cluster_requests_need_a_cluster_right(secured):
             assert wire.call(43, 2, {"topic_partitions": None}).error_code == denied
             assert wire.call(44, 1, {"resources": [broker]}).responses[0].error_code == denied
             assert wire.call(45, 1, {}).error_code == denied
+            move = {"dirs": [{"topics": [{"name": secured.orders, "partitions": [0]}]}]}
+            assert wire.call(34, 2, move).results[0].partitions[0].error_code == denied
             directories = wire.call(35, 4, {"topics": None})
             assert directories.error_code == (ErrorCode.none if may_monitor else denied)
             for listing in (directories, wire.call(74, 1, {}), wire.call(75, 0, {})):
