@@ -50,6 +50,8 @@ _TOPICS_REFRESH_S: Final = 1.0
 
 Owned = AbstractSet[tuple[int | None, int]]
 """The (topic id, partition) pairs that a member reports."""
+_Update = tuple[Member | None, Member]
+"""A member before and after a change."""
 
 
 class Heartbeat(NamedTuple):
@@ -281,8 +283,11 @@ class ConsumerGroup:
             metadata is not self._topic_metadata and metadata != self._topic_metadata
         )
         is_updated = member != known
+        peers = self._peers_with_new_matches(known, member) if is_updated else []
         if is_updated or needs_epoch:
-            self._check_growth(known, member, metadata, spare_bytes)
+            self._check_growth([(known, member), *peers], metadata, spare_bytes)
+        for _, peer in peers:
+            self._put(peer, now_s)
         if is_updated:
             if known is not None and known.member_id != member.member_id:
                 self._remove(known)
@@ -294,15 +299,35 @@ class ConsumerGroup:
             self._start_epoch(metadata, now_s)
         return self._sessions[member.member_id].member
 
+    def _peers_with_new_matches(self, known: Member | None, member: Member) -> list[_Update]:
+        """Add the topics that a member's regex has newly matched to others with the same regex.
+
+        Otherwise the first member to find a topic would get all its partitions, and revoke most of
+        them as the other members find it. Each member's own heartbeat still checks its rights.
+        """
+        if known is None or known.subscription != member.subscription:
+            return []
+        if not (found := member.topics - known.topics - member.subscription.names):
+            return []
+        others = [one for one in self._members() if one is not known]
+        found = found.difference(*(one.topics for one in others))
+        return [
+            (one, replace(one, topics=one.topics | found))
+            for one in others
+            if found
+            and (one.subscription.regex, one.user) == (member.subscription.regex, member.user)
+        ]
+
     def _check_growth(
         self,
-        known: Member | None,
-        member: Member,
+        updates: Iterable[_Update],
         metadata: Mapping[str, TopicMetadata],
         spare_bytes: float,
     ) -> None:
         """Check the limits. ``metadata`` has the topics that the group would have."""
-        added_bytes = member_bytes(member) - (0 if known is None else member_bytes(known))
+        added_bytes = sum(
+            member_bytes(new) - (0 if old is None else member_bytes(old)) for old, new in updates
+        )
         count, count_max = _partitions_count(metadata), limits.GROUP_PARTITIONS_MAX
         if count > count_max:
             reason = f"the group's topics have {count} partitions, but the limit is {count_max}"

@@ -49,9 +49,10 @@ class Harness:
 
 
 class Client:
-    def __init__(self, harness, name, instance=None, topics="t", assignor=""):
+    def __init__(self, harness, name, instance=None, topics="t", assignor="", regex=""):
         self.h, self.name, self.instance = harness, name, instance
-        self.subscription = Subscription(frozenset(topics), assignor=assignor)
+        self.subscription = Subscription(frozenset(topics), regex, assignor)
+        self.matches = frozenset()
         self.reset()
 
     def reset(self):
@@ -64,7 +65,7 @@ class Client:
             instance_id=self.instance,
             session_timeout_s=SESSION_S,
             rebalance_timeout_s=REBALANCE_S,
-            topics=self.subscription.names,
+            topics=self.subscription.names | self.matches,
             subscription=self.subscription,
             epoch=self.epoch,
         )
@@ -90,6 +91,27 @@ class Client:
     @property
     def numbers(self):
         return sorted(one.number for one in self.assigned)
+
+
+def test_a_new_match_is_divided_among_the_members_with_that_regex_at_once():
+    h = Harness()
+    a, b, other = (Client(h, name, topics="", regex=regex) for name, regex in ("at", "bt", "cx"))
+    h.settle(a, b, other)
+    a.matches = b.matches = frozenset("t")
+    assert len(a.heartbeat().numbers) == 2
+    assert sorted(a.numbers + b.heartbeat().numbers) == [0, 1, 2, 3]
+    assert other.heartbeat().numbers == []
+
+
+def test_a_member_that_may_not_read_a_new_match_does_not_get_it():
+    h = Harness()
+    a, b = (Client(h, name, topics="", regex="t") for name in "ab")
+    h.settle(a, b)
+    a.matches = frozenset("t")
+    a.heartbeat()
+    assert b.heartbeat().numbers == []
+    h.settle(a, b)
+    assert (a.numbers, b.numbers) == ([0, 1, 2, 3], [])
 
 
 def test_partition_moves_only_after_its_owner_has_revoked_it():
