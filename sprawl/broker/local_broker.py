@@ -92,7 +92,9 @@ class LocalBroker:
         self.predictor: Final = predictor
         self.authenticator: Final = authenticator
         self.disk: Final = DiskWaits(tiers.find_key)
-        router = OperationRouter(engine, view, peers, self._execute, lambda: self.groups.in_slots)
+        router = OperationRouter(
+            engine, view, peers, self._execute, lambda: self.groups.is_routed_by_name
+        )
         self.operations: Final = router
         self.topics: Final = TopicAdmin(
             engine, view, router, self.wait_propagated, partitions, tiers.disk

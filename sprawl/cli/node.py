@@ -53,7 +53,12 @@ def _run(argv: list[str], environment: Mapping[str, str]) -> int:
     if invocation.asks_print_config:
         return _print(config_lines(loaded.settings))
 
-    from sprawl.node.process import RESTART, block_test_libraries, collect_rarely, restart_process
+    from sprawl.node.process.runtime import (
+        RESTART,
+        block_test_libraries,
+        collect_rarely,
+        restart_process,
+    )
 
     block_test_libraries()
     collect_rarely()

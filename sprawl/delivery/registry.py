@@ -1,6 +1,6 @@
 """A cluster-wide index of subscriptions and consumer groups, built from committed records.
 
-Queries exclude the slots in ``besides``, for which the caller has more recent local state.
+Queries exclude the slots in ``excluded_slots``, for which the caller has more recent local state.
 """
 
 from bisect import bisect_left, insort
@@ -73,15 +73,17 @@ class Registry:
         else:
             self._groups[key] = group
 
-    def listed(self, first: str, besides: Container[int]) -> Iterator[SubscriptionInfo]:
-        """Yield subscriptions in name order from ``first``, skipping slots in ``besides``."""
+    def listed(self, first: str, excluded_slots: Container[int]) -> Iterator[SubscriptionInfo]:
+        """Yield subscriptions in name order from ``first``, skipping slots in ``excluded_slots``."""
         names = islice(self._names, bisect_left(self._names, first), None)
-        return (one for name in names if (one := self._by_name[name]).slot not in besides)
+        return (one for name in names if (one := self._by_name[name]).slot not in excluded_slots)
 
-    def count(self, topic: str, besides: Container[int]) -> int:
-        """Count the subscriptions that list exactly this topic, skipping slots in ``besides``."""
-        return sum(slot not in besides for slot in self._naming.get(topic, {}).values())
+    def count(self, topic: str, excluded_slots: Container[int]) -> int:
+        """Count the subscriptions that list exactly this topic, skipping slots in ``excluded_slots``."""
+        return sum(slot not in excluded_slots for slot in self._naming.get(topic, {}).values())
 
-    def groups(self, besides: Container[int]) -> Iterator[Group]:
-        """Iterate over groups in arbitrary order, skipping slots in ``besides``."""
-        return (one for one in self._groups.values() if slot_of_group(one.name) not in besides)
+    def groups(self, excluded_slots: Container[int]) -> Iterator[Group]:
+        """Iterate over groups in arbitrary order, skipping slots in ``excluded_slots``."""
+        return (
+            one for one in self._groups.values() if slot_of_group(one.name) not in excluded_slots
+        )

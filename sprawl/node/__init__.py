@@ -1,5 +1,6 @@
 """The composition root: build and run a node from its settings.
 
-Only this package constructs services. They start in dependency order and stop in reverse. See
-``node.py`` for the lifecycle and ``wiring/`` for the wiring.
+Start with ``launch``, which acquires the ports (``network``) and the directory (``data``), and
+``node``, which starts the components in dependency order and stops them in reverse. Only ``wiring``
+constructs services.
 """

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from sprawl.limits import MIB
 from sprawl.model import start_of
+from sprawl.node.network.peer_settings import WILDCARDS
 from sprawl.node.object_store import object_store
-from sprawl.node.peers import WILDCARDS
 from sprawl.node.view import LiveView
 
 

@@ -13,7 +13,7 @@ from msgspec import Struct
 from sprawl.broker.engine import Stats
 from sprawl.metrics.registry import SystemSample
 from sprawl.node.authentication import Authentication
-from sprawl.node.directory import Directory
+from sprawl.node.data.directory import Directory
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView

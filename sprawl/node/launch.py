@@ -21,21 +21,21 @@ from sprawl.model import node_id_of
 from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
 from sprawl.node.authentication import check_authentication
-from sprawl.node.directory import Directory, inspect_directory, open_directory
-from sprawl.node.heap import retain_fetch_buffers, use_single_arena
+from sprawl.node.data.directory import Directory, inspect_directory, open_directory
+from sprawl.node.data.selection import sibling_warnings
+from sprawl.node.network.peer_settings import check_peer_authentication, secret_warnings
+from sprawl.node.network.ports import bind_ports
+from sprawl.node.network.tls import load_certificate
 from sprawl.node.object_store import object_store
-from sprawl.node.peers import check_peer_authentication, secret_warnings
-from sprawl.node.ports import bind_ports
-from sprawl.node.process import freeze_imports
-from sprawl.node.process_group import (
+from sprawl.node.process.group_settings import (
     GroupMember,
     check_group,
     group_member,
     process_settings,
     require_all_processes,
 )
-from sprawl.node.siblings import sibling_warnings
-from sprawl.node.tls import load_certificate
+from sprawl.node.process.heap import retain_fetch_buffers, use_single_arena
+from sprawl.node.process.runtime import freeze_imports
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.show import effective_lines
 
@@ -67,7 +67,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
 
 def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     """Run the supervisor of several processes, or one of the nodes that it has started."""
-    from sprawl.node.supervisor import Supervisor, stop_with_supervisor
+    from sprawl.node.process.supervisor import Supervisor, stop_with_supervisor
 
     if (member := group_member(os.environ)) is not None:
 
@@ -119,7 +119,7 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
         warnings = (
             *ports.warnings,
             *directory.warnings,
-            *sibling_warnings(directory),
+            *sibling_warnings(directory.path, directory.identity),
             *secret_warnings(settings),
         )
         _log_settings(loaded, (*warnings, *([place] if place else [])))

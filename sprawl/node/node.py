@@ -28,17 +28,17 @@ from sprawl.node.components import (
     NewCluster,
     PredictorService,
 )
-from sprawl.node.directory import Directory
-from sprawl.node.heap import HeapTrimmer, held_bytes
-from sprawl.node.ports import Ports
-from sprawl.node.process import (
+from sprawl.node.data.directory import Directory
+from sprawl.node.network.ports import Ports
+from sprawl.node.network.tls import exposure_warning
+from sprawl.node.process.heap import HeapTrimmer, held_bytes
+from sprawl.node.process.runtime import (
     RESTART,
     freeze_startup_objects,
     raise_file_limit,
     shorten_gil_interval,
 )
 from sprawl.node.tasks import Tasks
-from sprawl.node.tls import exposure_warning
 from sprawl.node.view import LiveView
 from sprawl.node.wiring.build import build_components, load_cluster
 from sprawl.settings import Loaded, Settings
@@ -298,14 +298,14 @@ class Node:
                 is_known = True
 
     def _announce_ports(self) -> None:
-        view, shown = self.view, self._display_address()
+        view, host = self.view, self._display_address()
         protocol = "HTTPS" if view.settings.tls_cert else "HTTP"
-        _log.info("%s server listening on %s:%d", protocol, shown, view.http_port)
+        _log.info("%s server listening on %s:%d", protocol, host, view.http_port)
         if view.health_port:
-            _log.info("health server listening on %s:%d", shown, view.health_port)
+            _log.info("health server listening on %s:%d", host, view.health_port)
         if address := view.kafka_address:
             port = view.settings.kafka_port
-            _log.info("Kafka server listening on %s:%d, advertised as %s", shown, port, address)
+            _log.info("Kafka server listening on %s:%d, advertised as %s", host, port, address)
 
     def _display_address(self) -> str:
         http_addr = self.view.settings.http_addr

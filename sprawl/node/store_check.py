@@ -22,7 +22,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import LogDamaged, SprawlError, StartError, StoreRefused, StoreUnreachable
 from sprawl.limits import CLOUD_ACCESS_CHECK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CLOUD_REACH_TIMEOUT_S
 from sprawl.log.catalogue.bucket_identity import BucketIdentity, read_bucket_identity
-from sprawl.node.directory import inspect_directory
+from sprawl.node.data.directory import inspect_directory
 from sprawl.node.object_store import object_store
 from sprawl.node.tasks import Tasks
 from sprawl.settings import Settings

@@ -11,9 +11,9 @@ from sprawl.limits import SAMPLE_INTERVAL_S
 from sprawl.metrics.registry import SystemSample
 from sprawl.metrics.system import SystemLoad
 from sprawl.model import short_id
-from sprawl.node.directory import Directory
+from sprawl.node.data.directory import Directory
+from sprawl.node.network.ports import Ports
 from sprawl.node.node_clock import NodeClock
-from sprawl.node.ports import Ports
 from sprawl.settings import Settings
 
 _log: Final = logging.getLogger("sprawl.node")
@@ -73,7 +73,7 @@ class LiveView:
             first_epoch=self.first_epoch,
         )
 
-    def show_cluster(self, cluster: ClusterView) -> None:
+    def set_cluster(self, cluster: ClusterView) -> None:
         """Replace the cluster view."""
         self.cluster = cluster
         self.log_leadership()

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from sprawl.model import first_start
-from sprawl.node.directory import open_directory
+from sprawl.node.data.directory import open_directory
 from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.nodes.cluster import DISKLESS, Nodes
 from tests.support.nodes.process import NodeProcess, StartFailed

@@ -11,7 +11,7 @@ from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.errors import ObjectDamaged
-from sprawl.node.restore import restore_directory
+from sprawl.node.data.restore import restore_directory
 from tests.support.api.calls import ask, store
 from tests.support.cloud.queries import BUCKET
 from tests.support.nodes.process import NodeProcess

@@ -30,7 +30,7 @@ from sprawl.log.cleanup.cleaning import Reclaimable, plan_cleaning
 from sprawl.log.index.windows import window_of
 from sprawl.log.store.log_store import FORMAT, LogStore
 from sprawl.log.store.state_store import encode_counter
-from sprawl.node.directory import open_directory
+from sprawl.node.data.directory import open_directory
 from tests.support.api.tiers import (
     START,
     Start,

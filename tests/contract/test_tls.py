@@ -13,7 +13,7 @@ from websockets.sync.client import connect as websocket
 from sprawl.client import Client, pool, sync
 from sprawl.errors import ConnectionFailed, InvalidRequest, NotAllowed
 from sprawl.limits import RESERVE_CONNECTIONS_MAX
-from sprawl.node.port_owner import owner_line
+from sprawl.node.network.port_owner import owner_line
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from tests.support.api.raw_http import request

@@ -164,7 +164,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         "messages": shard_rpc.Response(
             5,
             has_more=True,
-            shares=[(7, 1, 2)],
+            in_flight=[(7, 1, 2)],
             stalled=[8],
             data=b"{}",
             messages=1,
@@ -173,7 +173,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         ),
         "outcome": shard_rpc.Response(outcome=["ok", "stale"]),
         "standings": shard_rpc.Response(
-            standings=SubscriptionStats(partitions_count=1, backlog=3, partitions=[shown])
+            stats=SubscriptionStats(partitions_count=1, backlog=3, partitions=[shown])
         ),
     }
     return {

@@ -16,7 +16,7 @@ from sprawl.cluster.control import consensus, state_machine
 from sprawl.cluster.replication import serving
 from sprawl.cluster.replication.leadership import policy
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node import replica_storage
+from sprawl.node.wiring import replica_storage
 
 COUNT: Final = 64
 Entry = tuple[int | None, int, list[int], int]

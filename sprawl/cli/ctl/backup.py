@@ -102,7 +102,7 @@ def restore(
     from sprawl.backup.archive import read_manifest
     from sprawl.backup.restore import restore_log
     from sprawl.cli.ctl.bucket_commands import Source
-    from sprawl.node.restore import restoring
+    from sprawl.node.data.restore import restoring
 
     target = Path(path or f"./data/{bind_port}")
     with _operation(quiet=quiet) as progress:

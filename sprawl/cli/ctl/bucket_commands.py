@@ -29,7 +29,7 @@ from sprawl.cloud.store.worker import open_store
 from sprawl.cloud.tools import sql, verify
 from sprawl.errors import ObjectDamaged, SettingsError
 from sprawl.limits import FAULTS_LISTED_MAX
-from sprawl.node.restore import restore_directory
+from sprawl.node.data.restore import restore_directory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

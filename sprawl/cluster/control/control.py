@@ -44,7 +44,7 @@ _TRANSFER_RETRY_S: Final = 0.1
 class Control:
     """This node's handle on the metadata Raft group. Use it only from the event loop.
 
-    With ``founding``, a node without Raft state bootstraps a new cluster. Without it, the node
+    With ``bootstrap``, a node without Raft state bootstraps a new cluster. Without it, the node
     waits until one of ``voters`` proposes its ``Join``. Existing state on disk overrides both.
 
     ``send(node_id, body)`` may drop frames, but must not duplicate or alter them. ``rng`` generates
@@ -62,10 +62,10 @@ class Control:
         send: Callable[[str, bytes], object],
         on_change: Callable[[ClusterState], None],
         on_failed: Callable[[SprawlError], None],
-        founding: Callable[[], Awaitable[CreateCluster]] | None = None,
+        bootstrap: Callable[[], Awaitable[CreateCluster]] | None = None,
         voters: Sequence[str] = (),
     ) -> None:
-        assert founding is None or not voters, "a node either bootstraps or joins a cluster"
+        assert bootstrap is None or not voters, "a node either bootstraps or joins a cluster"
         self.state = ClusterState(node_id)
         self._folder = directory / FOLDER_NAME
         self._node_id = node_id
@@ -75,8 +75,8 @@ class Control:
         self._send = send
         self._on_change = on_change
         self._on_failed = on_failed
-        self._founding = founding
-        self._voters = (node_id,) if founding is not None else tuple(voters)
+        self._bootstrap = bootstrap
+        self._voters = (node_id,) if bootstrap is not None else tuple(voters)
         self._inbox: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
         self._proposals: dict[bytes, asyncio.Future[Outcome]] = {}
         self._watchers: list[tuple[Callable[[ClusterState], bool], asyncio.Future[None]]] = []
@@ -103,8 +103,8 @@ class Control:
             await self._opened
             if self.state.voters == {self._node_id}:
                 await self.wait(lambda state: state.is_leader, timeout_s)
-                if self._founding is not None and not self.state.cluster_id:
-                    outcome = await self.propose(await self._founding(), timeout_s)
+                if self._bootstrap is not None and not self.state.cluster_id:
+                    outcome = await self.propose(await self._bootstrap(), timeout_s)
                     assert outcome.is_ok, outcome
         except BaseException:
             await self.stop()

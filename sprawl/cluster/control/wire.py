@@ -50,7 +50,7 @@ class Install(Struct, frozen=True, array_like=True, tag=4):
 
     term: _Number
     commit_index: _Number
-    piece: Annotated[bytes, Meta(max_length=CONTROL_CHUNK_BYTES)]
+    chunk: Annotated[bytes, Meta(max_length=CONTROL_CHUNK_BYTES)]
     is_first: bool
     is_last: bool
 
@@ -140,8 +140,8 @@ def from_engine(message: dict[str, Any], term: int) -> Frame | None:
         case "append_entries" if "serialized" in message:
             if not message["serialized"]:
                 return None
-            piece, is_first, is_last = message["serialized"]
-            return Install(message["term"], message["commit_index"], piece, is_first, is_last)
+            chunk, is_first, is_last = message["serialized"]
+            return Install(message["term"], message["commit_index"], chunk, is_first, is_last)
         case "append_entries" if "entries" in message:
             return Append(
                 message["term"],
@@ -182,12 +182,12 @@ def to_engine(frame: Frame) -> dict[str, Any]:
                 "prevLogTerm": previous_term,
                 "entries": list(entries),
             }
-        case Install(term, commit_index, piece, is_first, is_last):
+        case Install(term, commit_index, chunk, is_first, is_last):
             return {
                 "type": "append_entries",
                 "term": term,
                 "commit_index": commit_index,
-                "serialized": (piece, is_first, is_last),
+                "serialized": (chunk, is_first, is_last),
             }
         case Appended(_, next_index, is_reset, is_success):
             return {

@@ -107,16 +107,18 @@ class Hello:
         """Decode a hello. Raises LinkBroken if it is malformed."""
         if len(data) < _FIXED.size:
             raise LinkBroken(f"a hello of {len(data)} bytes is too short")
-        low, high, is_one_shot, channel_max, boot, nonce, public_key, port = _FIXED.unpack_from(
-            data
+        version_min, version_max, is_one_shot, channel_max, boot, nonce, public_key, port = (
+            _FIXED.unpack_from(data)
         )
         cluster_id, at = _text_at(data, _FIXED.size, CLUSTER_ID_BYTES_MAX)
         node_id, at = _text_at(data, at, NODE_ID_BYTES_MAX)
         host, at = _text_at(data, at, HOST_BYTES_MAX)
-        if not node_id or low > high:
+        if not node_id or version_min > version_max:
             raise LinkBroken("invalid hello: empty node id or reversed version range")
         identity = Identity(node_id, boot, (host, port), cluster_id)
-        return cls(identity, nonce, public_key, bool(is_one_shot), (low, high), channel_max)
+        return cls(
+            identity, nonce, public_key, bool(is_one_shot), (version_min, version_max), channel_max
+        )
 
 
 def greeting(kind: Greeting, *parts: bytes) -> bytes:

@@ -29,7 +29,7 @@ _CREDIT_MAX: Final = 1 << 40
 _CONTROL: Final = 1
 """The placeholder channel of pings and pongs."""
 
-_Pieces = list[bytes | memoryview]
+_Parts = list[bytes | memoryview]
 
 
 class Link:
@@ -147,11 +147,11 @@ class Link:
         Without ``allow_bulk``, only control traffic is returned, such as Raft, acks and pings.
         """
         urgent, bulk = self._urgent, self._bulk
-        pieces = urgent.take() if urgent.bytes else []
+        parts = urgent.take() if urgent.bytes else []
         if allow_bulk and bulk.bytes and not urgent.bytes:
             # Sharing a record saves both nodes a system call.
-            pieces += bulk.take()
-        return self._sealer.seal(b"".join(pieces)) if pieces else b""
+            parts += bulk.take()
+        return self._sealer.seal(b"".join(parts)) if parts else b""
 
     def heartbeat(self, *, is_leaderless: bool) -> bool:
         """Queue a ping, and return False if the peer has been silent for too long.
@@ -241,27 +241,27 @@ class _Queue:
 
     def __init__(self) -> None:
         self.bytes = 0
-        self._full: deque[tuple[_Pieces, int]] = deque()
-        self._pieces: _Pieces = []
+        self._full: deque[tuple[_Parts, int]] = deque()
+        self._parts: _Parts = []
         self._size = 0
 
     def add(self, head: bytes, body: bytes | memoryview) -> None:
         size = HEAD.size + len(body)
         if self._size + size > HEAD.size + LINK_PART_BYTES:
-            self._full.append((self._pieces, self._size))
-            self._pieces, self._size = [], 0
-        self._pieces += (head, body)
+            self._full.append((self._parts, self._size))
+            self._parts, self._size = [], 0
+        self._parts += (head, body)
         self._size += size
         self.bytes += size
 
-    def take(self) -> _Pieces:
+    def take(self) -> _Parts:
         if self._full:
-            pieces, size = self._full.popleft()
+            parts, size = self._full.popleft()
         else:
-            pieces, size = self._pieces, self._size
-            self._pieces, self._size = [], 0
+            parts, size = self._parts, self._size
+            self._parts, self._size = [], 0
         self.bytes -= size
-        return pieces
+        return parts
 
 
 class _Parts:
@@ -269,18 +269,18 @@ class _Parts:
 
     def __init__(self, frame_id: int) -> None:
         self._id = frame_id
-        self._pieces: list[bytes] = []
+        self._parts: list[bytes] = []
         self._size = 0
 
-    def add(self, frame_id: int, piece: bytes) -> None:
-        self._size += len(piece)
-        if frame_id != self._id or not piece or self._size > LINK_BODY_BYTES_MAX:
+    def add(self, frame_id: int, part: bytes) -> None:
+        self._size += len(part)
+        if frame_id != self._id or not part or self._size > LINK_BODY_BYTES_MAX:
             raise LinkBroken(
                 f"invalid body fragment: wrong id, empty, or above link_body_bytes_max "
                 f"{LINK_BODY_BYTES_MAX}"
             )
-        self._pieces.append(piece)
+        self._parts.append(part)
 
     def finish(self, last: Frame) -> Frame:
         self.add(last.id, last.body)
-        return last._replace(body=b"".join(self._pieces))
+        return last._replace(body=b"".join(self._parts))

@@ -91,7 +91,7 @@ class RaftGroup:
             send=lambda node_id, body: self._links.send(node_id, Channel.RAFT, body),
             on_change=self._on_change,
             on_failed=self._on_fatal,
-            founding=None if voters else self._bootstrap_command,
+            bootstrap=None if voters else self._bootstrap_command,
             voters=voters,
         )
         try:

@@ -214,7 +214,7 @@ class Groups:
                     self._unindex(place)
 
     @property
-    def in_slots(self) -> bool:
+    def is_routed_by_name(self) -> bool:
         """Whether this node knows that groups are served by their own slots' leaders.
 
         A coordinator that runs version 0.2.0 serves all of them until the first one is created.

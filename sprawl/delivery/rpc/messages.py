@@ -232,21 +232,21 @@ class Response(Struct, array_like=True):
     """A partition leader's delivery status, followed by the result of the request.
 
     - ``due_in_ns``: time until the next lease or retry deadline; None if there is none.
-    - ``shares``: (consumer, messages, bytes) in flight.
+    - ``in_flight``: (consumer, messages, bytes) in flight.
     - ``rest``: token for the next chunk of ``data``; 0 if it is complete.
     - ``leased_for_ns``: time until the last lease ends, in response to ``GetStats``.
     """
 
     due_in_ns: int | None = None
     has_more: bool = False
-    shares: list[tuple[int, int, int]] = []
+    in_flight: list[tuple[int, int, int]] = []
     stalled: list[int] = []
     data: bytes = b""
     messages: int = 0
     gaps: tuple[dict[str, object], ...] = ()
     rest: int = 0
     outcome: list[str] = []
-    standings: SubscriptionStats | None = None
+    stats: SubscriptionStats | None = None
     withheld: Withheld | None = None
     leased_for_ns: int = 0
     rejected: list[RejectedLetter] = []

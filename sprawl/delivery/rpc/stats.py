@@ -13,7 +13,7 @@ from sprawl.limits import PARTITION_STATS_AT_ONCE, PARTITION_STATS_LISTED_MAX, S
 from sprawl.predictor.loss import Loss
 
 
-class Served(Protocol):
+class StatsSource(Protocol):
     """The attributes of ``LiveSubscription`` that statistics are computed from."""
 
     native: Subscription
@@ -133,24 +133,24 @@ class SubscriptionStats:
         self.is_counted &= one.is_counted
 
 
-async def collect_stats(live: Served) -> SubscriptionStats:
+async def collect_stats(live: StatsSource) -> SubscriptionStats:
     """Collect statistics for the local partitions, yielding to the event loop between batches."""
     native = live.native
-    standings = SubscriptionStats(partitions_count=native.partitions_count)
+    stats = SubscriptionStats(partitions_count=native.partitions_count)
     until = asyncio.get_running_loop().time() + SHARD_READ_WAIT_S
-    for first in range(0, standings.partitions_count, PARTITION_STATS_AT_ONCE):
+    for first in range(0, stats.partitions_count, PARTITION_STATS_AT_ONCE):
         if first:
             await asyncio.sleep(0)
         await live.reconcile(first, first + PARTITION_STATS_AT_ONCE, until)
         for one in native.partition_stats(first, PARTITION_STATS_AT_ONCE):
-            standings.add(one)
+            stats.add(one)
     live.persist_losses()
-    standings.delayed += native.count_unread_delayed(live.now_ns())
-    if live.loss is not None and standings.backlog:
-        standings.until_ns = _earlier(standings.until_ns, live.loss.at_ns)
-    standings.dead_letters, standings.lost = native.dead_count, native.lost
-    standings.dropped, standings.blocked = native.dropped, native.blocked
-    return standings
+    stats.delayed += native.count_unread_delayed(live.now_ns())
+    if live.loss is not None and stats.backlog:
+        stats.until_ns = _earlier(stats.until_ns, live.loss.at_ns)
+    stats.dead_letters, stats.lost = native.dead_count, native.lost
+    stats.dropped, stats.blocked = native.dropped, native.blocked
+    return stats
 
 
 def _earlier(one_ns: int | None, other_ns: int | None) -> int | None:

@@ -39,7 +39,7 @@ class RetentionHolds:
         self._engine: Final = engine
         self._watcher: Watcher | None = None
         # A throwaway key: holds never issue ack ids.
-        self._seal: Final = AckSeal(AckKeys.first().signing_last())
+        self._seal: Final = AckSeal(AckKeys.first().with_signing_key_last())
         self._by_number: Final[dict[int, _Held]] = {}
         # Progress for new topics that a hold has not adopted yet, from this tick and the previous
         # one.

@@ -215,7 +215,7 @@ class LocalShards:
             case Inspect():
                 response.inspected = await self._broker.inspect_message(live, request)
             case GetStats():
-                response.standings = await collect_stats(live)
+                response.stats = await collect_stats(live)
                 response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
             case _:
                 live.expire()
@@ -284,7 +284,7 @@ class LocalShards:
             # Storing the dead letters will unblock later messages with the same keys.
             due_ns = min(due_ns, self._now_ns() + _DEAD_NS)
         response.due_in_ns = None if due_ns == NEVER_NS else max(0, due_ns - self._now_ns())
-        response.shares = sorted(live.native.in_flight_by_consumer()) if wants_in_flight else []
+        response.in_flight = sorted(live.native.in_flight_by_consumer()) if wants_in_flight else []
         response.stalled = sorted(live.stalled)
         live.stalled.clear()
 

@@ -59,9 +59,9 @@ class AckKeys(NamedTuple):
 
     def unwritten(self) -> Self:
         """Return only the signing key, due for rotation so that it gets written to the log."""
-        return type(self)(0, (self.signing_last()[-1],))
+        return type(self)(0, (self.with_signing_key_last()[-1],))
 
-    def signing_last(self) -> list[AckKey]:
+    def with_signing_key_last(self) -> list[AckKey]:
         """Return all keys with the signing key last."""
         signing = self.keys[-2:][0]
         return [*(key for key in self.keys if key != signing), signing]

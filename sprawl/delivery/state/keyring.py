@@ -28,7 +28,7 @@ class Keyring:
         self._slots: Final = slots
         self._now_ns: Final = now_ns
         self._keys = AckKeys.first() if stored is None else AckKeys.decode(stored)
-        self.seal: Final = AckSeal(self._keys.signing_last())
+        self.seal: Final = AckSeal(self._keys.with_signing_key_last())
 
     def use_keys(self, keys: AckKeys | None) -> None:
         """Switch to the committed keys, or keep the current signing key if there are none."""
@@ -49,4 +49,4 @@ class Keyring:
 
     def _use(self, keys: AckKeys) -> None:
         self._keys = keys
-        self.seal.use(keys.signing_last())
+        self.seal.use(keys.with_signing_key_last())

@@ -39,7 +39,7 @@ class ShardClient(Protocol):
     """
 
     @property
-    def may_have(self) -> bool:
+    def may_have_messages(self) -> bool:
         """Whether another partition leader may have deliverable messages."""
 
     @property
@@ -339,7 +339,11 @@ class LiveSubscription:
         With ``poll_all``, it should even if none is known to have messages.
         """
         shards = self.shards
-        if shards is None or not self.native.has_remote or not (poll_all or shards.may_have):
+        if (
+            shards is None
+            or not self.native.has_remote
+            or not (poll_all or shards.may_have_messages)
+        ):
             return None
         return (
             shards

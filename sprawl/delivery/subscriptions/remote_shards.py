@@ -89,7 +89,7 @@ class RemoteShards:
         self._coordination: Final = Coordination(live.native, router.node_id, now_ns)
 
     @property
-    def may_have(self) -> bool:
+    def may_have_messages(self) -> bool:
         """Whether another partition leader may have deliverable messages."""
         if news := self._live.native.take_remote_updates():
             self._marked |= int.from_bytes(news, "little")
@@ -112,7 +112,7 @@ class RemoteShards:
         """Return a consumer's unacked messages and bytes at the other partition leaders."""
         if not self._in_flight:
             return 0, 0
-        found = [shares[consumer] for shares in self._in_flight.values() if consumer in shares]
+        found = [counts[consumer] for counts in self._in_flight.values() if consumer in counts]
         return sum(messages for messages, _ in found), sum(size for _, size in found)
 
     def expire(self, now_ns: int) -> None:
@@ -212,7 +212,7 @@ class RemoteShards:
         Returns the messages, whether a leader is still reading, and the last failure.
         """
         live = self._live
-        marked = self._marked if self.may_have else 0
+        marked = self._marked if self.may_have_messages else 0
         leaders = self._router.leaders(self._remote_slots).items()
         self._coordination.retain({node_id for node_id, _ in leaders})
         order: deque[tuple[str | None, Slots]] = deque(one for one in leaders if one[1] & marked)
@@ -401,7 +401,7 @@ class RemoteShards:
         by_node: dict[str | None, SubscriptionStats] = {}
 
         async def stats_at(node_id: str | None, led: Slots) -> None:
-            if (stats := (await self._request(node_id, led, GetStats())).standings) is not None:
+            if (stats := (await self._request(node_id, led, GetStats())).stats) is not None:
                 by_node[node_id] = stats
 
         try:
@@ -484,7 +484,7 @@ class RemoteShards:
         unsent = self._unsent.get(node_id, {})
         stalled = [unsent.get(number, number) for number in response.stalled]
         if address.wants_in_flight:
-            self._note_in_flight(node_id, response.shares)
+            self._note_in_flight(node_id, response.in_flight)
         if response.due_in_ns is not None:
             # Poll before the deadline: a new leader may redeliver these messages immediately.
             self._note_due(node_id, min(response.due_in_ns, _POLL_NS), led)
@@ -495,10 +495,12 @@ class RemoteShards:
         self._live.settled(has_freed=response.has_more and not isinstance(request, Pull))
         return response
 
-    def _note_in_flight(self, node_id: str | None, shares: Sequence[tuple[int, int, int]]) -> None:
-        if shares:
+    def _note_in_flight(
+        self, node_id: str | None, in_flight: Sequence[tuple[int, int, int]]
+    ) -> None:
+        if in_flight:
             self._in_flight[node_id] = {
-                consumer: (messages, size) for consumer, messages, size in shares
+                consumer: (messages, size) for consumer, messages, size in in_flight
             }
         else:
             self._in_flight.pop(node_id, None)

@@ -112,11 +112,11 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster:upgrade",
         name="finish_upgrade",
-        summary="Finalize an upgrade, which prevents a downgrade. Host-only without authentication.",
+        summary="Does nothing, because nodes migrate their data automatically. Host-only without authentication.",
         permission="admin",
         handler=cluster.upgrade,
         responses={200: responses.Upgrade},
-        errors=("forbidden", "older_version", "last_replica", "no_leader"),
+        errors=("forbidden", "no_leader"),
         guard="local",
     )
     yield Endpoint(

@@ -82,7 +82,7 @@ def _is_loading(call: Call) -> bool:
     """Return True if this node leads a slot whose groups it has not loaded yet."""
     view, served = call.node.view, call.node.delivery.table.slots
     slots = enumerate(
-        view.cluster.slots() if call.node.groups.in_slots else view.cluster.slots([0])
+        view.cluster.slots() if call.node.groups.is_routed_by_name else view.cluster.slots([0])
     )
     return any(slot.leader == view.node_id and number not in served for number, slot in slots)
 

@@ -53,7 +53,7 @@ async def _find(call: Call, name: str) -> Fields:
 async def _serving_broker(call: Call, slot: int) -> Broker | None:
     if slot in call.node.delivery.table.slots:
         return call.brokers.local
-    if call.node.groups.in_slots:
+    if call.node.groups.is_routed_by_name:
         return call.brokers.leader_of_slot(slot)
     # The leader of slot 0 may still serve all groups, and a proxy node cannot tell. See where an
     # operation is routed. The parameters keep the page small.

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl.node.authentication import Authentication
 from sprawl.node.components import Components
-from sprawl.node.directory import Directory
+from sprawl.node.data.directory import Directory
+from sprawl.node.network.tls import load_certificate
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.tasks import Tasks
-from sprawl.node.tls import load_certificate
 from sprawl.node.view import LiveView
 from sprawl.node.wiring.cloud import build_cloud_tier
 from sprawl.node.wiring.context import NodeContext
@@ -82,12 +82,12 @@ def build_components(
     cloud = None
     if store_check is not None and disk is not None:
         worker = store_check.take_worker(tasks)
-        cloud = build_cloud_tier(context, worker, engine, disk, lambda: cluster.moves)
+        cloud = build_cloud_tier(context, worker, engine, disk, lambda: cluster.tiering_rpc)
     partitions = Partitions(engine, view.node_id, None if disk is None else disk.reader.page)
     delivery = build_delivery(context, storage)
     replica_storage = None
     if disk is not None and delivery.ownership is not None:
-        from sprawl.node.replica_storage import ReplicaStorage
+        from sprawl.node.wiring.replica_storage import ReplicaStorage
 
         replica_storage = ReplicaStorage(
             engine,
@@ -141,5 +141,13 @@ def build_components(
     over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)
     broker.operations.upgrade_fallback = over_http.run
     return Components(
-        engine, edge, disk, cloud, predictor, clock, cluster.new, cluster.is_alone, authentication
+        engine,
+        edge,
+        disk,
+        cloud,
+        predictor,
+        clock,
+        cluster.create_service,
+        cluster.is_alone,
+        authentication,
     )

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from sprawl.node.directory import Directory
+from sprawl.node.data.directory import Directory
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Settings

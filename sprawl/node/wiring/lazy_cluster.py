@@ -18,7 +18,7 @@ from sprawl.cluster.rates import Rates
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.metrics.registry import counter
 from sprawl.node.components import ClusterService
-from sprawl.node.peers import (
+from sprawl.node.network.peer_settings import (
     accepted_secrets,
     cluster_certificates,
     cluster_secrets,
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from sprawl.cluster.tiering_rpc import TieringRpc
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.edge.transport.interfaces import Listener as Listening
-    from sprawl.node.replica_storage import ReplicaStorage
+    from sprawl.node.wiring.replica_storage import ReplicaStorage
     from sprawl.predictor.slots import SlotForecasts
 
 _log: Final = logging.getLogger("sprawl.node")
@@ -72,7 +72,7 @@ class LazyCluster:
         self._tasks = context.tasks
         self._directory = directory
         self._engine = engine
-        self._records = partial(user_records, engine, delivery.subscriptions, delivery.groups)
+        self._describe_data = partial(user_records, engine, delivery.subscriptions, delivery.groups)
         self._caps = caps
         self._authenticator = authenticator
         self._secrets = cluster_secrets(settings) or fallback_secrets(settings)
@@ -98,7 +98,7 @@ class LazyCluster:
 
             leaderless = SlotTable([view.node_id], [(None, 1, [0], 0)] * limits.SLOTS_COUNT, 1)
             engine.set_slots(leaderless)
-            view.show_cluster(view.alone(leads=False))
+            view.set_cluster(view.alone(leads=False))
 
     def use(self, listener: "Listening", operations: "OperationRouter") -> None:
         """Attach what forwards requests to peers, and start the background tasks."""
@@ -107,7 +107,7 @@ class LazyCluster:
         if self._settings.cluster_secret_file:
             self._tasks.start("cluster.secrets", self._renew_secrets())
 
-    def new(self, sockets: Sequence[socket.socket]) -> ClusterService:
+    def create_service(self, sockets: Sequence[socket.socket]) -> ClusterService:
         """Create the cluster service without starting it."""
         from sprawl.cluster.links import PeerTrust
         from sprawl.cluster.membership import Cluster, LocalData, LocalNode, NodeRuntime
@@ -144,16 +144,16 @@ class LazyCluster:
                 engine=self._engine,
                 log=self._storage,
                 cloud=self._cloud,
-                describe=self._records,
+                describe=self._describe_data,
                 list_topics=partial(listed_topics, self._engine),
-                restart_with_log=self._begin_log,
+                restart_with_log=self._restart_with_log,
             ),
             NodeRuntime(
                 clock=view.clock,
                 now_ns=view.now_ns,
                 spawn=self._tasks.start,
                 load=self._load,
-                publish_view=view.show_cluster,
+                publish_view=view.set_cluster,
                 fail=self._tasks.fail,
                 restart=self._tasks.request_restart,
             ),
@@ -173,7 +173,7 @@ class LazyCluster:
         if self._cluster is not None:
             self._cluster.report(rates)
 
-    def _begin_log(self, why: str) -> None:
+    def _restart_with_log(self, why: str) -> None:
         from sprawl.log.store.volatile import begin_volatile
 
         begin_volatile(self._directory.path)
@@ -204,7 +204,7 @@ class LazyCluster:
         _log.warning("cluster secrets read again: %d instead of %d", len(secrets), len(before))
 
     @property
-    def moves(self) -> "TieringRpc | None":
+    def tiering_rpc(self) -> "TieringRpc | None":
         """The cloud tier's RPC interface to peers, or None on a standalone node."""
         if self._cluster is None:
             if not self.is_alone:

@@ -11,7 +11,7 @@ from sprawl import limits
 from sprawl.clock import Clock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
-from sprawl.node.directory import Directory
+from sprawl.node.data.directory import Directory
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.wiring.context import NodeContext
 
@@ -75,7 +75,7 @@ def _open_log(
     from sprawl.log.store.boot_records import BootHistory, LogLocation
     from sprawl.log.store.volatile import find_volatile, record_volatile_start
     from sprawl.log.tier import TierLimits
-    from sprawl.node.replica_storage import replay
+    from sprawl.node.wiring.replica_storage import replay
     from sprawl.upgrade.pruning.pruned_log import PrunedLog
 
     settings, view, directory = context.settings, context.view, context.directory

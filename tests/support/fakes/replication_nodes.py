@@ -28,7 +28,7 @@ from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_state import Step
-from sprawl.node.replica_storage import replay
+from sprawl.node.wiring.replica_storage import replay
 
 NAMES = ("a", "b", "c")
 # How many of these nodes start as storage nodes or candidates.

@@ -22,7 +22,7 @@ from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.tier import DiskTier, TierLimits
 from sprawl.log.tiering_source import TieringSource
-from sprawl.node.replica_storage import replay
+from sprawl.node.wiring.replica_storage import replay
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from tests.models import envelope
 

@@ -27,7 +27,7 @@ from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.index.slot_entries import Batch, Envelopes, batches_of
 from sprawl.model import ALL_SLOTS, Absence, Slots, slots_of
-from sprawl.node.replica_storage import ReplicaStorage
+from sprawl.node.wiring.replica_storage import ReplicaStorage
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from sprawl.upgrade.pruning.state import PruneState, prune_state_record
 from tests.support.storage.copies import feed

@@ -10,7 +10,7 @@ from sprawl.cloud.tools.restore import Restored
 from sprawl.errors import ObjectDamaged
 from sprawl.log.store.boot_records import BootHistory, last_boot_number, was_clean_shutdown
 from sprawl.log.store.log_store import LogStore
-from sprawl.node.restore import restore_directory
+from sprawl.node.data.restore import restore_directory
 from tests.models.bucket import CLUSTER, FolderBucket
 
 ORDERS, SIZES = 0x0123456789ABCDEF, 7

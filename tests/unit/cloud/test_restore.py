@@ -19,7 +19,7 @@ from sprawl.log.store.boot_records import BOOT_STATE
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter
 from sprawl.model import start_of
-from sprawl.node.directory import open_directory
+from sprawl.node.data.directory import open_directory
 from tests.models import ids, segment
 from tests.models.bucket import CLUSTER, HISTORY, FolderBucket, copy_of, filled, topic_record
 from tests.unit.cloud.restores import ORDERS, SIZES, named, restored, states

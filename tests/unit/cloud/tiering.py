@@ -19,7 +19,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.tier import CloudTier, Membership
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node.replica_storage import ReplicaStorage
+from sprawl.node.wiring.replica_storage import ReplicaStorage
 from sprawl.worker.host import Worker
 from tests.support.polling import async_until
 from tests.support.storage.copies import said

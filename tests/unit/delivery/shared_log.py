@@ -14,7 +14,7 @@ from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node.replica_storage import replay
+from sprawl.node.wiring.replica_storage import replay
 from sprawl.upgrade.subscription_records import UnprefixedRecords
 
 NAMES: Final = ("a", "b", "c")

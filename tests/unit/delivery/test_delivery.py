@@ -641,7 +641,7 @@ async def test_ack_ids_survive_one_key_rotation_but_not_two() -> None:
 def test_legacy_ack_key_is_accepted_and_rotated() -> None:
     key = bytes(range(16))
     keys = AckKeys.decode(key)
-    assert keys.signing_last() == [(0, key)]
+    assert keys.with_signing_key_last() == [(0, key)]
     assert keys.is_due(0)
     renewed = keys.renewed(7)
     assert AckKeys.decode(renewed.encode()) == renewed

@@ -109,7 +109,7 @@ def test_next_coordinator_replaces_truncated_markers() -> None:
     log.nodes["a"].load()
     log.assign({WORK: "b"}, coordinator="c")
     log.replicate()
-    assert not any(node.groups.in_slots for node in log.nodes.values())
+    assert not any(node.groups.is_routed_by_name for node in log.nodes.values())
     load(log)
     assert log.nodes["b"].all.serves("work")
 

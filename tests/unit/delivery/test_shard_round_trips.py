@@ -21,4 +21,4 @@ async def test_automatic_ack_causes_a_pull_only_if_it_unblocks_messages(log):
         assert texts(messages_of(await log.done(live.pull(options, 1)))) == expected
         log.owner.all.acks.sent(live, options)
         await log.settle()
-        assert live.shards.may_have == has_more
+        assert live.shards.may_have_messages == has_more

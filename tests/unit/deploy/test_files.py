@@ -11,7 +11,7 @@ import jsonschema_rs
 import pytest
 import yaml
 
-from sprawl.node.peers import secret_warnings
+from sprawl.node.network.peer_settings import secret_warnings
 from sprawl.settings import Settings, load, parse_flags
 from tests.support.compose import Compose
 

@@ -10,8 +10,8 @@ from sprawl.cluster.balance import Plan
 from sprawl.cluster.load import Load
 from sprawl.errors import StartError
 from sprawl.node.components import Components
-from sprawl.node.directory import Directory
-from sprawl.node.heap import BUFFER_GAUGES
+from sprawl.node.data.directory import Directory
+from sprawl.node.process.heap import BUFFER_GAUGES
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Settings

@@ -17,7 +17,7 @@ import pytest
 
 from sprawl.errors import StartError
 from sprawl.model import start_of
-from sprawl.node.directory import Directory, inspect_directory, open_directory
+from sprawl.node.data.directory import Directory, inspect_directory, open_directory
 
 
 def opened(path: Path, bind_port: int = 7946, node_id: str = "") -> Directory:
@@ -195,7 +195,7 @@ def test_lock_conflict_names_the_owning_process(tmp_path: Path) -> None:
 
 def test_the_lock_ends_with_its_process(tmp_path: Path) -> None:
     code = (
-        "import os, sys; from sprawl.node.directory import open_directory\n"
+        "import os, sys; from sprawl.node.data.directory import open_directory\n"
         "open_directory(sys.argv[1], 7946, '', '0.1.0', lambda: 'x'); os._exit(9)"
     )
     ended = subprocess.run([sys.executable, "-c", code, str(tmp_path)], check=False)
@@ -342,7 +342,7 @@ def test_read_only_directory_is_rejected(closed_path: Path) -> None:
     code = (
         "import os, sys\n"
         "from sprawl.errors import StartError\n"
-        "from sprawl.node.directory import open_directory\n"
+        "from sprawl.node.data.directory import open_directory\n"
         "if os.getuid() == 0: os.setuid(65534)\n"
         "try: open_directory(sys.argv[1], 7946, '', '0.1.0', lambda: 'x')\n"
         "except StartError as error: print(error.detail)\n"

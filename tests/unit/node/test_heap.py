@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from sprawl.limits import HEAP_IDLE_COUNT, HEAP_LOAD_BYTES
-from sprawl.node.heap import HeapTrimmer
+from sprawl.node.process.heap import HeapTrimmer
 
 
 async def _trims(*held: int) -> list[int]:
@@ -38,7 +38,7 @@ async def test_light_load_does_not_trim() -> None:
 
 _THREADS = """
 import ctypes, sys, threading
-from sprawl.node.heap import use_single_arena
+from sprawl.node.process.heap import use_single_arena
 
 if sys.argv[1] == "shared":
     use_single_arena()

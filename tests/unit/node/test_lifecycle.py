@@ -14,10 +14,10 @@ from sprawl.errors import SettingsError, StartError
 from sprawl.model import start_of
 from sprawl.node.banner import banner_lines
 from sprawl.node.components import Components
-from sprawl.node.directory import Directory, open_directory
+from sprawl.node.data.directory import Directory, open_directory
 from sprawl.node.logs import JsonFormatter, TextFormatter
+from sprawl.node.network.ports import bind_ports
 from sprawl.node.node import Node
-from sprawl.node.ports import bind_ports
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Loaded, Settings, load, parse_flags
@@ -298,7 +298,7 @@ async def test_banner_shows_the_cluster_size(tmp_path: Path) -> None:
     view = harness.node.view
     (member,) = view.cluster.members
     other = dataclasses.replace(member, node_id="other")
-    view.show_cluster(dataclasses.replace(view.cluster, members=(member, other)))
+    view.set_cluster(dataclasses.replace(view.cluster, members=(member, other)))
     text = "\n".join(banner_lines(view))
     (line,) = [line for line in text.splitlines() if "one of 2 nodes" in line]
     assert line.endswith(

@@ -8,8 +8,8 @@ import psutil
 import pytest
 
 from sprawl.errors import SettingsError, StartError
-from sprawl.node import peers
-from sprawl.node.peers import (
+from sprawl.node.network import peer_settings
+from sprawl.node.network.peer_settings import (
     advertised_host,
     cluster_certificates,
     cluster_secrets,
@@ -94,7 +94,7 @@ def test_hidden_interfaces_fall_back_to_loopback(monkeypatch: pytest.MonkeyPatch
         raise OSError(97, "Address family not supported by protocol")
 
     monkeypatch.setattr(psutil, "net_if_addrs", fail)
-    monkeypatch.setattr(peers, "_source", lambda *_: "")
+    monkeypatch.setattr(peer_settings, "_source", lambda *_: "")
     settings = load(parse_flags(["-insecure"]), {}).settings
     with socket.socket() as bound:
         assert advertised_host(settings, bound) == "127.0.0.1"
@@ -103,7 +103,7 @@ def test_hidden_interfaces_fall_back_to_loopback(monkeypatch: pytest.MonkeyPatch
 
 _ADDRESS = """
 import socket, sys
-from sprawl.node.peers import advertised_host
+from sprawl.node.network.peer_settings import advertised_host
 from sprawl.settings import load, parse_flags
 settings = load(parse_flags(["-insecure", *sys.argv[1:]]), {}).settings
 print(advertised_host(settings, socket.socket()))

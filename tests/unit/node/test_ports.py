@@ -11,7 +11,7 @@ import pytest
 
 from sprawl.errors import StartError
 from sprawl.limits import KERNEL_UNSENT_BYTES_MAX
-from sprawl.node.ports import Ports, bind_ports
+from sprawl.node.network.ports import Ports, bind_ports
 from sprawl.settings import load, parse_flags
 from tests.support.ports import free_ports
 

@@ -8,7 +8,7 @@ import pytest
 
 from sprawl._native import Engine, Replicas, SlotTable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node.replica_storage import ReplicaStorage
+from sprawl.node.wiring.replica_storage import ReplicaStorage
 from tests.support.storage.local import Storage
 
 _SLOTS = [(slot, 1) for slot in range(SLOTS_COUNT)]

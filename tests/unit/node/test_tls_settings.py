@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives import serialization
 
 from sprawl.clock import SystemClock
 from sprawl.errors import SettingsError
-from sprawl.node.tls import exposure_warning, load_certificate
+from sprawl.node.network.tls import exposure_warning, load_certificate
 from sprawl.pem import PemError
 from sprawl.settings import Settings, load, parse_flags
 from tests.support.security.tls import Authority

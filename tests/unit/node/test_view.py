@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.node.directory import Directory, open_directory
-from sprawl.node.ports import bind_ports
+from sprawl.node.data.directory import Directory, open_directory
+from sprawl.node.network.ports import bind_ports
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.node.wiring.build import build_components
@@ -59,6 +59,6 @@ def test_leadership_is_logged_once_per_term(
         # When a peer joins, the Raft group starts in the same term.
         alone = view.cluster
         for leader_id, term in ((view.node_id, 1), (None, 1), (view.node_id, 1), (view.node_id, 3)):
-            view.show_cluster(replace(alone, leader_id=leader_id, term=term))
+            view.set_cluster(replace(alone, leader_id=leader_id, term=term))
     logged = [line for line in caplog.messages if "Became leader" in line]
     assert logged == [f"[Node ab12cd34] Became leader for term {term}" for term in (1, 3)]

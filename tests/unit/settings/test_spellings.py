@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.delivery.push.secret import read_secrets
 from sprawl.errors import SettingsError
-from sprawl.node.peers import accepted_secrets, cluster_secrets
+from sprawl.node.network.peer_settings import accepted_secrets, cluster_secrets
 from sprawl.predictor.scaling import Scaling
 from sprawl.settings import TABLE, load, parse_flags
 

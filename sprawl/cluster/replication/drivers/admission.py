@@ -35,7 +35,7 @@ class Admission:
     Args:
         invite: Asks a peer to become a replica. Returns "" if it did, its reason if it cannot, or
             None if it did not respond.
-        refusal: Returns why the local log cannot be replicated, or "".
+        replication_error: Returns why the local log cannot be replicated, or "".
         become_replica: Durably marks the local log as replicated.
         warn: Logs a subject's problem once, given the subject, the problem and its cause.
     """
@@ -45,13 +45,13 @@ class Admission:
         replicator: Replicator,
         *,
         invite: Callable[[str], Awaitable[str | None]],
-        refusal: Callable[[], Awaitable[str]],
+        replication_error: Callable[[], Awaitable[str]],
         become_replica: Callable[[], Awaitable[None]],
         warn: Callable[[str, str, str], None],
     ) -> None:
         self._replicator: Final = replicator
         self._invite: Final = invite
-        self._refusal: Final = refusal
+        self._refusal: Final = replication_error
         self._become_replica: Final = become_replica
         self._warn: Final = warn
 

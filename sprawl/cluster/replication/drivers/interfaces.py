@@ -57,7 +57,7 @@ class ReplicatedLog(Protocol):
     def is_shared(self) -> bool:
         """The stored flag that says that other nodes have all committed entries."""
 
-    async def note_shared(self, *, is_shared: bool) -> None:
+    async def set_shared(self, *, is_shared: bool) -> None:
         """Persist whether other nodes have all committed entries of this log.
 
         Startup may discard a corrupt log only if they do.
@@ -75,7 +75,7 @@ class ReplicatedLog(Protocol):
     def may_lack_entries(self) -> bool:
         """Whether acknowledged entries may be missing, after a crash or a lost volatile log."""
 
-    async def record_refetched(self) -> None:
+    async def mark_recovered(self) -> None:
         """Record that any acknowledged entries lost in a crash or restart were fetched again."""
 
     @property
@@ -97,7 +97,7 @@ class ReplicatedLog(Protocol):
     async def inherit(self) -> None:
         """Adopt a log that another cluster replicated, when this node bootstraps a new cluster."""
 
-    async def refusal(self) -> str:
+    async def replication_error(self) -> str:
         """Return why this log cannot be replicated, or an empty string if it can."""
 
     @property
@@ -142,10 +142,10 @@ class ReplicatedLog(Protocol):
     def fail_pending_commits(self) -> None:
         """Fail all requests that wait for a commit, reporting their outcome as unknown."""
 
-    def take_over(self) -> None:
+    def become_coordinator(self) -> None:
         """Start the coordinator's cluster-wide tasks."""
 
-    def give_up(self) -> None:
+    def resign_coordinator(self) -> None:
         """Stop the coordinator's cluster-wide tasks."""
 
 

@@ -40,7 +40,7 @@ class RedundancyFlag:
         while self._is_stale():
             is_shared = self._replicator.is_redundant is True
             try:
-                await self._storage.note_shared(is_shared=is_shared)
+                await self._storage.set_shared(is_shared=is_shared)
             except SprawlError as error:
                 # The driver retries in a second.
                 _log.warning("Cannot store the log's redundancy flag: %s", error)

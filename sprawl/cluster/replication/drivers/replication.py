@@ -88,7 +88,7 @@ class Replication:
         self._admission: Final = Admission(
             self._replicator,
             invite=self._admission_rpc.invite,
-            refusal=log.refusal,
+            replication_error=log.replication_error,
             become_replica=lambda: log.become_replica(self._changed),
             warn=self._warn_once,
         )
@@ -139,7 +139,7 @@ class Replication:
         """Repair the local log if necessary, and recruit storage nodes."""
         if self._storage.may_lack_entries and self._replicator.has_recovered:
             has_lost_log = self._storage.has_lost_log
-            await self._storage.record_refetched()
+            await self._storage.mark_recovered()
             if has_lost_log:
                 _log.info("Recovered the lost in-memory log, as far as other replicas had it")
         await self._snapshots.repair()
@@ -336,11 +336,11 @@ class Replication:
 
     def become_coordinator(self) -> None:
         """Start the coordinator's cluster-wide tasks."""
-        self._storage.take_over()
+        self._storage.become_coordinator()
 
     def resign_coordinator(self) -> None:
         """Stop the coordinator's cluster-wide tasks."""
-        self._storage.give_up()
+        self._storage.resign_coordinator()
 
     def serve_slots(self, slots: frozenset[int]) -> None:
         """Own the subscriptions of exactly these slots, loading them in the background."""

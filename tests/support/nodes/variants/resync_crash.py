@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from sprawl.cli.node import main
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.node import directory
+from sprawl.node.data import directory
 
 STEPS: Final[dict[str, tuple[object, str]]] = {
     "scheduled": (directory.Directory, "schedule_resync"),

@@ -36,7 +36,7 @@ class Hosts:
             if to in self.nodes and not {name, to} & self.cut:
                 self.nodes[to].receive(name, body)
 
-        async def founding() -> CreateCluster:
+        async def bootstrap() -> CreateCluster:
             return found(name)
 
         folder = self.folder / name
@@ -49,7 +49,7 @@ class Hosts:
             send=send,
             on_change=on_change,
             on_failed=self.failures.append,
-            founding=None if voters else founding,
+            bootstrap=None if voters else bootstrap,
             voters=voters,
         )
         return node

@@ -55,7 +55,7 @@ def replication_of(node: Node, **members: object) -> Replication:
         ),
         head_lsn=0,
         claim=b"",
-        refusal=AsyncMock(return_value=""),
+        replication_error=AsyncMock(return_value=""),
         binding_conflict=AsyncMock(return_value=""),
         **{"ownership": Mock(holds_retention=False, run=AsyncMock())} | members,
     )
@@ -131,7 +131,7 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
         coordinator,
         is_replica=False,
         become_replica=AsyncMock(),
-        take_over=Mock(),
+        become_coordinator=Mock(),
         on_replicated=Mock(),
     )
     # The third replica was removed, and another node has joined.
@@ -184,7 +184,7 @@ async def test_spare_node_is_throttled_only_under_light_traffic(
 async def test_quorum_level_is_enabled_on_first_use() -> None:
     node = await Node("a").start()
     replication = replication_of(
-        node, is_replica=False, is_shared=True, take_over=Mock(), on_replicated=Mock()
+        node, is_replica=False, is_shared=True, become_coordinator=Mock(), on_replicated=Mock()
     )
     agree, engine = replication._propose_command, replication._storage.engine  # type: ignore[attr-defined]
     assert isinstance(agree, AsyncMock)
@@ -229,8 +229,8 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
         is_replica=True,
         is_shared=True,
         ownership=ownership,
-        take_over=lambda: calls.append("become coordinator"),
-        give_up=lambda: calls.append("resign"),
+        become_coordinator=lambda: calls.append("become coordinator"),
+        resign_coordinator=lambda: calls.append("resign"),
         on_replicated=Mock(),
     )
 
@@ -266,7 +266,11 @@ async def test_unknown_message_type_is_ignored_but_a_malformed_message_is_not(
     node = await Node("a").start()
     try:
         replication = replication_of(
-            node, is_replica=False, take_over=Mock(), on_replicated=Mock(), give_up=Mock()
+            node,
+            is_replica=False,
+            become_coordinator=Mock(),
+            on_replicated=Mock(),
+            resign_coordinator=Mock(),
         )
         table = SlotTable(["a", "b"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
         replication.update(state_of(table), ())

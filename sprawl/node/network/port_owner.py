@@ -31,9 +31,9 @@ def owner_line(port: int, flag: str) -> str:
     owner = _probe_ports(port, own_ports)
     hint = f"choose another with {flag}"
     if owner is not None:
-        shown = f" (pid {pid or owner.pid})" if pid or owner.pid else ""
+        pid_text = f" (pid {pid or owner.pid})" if pid or owner.pid else ""
         short = escaped(owner.node_id)[:_ID_CHARS_MAX]
-        return f"port {port} is the {owner.role} port of node {short}{shown}; {hint}"
+        return f"port {port} is the {owner.role} port of node {short}{pid_text}; {hint}"
     if pid:
         return f"it is held by process {pid} ({escaped(process)}); {hint}"
     return ""

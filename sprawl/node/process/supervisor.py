@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from sprawl.node.process_group import VARIABLE, GroupMember
+from sprawl.node.process.group_settings import VARIABLE, GroupMember
 
 _log: Final = logging.getLogger("sprawl.node")
 

@@ -19,7 +19,9 @@ from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import node_id_of
-from sprawl.node.directory import LOCK_NAME, NODE_NAME, Identity, new_directory
+from sprawl.node.data.directory import new_directory
+from sprawl.node.data.identity import NODE_NAME, Identity
+from sprawl.node.data.selection import LOCK_NAME
 
 _STAGING_NAME: Final = "restoring"
 

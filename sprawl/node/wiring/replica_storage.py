@@ -77,8 +77,8 @@ class ReplicaStorage:
         self.serve_batches: Final = self._pruned.serve_batches
         self.serve_entries: Final = self._pruned.serve_entries
         self.drop_slots: Final = disk.slot_dropper.drop
-        self.note_shared: Final = disk.replica.set_shared
-        self.record_refetched: Final = disk.replica.mark_recovered
+        self.set_shared: Final = disk.replica.set_shared
+        self.mark_recovered: Final = disk.replica.mark_recovered
         self._listener: Listener | None = None
 
     def use(self, listener: Listener) -> None:
@@ -194,7 +194,7 @@ class ReplicaStorage:
             return _VOLATILE
         return b"" if self._cloud is None else self._cloud.admission.claim.encode()
 
-    async def refusal(self) -> str:
+    async def replication_error(self) -> str:
         """Return why other nodes cannot replicate this log, or an empty string."""
         return "" if self._cloud is None else await self._cloud.admission.prepare_source()
 
@@ -263,14 +263,14 @@ class ReplicaStorage:
         assert self._listener is not None, "the edge must start before the cluster"
         self._listener.fail_pending_commits()
 
-    def take_over(self) -> None:
+    def become_coordinator(self) -> None:
         """Start coordinating cloud uploads, because this node has become the coordinator."""
         if self._cloud is not None:
             # The sum exceeds any earlier coordinator's: no epoch decreases, and slot 0's has
             # increased.
             self._cloud.lead(sum(epoch for _, epoch, *_ in self.replicas.positions()))
 
-    def give_up(self) -> None:
+    def resign_coordinator(self) -> None:
         """Stop coordinating cloud uploads."""
         if self._cloud is not None:
             self._cloud.follow()

@@ -17,8 +17,8 @@ from sprawl.limits import (
     TCP_KEEPALIVE_INTERVAL_S,
     TCP_KEEPALIVE_PROBES_MAX,
 )
-from sprawl.node.peers import WILDCARDS, advertised_host
-from sprawl.node.port_owner import owner_line
+from sprawl.node.network.peer_settings import WILDCARDS, advertised_host
+from sprawl.node.network.port_owner import owner_line
 from sprawl.settings import Settings
 
 

@@ -1,0 +1,207 @@
+"""``node.json``, the file that identifies a node and counts its boots. Its format is 2."""
+
+import json
+import re
+import secrets
+import zlib
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from sprawl import portable
+from sprawl.clock import SystemClock
+from sprawl.errors import StartError
+from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
+from sprawl.log.store.filesystem import sync_folder
+from sprawl.model import first_start, first_start_after
+
+FORMAT: Final = 2
+NODE_NAME: Final = "node.json"
+TEMPORARY_NAME: Final = "node.json.new"
+_CLUSTER_ID: Final = re.compile(r"(?:[0-9a-f]{32})?", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True)
+class Resync:
+    """A pending rejoin, needed because this directory is a stale copy.
+
+    The cluster knows the node by boot ``start``, which used another disk. The node rejoins through
+    ``seeds``. ``aside`` is the N of the ``old.N`` archive still to be created, or 0 once it exists.
+    """
+
+    start: int
+    seeds: tuple[str, ...]
+    aside: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """The contents of ``node.json``. Field names are stored and must not change.
+
+    ``boot_counter`` numbers the boots, beginning at ``first_start``. ``clean`` is true only after a
+    graceful shutdown. ``log_start`` is the last boot that used ``log/``, or 0; it detects a missing
+    or stale log. ``cluster_id`` is generated once and prefixes the cluster's objects in a bucket.
+
+    ``told_starts`` lists the boots that may have been announced to a cluster, and is empty if they
+    were not tracked. ``resync`` is stored only while one is pending.
+    """
+
+    format: int
+    node_id: str
+    bind_port: int
+    boot_counter: int
+    version: str
+    clean: bool
+    log_start: int
+    cluster_id: str
+    told_starts: tuple[int, ...] = ()
+    resync: Resync | None = None
+
+
+def read_identity(path: Path) -> Identity | None:
+    """Parse ``node.json``. Return None if it is missing and raise StartError if it is invalid."""
+    file = path / NODE_NAME
+    try:
+        with file.open("rb") as stream:
+            data = stream.read(NODE_FILE_BYTES_MAX + 1)
+    except FileNotFoundError:
+        return None
+    if len(data) > NODE_FILE_BYTES_MAX:
+        raise unusable_error(file, f"more than node_file_bytes_max {NODE_FILE_BYTES_MAX}")
+    try:
+        fields = json.loads(data)
+    except ValueError as error:
+        raise unusable_error(file, f"not JSON: {error}") from error
+    if not isinstance(fields, dict) or type(fields.get("format")) is not int:
+        raise unusable_error(file, "no format number")
+    if fields["format"] != FORMAT:
+        raise unusable_error(file, f"format {fields['format']}, this version reads {FORMAT}")
+    check = fields.pop("check", None)
+    if check != _checksum(fields):
+        raise unusable_error(file, "checksum mismatch")
+    return _identity_of(file, fields)
+
+
+def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
+    node_id, version = fields.get("node_id"), fields.get("version")
+    bind_port, boot_counter = fields.get("bind_port"), fields.get("boot_counter")
+    if not isinstance(node_id, str) or not 0 < len(node_id) <= NODE_ID_BYTES_MAX:
+        raise unusable_error(file, "node_id is not a string of 1 to 128 characters")
+    if not isinstance(version, str):
+        raise unusable_error(file, "version is not a string")
+    if type(bind_port) is not int or not 0 < bind_port < 65_536:
+        raise unusable_error(file, "bind_port is not a port")
+    if type(boot_counter) is not int or boot_counter < 1:
+        raise unusable_error(file, "boot_counter is not a positive integer")
+    clean, log_start = fields.get("clean"), fields.get("log_start")
+    if not {"clean", "log_start"} <= fields.keys():
+        raise unusable_error(file, "clean or log_start is missing")
+    if not isinstance(clean, bool):
+        raise unusable_error(file, "clean is not true or false")
+    if type(log_start) is not int or not 0 <= log_start <= boot_counter:
+        raise unusable_error(file, "log_start is not between 0 and boot_counter")
+    # A directory that predates clustering gets its cluster id on the next boot.
+    cluster_id = fields.get("cluster_id", "")
+    if not isinstance(cluster_id, str) or not _CLUSTER_ID.fullmatch(cluster_id):
+        raise unusable_error(file, "cluster_id is not 32 hex digits")
+    announced = fields.get("told_starts", [])
+    if not isinstance(announced, list) or not all(type(start) is int for start in announced):
+        raise unusable_error(file, "told_starts is not a list of integers")
+    return Identity(
+        FORMAT,
+        node_id,
+        bind_port,
+        boot_counter,
+        version,
+        clean,
+        log_start,
+        cluster_id,
+        told_starts=tuple(announced),
+        resync=_resync_of(file, fields.get("resync")),
+    )
+
+
+def _resync_of(file: Path, member: object) -> Resync | None:
+    try:
+        return msgspec.convert(member, Resync | None)
+    except msgspec.ValidationError as error:
+        raise unusable_error(file, f"invalid resync field: {error}") from error
+
+
+def identity_after_resync(old: Identity, resync: Resync) -> Identity:
+    """Return the identity with which a node rejoins after its stale data was archived.
+
+    Its boot number exceeds all earlier ones, even if the clock has gone back.
+    """
+    latest = max(old.boot_counter, resync.start)
+    number = max(first_start(SystemClock().now_ns()), first_start_after(latest))
+    return replace(
+        old,
+        boot_counter=number,
+        log_start=0,
+        cluster_id=_new_cluster_id(),
+        told_starts=(number,),
+        resync=replace(resync, aside=0),
+    )
+
+
+def next_identity(
+    found: Identity | None,
+    bind_port: int,
+    node_id: str,
+    version: str,
+    make_id: Callable[[], str],
+) -> Identity:
+    """Return the identity of this boot. ``found`` is the stored one, or None in a new directory."""
+    if found is None:
+        number = first_start(SystemClock().now_ns())
+        return Identity(
+            FORMAT,
+            node_id or make_id(),
+            bind_port,
+            number,
+            version,
+            clean=False,
+            log_start=0,
+            cluster_id=_new_cluster_id(),
+            told_starts=(number,),
+        )
+    return replace(
+        found,
+        node_id=node_id or found.node_id,
+        bind_port=bind_port,
+        boot_counter=found.boot_counter + 1,
+        version=version,
+        clean=False,
+        cluster_id=found.cluster_id or _new_cluster_id(),
+    )
+
+
+def _new_cluster_id() -> str:
+    return secrets.token_hex(16)
+
+
+def write_identity(path: Path, identity: Identity) -> None:
+    """Replace ``node.json`` atomically and durably."""
+    fresh = path / TEMPORARY_NAME
+    with fresh.open("w", encoding="utf-8") as stream:
+        fields = {name: value for name, value in asdict(identity).items() if value is not None}
+        json.dump(fields | {"check": _checksum(fields)}, stream, separators=(",", ":"))
+        stream.write("\n")
+        stream.flush()
+        portable.fsync(stream.fileno())
+    fresh.replace(path / NODE_NAME)
+    sync_folder(path)
+
+
+def _checksum(fields: dict[str, object]) -> int:
+    """Return the CRC32 of the fields, so that a bit flip cannot change the node's identity."""
+    return zlib.crc32(json.dumps(fields, sort_keys=True, separators=(",", ":")).encode())
+
+
+def unusable_error(path: Path, why: str) -> StartError:
+    """Return the error for a data directory that this node cannot use."""
+    return StartError(f"cannot use data directory {path}: {why}", code="directory_unreadable")
