@@ -29,7 +29,7 @@ _CREDIT_MAX: Final = 1 << 40
 _CONTROL: Final = 1
 """The placeholder channel of pings and pongs."""
 
-_Parts = list[bytes | memoryview]
+_Buffers = list[bytes | memoryview]
 
 
 class Link:
@@ -241,8 +241,8 @@ class _Queue:
 
     def __init__(self) -> None:
         self.bytes = 0
-        self._full: deque[tuple[_Parts, int]] = deque()
-        self._parts: _Parts = []
+        self._full: deque[tuple[_Buffers, int]] = deque()
+        self._parts: _Buffers = []
         self._size = 0
 
     def add(self, head: bytes, body: bytes | memoryview) -> None:
@@ -254,7 +254,7 @@ class _Queue:
         self._size += size
         self.bytes += size
 
-    def take(self) -> _Parts:
+    def take(self) -> _Buffers:
         if self._full:
             parts, size = self._full.popleft()
         else:
