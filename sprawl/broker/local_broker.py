@@ -147,13 +147,13 @@ class LocalBroker:
             task.cancel()
         self.delivery.writer.save_leases(tuple(self.delivery.table.loaded))
 
-    async def settled(self) -> None:
+    async def wait_durable(self) -> None:
         """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""
         await self.disk.synced(self.engine.mark())
 
     async def wait_propagated(self) -> None:
         """Wait until a metadata change is durable and has reached the other nodes."""
-        await self.settled()
+        await self.wait_durable()
         if self.peers is not None:
             await self.peers.propagate_metadata()
 
@@ -226,7 +226,7 @@ class LocalBroker:
                 self.delivery.check_here(subscription_of(name))
                 updated = replace(self.groups.configs.get(name), **changes)
                 self.groups.configure(name, updated)
-                await self.settled()
+                await self.wait_durable()
                 return updated, 200
 
     def _log(self, delivery: Delivery) -> None:

@@ -236,7 +236,7 @@ class Consumers:
             outcome, written = at.all.acks.apply_nowait(account.name, verb, ack_ids)
             if written is not None:
                 await asyncio.shield(written)
-            await at.settled()
+            await at.wait_durable()
             self.ledger.acked(verb, leases, outcome)
             return True
 

@@ -161,7 +161,7 @@ class Delivery:
         ):
             raise not_leader_error()
 
-    async def settled(self) -> None:
+    async def wait_durable(self) -> None:
         """Wait until everything appended so far is committed."""
         await self._waits.synced(self.host.engine.mark())
 

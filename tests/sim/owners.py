@@ -78,7 +78,7 @@ class Owner:
                 self._ledger.check_absence(at, account)
             live, term = at.all.table.get(account.name), self._ledger.term(at, account)
             self._ledger.check_presence(at, account, live)
-            await at.settled()
+            await at.wait_durable()
             kept = account.debts if live.number == account.number else {}
             account.debts = {topic: kept[topic] for topic in config.topics if topic in kept}
             for topic in config.topics:
@@ -125,7 +125,7 @@ class Owner:
                 # An earlier attempt may have deleted it without being committed.
                 return True
             at.all.delete(account.name)
-            await at.settled()
+            await at.wait_durable()
             account.deleted[live.number] = term
             return True
 
@@ -150,7 +150,7 @@ class Owner:
             account.seeks_count += 1
             if (elsewhere := at.all.seek(account.name, start, positions)) is not None:
                 await elsewhere
-            await at.settled()
+            await at.wait_durable()
             if (live.number, live.config) != (account.number, account.config):
                 return False
             for topic in account.debts if start == "latest" else known:

@@ -271,7 +271,7 @@ class LocalShards:
         try:
             if written is not None:
                 await asyncio.shield(written)
-            await self._broker.settled()
+            await self._broker.wait_durable()
         except SprawlError as error:
             raise Timeout(error.detail, code="leader_lost") from error
 

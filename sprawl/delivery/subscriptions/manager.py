@@ -66,7 +66,7 @@ _log: Final = logging.getLogger("sprawl.delivery")
 class Broker(Protocol):
     """The broker operations needed to handle subscription requests from other nodes."""
 
-    async def settled(self) -> None:
+    async def wait_durable(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""
 
     async def flush_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:

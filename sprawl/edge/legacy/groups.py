@@ -127,7 +127,7 @@ async def commit(call: Call) -> Response:
         except InvalidRequest as error:
             # The legacy API reports an out-of-range offset as 400.
             raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error
-    await call.broker.settled()
+    await call.broker.wait_durable()
     return json_response(_offset(place, committed))
 
 

@@ -42,7 +42,7 @@ async def subscribe(call: Call) -> Response:
         if _needs_remote_creation(call, topic):
             await ensure_topic(call.engine, call.broker.operations, topic)
     name, subscribed = await _operations(call).subscribe(topics, subscription_id, group)
-    await call.broker.settled()
+    await call.broker.wait_durable()
     return json_response(
         {
             "id": name,
@@ -69,7 +69,7 @@ async def delete(call: Call) -> Response:
 
 async def _unsubscribe(call: Call, subscription_id: str) -> Response:
     _operations(call).unsubscribe(subscription_id)
-    await call.broker.settled()
+    await call.broker.wait_durable()
     return json_response({"id": subscription_id, "status": "unsubscribed"})
 
 

@@ -194,7 +194,7 @@ async def accept_data_loss(call: Call) -> Response:
 
 async def upgrade(call: Call) -> Response:
     """Report that the upgrade is finished. The coordinator migrates stored data by itself."""
-    await call.broker.settled()
+    await call.broker.wait_durable()
     return json_response({"status": "finished", "changed": False})
 
 

@@ -75,7 +75,7 @@ async def delete(call: Call) -> Response:
     call.broker.delivery.check_here(subscription_of(name))
     require_group(call.principal, call.broker.authenticator, call.broker.groups, name)
     call.broker.groups.delete(name, force=flag(call.query, "force"))
-    await call.broker.settled()
+    await call.broker.wait_durable()
     return Response(status_code=204)
 
 

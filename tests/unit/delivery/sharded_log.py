@@ -57,7 +57,7 @@ class Host:
         self._log.tasks.append(asyncio.ensure_future(work))
         return self._log.tasks[-1]
 
-    async def settled(self) -> None:
+    async def wait_durable(self) -> None:
         engine = self._node.engine
         mark = engine.mark()
         while engine.synced_mark < mark:
