@@ -98,8 +98,8 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
         assert not list(filter(_MISUNDERSTOOD.search, lines)), node.name
 
 
-@pytest.mark.parametrize("upgrades_coordinator", [False, True])
-def test_first_subscription_is_created_during_the_upgrade(release, nodes, upgrades_coordinator):
+@pytest.mark.parametrize("has_new_coordinator", [False, True])
+def test_first_subscription_is_created_during_the_upgrade(release, nodes, has_new_coordinator):
     """The previous release writes the layout markers only with its first subscription."""
     for number in range(3):
         node = make_node(nodes, f"n{number}", *nodes.all[:1])
@@ -108,22 +108,33 @@ def test_first_subscription_is_created_during_the_upgrade(release, nodes, upgrad
     cluster = nodes.all
     _until_healthy(cluster)
     leader = coordinator(cluster[0])
-    order = sorted(cluster, key=lambda node: (node.name == leader) != upgrades_coordinator)
-    names = []
-    for step, upgraded in enumerate(order):
-        assert upgraded.stop() == 0
-        upgraded.root = _ROOT
-        upgraded.start()
+    *followers, last = order = sorted(cluster, key=lambda node: node.name == leader)
+
+    def restart(node, root):
+        assert node.stop() == 0
+        node.root = root
+        node.start()
         _until_healthy(cluster)
+
+    # The first subscriptions are created after the first of these restarts.
+    restarts = [(node, _ROOT) for node in order]
+    if has_new_coordinator:
+        for node in followers:
+            restart(node, _ROOT)
+        # An upgraded node takes over slot 0 from a node that returns with the previous release.
+        restarts = [(last, release), (last, _ROOT)]
+    names = []
+    for step, (restarted, root) in enumerate(restarts):
+        restart(restarted, root)
         if step == 0:
-            until(lambda: coordinator(cluster[0]) == leader)
+            assert (coordinator(cluster[0]) != leader) == has_new_coordinator
         for node in order:
             for number in range(3):
                 names.append(name := f"{node.name}-{step}-{number}")
                 call(
                     node, "PUT", f"/v1/subscriptions/{name}", {"topics": ["jobs"], "from": "latest"}
                 )
-        store(upgraded, "jobs", f"step {step}", headers={"Idempotency-Key": f"step-{step}"})
+        store(restarted, "jobs", f"step {step}", headers={"Idempotency-Key": f"step-{step}"})
         for at, name in enumerate(names):
             messages = pull(cluster[at % 3], 1, name)
             assert [message["payload"] for message in messages] == [f"step {step}"]
@@ -131,6 +142,6 @@ def test_first_subscription_is_created_during_the_upgrade(release, nodes, upgrad
             call(
                 cluster[(at + 1) % 3], "POST", f"/v1/subscriptions/{name}:ack", {"ack_ids": ack_ids}
             )
-        assert not call(upgraded, "POST", "/v1/cluster:upgrade")["changed"]
+        assert not call(restarted, "POST", "/v1/cluster:upgrade")["changed"]
     for name in names:
         assert call(cluster[0], "GET", f"/v1/subscriptions/{name}")["backlog"] == 0
