@@ -521,8 +521,6 @@ class Replicas:
 
     copies: int
     """Write only: the replication factor reported in receipts."""
-    has_members_without_delays: bool
-    """Whether a member runs a version that ignores delays, so that they must be rejected."""
     has_members_below_level_9: bool
     """Whether a member cannot read extended batches, Kafka topic settings or start offsets."""
     takes_quorum: bool

@@ -225,11 +225,6 @@ impl Replicas {
     }
 
     #[setter]
-    fn set_has_members_without_delays(&self, has_any: bool) {
-        self.engine.get().lock().edge.log.replication.features.has_members_without_delays = has_any;
-    }
-
-    #[setter]
     fn set_has_members_below_level_9(&self, has_any: bool) {
         self.engine.get().lock().edge.log.replication.features.has_members_below_level_9 = has_any;
     }

@@ -27,7 +27,7 @@ pub use inspect::RecordState;
 pub use record::{Attempts, Cause};
 
 use super::schedule::Schedule;
-use crate::limits::{SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
+use crate::limits::{SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_OPEN_MAX};
 use key_order::{Newest, Overflow};
 use record::{Open, Status};
 use replay::{Resumed, Saved};
@@ -95,8 +95,6 @@ pub struct Progress {
     fenced_count: usize,
     waiting_count: usize,
     leased_count: usize,
-    /// Maximum number of records that the persisted state may list as open.
-    open_max: usize,
     /// Delayed records that are not open yet, and when to check them next.
     schedule: Option<Box<Schedule>>,
     release_ns: i64,
@@ -166,7 +164,6 @@ impl Progress {
             fenced_count: 0,
             waiting_count: 0,
             leased_count: 0,
-            open_max: SUBSCRIPTION_OPEN_MAX,
             schedule: None,
             release_ns: i64::MAX,
             batch_ns: 0,
@@ -264,13 +261,8 @@ impl Progress {
         let count = self.unsettled_count() + self.free_count;
         count >= policy.in_flight_max
             && (policy.drops_oldest
-                || count >= self.open_max
+                || count >= SUBSCRIPTION_OPEN_MAX
                 || count - self.waiting_count >= policy.in_flight_max)
-    }
-
-    /// Sets whether the state must stay small enough for nodes that read only format version 2.
-    pub(crate) fn limit_to_version_2(&mut self, is_limited: bool) {
-        self.open_max = if is_limited { SUBSCRIPTION_IN_FLIGHT_MAX } else { SUBSCRIPTION_OPEN_MAX };
     }
 
     /// Returns how many more records may be leased. More than that can become ready when retry

@@ -310,9 +310,9 @@ impl Log {
             self.storage.partitions.counters.duplicates += 1;
             return Ok(receipt);
         }
-        self.storage.check_batch_records(topic, bytes, verified, &self.replication.features)?;
+        self.storage.check_batch_records(topic, bytes)?;
         if verified.has_delays {
-            self.storage.check_batch_delays(topic, bytes, now_ns, &self.replication.features)?;
+            self.storage.check_batch_delays(topic, bytes, now_ns)?;
         }
         if verified.is_extended {
             self.storage

@@ -1,7 +1,7 @@
 //! Delayed records are never early, block nothing and survive failovers in a small progress record.
 
 use super::*;
-use sprawl_core::limits::{PROGRESS_BYTES_MAX, SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
+use sprawl_core::limits::{PROGRESS_BYTES_MAX, SUBSCRIPTION_OPEN_MAX};
 
 /// A subscription to a single partition.
 struct Queue(Harness);
@@ -243,25 +243,21 @@ fn drop_oldest_counts_delayed_records() {
 
 #[test]
 fn retries_are_limited_only_by_the_progress_record() {
-    for (is_mixed, limit, version) in
-        [(false, SUBSCRIPTION_OPEN_MAX, 3), (true, SUBSCRIPTION_IN_FLIGHT_MAX, 2)]
-    {
-        let mut queue = Queue::new(100, 99, false);
-        queue.0.log.replication.features.has_members_without_delays = is_mixed;
-        (0..=limit).for_each(|_| queue.publish(None, 0));
-        for _ in 0..limit / 100 {
-            let pulled = queue.pull(1_000);
-            assert_eq!(pulled.len(), 100);
-            for (_, ack_id) in pulled {
-                queue.respond(&ack_id, AckAction::Nack(None));
-            }
+    let limit = SUBSCRIPTION_OPEN_MAX;
+    let mut queue = Queue::new(100, 99, false);
+    (0..=limit).for_each(|_| queue.publish(None, 0));
+    for _ in 0..limit / 100 {
+        let pulled = queue.pull(1_000);
+        assert_eq!(pulled.len(), 100);
+        for (_, ack_id) in pulled {
+            queue.respond(&ack_id, AckAction::Nack(None));
         }
-        assert_eq!(queue.state()[0], version);
-        queue.fail_over();
-        assert!(queue.drain().is_empty());
-        queue.wait(6);
-        assert_eq!(queue.drain().len(), limit + 1);
     }
+    assert_eq!(queue.state()[0], 3);
+    queue.fail_over();
+    assert!(queue.drain().is_empty());
+    queue.wait(6);
+    assert_eq!(queue.drain().len(), limit + 1);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Reports the delivery state of one record without changing it.
 
 use super::{Attempts, Policy, Progress, Saved, Status};
+use crate::limits::SUBSCRIPTION_OPEN_MAX;
 
 /// The delivery state of one record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +68,9 @@ impl Progress {
             _ if !self.is_pending(offset, key) => "settled",
             Some((at, _)) => return RecordState { blocker: Some(*at), ..RecordState::named("held") },
             None if self.has_room(policy) => "unread",
-            None if self.waiting_count > 0 && self.unsettled_count() >= self.open_max => "retry_limit",
+            None if self.waiting_count > 0 && self.unsettled_count() >= SUBSCRIPTION_OPEN_MAX => {
+                "retry_limit"
+            }
             None => "full",
         };
         let mut state = RecordState::named(name);

@@ -84,7 +84,6 @@ pub(super) struct Scan<'a> {
 impl Scan<'_> {
     pub fn run(&mut self) -> bool {
         let progress = &mut self.source.progress;
-        progress.limit_to_version_2(self.log.replication.features.has_members_without_delays);
         progress.reopen_released(self.policy, self.now_ns);
         if progress.has_delayed() {
             self.deliver_with_delayed()

@@ -240,13 +240,7 @@ impl Edge {
             idempotency_key,
         };
         let receipt = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
-            edge.log.storage.check_delay(
-                index,
-                &record,
-                Code::InvalidHeader,
-                exchange.now_ns,
-                &edge.log.replication.features,
-            )?;
+            edge.log.storage.check_delay(index, &record, Code::InvalidHeader, exchange.now_ns)?;
             edge.log.publish(index, &record, &requested.options, exchange.now_ns)
         })?;
         let status = if requested.is_async {
@@ -359,7 +353,7 @@ impl Edge {
         for (at, record) in records.iter().enumerate() {
             self.log
                 .storage
-                .check_delay(index, record, Code::InvalidMember, now_ns, &self.log.replication.features)
+                .check_delay(index, record, Code::InvalidMember, now_ns)
                 .map_err(|problem| problem.at(format!("/messages/{at}")))?;
         }
         let receipts = self.log.publish_all(index, &records, options, now_ns)?;
@@ -381,13 +375,7 @@ impl Edge {
     ) -> Result<Receipt, Problem> {
         let headers = item_headers(item);
         let record = item_record(item, &headers);
-        self.log.storage.check_delay(
-            index,
-            &record,
-            Code::InvalidMember,
-            now_ns,
-            &self.log.replication.features,
-        )?;
+        self.log.storage.check_delay(index, &record, Code::InvalidMember, now_ns)?;
         self.log.publish(index, &record, options, now_ns)
     }
 
@@ -585,13 +573,7 @@ impl Edge {
         let options = Options { sticky: exchange.sticky, ..Options::default() };
         let receipt =
             self.publish_into(&legacy.topic, Some(exchange.address), exchange.now_ns, |edge, index| {
-                edge.log.storage.check_delay(
-                    index,
-                    &record,
-                    Code::InvalidMember,
-                    exchange.now_ns,
-                    &edge.log.replication.features,
-                )?;
+                edge.log.storage.check_delay(index, &record, Code::InvalidMember, exchange.now_ns)?;
                 edge.log.publish(index, &record, &options, exchange.now_ns)
             })?;
         let prefer = exchange.head.get(Known::Prefer);

@@ -3,7 +3,7 @@
 //! The log is indexed by append time, while Kafka searches by record timestamp. A record is usually
 //! created before it is appended, so a search seeks by append time and then scans forward. The
 //! driver finds earlier records that are stamped in the future by scanning offset ranges, whose
-//! largest timestamps it caches (`sprawl/kafka/time_index.py`).
+//! largest timestamps it caches (`sprawl/kafka/reads/time_index.py`).
 
 use super::error::ErrorCode;
 use super::partition::{batch_reader, led_partition, require_leader, take_corruption};

@@ -8,8 +8,6 @@ pub struct Features {
     pub takes_quorum: bool,
     /// Whether a client requested `quorum` before it was enabled.
     pub misses_quorum: bool,
-    /// Whether a member of the cluster runs a version that ignores delays.
-    pub has_members_without_delays: bool,
     /// Whether a member of the cluster is below feature level 9. It cannot read extended batches
     /// or a topic's Kafka settings, and ignores replicated start offsets.
     pub has_members_below_level_9: bool,

@@ -1,9 +1,9 @@
 //! Checks that a publish is valid for its topic and that there is space for it.
 
 use super::Storage;
-use crate::batch::{self, is_copy, Header, Verified, BROKER_HEADERS_BYTES_MAX, HEADER_LEN};
+use crate::batch::{self, is_copy, Header, Verified, BROKER_HEADERS_BYTES_MAX};
 use crate::delay::{self, is_delay_header, AT_PREFIX};
-use crate::limits::{DELAY_S_MAX, INFLATED_RATIO_MAX};
+use crate::limits::DELAY_S_MAX;
 use crate::log::clock::seconds;
 use crate::log::disk::level::Level;
 use crate::log::disk::{Commits, Room};
@@ -183,29 +183,13 @@ impl Storage {
         self.fits_backlog(commits, size).inspect_err(|_| self.partitions.counters.behind += 1)
     }
 
-    /// Rejects a batch that breaks the rules of a compacted topic, or that an older node cannot read.
+    /// Rejects a batch that breaks the rules of a compacted topic.
     #[inline]
-    pub(crate) fn check_batch_records(
-        &self,
-        topic: u32,
-        bytes: &[u8],
-        verified: &Verified,
-        features: &Features,
-    ) -> Result<(), Problem> {
+    pub(crate) fn check_batch_records(&self, topic: u32, bytes: &[u8]) -> Result<(), Problem> {
         if self.topics.compacts(topic) {
             for record in batch::records(bytes, &mut Vec::new())? {
                 let record = record?;
                 check_compactable(record.key, record.ttl_s, Code::InvalidBatch)?;
-            }
-        }
-        if verified.is_compressed && features.has_members_without_delays {
-            let mut inflated = Vec::new();
-            batch::records(bytes, &mut inflated)?;
-            if inflated.len() > (verified.length - HEADER_LEN) * INFLATED_RATIO_MAX {
-                let detail = format!(
-                    "compression above {INFLATED_RATIO_MAX}:1 is not available until every node of the cluster is upgraded"
-                );
-                return Err(Problem::new(Code::TooLarge, detail));
             }
         }
         Ok(())
@@ -237,33 +221,21 @@ impl Storage {
         record: &NewRecord<'_>,
         code: Code,
         now_ns: i64,
-        features: &Features,
     ) -> Result<(), Problem> {
         if record.headers.is_empty() {
             return Ok(());
         }
-        self.check_delay_headers(topic, record.headers.iter().copied(), record.ttl_s, code, now_ns, features)
+        self.check_delay_headers(topic, record.headers.iter().copied(), record.ttl_s, code, now_ns)
     }
 
     /// Like [`Storage::check_delay`], for every record of a verified batch.
-    pub(crate) fn check_batch_delays(
-        &self,
-        topic: u32,
-        bytes: &[u8],
-        now_ns: i64,
-        features: &Features,
-    ) -> Result<(), Problem> {
+    pub(crate) fn check_batch_delays(&self, topic: u32, bytes: &[u8], now_ns: i64) -> Result<(), Problem> {
         for (index, record) in batch::records(bytes, &mut Vec::new())?.enumerate() {
             let record = record?;
-            self.check_delay_headers(
-                topic,
-                record.headers,
-                record.ttl_s,
-                Code::InvalidBatch,
-                now_ns,
-                features,
-            )
-            .map_err(|problem| Problem::new(problem.code, format!("record {index}: {}", problem.detail)))?;
+            self.check_delay_headers(topic, record.headers, record.ttl_s, Code::InvalidBatch, now_ns)
+                .map_err(|problem| {
+                    Problem::new(problem.code, format!("record {index}: {}", problem.detail))
+                })?;
         }
         Ok(())
     }
@@ -276,7 +248,6 @@ impl Storage {
         ttl_s: Option<u32>,
         code: Code,
         now_ns: i64,
-        features: &Features,
     ) -> Result<(), Problem> {
         let mut delays = headers.filter(|(name, value)| is_delay_header(name, value));
         let Some((_, value)) = delays.next() else { return Ok(()) };
@@ -286,11 +257,6 @@ impl Storage {
         let due_ns =
             self.clock.parse_due(value, now_ns).ok_or_else(|| Problem::new(code, malformed(value)))?;
         let delay_ns = due_ns.saturating_sub(now_ns);
-        // Older nodes reject the header even if its time has passed.
-        if features.has_members_without_delays {
-            let detail = "delayed delivery is not available until every node of the cluster is upgraded";
-            return Err(Problem::new(Code::NotAvailable, detail));
-        }
         let reject = |why: String| {
             let delay_s = delay_ns.unsigned_abs().div_ceil(1_000_000_000);
             Err(Problem::new(code, format!("the delay of {delay_s} s {why}")))

@@ -9,7 +9,6 @@ impl Scan<'_> {
         let partition = self.log.partition(self.source.handle);
         let removed = self.source.removed_count(self.log);
         let progress = &mut self.source.progress;
-        progress.limit_to_version_2(self.log.replication.features.has_members_without_delays);
         let is_unknown = removed > 0 || !progress.is_counted() || progress.since_ns != 0;
         let is_checked = self.source.checked.unread == Some((removed, progress.next(), progress.seeks()));
         let is_wanted =
