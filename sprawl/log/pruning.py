@@ -1,7 +1,8 @@
 """The log's interface to batches that version 0.1.0 pruned: indexed here, but stored on peers.
 
 ``sprawl.upgrade.pruning`` implements it. Nothing is pruned any more, so for a log that was created
-by a later version every operation is trivial.
+by a later version every operation is trivial, except ``fetch_batches``: a backup also calls it for
+corrupt batches.
 """
 
 from collections.abc import Mapping, Sequence

@@ -240,7 +240,7 @@ def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
 
 
 @cluster.command("upgrade")
-@click.option("--finish", is_flag=True, required=True, help="Confirm; prevents a downgrade.")
+@click.option("--finish", is_flag=True, required=True, help="Required; has no effect.")
 @nodes_option
 @output_option
 def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # confirmation only
