@@ -72,7 +72,7 @@ class BackupClient:
 
     def batches(self) -> Iterator[BatchPage]:
         """Yield the client batches of a leader's slots, page by page."""
-        while (page := self.call(BatchPage, "entries", database="log")).entries or page.missing:
+        while (page := self.call(BatchPage, "entries", database="log")) != BatchPage([], []):
             yield page
 
     def end_export(self) -> None:

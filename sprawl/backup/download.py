@@ -60,9 +60,10 @@ class SlotDownload:
         log = MergedLog(self._store, watermarks, estimated_bytes)
         self._store.state.put(next(part.clock for part in parts if 0 in part.slots))
         self._copy_states(log)
-        for entry in heapq.merge(*map(self._entries, self._leaders), key=append_time):
+        streams = [self._entries(leader, log) for leader in self._leaders]
+        for entry in heapq.merge(*streams, key=append_time):
             log.append(entry)
-        # A leader has newer start offsets if it deleted windows in the meantime.
+        # A leader has newer start offsets and manifests if it deleted windows in the meantime.
         self._copy_states(log)
         for leader in self._leaders:
             leader.end_export()
@@ -75,8 +76,10 @@ class SlotDownload:
                 log.put_states(leader.node_id, page)
                 self._advance(sum(len(value) for _, value in page))
 
-    def _entries(self, leader: BackupClient) -> Iterator[bytes]:
+    def _entries(self, leader: BackupClient, log: MergedLog) -> Iterator[bytes]:
         for page in leader.batches():
+            if page.watermarks:
+                log.restart(page.watermarks)
             for batch in filter(self._is_needed, page.missing):
                 if self._missing.setdefault(batch[3:6], batch) is batch:
                     self._report_corruption(

@@ -24,14 +24,20 @@ _PAUSE_S: Final = 30.0
 
 
 class LeaderSession:
-    """Runs one backup at a time. ``pause_commits`` blocks the commits of uploads to the bucket."""
+    """Runs one backup at a time.
+
+    ``pause_commits`` blocks the commits of uploads to the bucket. ``has_peers`` returns whether the
+    cluster has other members.
+    """
 
     def __init__(
         self,
         disk: DiskTier,
         engine: Engine,
         pause_commits: Callable[[], AbstractAsyncContextManager[None]] = nullcontext,
+        has_peers: Callable[[], bool] = lambda: True,
     ) -> None:
+        self._has_peers: Final = has_peers
         self._pause_commits: Final = pause_commits
         self._disk: Final = disk
         self._engine: Final = engine
@@ -125,7 +131,9 @@ class LeaderSession:
         self._unreported = []
         while not (page.entries or page.missing):
             async with disk.windows.rewriting:
-                found = await disk.pool.run(export.next_batches)
+                found = await disk.pool.run(
+                    partial(export.next_batches, has_peers=self._has_peers())
+                )
             if found is None:
                 break
             page = BatchPage(found.entries, [])
@@ -139,7 +147,7 @@ class LeaderSession:
                 for batch, position, _ in reversed(found.unreadable):
                     if batch.lsn in copies:
                         page.entries.insert(position, copies[batch.lsn])
-        return page
+        return BatchPage(page.entries, page.missing, export.take_raised_watermarks())
 
     def _known_losses(self) -> list[Batch]:
         """List a standalone log's corrupt offsets. Recovery leaves those it finds out of the index."""

@@ -4,7 +4,7 @@ import struct
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-import xxhash
+from xxhash import xxh3_64_intdigest
 
 from sprawl._native import build_window
 from sprawl.errors import LogDamaged
@@ -19,15 +19,18 @@ _FIRST_LSN: Final = 1 << 32
 # Retention deletes whole windows, so even a small log needs several.
 _WINDOWS_COUNT_MIN: Final = 16
 _WINDOW: Final = struct.Struct(">Qq")
-_U64: Final = struct.Struct("<Q")
-# An envelope's slot, sequence and append time (docs/design/formats.md).
-_ENVELOPE: Final = struct.Struct("<6xH16xQ8xq")
+_pack_u64: Final = struct.Struct("<Q").pack_into
+# An entry's checksum seed, which ends with its slot, its checksum and its sequence
+# (docs/design/formats.md).
+_unpack_header: Final = struct.Struct("<QQ8xQ").unpack_from
+_SLOT_SHIFT: Final = 48
+_APPEND_TIME: Final = struct.Struct("<40xq")
 _CHECKSUM_AT, _CHECKED_FROM, _SEQUENCE_AT = 8, 16, 24
 
 
 def append_time(entry: bytes) -> int:
     """Return the append time of a log entry."""
-    return int(_ENVELOPE.unpack_from(entry)[2])
+    return int(_APPEND_TIME.unpack_from(entry)[0])
 
 
 class MergedLog:
@@ -44,15 +47,24 @@ class MergedLog:
             WINDOW_BYTES, max(MIB, estimated_bytes // _WINDOWS_COUNT_MIN)
         )
         self._store: Final = store
-        self._watermarks: Final = watermarks
-        self._lasts: Final = [watermarks.get(slot, 0) for slot in range(SLOTS_COUNT)]
+        self._watermarks: Final[dict[int, int]] = {}
+        self._lasts: list[int] = []
         self._windows: Final[dict[tuple[str, bytes, int], int]] = {}
         self._pending = bytearray()
         self._end_lsn = _FIRST_LSN
-        sequences = sequence_states((slot, last, 0) for slot, last in enumerate(self._lasts))
-        store.state.put(
-            sequences | store.raised_format(FORMAT) | {LOG_START_STATE: encode_counter(_FIRST_LSN)}
-        )
+        store.state.put(store.raised_format(FORMAT) | {LOG_START_STATE: encode_counter(_FIRST_LSN)})
+        self.restart(watermarks)
+
+    def restart(self, watermarks: Mapping[int, int]) -> None:
+        """Delete all entries appended so far, and continue above these upload watermarks."""
+        if (start_lsn := self._store.start_lsn()) < self._end_lsn:
+            for _ in self._store.drop_window(start_lsn, self._end_lsn):
+                pass
+        self._pending.clear()
+        self._watermarks.update(watermarks)
+        self._lasts = [self._watermarks.get(slot, 0) for slot in range(SLOTS_COUNT)]
+        sequences = ((slot, last, 0) for slot, last in enumerate(self._lasts))
+        self._store.state.put(sequence_states(sequences))
 
     def put_states(self, node_id: str, states: Iterable[tuple[bytes, bytes]]) -> None:
         """Store a page of a leader's state records."""
@@ -72,15 +84,16 @@ class MergedLog:
 
     def append(self, entry: bytes) -> None:
         """Add the next entry of a slot. Raises LogDamaged if it is corrupt."""
-        slot, sequence, _ = _ENVELOPE.unpack_from(entry)
-        if _checksum(entry) != _U64.unpack_from(entry, _CHECKSUM_AT)[0]:
+        seed, checksum, sequence = _unpack_header(entry)
+        slot = seed >> _SLOT_SHIFT
+        if xxh3_64_intdigest(entry[_CHECKED_FROM:], seed) != checksum:
             raise LogDamaged(f"entry {sequence} of slot {slot} was corrupted in transit")
         if sequence <= self._watermarks.get(slot, -1):
             return
         self._lasts[slot] += 1
         renumbered = bytearray(entry)
-        _U64.pack_into(renumbered, _SEQUENCE_AT, self._lasts[slot])
-        _U64.pack_into(renumbered, _CHECKSUM_AT, _checksum(renumbered))
+        _pack_u64(renumbered, _SEQUENCE_AT, self._lasts[slot])
+        _pack_u64(renumbered, _CHECKSUM_AT, xxh3_64_intdigest(renumbered[_CHECKED_FROM:], seed))
         self._pending += renumbered
         if len(self._pending) >= self._window_bytes:
             self._seal()
@@ -93,13 +106,9 @@ class MergedLog:
         return self._end_lsn
 
     def _seal(self) -> None:
-        data, self._pending = bytes(self._pending), bytearray()
+        data, self._pending = memoryview(self._pending).toreadonly(), bytearray()
         _, index = build_window(self._end_lsn, [data], True)
         self._store.environment.grow_map_if_needed()
         self._store.payloads.append(self._end_lsn, [data])
         self._store.put_index(index)
         self._end_lsn += len(data)
-
-
-def _checksum(entry: bytes | bytearray) -> int:
-    return xxhash.xxh3_64_intdigest(entry[_CHECKED_FROM:], seed=_U64.unpack_from(entry)[0])

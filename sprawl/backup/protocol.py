@@ -73,8 +73,13 @@ class LedSlots(Struct, frozen=True):
     clock: dict[bytes, bytes]
 
 
-class BatchPage(Struct, frozen=True):
-    """A leader's next log entries, and the batches among them that no replica could read."""
+class BatchPage(Struct, frozen=True, omit_defaults=True):
+    """A leader's next log entries, and the batches among them that no replica could read.
+
+    A node without peers sets ``watermarks`` after it uploaded and deleted unread windows. The bucket
+    then has the live entries of all earlier pages, and the last state records have the manifests.
+    """
 
     entries: list[bytes]
     missing: list[Batch]
+    watermarks: dict[int, int] = {}

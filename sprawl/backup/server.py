@@ -29,7 +29,10 @@ class BackupServer:
     def __init__(self, engine: Engine, disk: DiskTier, cloud: "CloudTier | None") -> None:
         self.relay: BackupRpc | None = None
         self.leader: Final = LeaderSession(
-            disk, engine, nullcontext if cloud is None else cloud.pause_commits
+            disk,
+            engine,
+            nullcontext if cloud is None else cloud.pause_commits,
+            lambda: self.relay is not None and self.relay.has_peers,
         )
         self._disk: Final = disk
         self._cloud: Final = cloud

@@ -11,19 +11,26 @@ from typing import Final
 from sprawl._native import Engine, SlotSnapshots, slot_of
 from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
 from sprawl.errors import Unavailable
-from sprawl.limits import SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
+from sprawl.limits import SLOTS_COUNT, SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
     MANIFEST_STATE,
+    SLOT_KEY,
+    decode_manifest_state,
     slot_records,
     states_of_records,
 )
 from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.checkpoint.publisher_ids import PUBLISHER_ID_STATE, publisher_id_states
+from sprawl.log.checkpoint.publisher_ids import (
+    IMPORTED_WINDOW,
+    PUBLISHER_ID_STATE,
+    publisher_id_states,
+)
 from sprawl.log.checkpoint.records import (
     DEDUP_STATE,
     dedup_states,
+    last_deleted_sequences,
     load_subscriptions,
     start_offset_states,
     subscription_states,
@@ -46,7 +53,9 @@ class SlotExport:
     """Captures consumer progress when it is created, and the messages later, in ``freeze``.
 
     At its size limit, a log deletes its oldest windows even during a backup. The export then skips
-    them, and offers the start offsets and deduplication state again after the last batch.
+    them, and offers the start offsets and deduplication state again after the last batch. If they
+    were uploaded after ``freeze``, it also raises the watermarks and offers the new manifests. Only a
+    node without peers can do that, because an upload must be in all of its slots or in none.
     """
 
     def __init__(self, disk: DiskTier, engine: Engine, slots: Sequence[int]) -> None:
@@ -66,6 +75,10 @@ class SlotExport:
         self._progress: Final = self._load_progress()
         self._frozen: Sequence[Window] = ()
         self._watermarks: dict[int, int] = {}
+        self._raised_watermarks: Final[dict[int, int]] = {}
+        self._unsent_watermarks: dict[int, int] = {}
+        # The last sequence of each slot that was uploaded or deleted before ``freeze``.
+        self._omitted_sequences: dict[int, int] = {}
         self._topic_ids: Final[set[int]] = set()
         self._states: Iterator[_State] = iter(())
         self._next_lsn = self._end_lsn = 0
@@ -79,6 +92,9 @@ class SlotExport:
             self._next_lsn, self._end_lsn = self._frozen[0].first_lsn, self._frozen[-1].end_lsn
         watermarks = Catalogue(self._store).watermarks()
         self._watermarks = {slot: last for slot, last in watermarks if slot in self._slots}
+        self._omitted_sequences = dict(self._watermarks)
+        for slot, last, _ in last_deleted_sequences(self._store.state):
+            self._omitted_sequences[slot] = max(last, self._watermarks.get(slot, -1))
         self._states = self._all_states()
         return self._watermarks
 
@@ -94,7 +110,7 @@ class SlotExport:
             self._has_unsent_states = False
         return page
 
-    def next_batches(self) -> Batches | None:
+    def next_batches(self, *, has_peers: bool) -> Batches | None:
         """Read the next page of batches, which may be empty. Return None at the end.
 
         Raises Unavailable if the remaining windows have changed, and IndexCorrupted.
@@ -106,18 +122,28 @@ class SlotExport:
             if one.end_lsn > self._next_lsn and one.first_lsn < self._end_lsn
         ]
         deleted_count = len(frozen) - len(current)
-        is_cleaned = _versions(frozen[deleted_count:]) != _versions(current)
-        # With a bucket, a deleted window was uploaded, possibly after the watermarks were sent.
-        if is_cleaned or (deleted_count and self._has_cloud):
+        if _versions(frozen[deleted_count:]) != _versions(current):
             raise _changed()
         if deleted_count:
             self._next_lsn = current[0].first_lsn if current else self._end_lsn
+            if self._has_cloud and self._has_deleted_exported_entries():
+                if has_peers or len(self._slots) < SLOTS_COUNT:
+                    raise Unavailable(
+                        "a full disk tier moved messages to the bucket before they were copied",
+                        retry_after_s=1,
+                    )
+                self._raise_watermarks()
             self._states, self._has_unsent_states = self._states_after_deletion(), True
         if not current:
             return None
         page = self._reader.read(current, self._slot_bits, self._next_lsn)
         self._next_lsn = page.next_lsn
         return page
+
+    def take_raised_watermarks(self) -> dict[int, int]:
+        """Return the watermarks raised since the last call. They replace all earlier pages."""
+        raised, self._unsent_watermarks = self._unsent_watermarks, {}
+        return raised
 
     def require_slots(self) -> None:
         """Raise Unavailable if one of the slots has been dropped from this node."""
@@ -129,6 +155,26 @@ class SlotExport:
         self.require_slots()
         if self._has_unsent_states:
             raise _changed()
+
+    def _has_deleted_exported_entries(self) -> bool:
+        """Return True if the deleted windows had entries above the frozen watermarks."""
+        return any(
+            slot in self._slots and last > self._omitted_sequences.get(slot, -1)
+            for slot, last, _ in last_deleted_sequences(self._store.state)
+        )
+
+    def _raise_watermarks(self) -> None:
+        """Cover the uploads of the windows before the read position.
+
+        Later uploads are left out. They may be partly committed, or follow the end of the export.
+        """
+        known = self._watermarks | self._raised_watermarks
+        for slot, watermark in Catalogue(self._store).watermarks():
+            if watermark > (after := known.get(slot, -1)):
+                for sequence, name, value in self._manifest_states(slot, after, watermark):
+                    if decode_manifest_state(name, value)[0] > self._next_lsn:
+                        break
+                    self._raised_watermarks[slot] = self._unsent_watermarks[slot] = sequence
 
     def _load_floors(self) -> dict[int, int]:
         return {
@@ -153,13 +199,16 @@ class SlotExport:
         yield from self._progress.items()
         yield from self._topics()
         for slot, watermark in self._watermarks.items():
-            yield from self._cloud_index(slot, watermark)
+            yield from self._cloud_index(slot, -1, watermark)
         yield from self._key_indexes()
 
     def _states_after_deletion(self) -> Iterator[_State]:
         if not all(map(self._engine.is_known, self._topic_ids)):
             # The backup would restore a purged topic, with holes.
             raise _changed()
+        # The start offsets are read last, so they have passed any manifest that retention removed.
+        for slot, watermark in self._raised_watermarks.items():
+            yield from self._cloud_index(slot, self._watermarks.get(slot, -1), watermark)
         yield from self._topics()
         yield from self._key_indexes()
 
@@ -179,13 +228,26 @@ class SlotExport:
                     slot = slot_of(name, number)
                     yield from resume_state(slot, topic_id, number, resumed).items()
 
-    def _cloud_index(self, slot: int, watermark: int) -> Iterator[_State]:
-        """Yield the manifest states up to ``watermark``, as if their data had left the disk."""
-        for name, value in self._store.state.items(MANIFEST_STATE + slot.to_bytes(2, "big")):
-            if MANIFEST_PART_KEY.unpack(name.removeprefix(MANIFEST_STATE))[1] <= watermark:
-                yield name, bytes(_LSN_BYTES) + value[_LSN_BYTES:]
+    def _cloud_index(self, slot: int, after: int, watermark: int) -> Iterator[_State]:
+        """Yield the manifests in ``(after, watermark]``, as if their data had left the disk."""
+        for _, name, value in self._manifest_states(slot, after, watermark):
+            yield name, bytes(_LSN_BYTES) + value[_LSN_BYTES:]
         ((_, records),) = slot_records([(slot, 0, 0, watermark)], [])
         yield from states_of_records(records, 0).items()
+
+    def _manifest_states(self, slot: int, after: int, last: int) -> list[tuple[int, bytes, bytes]]:
+        """Return the sequence, key and value of a slot's manifest states in ``(after, last]``."""
+        prefix, states = MANIFEST_STATE + SLOT_KEY.pack(slot), []
+        start = MANIFEST_STATE + MANIFEST_PART_KEY.pack(slot, after + 1, 0, 0)
+        with self._store.state.view() as view:
+            while found := view.seek_ge(start, prefix):
+                name, value = found
+                sequence = MANIFEST_PART_KEY.unpack_from(name, len(MANIFEST_STATE))[1]
+                if sequence > last:
+                    break
+                states.append((sequence, name, bytes(value)))
+                start = name + b"\0"
+        return states
 
     def _key_indexes(self) -> Iterator[_State]:
         """Yield the idempotency keys and producer state of batches that the export may omit."""
@@ -194,12 +256,13 @@ class SlotExport:
                 yield name, ours
 
     def _saved_key_indexes(self) -> Iterator[_State]:
-        for name, value in self._store.state.items(DEDUP_STATE):
-            first_lsn = int.from_bytes(name.removeprefix(DEDUP_STATE)[:_LSN_BYTES], "big")
-            # A later window's keys would mark messages as duplicates that the backup lacks.
-            if first_lsn < max(self._end_lsn, 1):
-                yield name, value
-        yield from self._store.state.items(PUBLISHER_ID_STATE)
+        for prefix in (DEDUP_STATE, PUBLISHER_ID_STATE):
+            for name, value in self._store.state.items(prefix):
+                first_lsn = int.from_bytes(name.removeprefix(prefix)[:_LSN_BYTES], "big")
+                is_imported = prefix == PUBLISHER_ID_STATE and first_lsn == IMPORTED_WINDOW
+                # A later window's keys would refer to messages that the backup lacks.
+                if is_imported or first_lsn < max(self._end_lsn, 1):
+                    yield name, value
 
     def _uploaded_key_indexes(self) -> Iterator[_State]:
         for window in self._frozen if self._watermarks else ():

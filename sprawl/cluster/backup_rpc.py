@@ -24,6 +24,11 @@ class BackupRpc:
         self._serve: Final = serve
         links.on_request(Channel.BACKUP, self._handle)
 
+    @property
+    def has_peers(self) -> bool:
+        """Whether the cluster has other members."""
+        return bool(self._state().others)
+
     def leaders(self) -> list[str]:
         """Return the slot leaders, or [] without peers. Raises Unavailable if a slot has none."""
         state = self._state()

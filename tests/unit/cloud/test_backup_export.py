@@ -7,9 +7,12 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.backup.protocol import BackupRequest
+from sprawl.backup.slot_export import SlotExport
 from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.tier import CloudTier
+from sprawl.errors import Unavailable
 from sprawl.worker.host import Worker
-from tests.support.storage.backups import restored
+from tests.support.storage.backups import Hook, restored
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.tiering import EACH, is_uploaded, running, upload_until
 
@@ -66,5 +69,69 @@ async def test_messages_uploaded_during_a_backup_are_in_its_log(
         twin = await restored(source, tmp_path / "backup", upload)
     assert is_uploaded(twin, "a")
     assert not is_uploaded(twin, NEIGHBOR)
+    assert [offset for offset, _ in (await twin.messages(NEIGHBOR))[NEIGHBOR]] == [*range(EACH)]
+    await twin.tier.stop()
+
+
+def release_before_first_batch(source: Storage, cloud: CloudTier, count: int) -> Hook:
+    """Let ``count`` windows move to the bucket despite the backup, as they do at the size limit."""
+    source.tier.pins.is_pinned = lambda: cloud.stats().moved_windows >= allowed
+    allowed = 0
+
+    async def hook(request: BackupRequest) -> None:
+        nonlocal allowed
+        if request.database == "log" and not allowed:
+            allowed = count
+            await upload_until(source, cloud, lambda: cloud.stats().moved_windows >= count)
+
+    return hook
+
+
+@pytest.fixture
+def with_peers(monkeypatch: pytest.MonkeyPatch) -> None:
+    next_batches = SlotExport.next_batches
+    monkeypatch.setattr(
+        SlotExport, "next_batches", lambda self, **_: next_batches(self, has_peers=True)
+    )
+
+
+@pytest.mark.usefixtures("with_peers")
+async def test_cluster_skips_a_deleted_window_that_its_watermarks_cover(
+    worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
+) -> None:
+    async with running(source, worker, place) as cloud:
+        hook = release_before_first_batch(source, cloud, 1)
+        await source.publish("a", EACH)
+        await upload_until(source, cloud, lambda: is_uploaded(source, "a"))
+        await source.publish(NEIGHBOR, EACH)
+        twin = await restored(source, tmp_path / "backup", hook)
+    assert is_uploaded(twin, "a")
+    assert [offset for offset, _ in (await twin.messages(NEIGHBOR))[NEIGHBOR]] == [*range(EACH)]
+    await twin.tier.stop()
+
+
+@pytest.mark.usefixtures("with_peers")
+async def test_cluster_starts_over_if_an_unread_window_is_uploaded_and_deleted(
+    worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
+) -> None:
+    async with running(source, worker, place) as cloud:
+        hook = release_before_first_batch(source, cloud, 1)
+        await source.publish("a", EACH)
+        with pytest.raises(Unavailable, match="to the bucket before they were copied"):
+            await restored(source, tmp_path / "backup", hook)
+
+
+async def test_single_node_replaces_a_deleted_window_by_its_segment(
+    worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
+) -> None:
+    async with running(source, worker, place) as cloud:
+        hook = release_before_first_batch(source, cloud, 1)
+        await source.publish("a", EACH)
+        await source.tier.evict_memory()
+        await source.publish(NEIGHBOR, EACH)
+        twin = await restored(source, tmp_path / "backup", hook)
+    assert is_uploaded(twin, "a")
+    assert not is_uploaded(twin, NEIGHBOR)
+    assert offsets(twin, "a") == (0, EACH)
     assert [offset for offset, _ in (await twin.messages(NEIGHBOR))[NEIGHBOR]] == [*range(EACH)]
     await twin.tier.stop()

@@ -1,0 +1,97 @@
+"""A slow backup of a node that keeps moving messages to its bucket at its disk limit."""
+
+import os
+import shutil
+from pathlib import Path
+
+import httpx
+import pytest
+
+from sprawl._native import SegmentManifest
+from sprawl.backup.client import BackupClient
+from sprawl.backup.create import create_backup
+from sprawl.backup.progress import Progress
+from sprawl.clock import SystemClock
+from sprawl.cloud.store.layout import MANIFESTS_PREFIX
+from sprawl.upgrade.raw_backup import copy_raw_log
+from tests.cluster.backup_workload import bucket_options
+from tests.support.api.backups import move_to, restore_and_start, sprawlctl
+from tests.support.api.calls import payloads, publish, store
+from tests.support.cloud.queries import BUCKET, settings_of
+from tests.support.polling import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+_DISK_BYTES = 32 << 20
+_MESSAGE_BYTES = 64 << 10
+_TOPICS = "abc"
+
+
+class Publisher:
+    """Publishes to the topics in turn, and remembers the acknowledged messages."""
+
+    def __init__(self, node):
+        self.sent = {topic: [] for topic in _TOPICS}
+        self._node = node
+
+    def publish(self, size_bytes):
+        with httpx.Client(base_url=self._node.url, timeout=60) as client:
+            for _ in range(size_bytes // _MESSAGE_BYTES // len(_TOPICS)):
+                for topic in _TOPICS:
+                    self._store(client, topic)
+
+    def _store(self, client, topic):
+        text = os.urandom(_MESSAGE_BYTES // 2).hex()
+        path, key = f"/v1/topics/{topic}/messages", {"Idempotency-Key": text[:32]}
+        # The node responds with 507 until an upload has freed space.
+        until(lambda: client.post(path, content=text, headers=key).is_success)
+        self.sent[topic].append(text)
+
+
+@pytest.mark.parametrize("is_overtaken_entirely", [False, True])
+def test_uploads_overtake_the_backup_of_a_single_node(
+    nodes, tmp_path, monkeypatch, is_overtaken_entirely
+):
+    objects, backup = tmp_path / "objects", tmp_path / "backup"
+    settings = settings_of(objects)
+    node = nodes.start("full", SPRAWL_STORAGE_DISK_MAX_SIZE=str(_DISK_BYTES), **settings)
+    publisher = Publisher(node)
+    publisher.publish(_DISK_BYTES * 5 // 4)
+    acknowledged = {topic: len(texts) for topic, texts in publisher.sent.items()}
+    pages, batches = [], BackupClient.batches
+
+    def slow_batches(client):
+        """Publish faster than the backup reads, until it has been overtaken."""
+        for page in batches(client):
+            pages.append(page)
+            yield page
+            if is_overtaken_entirely:
+                publisher.publish(_DISK_BYTES * 5 // 4 if len(pages) == 1 else 0)
+            elif sum(bool(one.watermarks) for one in pages) < 2:
+                publisher.publish(_DISK_BYTES // 6)
+
+    monkeypatch.setattr(BackupClient, "batches", slow_batches)
+    monkeypatch.setattr("sprawl.backup.create._ATTEMPTS", 1)
+    clock = SystemClock()
+    create_backup(
+        node.url, backup, Progress(len, clock), clock, skip_damaged=False, copy_raw_log=copy_raw_log
+    )
+    assert pages[0].entries
+    assert any(page.watermarks for page in pages[1:])
+    node.kill()
+    shutil.rmtree(objects)
+
+    restored = nodes.make("restored", **settings)
+    restore_and_start(restored, backup, *bucket_options(objects))
+    for topic, texts in publisher.sent.items():
+        for text in texts[: acknowledged[topic] : 20]:
+            retry = publish(restored, topic, text, headers={"Idempotency-Key": text[:32]})
+            assert retry.json()["duplicate"]
+        store(restored, topic, "new")
+        assert payloads(restored, topic) == [*texts[: acknowledged[topic]], "new"]
+    move_to("cloud", restored, _TOPICS[0])
+    sprawlctl("tier", "verify", *bucket_options(objects))
+    stored_count = sum(acknowledged.values()) + len(_TOPICS)
+    manifests = map(Path.read_bytes, objects.glob(f"{BUCKET}/sprawl/*/{MANIFESTS_PREFIX}*"))
+    counts = [one[5] for manifest in manifests for one in SegmentManifest(manifest).partitions]
+    assert sum(counts) == stored_count, "the bucket has each message once"
