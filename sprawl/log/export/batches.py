@@ -5,6 +5,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import chain
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from sprawl._native import SlotSnapshots, entries_of_slots
@@ -13,7 +15,7 @@ from sprawl.limits import MIB, SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
 from sprawl.log.store.log_store import LogStore
-from sprawl.log.store.payloads import Cleaned, Pruned
+from sprawl.log.store.payloads import Absent, Cleaned, Pruned
 
 _SECTION: Final = struct.Struct(">QB")
 _PARTITIONS: Final = 1
@@ -73,23 +75,22 @@ class BatchReader:
     def _extend(self, page: Batches, window: Window, slots: bytes) -> None:
         indexed = self._indexed(window, slots)
         at = bisect_left(indexed, (page.next_lsn - window.first_lsn,))
-        end = min(len(indexed), at + SNAPSHOT_PAGE_ENTRIES_MAX - page.examined_count)
         live: list[_Indexed] = []
-        size = page.size_bytes
-        while at < end and (not size or size + indexed[at][1] <= SNAPSHOT_PAGE_BYTES):
-            _, length, _, topic_id, partition, base, records = indexed[at]
-            if self._is_wanted(topic_id, partition, base + records):
-                live.append(indexed[at])
+        first, size, is_wanted = at, page.size_bytes, self._is_wanted
+        for one in indexed[at : at + SNAPSHOT_PAGE_ENTRIES_MAX - page.examined_count]:
+            _, length, _, topic_id, partition, base, records = one
+            if size and size + length > SNAPSHOT_PAGE_BYTES:
+                break
+            if is_wanted(topic_id, partition, base + records):
+                live.append(one)
                 size += length
             at += 1
-            page.examined_count += 1
         page.size_bytes = size
+        page.examined_count += at - first
         page.next_lsn = window.first_lsn + indexed[at][0] if at < len(indexed) else window.end_lsn
-        found = self._store.payloads.read_entries(
-            [(window.first_lsn + one[0], one[1]) for one in live]
-        )
+        found, is_intact = self._read_entries(window, live), SlotSnapshots.is_intact
         for one, entry in zip(live, found, strict=True):
-            if isinstance(entry, bytes) and SlotSnapshots.is_intact(entry):
+            if isinstance(entry, bytes) and is_intact(entry):
                 page.entries.append(entry)
                 page.partitions.add(one[3:5])
             elif not isinstance(entry, Cleaned):
@@ -99,11 +100,32 @@ class BatchReader:
         if at == len(indexed):
             self._indexed.cache_clear()
 
+    def _read_entries(self, window: Window, batches: Sequence[_Indexed]) -> list[bytes | Absent]:
+        """Read adjacent batches as one range, or one by one if part of that range is absent."""
+        payloads, first_lsn = self._store.payloads, window.first_lsn
+        runs: list[list[_Indexed]] = []
+        end = -1
+        for one in batches:
+            if one[0] != end:
+                runs.append([])
+            runs[-1].append(one)
+            end = one[0] + one[1]
+        ranges = [(first_lsn + run[0][0], run[-1][0] + run[-1][1] - run[0][0]) for run in runs]
+        entries: list[bytes | Absent] = []
+        for run, data in zip(runs, payloads.read_ranges(ranges), strict=True):
+            if isinstance(data, bytes):
+                start = run[0][0]
+                entries += [data[one[0] - start : one[0] - start + one[1]] for one in run]
+            else:
+                entries += payloads.read_entries([(first_lsn + one[0], one[1]) for one in run])
+        return entries
+
     def _load_index(self, window: Window, slots: bytes) -> list[_Indexed]:
         # A missing index value would silently omit batches.
         self._windows.verify_window_index(window)
         values = self._store.index.items(_SECTION.pack(window.first_lsn, _PARTITIONS))
         try:
-            return sorted(entry for _, value in values for entry in entries_of_slots(value, slots))
+            entries = chain.from_iterable(entries_of_slots(value, slots) for _, value in values)
+            return sorted(entries, key=itemgetter(0))
         except LogDamaged as error:
             raise IndexCorrupted(window, error.detail) from error
