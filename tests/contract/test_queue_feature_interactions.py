@@ -3,7 +3,7 @@
 import httpx
 import pytest
 
-from sprawl.cli.ctl.dlq import letters
+from sprawl.cli.ctl.queues.dlq import letters
 from sprawl.client import Client
 from sprawl.client.http import Request
 from sprawl.limits import SUBSCRIPTION_OPEN_MAX

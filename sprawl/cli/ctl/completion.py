@@ -12,7 +12,7 @@ from click.shell_completion import (
     add_completion_class,
 )
 
-from sprawl.cli.ctl.options import Choice
+from sprawl.cli.ctl.common.options import Choice
 
 
 @add_completion_class

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from sprawl.cli.ctl.cluster import SlotRange, describe_removal, group_slots
-from sprawl.cli.ctl.responses import Load
-from sprawl.cli.ctl.top import rate
+from sprawl.cli.ctl.admin.cluster import SlotRange, describe_removal, group_slots
+from sprawl.cli.ctl.common.responses import Load
+from sprawl.cli.ctl.monitoring.top import rate
 
 
 def slot_range(*replicas: str, start: int = 0, end: int = 4096, lagging: str = "") -> SlotRange:

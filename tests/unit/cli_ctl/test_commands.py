@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from sprawl.cli.ctl.subscribe import _unsubscribe
+from sprawl.cli.ctl.legacy.subscribe import _unsubscribe
 from sprawl.client import Client
 from tests.support.fakes.flaky_server import FlakyServer, problem
 

@@ -6,9 +6,9 @@ import random
 import click
 import pytest
 
-from sprawl.cli.ctl import output
-from sprawl.cli.ctl.bench_clients import Histogram
-from sprawl.cli.ctl.options import Duration, Range
+from sprawl.cli.ctl.common import output
+from sprawl.cli.ctl.monitoring.bench_clients import Histogram
+from sprawl.cli.ctl.common.options import Duration, Range
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,1 @@
+"""The cluster and storage commands: ``cluster``, ``slots``, ``node``, ``tier`` and ``backup``."""

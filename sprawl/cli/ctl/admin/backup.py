@@ -1,0 +1,157 @@
+"""Implement ``sprawlctl backup``: create, verify and restore.
+
+Progress goes to stderr and the result to stdout. The storage modules are imported inside the
+commands so that other commands start quickly.
+"""
+
+import secrets
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.admin.bucket_options import bucket_options
+from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.admin.bucket_options import target_options
+from sprawl.cli.ctl.common.runner import CommandExit
+from sprawl.clock import SystemClock
+from sprawl.errors import DiskFailed
+
+if TYPE_CHECKING:
+    from sprawl.backup.archive import Manifest
+    from sprawl.backup.progress import Progress
+
+_directory_argument: Final = click.argument(
+    "directory", type=click.Path(file_okay=False, path_type=Path)
+)
+_quiet_option: Final = click.option("--quiet", is_flag=True, help="Do not print progress.")
+
+
+@click.group()
+def backup() -> None:
+    """Create, verify and restore backups."""
+
+
+@backup.command("create")
+@_directory_argument
+@click.option("--skip-damaged", is_flag=True, help="Continue if the node has corrupt data.")
+@_quiet_option
+@nodes_option
+@output_option
+def create(
+    directory: Path, skip_damaged: bool, quiet: bool, nodes: tuple[str, ...], output: str
+) -> None:
+    """Back up a running node or cluster into DIRECTORY, which must be new or empty.
+
+    Run this on the host of any storage node. The backup holds the whole cluster's messages, topics
+    and subscriptions, including messages in the cloud tier. Of several --nodes, the first is used.
+    """
+    from sprawl.backup.create import create_backup
+    from sprawl.upgrade.raw_backup import copy_raw_log
+
+    with _operation(quiet=quiet) as progress:
+        manifest = create_backup(
+            nodes[0],
+            directory,
+            progress,
+            SystemClock(),
+            skip_damaged=skip_damaged,
+            copy_raw_log=copy_raw_log,
+        )
+    _show({"backup": str(directory)}, manifest, output)
+
+
+@backup.command("verify")
+@_directory_argument
+@_quiet_option
+@output_option
+def verify(directory: Path, quiet: bool, output: str) -> None:
+    """Check every file of the backup in DIRECTORY; exit 1 if one is missing or corrupt."""
+    from sprawl.backup.archive import find_faults, read_manifest
+
+    with _operation(quiet=quiet) as progress:
+        manifest = read_manifest(directory)
+        faults = list(find_faults(directory, manifest, progress))
+    for fault in faults:
+        out.print_stderr(fault)
+    _show({"backup": str(directory), "faults": len(faults)}, manifest, output)
+    if faults:
+        raise CommandExit(exits.FAILED)
+
+
+@backup.command("restore")
+@_directory_argument
+@target_options
+@bucket_options
+@_quiet_option
+@output_option
+def restore(
+    directory: Path, path: str, bind_port: int, node_id: str, quiet: bool, output: str, **store: Any
+) -> None:
+    """Restore the backup in DIRECTORY as the first node of a new cluster.
+
+    Existing data is never overwritten. Cloud objects are uploaded below a new prefix in the bucket.
+    Start the node without seeds, then let other nodes join it with empty data directories.
+    """
+    from sprawl._native import __version__
+    from sprawl.backup.archive import read_manifest
+    from sprawl.backup.restore import restore_log
+    from sprawl.cli.ctl.admin.bucket_commands import Source
+    from sprawl.node.data.restore import restoring
+
+    target = Path(path or f"./data/{bind_port}")
+    with _operation(quiet=quiet) as progress:
+        manifest, bucket = read_manifest(directory), None
+        if manifest.object_keys:
+            if not store["s3_endpoint"]:
+                raise click.UsageError(
+                    "this backup has messages in the cloud tier; name the object store to restore "
+                    "them to with --s3-endpoint or MINIO_ENDPOINT"
+                )
+            bucket, _ = Source(from_=None, cluster_id="", **store).locate()
+        cluster_id, clock = secrets.token_hex(16), SystemClock()
+        with restoring(str(target), bind_port, node_id, cluster_id, __version__, clock) as restored:
+            staging, identity = restored
+            restore_log(
+                directory,
+                manifest,
+                staging,
+                cluster_id=cluster_id,
+                boot_number=identity.boot_counter,
+                bucket=bucket,
+                progress=progress,
+                clock=clock,
+            )
+    row = {"directory": str(target), "bind_port": bind_port, "cluster_id": identity.cluster_id}
+    _show(row, manifest, output)
+
+
+@contextmanager
+def _operation(*, quiet: bool) -> Iterator["Progress"]:
+    """Yield a progress reporter, clean up on SIGTERM, and report file errors in one line."""
+    from sprawl.backup.progress import Progress
+
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield Progress((lambda _: None) if quiet else out.print_stderr, SystemClock())
+    except OSError as error:
+        raise DiskFailed(str(error)) from error
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+def _show(row: out.Row, manifest: "Manifest", output: str) -> None:
+    for description in manifest.skipped:
+        out.print_stderr(f"warning: not in this backup: {description}")
+    summary = {
+        "recovery_point": manifest.recovery_point,
+        "source_cluster_id": manifest.origin.cluster_id,
+        "cloud_objects": len(manifest.object_keys),
+        "bytes": manifest.size_bytes,
+    }
+    out.record({**row, **summary}, output)

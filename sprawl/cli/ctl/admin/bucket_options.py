@@ -1,0 +1,96 @@
+"""Options that locate a bucket (``--from``, ``--cluster``, ``--s3-*``) and a restore's target.
+
+Flags override environment variables, and credentials are never printed. The definitions duplicate
+the node's settings table, which takes 20 ms to import; a test keeps the two in sync.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+import click
+from sprawl.cli.ctl.common.options import SettingOption
+from collections.abc import Callable
+import click
+from sprawl.cli.ctl.common.options import SettingOption
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+
+_PREFER_ENV_HELP: Final = "Prefer the environment variable: flags are visible in ps."
+SETTINGS: Final = {
+    "s3_endpoint": (("MINIO_ENDPOINT", "SPRAWL_S3_ENDPOINT"), "", "URL or host:port."),
+    "s3_access_key": (("MINIO_ACCESS_KEY", "SPRAWL_S3_ACCESS_KEY"), "", _PREFER_ENV_HELP),
+    "s3_secret_key": (("MINIO_SECRET_KEY", "SPRAWL_S3_SECRET_KEY"), "", _PREFER_ENV_HELP),
+    "s3_session_token": (("SPRAWL_S3_SESSION_TOKEN",), "", _PREFER_ENV_HELP),
+    "s3_credentials": (("SPRAWL_S3_CREDENTIALS",), "static", "static, web-identity or instance-role."),
+    "s3_credentials_endpoint": (("SPRAWL_S3_CREDENTIALS_ENDPOINT",), "", "URL of STS or the metadata service."),
+    "s3_bucket": (
+        ("SPRAWL_STORAGE_CLOUD_BUCKET", "SPRAWL_S3_BUCKET"), "sprawl-messages", "Bucket name."
+    ),
+    "s3_region": (("MINIO_REGION", "SPRAWL_S3_REGION"), "us-east-1", "If unset, an AWS endpoint determines it."),
+}  # fmt: skip
+"""Maps each setting to its environment variables, default and help text."""
+
+
+class _Location(click.ParamType[str]):
+    """``s3://BUCKET[/CLUSTER_ID]`` or ``file:///PATH/BUCKET``."""
+
+    name = "location"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Validate the location and return it unchanged."""
+        scheme, sign, rest = str(value).partition("://")
+        if not sign or scheme not in ("s3", "file") or not rest.strip("/"):
+            text = (
+                f'invalid location "{value}"; use s3://BUCKET[/CLUSTER_ID] or file:///PATH/BUCKET'
+            )
+            self.fail(text, param, ctx)
+        return str(value)
+
+
+def bucket_options(command: _Command) -> _Command:
+    """Add the ``--s3-…`` options."""
+    for name, (variables, default, text) in reversed(SETTINGS.items()):
+        command = click.option(
+            f"--{name.replace('_', '-')}",
+            name,
+            cls=SettingOption,
+            envvar=list(variables),
+            show_envvar=True,
+            # An empty region lets parse_location tell "unset" from an explicit us-east-1.
+            default="" if name == "s3_region" else default,
+            help=text,
+        )(command)
+    return command
+
+
+def source_options(command: _Command) -> _Command:
+    """Add the options that make up an ``offline.Source``."""
+    command = bucket_options(command)
+    command = click.option(
+        "--cluster", "cluster_id", default="", help="Cluster id, if the bucket holds several."
+    )(command)
+    return click.option(
+        "--from",
+        "from_",
+        type=_Location(),
+        default=None,
+        help="s3://BUCKET[/CLUSTER_ID] or file:///PATH/BUCKET.  [default: --s3-bucket]",
+    )(command)
+
+
+def target_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add ``--path``, ``--bindPort`` and ``--node-id``."""
+    path = click.option(
+        "--path",
+        default="",
+        cls=SettingOption,
+        envvar=["SPRAWL_STORAGE_DISK_PATH", "SPRAWL_STORAGE_PATH"],
+        help="Empty or absent data directory.  [default: ./data/<bindPort>]",
+    )
+    bind_port = click.option(
+        "--bindPort", "--bind-port", "bind_port", type=click.IntRange(1, 65_535), default=7946,
+        cls=SettingOption, envvar="SPRAWL_BIND_PORT", show_default=True, help="Cluster port of the node.",
+    )  # fmt: skip
+    node_id = click.option(
+        "--node-id", default="", help="Identity of the node.  [default: a new one]"
+    )
+    return path(bind_port(node_id(command)))

@@ -1,0 +1,368 @@
+"""``sprawlctl cluster`` and ``slots``: inspect and manage membership and slot leadership."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import click
+import msgspec
+
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.options import confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.responses import Member, list_field, member_objects, members, read
+from sprawl.cli.ctl.common.runner import run
+from sprawl.client import Client
+from sprawl.errors import BadAnswer, NotFound
+from sprawl.limits import MIB
+
+_SPLIT_BRAIN_WARNING: Final = (
+    "The cluster will continue without contacting {0}, which cannot rejoin with its data. Make "
+    "sure that {0} is stopped, and never force removal on both nodes or both sides of a network "
+    "partition: their logs would diverge and one side's messages would be lost"
+)
+_LAST_COPY_WARNING: Final = (
+    "Messages stored only on {0} and other lost nodes are lost permanently, and their offsets may "
+    "be reused. Run without --force to check for such messages"
+)
+
+
+@click.group(invoke_without_command=True)
+@nodes_option
+@output_option
+@click.pass_context
+def cluster(context: click.Context, nodes: tuple[str, ...], output: str) -> None:
+    """Show cluster members and their load, or manage the cluster."""
+    if context.invoked_subcommand is not None:
+        return
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            found = await member_objects(client)
+        out.rows(_member_rows(read(found, list[Member])) if output == "table" else found, output)
+        return exits.OK
+
+    run(work())
+
+
+def _snapshot_progress(member: Member) -> str | None:
+    load = member.load
+    if load is None or not load.snapshot_total_bytes:
+        return None
+    return f"{load.snapshot_bytes / MIB:.0f}/{load.snapshot_total_bytes / MIB:.0f} MiB"
+
+
+def _member_rows(members: Sequence[Member]) -> list[out.Row]:
+    """Return one table row per member. Unreachable members have empty load columns."""
+    is_copying = any(map(_snapshot_progress, members))
+    is_moving = any(member.incoming for member in members)
+    return [
+        {
+            "node_id": member.node_id,
+            "http": f"{member.address}:{member.http_port}",
+            "state": "decommissioned" if member.decommissioned else member.state,
+            "liveness": member.liveness,
+            "leads": member.leads,
+            "replicas": member.replicas,
+            "appended_per_s": member.load and member.load.appended_per_s,
+            "connections": member.load and member.load.connections,
+            "cpu_percent": member.load and member.load.cpu_percent,
+            "memory_mib": member.load and round(member.load.memory_bytes / MIB, 1),
+            "uptime_s": member.load and round(member.load.uptime_s),
+            "clock_ahead_s": member.load and round(member.load.clock_ahead_s, 1),
+            **({"incoming": member.incoming, "outgoing": member.outgoing} if is_moving else {}),
+            **({"snapshot": _snapshot_progress(member)} if is_copying else {}),
+        }
+        for member in members
+    ]
+
+
+@cluster.command("remove")
+@click.argument("node_id")
+@click.option(
+    "--force",
+    "is_forced",
+    is_flag=True,
+    help="Remove a permanently lost node even if it has the last copy of some messages, or the "
+    "cluster has no majority. Repeat it for each lost node.",
+)
+@yes_options
+@nodes_option
+@output_option
+def remove(
+    node_id: str, is_forced: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str
+) -> None:
+    """Permanently remove NODE_ID from the cluster.
+
+    It can rejoin only as a new node.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            if dry_run or not yes:
+                known = read(await client.get("/v1/cluster"), _Cluster).members
+                if all(member.node_id != node_id for member in known):
+                    raise NotFound(f"{node_id} is not a member", code="member_not_found")
+                table = read(await client.get("/v1/slots"), _Slots).slots
+                effect = describe_removal(node_id, table)
+                if is_forced:
+                    warnings = _LAST_COPY_WARNING, _SPLIT_BRAIN_WARNING
+                    effect = ". ".join((effect, *(text.format(node_id) for text in warnings)))
+                if dry_run:
+                    row = {"node_id": node_id, "status": "would be asked for", "effect": effect}
+                    out.record(row, output)
+                    return exits.OK
+                out.print_stderr(effect)
+                if not confirm(f"Remove {node_id} from the cluster?"):
+                    raise click.Abort
+            query = "?force=true" if is_forced else ""
+            response = await client.post(f"/v1/cluster/members/{node_id}:remove{query}")
+        if not isinstance(response, dict):
+            raise BadAnswer("the response is not a JSON object")
+        out.record(response, output)
+        return exits.OK
+
+    run(work())
+
+
+@cluster.command("drain")
+@click.argument("node_id")
+@nodes_option
+@output_option
+def drain(node_id: str, nodes: tuple[str, ...], output: str) -> None:
+    """Transfer all slot leadership away from NODE_ID.
+
+    Use this before maintenance. The node stays in the draining state until it restarts.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            response = await client.post(f"/v1/cluster/members/{node_id}:drain")
+        out.record(read(response, dict[str, object]), output)
+        return exits.OK
+
+    run(work())
+
+
+@cluster.command("accept-data-loss")
+@yes_options
+@nodes_option
+@output_option
+def accept_data_loss(yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
+    """Resume the slots that have no leader because most of their logs are corrupt.
+
+    Use it when "doctor" reports log_corrupt. Messages that only those logs had are lost.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            if dry_run or not yes:
+                table = read(await client.get("/v1/slots"), _Slots).slots
+                count = sum(slots.end - slots.start for slots in table if slots.leader is None)
+                effect = (
+                    f"{count} slots have no leader. Those that wait for corrupt logs will continue "
+                    "without the messages that only these logs had, whose offsets may be reused"
+                )
+                if dry_run:
+                    out.record({"status": "would be asked for", "effect": effect}, output)
+                    return exits.OK
+                out.print_stderr(effect)
+                if not confirm("Accept the loss?"):
+                    raise click.Abort
+            row = read(await client.post("/v1/cluster:accept-data-loss"), dict[str, object])
+        out.record(row, output)
+        return exits.OK
+
+    run(work())
+
+
+@cluster.command("decommission")
+@click.argument("node_id")
+@click.option("--cancel", is_flag=True, help="Let the node store slots again.")
+@click.option("--no-wait", is_flag=True, help="Return before the replicas have moved.")
+@nodes_option
+@output_option
+def decommission(
+    node_id: str, cancel: bool, no_wait: bool, nodes: tuple[str, ...], output: str
+) -> None:
+    """Move all replicas from NODE_ID to the other nodes.
+
+    Every slot keeps three copies throughout. Afterwards, run "cluster remove NODE_ID".
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            path = f"/v1/cluster/members/{node_id}:decommission?cancel={str(cancel).lower()}"
+            row = read(await client.post(path), dict[str, object])
+            if not (cancel or no_wait):
+                await _wait_until_empty(client, node_id)
+                row["status"] = "decommissioned"
+        out.record(row, output)
+        return exits.OK
+
+    run(work())
+
+
+async def _wait_until_empty(client: Client, node_id: str) -> None:
+    reported = 0
+    while left := sum(one.replicas for one in await members(client) if one.node_id == node_id):
+        if left != reported:
+            out.print_stderr(f"{left} slots left on {node_id}")
+        reported = left
+        await asyncio.sleep(1)
+
+
+@cluster.command("rebalance")
+@click.option("--dry-run", is_flag=True, help="Show the first step without applying it.")
+@nodes_option
+@output_option
+def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
+    """Transfer leadership of busy slots to less loaded nodes.
+
+    The cluster does this automatically under high load; this command works at any load. No messages
+    are copied.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            response = await client.post(f"/v1/cluster:rebalance?dry_run={str(dry_run).lower()}")
+        if output != "table":
+            out.record(read(response, dict[str, object]), output)
+            return exits.OK
+        plan = read(response, _Plan)
+        out.print_stderr(plan.reason)
+        out.rows(
+            [{"from": m.source, "to": m.target, "slots": len(m.slots)} for m in plan.moves], output
+        )
+        return exits.OK
+
+    run(work())
+
+
+@cluster.command("upgrade")
+@click.option("--finish", is_flag=True, required=True, help="Required; has no effect.")
+@nodes_option
+@output_option
+def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # confirmation only
+    """Confirm that an upgrade needs no further step.
+
+    Nodes migrate stored data automatically. This command remains for existing scripts.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            response = await client.post("/v1/cluster:upgrade")
+        out.record(read(response, dict[str, object]), output)
+        return exits.OK
+
+    run(work())
+
+
+class _Move(msgspec.Struct, frozen=True):
+    source: str = msgspec.field(name="from")
+    target: str = msgspec.field(name="to")
+    slots: list[int]
+
+
+class _Plan(msgspec.Struct, frozen=True):
+    reason: str
+    moves: list[_Move]
+
+
+class _Name(msgspec.Struct, frozen=True):
+    node_id: str
+
+
+class _Cluster(msgspec.Struct, frozen=True):
+    members: list[_Name]
+
+
+class SlotRange(msgspec.Struct, frozen=True):
+    """Slots ``[start, end)`` with the same replicas. ``isr`` lists the in-sync replicas."""
+
+    start: int
+    end: int
+    leader: str | None
+    replicas: list[str]
+    isr: list[str]
+
+
+class _Slots(msgspec.Struct, frozen=True):
+    slots: list[SlotRange]
+
+
+def describe_removal(node_id: str, table: Sequence[SlotRange]) -> str:
+    """Describe the risk of data loss from removing ``node_id``."""
+    assigned = [slots for slots in table if node_id in slots.replicas]
+    if not assigned:
+        return f"{node_id} stores no messages, so none will be lost"
+    count = sum(slots.end - slots.start for slots in assigned)
+    alone = sum(slots.end - slots.start for slots in assigned if len(slots.replicas) == 1)
+    if alone:
+        return (
+            f"{node_id} is the only replica of {alone} slots, so the cluster will reject "
+            "its removal unless it is forced"
+        )
+    if missing := {name for slots in assigned for name in _lagging_replicas(node_id, slots)}:
+        return (
+            f"{', '.join(sorted(missing))} is out of sync, and without {node_id} there would "
+            "be no majority: the cluster rejects the removal while the lagging replica "
+            "is unreachable, unless it is forced"
+        )
+    left = min(len({*slots.isr} - {node_id}) for slots in assigned)
+    others = "1 other node has" if left == 1 else f"{left} other nodes have"
+    text = f"{node_id} is a replica of {count} slots; {others} their acknowledged messages"
+    if left == 1:
+        text += ", which will be lost if that node is also lost"
+    if any(slots.leader == node_id for slots in assigned):
+        text += (
+            f". Messages that {node_id} recently acknowledged with memory durability may be lost"
+        )
+    return text
+
+
+def _lagging_replicas(node_id: str, slots: SlotRange) -> set[str]:
+    """Return the lagging replicas if removing in-sync ``node_id`` leaves no in-sync majority."""
+    others, in_sync = {*slots.replicas} - {node_id}, {*slots.isr} - {node_id}
+    return others - in_sync if node_id in slots.isr and 2 * len(in_sync) <= len(others) else set()
+
+
+def group_slots(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, object]]:
+    """Merge slot ranges that have the same leader and replicas, leaderless slots first.
+
+    Rebalancing can leave thousands of ranges, too many for a table.
+    """
+    found: dict[tuple[str, ...], dict[str, Any]] = {}
+    for row in rows:
+        nodes = [str(row["leader"] or ""), *(" ".join(row[of]) for of in ("replicas", "isr"))]
+        same = found.setdefault(
+            tuple(nodes),
+            {
+                "slots": 0,
+                "first": row["start"],
+                **{name: row[name] for name in ("leader", "replicas", "isr")},
+            },
+        )
+        same["slots"] += row["end"] - row["start"]
+        if "work_per_s" in row:
+            same["work_per_s"] = round(same.get("work_per_s", 0) + row["work_per_s"], 1)
+    return [found[nodes] for nodes in sorted(found)]
+
+
+@click.command()
+@nodes_option
+@output_option
+def slots(nodes: tuple[str, ...], output: str) -> None:
+    """Show slot counts by leader and replica set.
+
+    Use -o json to list the slot ranges.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            response = await client.get("/v1/slots?load=true")
+        rows = list_field(response, "slots")
+        out.rows(group_slots(rows) if output == "table" else rows, output)
+        return exits.OK
+
+    run(work())

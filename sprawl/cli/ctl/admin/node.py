@@ -1,0 +1,73 @@
+"""``sprawlctl node``: show node status and manage node clocks."""
+
+from collections.abc import Mapping
+
+import click
+
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.responses import query_nodes, read
+from sprawl.cli.ctl.common.runner import run
+from sprawl.client import Client
+from sprawl.errors import BadAnswer
+
+
+@click.group(invoke_without_command=True)
+@nodes_option
+@output_option
+@click.pass_context
+def node(context: click.Context, nodes: tuple[str, ...], output: str) -> None:
+    """Show the status of each node; exit 1 if one does not respond."""
+    if context.invoked_subcommand is not None:
+        return
+
+    def node_of(url: str, response: object) -> list[dict[str, object]]:
+        reported = read(response, dict[str, object])
+        return [reported | {"node": url} if len(nodes) > 1 else reported]
+
+    async def work() -> int:
+        failed: dict[str, object] = {"node_id": None, "state": "failed"}
+        responses, status = await query_nodes(nodes, "/v1/node", node_of, failed)
+        if len(nodes) == 1:
+            out.record(responses[0], output)
+        else:
+            out.rows(responses, "json" if output == "table" else output)
+        return status
+
+    run(work())
+
+
+@node.command("clock")
+@click.option("--accept", is_flag=True, help="Accept the wall clock. Run this on the node's host.")
+@nodes_option
+@output_option
+def clock(accept: bool, nodes: tuple[str, ...], output: str) -> None:
+    """Show each node's time, wall clock and clock status.
+
+    A node ignores a wall clock that differs from node time by more than five minutes, until it is
+    corrected or accepted. Accepting a clock that is ahead takes effect at once and may expire
+    messages. After accepting one that is behind, node time runs at half speed until the two match.
+    """
+
+    async def work() -> int:
+        rows: list[out.Row] = []
+        for url in nodes:
+            if accept:
+                async with Client(url) as client:
+                    found = await client.post("/v1/node/clock:accept")
+            else:
+                found = (await _get_object(url, "/v1/node")).get("clock")
+            if not isinstance(found, dict):
+                raise BadAnswer(f"the response from {url} has no clock field")
+            rows.append({"node": url} | found)
+        out.rows(rows, output)
+        return exits.OK
+
+    run(work())
+
+
+async def _get_object(url: str, path: str) -> Mapping[str, object]:
+    async with Client(url) as client:
+        response = await client.get(path)
+    return response if isinstance(response, dict) else {"answer": response}

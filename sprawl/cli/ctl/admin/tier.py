@@ -1,0 +1,185 @@
+"""``sprawlctl tier``: inspect and manage storage tiers.
+
+``status``, ``move``, ``compact`` and ``fork`` call a node. The other commands read a bucket directly.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, Final
+
+import click
+
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.admin.bucket_options import source_options
+from sprawl.cli.ctl.common.options import (
+    Choice,
+    nodes_option,
+    output_option,
+)
+from sprawl.cli.ctl.common.responses import list_field, query_nodes
+from sprawl.cli.ctl.admin.bucket_options import target_options
+from sprawl.cli.ctl.common.runner import run
+from sprawl.client import Client
+from sprawl.errors import BadAnswer
+
+_FORK_POLL_S: Final = 0.5
+
+
+@click.group()
+def tier() -> None:
+    """Manage the storage tiers and the bucket."""
+
+
+@tier.command("status")
+@nodes_option
+@output_option
+def status(nodes: tuple[str, ...], output: str) -> None:
+    """Show each node's storage tiers; exit 1 if a node does not respond."""
+
+    def tiers_of(url: str, response: object) -> list[dict[str, object]]:
+        found = list_field(response, "tiers", url)
+        return [{"node": url} | row for row in found] if len(nodes) > 1 else found
+
+    async def work() -> int:
+        rows, status = await query_nodes(
+            nodes, "/v1/tiers", tiers_of, {"node": "", "state": "failed"}
+        )
+        out.rows(_table_rows(rows) if output == "table" else rows, output)
+        if output == "table":
+            # Too long for a cell, and usually the same on every node.
+            notes = (row.get(name) for name in ("last_error", "warning") for row in rows)
+            for note in filter(None, dict.fromkeys(notes)):
+                out.line(f"\ncloud tier: {out.escaped(str(note))}")
+        return status
+
+    run(work())
+
+
+def _table_rows(rows: Sequence[out.Row]) -> list[out.Row]:
+    """Select the columns for the table format."""
+    names = (
+        "node", "tier", "state", "messages", "bytes", "stored_messages", "stored_bytes",
+        "oldest", "newest", "detail",
+    )  # fmt: skip
+    kept = [name for name in names if any(name in row for row in rows)]
+    return [{name: row.get(name) for name in kept} for row in rows]
+
+
+@tier.command("move")
+@click.argument("topic")
+@click.option("--to", type=Choice(["disk", "cloud"]), required=True, help="Target tier.")
+@nodes_option
+@output_option
+def move(topic: str, to: str, nodes: tuple[str, ...], output: str) -> None:
+    """Move TOPIC's current messages to a colder tier regardless of age."""
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            response = await client.post("/store/tiers", {"topic": topic, "tier": to})
+        if not isinstance(response, dict):
+            raise BadAnswer("the response from /store/tiers is not a JSON object")
+        out.record({"topic": topic} | response, output)
+        return exits.OK
+
+    run(work())
+
+
+@tier.command("compact")
+@nodes_option
+@output_option
+def compact(nodes: tuple[str, ...], output: str) -> None:
+    """Apply retention and key compaction now, on each of the given nodes."""
+
+    async def work() -> int:
+        rows = []
+        for url in nodes:
+            async with Client(url) as client:
+                response = await client.post("/store/compact", {})
+            if not isinstance(response, dict):
+                raise BadAnswer("the response from /store/compact is not a JSON object")
+            rows.append({"node": url, "status": response.get("status")})
+        out.rows(rows, output)
+        return exits.OK
+
+    run(work())
+
+
+@tier.command("fork")
+@nodes_option
+@output_option
+def fork(nodes: tuple[str, ...], output: str) -> None:
+    """Copy a fenced cluster's objects to a new prefix and resume uploads there.
+
+    The old prefix is not changed. Run this on the host of any node. The copy continues if the
+    command is interrupted.
+    """
+
+    async def cloud_tier(client: Client) -> out.Row:
+        return list_field(await client.get("/v1/tiers"), "tiers", nodes[0])[-1]
+
+    async def work() -> int:
+        # One node only: the others learn of the fork a moment later.
+        async with Client(nodes[:1]) as client:
+            await client.post("/v1/tiers/cloud:fork")
+            progress = None
+            while (row := await cloud_tier(client)).get("state") == "forking":
+                if row.get("fork_status") != progress:
+                    progress = row.get("fork_status")
+                    out.print_stderr(str(progress))
+                await asyncio.sleep(_FORK_POLL_S)
+        if row.get("state") == "fenced":
+            out.print_stderr(
+                str(row.get("fork_status") or "the fork was interrupted; run it again")
+            )
+            return exits.FAILED
+        out.record(
+            {name: row.get(name) for name in ("state", "bucket", "prefix", "segments")}, output
+        )
+        return exits.OK
+
+    run(work())
+
+
+@tier.command("verify")
+@source_options
+@output_option
+def verify(output: str, **bucket: Any) -> None:
+    """Check a bucket's integrity; exit 1 if it has faults."""
+    from sprawl.cli.ctl.admin.bucket_commands import Source, show_verified
+
+    show_verified(Source(**bucket), output)
+
+
+@tier.command("restore")
+@source_options
+@target_options
+@click.option("--skip-damaged", is_flag=True, help="Skip and report unreadable objects.")
+@output_option
+def restore(
+    path: str, bind_port: int, node_id: str, skip_damaged: bool, output: str, **bucket: Any
+) -> None:
+    """Create a node's data directory from a bucket.
+
+    No messages are downloaded. Messages that were never uploaded are lost: the recovery point is
+    the append time of the newest uploaded message.
+    """
+    from sprawl.cli.ctl.admin.bucket_commands import Source, show_restored
+
+    chosen = path or f"./data/{bind_port}"
+    show_restored(Source(**bucket), chosen, bind_port, node_id, output, skips=skip_damaged)
+
+
+@tier.command("query")
+@click.argument("sql")
+@source_options
+@output_option
+def query(sql: str, output: str, **bucket: Any) -> None:
+    """Run a SELECT on a bucket's `messages` view.
+
+    Requires DuckDB: run pip install '.[sql]' in a checkout. Bytes are shown as text if they are
+    valid UTF-8, otherwise as {"base64": …}. Quote "offset", which is an SQL keyword.
+    """
+    from sprawl.cli.ctl.admin.bucket_commands import Source, show_rows
+
+    show_rows(Source(**bucket), sql, output)

@@ -1,0 +1,1 @@
+"""Code that the commands share. Start at ``options``, ``runner`` and ``output``."""

@@ -1,0 +1,242 @@
+"""Options and parameter types shared by the commands."""
+
+import functools
+import os
+import re
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeVar, cast
+
+import click
+
+from sprawl.cli.ctl.common.escapes import escape_line
+from sprawl.client.address import parse_all
+from sprawl.client.credentials import Credentials, default_credentials, resolve_credentials
+from sprawl.errors import InvalidRequest, SprawlError
+from sprawl.text import clean_value
+from sprawl.units import parse_bytes, parse_seconds
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+
+DEFAULT_NODE: Final = "http://localhost:8080"
+# In the order of the arguments of ``resolve_credentials``.
+_OPTIONS: Final = (
+    ("--token", "SPRAWL_TOKEN", "TOKEN", "Bearer token; visible in ps, so prefer"),
+    ("--ca-file", "SPRAWL_CA_FILE", "FILE", "CA certificates for https. Also"),
+    ("--cert-file", "SPRAWL_CERT_FILE", "FILE", "Client certificate. Also"),
+    ("--key-file", "SPRAWL_KEY_FILE", "FILE", "Key of the client certificate. Also"),
+)
+
+
+def _parse(
+    parser: Callable[[str], float],
+    value: object,
+    param: click.Parameter | None,
+    ctx: click.Context | None,
+) -> float:
+    try:
+        number = parser(clean_value(str(value)))
+    except ValueError as error:
+        raise click.BadParameter(f"{value!r} {error}", ctx, param) from None
+    if number < 0:
+        raise click.BadParameter(f"{value!r} must not be negative", ctx, param)
+    return number
+
+
+class Duration(click.ParamType[float]):
+    """A duration such as ``100ms``, ``1m30s`` or ``7d``. A bare number is in seconds."""
+
+    name = "duration"
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> float:
+        """Return the duration in seconds."""
+        return float(_parse(parse_seconds, value, param, ctx))
+
+
+class WholeSeconds(Duration):
+    """A duration for a field with a resolution of one second."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the duration in seconds. Never round, because 0 often means "unlimited"."""
+        seconds = super().convert(value, param, ctx)
+        if not seconds.is_integer():
+            self.fail(f"{value!r} is not a whole number of seconds", param, ctx)
+        return int(seconds)
+
+
+class Size(click.IntRange):
+    """A size such as ``4096``, ``100MB`` or ``1GiB``, within optional bounds."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the size in bytes."""
+        return super().convert(int(_parse(parse_bytes, value, param, ctx)), param, ctx)
+
+
+class Choice(click.Choice[str]):
+    """One of a fixed set of words, in any letter case."""
+
+    def __init__(self, choices: Sequence[str]) -> None:
+        super().__init__(choices, case_sensitive=False)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return the canonical spelling."""
+        return super().convert(clean_value(value), param, ctx)
+
+
+class Range(click.ParamType[str]):
+    """The start position of a read. ``@TIME`` and a bare date are short for ``time:TIME``."""
+
+    name = "range"
+    _ABSOLUTE = re.compile(r"earliest|latest|offset:\d+|time:.+|cursor:[A-Za-z0-9_-]+")
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return the value of the ``from`` parameter. The node validates times and cursors."""
+        text = clean_value(value)
+        if re.fullmatch(r"-(\d+[smhd])+", text):
+            return text
+        # Require a unit: "-10" could be meant as the last ten messages.
+        if text.startswith("-") and text[-1].isalpha():
+            seconds = _parse(parse_seconds, text[1:], param, ctx)
+            return f"-{seconds:.9f}".rstrip("0").rstrip(".") + "s"
+        if re.match(r"@|\d{4}-\d\d-\d\d", text):
+            text = f"time:{text.removeprefix('@')}"
+        keyword, colon, rest = text.partition(":")
+        text = keyword.lower() + colon + rest
+        if not self._ABSOLUTE.fullmatch(text):
+            self.fail(
+                f"{value!r} is not a start position; use earliest, latest, offset:N, -10m, "
+                "2026-01-01, 2026-01-01T00:00:00Z or cursor:C",
+                param,
+                ctx,
+            )
+        return text
+
+
+class Nodes(click.ParamType[tuple[str, ...]]):
+    """A comma-separated list of node URLs."""
+
+    name = "urls"
+
+    def split_envvar_value(self, rv: str) -> Sequence[str]:
+        """Return the whole list as one value, or nothing if the variable is blank."""
+        return [text] if (text := clean_value(rv)) else []
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> tuple[str, ...]:
+        """Return the URLs in order, each with a scheme."""
+        if isinstance(value, tuple):
+            return value
+        try:
+            return tuple(address.url for address in parse_all(value, Credentials()))
+        except SprawlError as error:
+            self.fail(error.detail, param, ctx)
+
+
+class SettingOption(click.Option):
+    """An option that reads a node setting's environment variables the same way the node does."""
+
+    def resolve_envvar_value(self, ctx: click.Context) -> str | None:
+        """Return the value of the first variable that is set."""
+        # Imported late: most commands do not need the table, which takes 20 ms to load.
+        from sprawl.settings import TABLE
+
+        names = [self.envvar] if isinstance(self.envvar, str) else self.envvar or ()
+        for name in names:
+            setting = next(row for row in TABLE.values() if name in row.variables)
+            text = os.environ.get(name, "")
+            if setting.clean(text):
+                try:
+                    return str(setting.parse(text, name))
+                except SprawlError as error:
+                    raise click.UsageError(error.detail, ctx) from None
+        return None
+
+
+def _merged(
+    _context: click.Context, _parameter: click.Parameter, values: tuple[tuple[str, ...], ...]
+) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(url for urls in values for url in urls)) or (DEFAULT_NODE,)
+
+
+def nodes_option(command: _Command) -> _Command:
+    """Add ``-n, --nodes``, passed to the command as a tuple of URLs, and the credential options."""
+    return click.option(
+        "-n",
+        "--nodes",
+        type=Nodes(),
+        multiple=True,
+        callback=_merged,
+        envvar="SPRAWL_URL",
+        help=f"Node URLs, comma-separated or repeated. Also SPRAWL_URL.  [default: {DEFAULT_NODE}]",
+    )(cast("_Command", credential_options(command)))
+
+
+def output_option(command: _Command) -> _Command:
+    """Add ``-o, --output``."""
+    return click.option(
+        "-o",
+        "--output",
+        type=Choice(["table", "json", "ndjson", "raw"]),
+        default="table",
+        show_default=True,
+        help="Output format.",
+    )(command)
+
+
+def topic_option(default: str) -> Callable[[_Command], _Command]:
+    """Return a decorator that adds ``-t, --topic``."""
+    return click.option(
+        "-t", "--topic", default=default, show_default=True, help="Name of the topic."
+    )
+
+
+def option_set(*options: Callable[[Any], Any]) -> Callable[[_Command], _Command]:
+    """Combine option decorators, so that several commands can share them."""
+
+    def decorate(command: _Command) -> _Command:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate
+
+
+def yes_options(command: _Command) -> _Command:
+    """Add ``--yes`` and ``--dry-run`` to a destructive command."""
+    command = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")(command)
+    return click.option("--dry-run", is_flag=True, help="Preview without making changes.")(command)
+
+
+def confirm(prompt: str) -> bool:
+    """Prompt for confirmation. Raise UsageError if stdin is not a terminal."""
+    if not sys.stdin.isatty():
+        raise click.UsageError("cannot prompt without a terminal; use --yes or --dry-run")
+    return click.confirm(escape_line(prompt), err=True)
+
+
+def credential_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options, and apply them to every client that the command creates."""
+
+    @functools.wraps(command)
+    def run(*args: Any, **options: Any) -> Any:
+        values = [options.pop(variable.lower()) for _, variable, _, _ in _OPTIONS]
+        try:
+            credentials = resolve_credentials(*values)
+            # Some commands create one client per URL, and none of those sees the whole list.
+            if len(options["nodes"]) > 1:
+                credentials.reject_downgrade(options["nodes"])
+        except InvalidRequest as error:
+            raise click.UsageError(error.detail) from None
+        with default_credentials(credentials):
+            return command(*args, **options)
+
+    for flag, variable, metavar, text in reversed(_OPTIONS):
+        click.option(
+            flag, variable.lower(), envvar=variable, metavar=metavar, help=f"{text} {variable}."
+        )(run)
+    return run

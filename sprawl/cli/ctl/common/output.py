@@ -1,0 +1,147 @@
+"""Print results as a table, JSON, NDJSON or raw values.
+
+JSON preserves field names and types. ``raw`` prints the first field of each row. Styling is used
+only when stdout is a terminal. Control characters are escaped, except in raw payloads.
+"""
+
+import shutil
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, TypeGuard
+
+import click
+import msgspec
+
+from sprawl.cli.ctl.common.escapes import escape_json, escape_line
+from sprawl.cli.ctl.common.escapes import escaped as escaped  # noqa: PLC0414 - re-exported
+
+if TYPE_CHECKING:
+    from rich.console import Group
+
+Row = Mapping[str, object]
+
+
+def line(text: str) -> None:
+    """Print and flush one line to stdout."""
+    click.echo(escaped(text))
+
+
+def print_payload(data: bytes) -> None:
+    """Print and flush a payload byte for byte, followed by a line feed."""
+    sys.stdout.buffer.write(data + b"\n")
+    sys.stdout.buffer.flush()
+
+
+def print_stderr(text: str) -> None:
+    """Print one line to stderr."""
+    click.echo(escape_line(text), err=True)
+
+
+def encoded(value: object) -> str:
+    """Return ``value`` as compact JSON."""
+    return escape_json(msgspec.json.encode(value).decode())
+
+
+def rows(found: Sequence[Row], output: str) -> None:
+    """Print a list of rows in the format ``output``."""
+    if output == "json":
+        line(encoded(found))
+    elif output == "ndjson":
+        for row in found:
+            line(encoded(row))
+    elif output == "raw":
+        for row in found:
+            line(_format_cell(next(iter(row.values()))))
+    elif found:
+        _table(found)
+
+
+@contextmanager
+def live_rows(output: str) -> Iterator[Callable[[Sequence[Row]], None]]:
+    """Yield a function that prints rows. On a terminal, each table replaces the previous one."""
+    if output != "table" or not sys.stdout.isatty():
+        yield lambda found: rows(found, output)
+        return
+    from rich.live import Live
+
+    with Live(auto_refresh=False) as live:
+        yield lambda found: live.update(_rich_table(found), refresh=True)
+
+
+def record(row: Row, output: str) -> None:
+    """Print a single record. The table format prints one field per line."""
+    if output in {"json", "ndjson"}:
+        line(encoded(row))
+    elif output == "raw":
+        line(_format_cell(next(iter(row.values()))))
+    elif sys.stdout.isatty():
+        fields = dict(_flatten(row))
+        tables = {name: value for name, value in fields.items() if _is_table(value)}
+        _print_fields({name: value for name, value in fields.items() if name not in tables})
+        for name, table in tables.items():
+            line(f"\n{name}:")
+            _table([dict(_flatten(nested)) for nested in table])
+    else:
+        _print_fields(row)
+
+
+def _print_fields(row: Row) -> None:
+    width = max(map(len, map(escape_line, row)), default=0)
+    for name, value in row.items():
+        line(f"{escape_line(name):<{width}}  {_format_cell(value)}")
+
+
+def _flatten(row: Row, prefix: str = "") -> Iterator[tuple[str, object]]:
+    """Yield the fields of nested objects under dotted names."""
+    for name, value in row.items():
+        if isinstance(value, Mapping) and value:
+            yield from _flatten(value, f"{prefix}{name}.")
+        else:
+            yield escape_line(f"{prefix}{name}"), value
+
+
+def _is_table(value: object) -> TypeGuard[list[Row]]:
+    return isinstance(value, list) and bool(value) and all(isinstance(v, Mapping) for v in value)
+
+
+def _format_cell(value: object) -> str:
+    if isinstance(value, Mapping | list | tuple):
+        return encoded(value)
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    return "-" if value is None else escape_line(str(value))
+
+
+def _cells(found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:
+    """Return the column names and the formatted cells of each row."""
+    names = list(dict.fromkeys(name for row in found for name in row))
+    return list(map(escape_line, names)), [
+        [_format_cell(row.get(name)) for name in names] for row in found
+    ]
+
+
+def _rich_table(found: Sequence[Row]) -> "Group":
+    """Build a styled table that fits the terminal."""
+    # Imported late, because rich is slow to load.
+    from sprawl.cli.ctl.common.tables import fit_table
+
+    return fit_table(*_cells(found), shutil.get_terminal_size().columns)
+
+
+def _table(found: Sequence[Row]) -> None:
+    if sys.stdout.isatty():
+        from rich.console import Console
+
+        Console().print(_rich_table(found))
+        return
+    names, cells = _cells(found)
+    widths = [max(len(n), *(len(r[i]) for r in cells)) for i, n in enumerate(names)]
+    for row in [[name.upper() for name in names], *cells]:
+        padded = (cell.ljust(width) for cell, width in zip(row, widths, strict=True))
+        line("  ".join(padded).rstrip())
+
+
+def status_line(text: str, output: str) -> None:
+    """Print a status line: to stdout in the table format, otherwise to stderr."""
+    click.echo(escape_line(text), err=output != "table")

@@ -1,0 +1,85 @@
+"""Run a command's coroutine on a new event loop.
+
+An interrupt cancels the coroutine, lets it clean up, and exits with status 130.
+"""
+
+import asyncio
+import logging
+import os
+import signal
+import sys
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from sprawl.cli.ctl.common import exits
+from sprawl.client import Client
+from sprawl.errors import SprawlError
+
+
+class CommandExit(Exception):
+    """Exit with ``status``. The command has already reported any error."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(status)
+        self.status = status
+
+
+def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
+    """Run ``work``, on uvloop if ``fast``. Raise CommandExit for a nonzero status."""
+    # Commands report failed publishes themselves.
+    logging.getLogger("sprawl.client.producer").addHandler(logging.NullHandler())
+    factory = None
+    if fast:
+        import uvloop
+
+        factory = uvloop.new_event_loop
+    try:
+        with asyncio.Runner(loop_factory=factory) as runner:
+            runner.get_loop().add_signal_handler(signal.SIGTERM, _terminate)
+            status = runner.run(work)
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        raise CommandExit(exits.INTERRUPTED) from None
+    except BrokenPipeError:
+        raise CommandExit(discard_stdout()) from None
+    except BaseExceptionGroup as group:
+        known = _first_expected_error(group)
+        if known is None:
+            raise
+        if isinstance(known, BrokenPipeError):
+            raise CommandExit(discard_stdout()) from None
+        raise known from None
+    if status:
+        raise CommandExit(status)
+
+
+def run_with(nodes: tuple[str, ...], work: Callable[[Client], Coroutine[Any, Any, None]]) -> None:
+    """Run ``work`` with a client connected to ``nodes``."""
+
+    async def connected() -> None:
+        async with Client(nodes) as client:
+            await work(client)
+
+    run(connected())
+
+
+def _first_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
+    """Return the first error that is reported without a traceback, in a possibly nested group."""
+    for error in group.exceptions:
+        if isinstance(error, BaseExceptionGroup):
+            if (found := _first_expected_error(error)) is not None:
+                return found
+        elif isinstance(error, SprawlError | BrokenPipeError | UnicodeEncodeError):
+            return error
+    return None
+
+
+def discard_stdout() -> int:
+    """Discard further output after a broken pipe, and return the exit status for that case."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    return exits.OK
+
+
+def _terminate() -> None:
+    """Cancel all tasks, so that SIGTERM behaves like an interrupt."""
+    for task in asyncio.all_tasks():
+        task.cancel()

@@ -1,0 +1,1 @@
+"""The commands of the legacy API: ``publish``, ``subscribe``, ``test`` and ``diagnose``."""

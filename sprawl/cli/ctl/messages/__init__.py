@@ -1,0 +1,1 @@
+"""The commands that publish and read messages: ``pub``, ``sub``, ``pull`` and ``message``."""

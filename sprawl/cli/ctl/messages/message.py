@@ -1,0 +1,77 @@
+"""``sprawlctl message``: fetch or explain a message in any storage tier."""
+
+import click
+import msgspec
+
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
+from sprawl.cli.ctl.common.escapes import escape_line
+from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.runner import run, run_with
+from sprawl.cli.ctl.messages.sub import message_row, show
+from sprawl.client import Client, Message
+from sprawl.client import message as wire
+from sprawl.client.encryption import Encryption
+from sprawl.client.urls import path_segment
+from sprawl.errors import BadAnswer
+
+
+@click.group()
+def message() -> None:
+    """Look up a message by id."""
+
+
+@message.command("get")
+@click.argument("name", metavar="ID")
+@nodes_option
+@decrypt_options
+@output_option
+def get(name: str, nodes: tuple[str, ...], encryption: Encryption | None, output: str) -> None:
+    """Show the message with the given ID."""
+
+    async def work() -> int:
+        decoder = MessageDecoder(encryption)
+        async with Client(nodes) as client:
+            found = decoder.decode(await fetch_message(client, name))
+        if not isinstance(found, Message):
+            return decoder.status
+        if output == "raw":
+            show(found, output)
+        else:
+            out.record(message_row(found), output)
+        return 0
+
+    run(work())
+
+
+@message.command("explain")
+@click.argument("name", metavar="ID")
+@click.option("--subscription", metavar="NAME", help="Explain only this subscription.")
+@nodes_option
+@output_option
+def explain(name: str, subscription: str | None, nodes: tuple[str, ...], output: str) -> None:
+    """Show where a message is stored and its state in each subscription."""
+
+    async def work(client: Client) -> None:
+        found = await client.explain(name, subscription=subscription)
+        row = msgspec.to_builtins(found)
+        if output != "table":
+            out.record(row, output)
+            return
+        row["subscriptions"] = row.pop("subscriptions_count")
+        out.record(row, output)
+        for one in found.subscriptions:
+            facts = {"attempts": one.attempts, "until": one.until, "dead letter": one.dead_letter}
+            known = "".join(f", {label} {value}" for label, value in facts.items() if value)
+            out.line(f"\n{one.subscription}: {one.state}{known}\n  {escape_line(one.reason)}")
+
+    run_with(nodes, work)
+
+
+async def fetch_message(client: Client, name: str) -> Message:
+    """Fetch a message by id. Raise NotFound or Expired if it is unavailable."""
+    response = await client.get(f"/v1/messages/{path_segment(name, 'message id')}")
+    try:
+        return Message(**wire.members_of(msgspec.convert(response, wire.Wire)))
+    except (msgspec.ValidationError, ValueError) as error:
+        raise BadAnswer(f"invalid response for message {name}: {error}") from error

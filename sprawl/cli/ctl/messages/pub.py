@@ -1,0 +1,177 @@
+"""``sprawlctl pub``: publish an argument or standard input and print the receipts."""
+
+import os
+import sys
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+import click
+
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.encryption import encrypt_option
+from sprawl.cli.ctl.common.options import Duration, WholeSeconds, nodes_option, output_option
+from sprawl.cli.ctl.messages.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
+from sprawl.cli.ctl.common.runner import run
+from sprawl.client import Client, Outgoing
+from sprawl.client.delay import with_delay
+from sprawl.client.encryption import Encryption
+from sprawl.errors import TooLarge
+from sprawl.limits import PAYLOAD_BYTES_MAX
+
+_OPTIONS_BY_HEADER: Final = {
+    "idempotency-key": "--id",
+    "sprawl-at": "--at",
+    "sprawl-delay": "--delay",
+    "sprawl-durability": "--durability",
+    "sprawl-key": "--key",
+    "sprawl-partition": "--partition",
+    "sprawl-ttl": "--ttl",
+}
+
+
+@click.command()
+@click.argument("topic")
+@click.argument("payload", required=False)
+@nodes_option
+@click.option("--key", default=None, help="Message key. Messages with the same key stay in order.")
+@click.option(
+    "-H",
+    "--header",
+    "headers",
+    multiple=True,
+    metavar="'NAME: VALUE'",
+    help="Message header, also as NAME=VALUE; repeatable.",
+)
+@click.option("--content-type", default=None, help="Media type of the payload.")
+@click.option("--ttl", type=WholeSeconds(), default=None, help="Time to live, such as 90s or 7d.")
+@click.option("--delay", type=Duration(), help="Time until subscriptions get it, such as 15m.")
+@click.option("--at", metavar="TIME", help="When they get it, such as 2030-01-31T09:00:00Z.")
+@click.option(
+    "--durability",
+    type=str.lower,
+    metavar="LEVEL",
+    default=None,
+    help="memory, disk, quorum or quorum-disk.",
+)
+@click.option("--id", "name", default=None, help="Idempotency key for deduplicating retries.")
+@click.option(
+    "--if-match",
+    type=click.IntRange(0),
+    default=None,
+    help="Publish only if this is the last offset.",
+)
+@click.option("--partition", type=click.IntRange(0), default=None, help="Target partition.")
+@click.option("--count", type=click.IntRange(1), default=None, help="Publish this many copies.")
+@click.option("--lines", is_flag=True, help="Publish each line of stdin as it arrives.")
+@click.option("--tombstone", is_flag=True, help="Publish a null value, which deletes --key.")
+@encrypt_option
+@output_option
+def pub(
+    topic: str,
+    payload: str | None,
+    nodes: tuple[str, ...],
+    key: str | None,
+    headers: tuple[str, ...],
+    content_type: str | None,
+    ttl: int | None,
+    delay: float | None,
+    at: str | None,
+    durability: str | None,
+    name: str | None,
+    if_match: int | None,
+    partition: int | None,
+    count: int | None,
+    lines: bool,
+    tombstone: bool,
+    encryption: Encryption | None,
+    output: str,
+) -> None:
+    """Publish PAYLOAD (or stdin, when it is - or missing) to TOPIC."""
+    fields = {field: os.fsencode(value) for field, value in map(header, headers)}
+    if len(fields) < len(headers):
+        raise click.UsageError("each header name may be given only once")
+    raw_key = None if key is None else os.fsencode(key)
+    if lines and (
+        payload not in {None, "-"} or name or if_match is not None or partition is not None
+    ):
+        raise click.UsageError("--lines takes no payload, --id, --if-match or --partition")
+    if count is not None and (lines or name or if_match is not None):
+        raise click.UsageError("--count cannot be combined with --lines, --id or --if-match")
+    if delay is not None and at is not None:
+        raise click.UsageError("--delay cannot be combined with --at")
+    if tombstone and (key is None or payload is not None or lines):
+        raise click.UsageError("--tombstone needs --key, and takes no payload or --lines")
+    _warn_about_request_headers(fields)
+
+    async def publish_one(data: bytes | None) -> int:
+        async with Client(nodes, encryption=encryption) as client:
+            publish = partial(
+                client.publish,
+                topic,
+                data,
+                key=raw_key,
+                headers=with_delay(fields, delay, at),
+                content_type=content_type,
+                ttl_s=ttl,
+                durability=durability,
+                idempotency_key=name,
+                partition=partition,
+                if_match=if_match,
+                tombstone=tombstone,
+            )
+            if count is None:
+                out.record(receipt_row(await publish()), output)
+                return 0
+            printer = ReceiptPrinter(output)
+            try:
+                for _ in range(count):
+                    printer.show([await publish()])
+            finally:
+                printer.end()
+        return 0
+
+    async def publish_lines() -> int:
+        template = Outgoing(
+            data=b"",
+            key=raw_key,
+            headers=with_delay(fields, delay, at),
+            content_type=content_type,
+            ttl_s=ttl,
+        )
+        async with Client(nodes, encryption=encryption) as client:
+            producer = client.producer(durability=durability)
+            return await LinePublisher(producer, topic, template, output).run(sys.stdin.fileno())
+
+    run(publish_lines() if lines else publish_one(None if tombstone else _read_payload(payload)))
+
+
+def _read_payload(argument: str | None) -> bytes:
+    """Return the argument or standard input byte for byte, including any byte order mark."""
+    if argument is not None and argument != "-":
+        return os.fsencode(argument)
+    data = sys.stdin.buffer.read(PAYLOAD_BYTES_MAX + 1)
+    if len(data) > PAYLOAD_BYTES_MAX:
+        raise TooLarge(
+            f"input exceeds the message limit of {PAYLOAD_BYTES_MAX} bytes; "
+            "use --lines to publish each line as a message"
+        )
+    return data
+
+
+def _warn_about_request_headers(names: Iterable[str]) -> None:
+    """Warn about a ``-H`` that was probably copied from a curl command."""
+    for name in names:
+        if option := _OPTIONS_BY_HEADER.get(name.lower()):
+            out.print_stderr(f"warning: -H {name} only stores a message header; use {option}")
+
+
+def header(text: str) -> tuple[str, str]:
+    """Split ``NAME: VALUE`` or ``NAME=VALUE``. Raise UsageError if it is neither."""
+    name, sign, value = text.partition("=")
+    # A name may contain a colon, as in ``app:tenant=7``, but not a colon and a space.
+    if not sign or ": " in name:
+        name, sign, value = map(str.strip, text.partition(": " if ": " in text else ":"))
+    if not sign or not name:
+        raise click.UsageError(f'header "{text}" is not NAME=VALUE or "NAME: VALUE"')
+    return name, value

@@ -1,0 +1,279 @@
+"""``sprawlctl pub --lines``: publish lines as they arrive and print their receipts.
+
+Every line that is read is either acknowledged or reported on standard error. An oversize line is
+skipped. Any other failure stops the command, because it would affect the following lines too.
+"""
+
+import asyncio
+import codecs
+import os
+import select
+import signal
+from contextlib import suppress
+from typing import Final
+
+import click
+
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common import output
+from sprawl.cli.ctl.common.runner import discard_stdout
+from sprawl.client import Delivery, Outgoing, Producer, Receipt, bounds
+from sprawl.errors import SprawlError, TooLarge
+from sprawl.limits import PAYLOAD_BYTES_MAX
+
+_CHUNK_BYTES: Final = 1024 * 1024
+# UTF-32 comes first, because its little-endian mark starts with that of UTF-16.
+_ENCODINGS: Final = {
+    codecs.BOM_UTF32_LE: "utf-32-le",
+    codecs.BOM_UTF32_BE: "utf-32-be",
+    codecs.BOM_UTF16_LE: "utf-16-le",
+    codecs.BOM_UTF16_BE: "utf-16-be",
+    codecs.BOM_UTF8: None,
+}
+
+
+class LinePublisher:
+    """Publishes the lines of one input, each with the key and headers of ``template``."""
+
+    def __init__(self, producer: Producer, topic: str, template: Outgoing, form: str) -> None:
+        self._producer = producer
+        self._topic = topic
+        self._template = template
+        self._printer = ReceiptPrinter(form)
+        self._lines_count = 0
+        self._status = exits.OK
+        self._is_interrupted = False
+        self._wakeup = asyncio.Event()
+        self._deadline = asyncio.timeout(None)
+
+    async def run(self, descriptor: int) -> int:
+        """Publish until end of input, SIGINT or SIGTERM, and return the exit status."""
+        loop = asyncio.get_running_loop()
+        signals = [
+            number
+            for number in (signal.SIGINT, signal.SIGTERM)
+            if signal.getsignal(number) is not signal.SIG_IGN
+        ]
+        for number in signals:
+            loop.add_signal_handler(number, self._interrupt)
+        try:
+            with suppress(TimeoutError):
+                async with self._deadline:
+                    await self._publish_input(descriptor)
+        finally:
+            for number in signals:
+                loop.remove_signal_handler(number)
+            await self._producer.close()
+            self._printer.end()
+        return exits.INTERRUPTED if self._is_interrupted else self._status
+
+    def _interrupt(self) -> None:
+        """Allow time to finish the lines already received. A second signal stops at once."""
+        grace_s = 0 if self._is_interrupted else bounds.SHUTDOWN_FLUSH_S
+        if not self._deadline.expired():
+            self._deadline.reschedule(asyncio.get_running_loop().time() + grace_s)
+        self._is_interrupted = True
+        self._wakeup.set()
+
+    async def _publish_input(self, descriptor: int) -> None:
+        splitter = LineSplitter(PAYLOAD_BYTES_MAX)
+        while await self._wait_readable(descriptor):
+            # After an interrupt, read once more to empty the pipe.
+            is_last = self._is_interrupted
+            chunk = os.read(descriptor, _CHUNK_BYTES)
+            if not chunk and is_last:
+                break  # The writer was interrupted too, possibly in the middle of a line.
+            try:
+                lines = splitter.feed(chunk)
+            except UnicodeError as error:
+                raise click.ClickException(
+                    f"input after line {self._lines_count} does not match its byte order mark "
+                    f"and was not published: {error}"
+                ) from error
+            if not await self._publish(lines) or not chunk:
+                return
+            if is_last:
+                break
+        if splitter.has_partial_line:
+            output.print_stderr(
+                f"sprawlctl: line {self._lines_count + 1} is incomplete and was not published"
+            )
+
+    async def _wait_readable(self, descriptor: int) -> bool:
+        """Wait for input. Return False if there is none and the command was interrupted."""
+        loop = asyncio.get_running_loop()
+        await asyncio.sleep(0)  # Handle signals even if the input never blocks.
+        # Regular files, which epoll rejects, are always readable.
+        while not select.select([descriptor], [], [], 0)[0]:
+            if self._is_interrupted:
+                return False
+            self._wakeup.clear()
+            loop.add_reader(descriptor, self._wakeup.set)
+            try:
+                await self._wakeup.wait()
+            finally:
+                loop.remove_reader(descriptor)
+        return True
+
+    async def _publish(self, lines: list[bytes | None]) -> bool:
+        """Publish lines and report their results. Return whether to continue."""
+        template = self._template
+        deliveries: dict[int, Delivery] = {}
+        first = self._lines_count + 1
+        self._lines_count += len(lines)
+        try:
+            for number, line in enumerate(lines, first):
+                if line is None:
+                    self._skip(number, f"it exceeds the limit of {PAYLOAD_BYTES_MAX} bytes")
+                    continue
+                deliveries[number] = await self._producer.publish(
+                    self._topic,
+                    line,
+                    key=template.key,
+                    headers=template.headers,
+                    content_type=template.content_type,
+                    ttl_s=template.ttl_s,
+                )
+            with suppress(SprawlError):  # Reported per line below.
+                await self._producer.flush()
+        except asyncio.CancelledError:
+            await self._producer.close()
+            self._report(deliveries)
+            raise
+        return self._report(deliveries)
+
+    def _report(self, deliveries: dict[int, Delivery]) -> bool:
+        receipts = []
+        failures = []
+        for number, delivery in deliveries.items():
+            error = delivery.exception()
+            if error is None:
+                receipts.append(delivery.result())
+            elif isinstance(error, TooLarge) and error.outcome == "none":
+                self._skip(number, error.detail)
+            else:
+                failures.append((number, error))
+        self._printer.show(receipts)
+        if failures:
+            number, error = failures[0]
+            output.print_stderr(
+                f"sprawlctl: stopped with {len(failures)} unacknowledged line(s), "
+                f"starting at line {number}: {error.detail}"
+            )
+            self._status = exits.status_of(error)
+        return not failures
+
+    def _skip(self, number: int, reason: str) -> None:
+        output.print_stderr(f"sprawlctl: line {number} was not published: {reason}")
+        self._status = exits.FAILED
+
+
+class ReceiptPrinter:
+    """Prints receipts incrementally, so that endless input needs bounded memory."""
+
+    def __init__(self, form: str) -> None:
+        self._form = form
+        self._has_output = False
+        self._widths: list[int] = []
+
+    def show(self, receipts: list[Receipt]) -> None:
+        """Print the next receipts."""
+        if not receipts:
+            return
+        rows = [receipt_row(receipt) for receipt in receipts]
+        if self._form == "json":
+            _write(("," if self._has_output else "[") + output.encoded(rows)[1:-1])
+        elif self._form == "ndjson":
+            _write("".join(f"{output.encoded(row)}\n" for row in rows))
+        elif self._form == "raw":
+            _write("".join(f"{receipt.id}\n" for receipt in receipts))
+        else:
+            _write(self._table(rows))
+        self._has_output = True
+
+    def end(self) -> None:
+        """Close the JSON array, if any."""
+        if self._form == "json":
+            _write("]\n" if self._has_output else "[]\n")
+
+    def _table(self, rows: list[dict[str, object]]) -> str:
+        for row in rows:
+            row["duplicate"] = "yes" if row["duplicate"] else "no"
+        cells = [list(map(str, row.values())) for row in rows]
+        if not self._has_output:
+            cells.insert(0, [name.upper() for name in rows[0]])
+            self._widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+        return "".join(
+            "  ".join(map(str.ljust, row, self._widths)).rstrip() + "\n" for row in cells
+        )
+
+
+def _write(text: str) -> None:
+    try:
+        click.echo(text, nl=False)
+    except BrokenPipeError:
+        discard_stdout()  # Keep publishing when the receipts are piped into `head`.
+
+
+def receipt_row(receipt: Receipt) -> dict[str, object]:
+    """Convert a receipt to an output row."""
+    return {
+        "id": receipt.id,
+        "topic": receipt.topic,
+        "partition": receipt.partition,
+        "offset": receipt.offset,
+        "durability": receipt.reached,
+        "duplicate": receipt.is_duplicate,
+    }
+
+
+class LineSplitter:
+    """Removes LF and CRLF terminators and a leading byte order mark.
+
+    Input marked as UTF-16 or UTF-32 is converted to UTF-8. All other bytes are preserved.
+    """
+
+    def __init__(self, line_bytes_max: int) -> None:
+        self._line_bytes_max = line_bytes_max
+        # The first bytes of the input, or None once the encoding is known.
+        self._prefix: bytes | None = b""
+        self._decoder: codecs.IncrementalDecoder | None = None
+        self._partial = bytearray()
+
+    @property
+    def has_partial_line(self) -> bool:
+        """Whether an unterminated line is buffered."""
+        return bool(self._partial or self._prefix)
+
+    def feed(self, chunk: bytes) -> list[bytes | None]:
+        """Return the lines that ``chunk`` completes, with None for each oversize line.
+
+        An empty chunk marks the end of the input.
+
+        Raises:
+            UnicodeError: The input is not valid in the encoding that its mark declares.
+        """
+        *lines, rest = self._decode(chunk).split(b"\n")
+        if lines:
+            lines[0] = bytes(self._partial) + lines[0]
+            self._partial.clear()
+        lines = [line.removesuffix(b"\r") for line in lines]
+        # Two extra bytes keep a truncated line over the limit even if it ends in CR.
+        self._partial += rest[: self._line_bytes_max + 2 - len(self._partial)]
+        if not chunk and self._partial:
+            lines.append(bytes(self._partial))
+            self._partial.clear()
+        return [line if len(line) <= self._line_bytes_max else None for line in lines]
+
+    def _decode(self, chunk: bytes) -> bytes:
+        is_final = not chunk
+        if self._prefix is not None:
+            chunk = self._prefix = self._prefix + chunk
+            if not is_final and any(mark.startswith(chunk) for mark in _ENCODINGS):
+                return b""
+            self._prefix = None
+            mark = next(filter(chunk.startswith, _ENCODINGS), b"")
+            chunk = chunk.removeprefix(mark)
+            if encoding := _ENCODINGS.get(mark):
+                self._decoder = codecs.getincrementaldecoder(encoding)()
+        return chunk if self._decoder is None else self._decoder.decode(chunk, is_final).encode()

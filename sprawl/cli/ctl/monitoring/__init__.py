@@ -1,0 +1,1 @@
+"""The monitoring commands: ``health``, ``doctor``, ``top``, ``ai`` and ``bench``."""

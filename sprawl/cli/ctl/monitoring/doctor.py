@@ -1,0 +1,256 @@
+"""``sprawlctl health`` and ``doctor``: check nodes and report the problems of their cluster."""
+
+import re
+from collections import defaultdict
+from collections.abc import Awaitable, Iterable, Iterator
+from contextlib import suppress
+from typing import Final
+
+import click
+from msgspec import Struct, structs
+
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.responses import read
+from sprawl.cli.ctl.common.runner import run
+from sprawl.client import Client
+from sprawl.errors import Conflict, SprawlError
+
+_PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
+_TOPIC_ID: Final = re.compile(r"topic id ([a-z2-7]{13})")
+
+
+class _Problem(Struct, frozen=True):
+    code: str
+    severity: str
+    node_id: str | None
+    detail: str
+    action: str
+
+
+class _Cluster(Struct):
+    problems: list[_Problem] | None = None
+
+
+class _Usage(Struct):
+    cpu_usage: float
+    memory_usage: float
+
+
+class _Health(Struct):
+    """A ``/health`` response. Only a caller with the monitor right gets more than the status."""
+
+    status: str = "ok"
+    system_health: _Usage | None = None
+    problems: tuple[_Problem, ...] = ()
+
+    def reasons(self) -> Iterator[str]:
+        if self.status == "critical":
+            yield "most voting members are down or unreachable"
+        elif self.status == "warning":
+            used = self.system_health
+            values = f" (CPU {used.cpu_usage:.0f}%, memory {used.memory_usage:.0%})" if used else ""
+            yield f"high CPU or memory usage{values}"
+
+
+def _codes(problems: Iterable[_Problem]) -> str:
+    return ", ".join(dict.fromkeys(problem.code for problem in problems))
+
+
+async def _with_topic_names(client: Client, problems: list[_Problem]) -> list[_Problem]:
+    """Replace the topic ids in ``problems`` with the names that the credential may list."""
+    names = {found[1]: found[0] for one in problems for found in _TOPIC_ID.finditer(one.detail)}
+    if names:
+        with suppress(SprawlError):
+            async for topic in client.topics().list():
+                if topic.topic_id in names:
+                    names[topic.topic_id] = f"topic {topic.name}"
+    return [
+        structs.replace(one, detail=_TOPIC_ID.sub(lambda found: names[found[1]], one.detail))
+        for one in problems
+    ]
+
+
+async def _get_health(client: Client) -> _Health:
+    try:
+        return read(await client.get("/health?detailed=true"), _Health)
+    except SprawlError as error:
+        # A critical node sends its report with status 503.
+        if error.members.get("status") != "critical":
+            raise
+        return read(error.members, _Health)
+
+
+class _Report:
+    """The results of all checks. ``status`` is the exit status of the first failure."""
+
+    def __init__(self) -> None:
+        self.status = exits.OK
+        self._rows: list[dict[str, object]] = []
+        self._problems: dict[tuple[str, str | None], _Problem] = {}
+
+    def _add(self, url: str, check: str, status: object, detail: str = "") -> None:
+        self._rows.append({"node": url, "check": check, "status": status, "detail": detail})
+
+    def _fail(self, url: str, check: str, error: SprawlError) -> None:
+        self._add(url, check, "failed", error.detail)
+        self.status = self.status or exits.status_of(error)
+
+    async def check_health(self, url: str, client: Client, *, with_problems: bool) -> None:
+        try:
+            found = await _get_health(client)
+        except SprawlError as error:
+            self._fail(url, "health", error)
+            return
+        reasons = list(found.reasons())
+        if with_problems and found.problems:
+            reasons.append(f"cluster problems: {_codes(found.problems)}; run sprawlctl doctor")
+        is_critical = found.status == "critical"
+        self._add(url, "health", "failed" if is_critical else found.status, "; ".join(reasons))
+        if is_critical:
+            self.status = self.status or exits.FAILED
+
+    async def check_endpoint(self, url: str, check: str, request: Awaitable[object]) -> None:
+        try:
+            body = await request
+        except SprawlError as error:
+            self._fail(url, check, error)
+        else:
+            self._add(url, check, body.get("status", "ok") if isinstance(body, dict) else "ok")
+
+    async def check_fencing(self, url: str, client: Client) -> None:
+        # This is a property of the store that no operator can repair, so it does not fail the run.
+        if warning := await fencing_warning(client):
+            self._add(url, "fencing", "warning", warning)
+
+    async def check_cluster(self, url: str, client: Client) -> None:
+        try:
+            response = await client.get("/v1/cluster?load=true")
+            problems = read(response, _Cluster).problems
+        except SprawlError as error:
+            self._fail(url, "cluster", error)
+            return
+        if problems is None:
+            self._add(url, "cluster", "unknown", "the node is too old to report problems")
+        elif problems:
+            self._add(url, "cluster", "failed", _codes(problems))
+            named = await _with_topic_names(client, problems)
+            self._problems |= {(one.code, one.node_id): one for one in named}
+            self.status = self.status or exits.FAILED
+        else:
+            self._add(url, "cluster", "ok")
+        try:
+            if summary := compare_rules(response):
+                self._add(url, "rules", "ok", summary)
+        except SprawlError as error:
+            self._fail(url, "rules", error)
+
+    def print(self, output: str) -> None:
+        problems = self._problems.values()
+        if output != "table":
+            out.rows([*self._rows, *map(_problem_row, problems)], output)
+            return
+        out.rows(self._rows, output)
+        for one in problems:
+            where = "" if one.node_id is None else f" on {one.node_id}"
+            text = f"\n{one.severity.upper()} {one.code}{where}: {one.detail}\n  {one.action}"
+            out.line(out.escaped(text))
+
+
+def _problem_row(problem: _Problem) -> dict[str, object]:
+    return {
+        "node": problem.node_id,
+        "check": problem.code,
+        "status": problem.severity,
+        "detail": problem.detail,
+        "action": problem.action,
+    }
+
+
+@click.command()
+@nodes_option
+@output_option
+def health(nodes: tuple[str, ...], output: str) -> None:
+    """Check the health of each node; exit 1 if one is unhealthy."""
+    run(_run_checks(nodes, output, is_thorough=False))
+
+
+@click.command()
+@nodes_option
+@output_option
+def doctor(nodes: tuple[str, ...], output: str) -> None:
+    """Check the whole cluster; exit 1 on a problem and say what to do.
+
+    One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
+    disks, an unreachable bucket, and members with different access rules.
+    """
+    run(_run_checks(nodes, output, is_thorough=True))
+
+
+async def _run_checks(nodes: tuple[str, ...], output: str, *, is_thorough: bool) -> int:
+    report = _Report()
+    for url in nodes:
+        async with Client(url, tries_max=1, timeout_s=10) as client:
+            await report.check_health(url, client, with_problems=not is_thorough)
+            if is_thorough:
+                for check, path in _PATHS.items():
+                    await report.check_endpoint(url, check, client.get(path))
+                await report.check_fencing(url, client)
+                await report.check_cluster(url, client)
+    report.print(output)
+    return report.status
+
+
+class _Tier(Struct):
+    warning: str | None = None
+
+
+class _Tiers(Struct):
+    tiers: tuple[_Tier, ...] = ()
+
+
+async def fencing_warning(client: Client) -> str:
+    """Return the node's warning that bucket fencing is not atomic, or an empty string."""
+    try:
+        tiers = read(await client.get("/v1/tiers"), _Tiers).tiers
+    except SprawlError:
+        # The check of /store reports a node that does not describe its tiers.
+        return ""
+    return next((tier.warning for tier in tiers if tier.warning), "")
+
+
+class _Load(Struct):
+    rules_digest: str = ""
+
+
+class _Member(Struct):
+    node_id: str
+    load: _Load | None = None
+
+
+class _Membership(Struct):
+    members: list[_Member]
+
+
+def compare_rules(cluster: object) -> str:
+    """Describe the rules in a ``/v1/cluster?load`` response, or return "" if there are none.
+
+    Raises Conflict if they differ between members.
+    """
+    members = read(cluster, _Membership).members
+    groups = defaultdict[str, list[str]](list)
+    for member in members:
+        if member.load is not None:
+            groups[member.load.rules_digest].append(member.node_id)
+    if not any(groups):
+        return ""
+    parts = [f"{key or 'no authentication'} on {', '.join(ids)}" for key, ids in groups.items()]
+    if silent := [member.node_id for member in members if member.load is None]:
+        parts.append(f"no response from {', '.join(silent)}")
+    if len(groups) > 1:
+        raise Conflict(
+            f"access rules differ: {'; '.join(parts)}; "
+            "give every node the same auth file and JWT settings"
+        )
+    return "; ".join(parts)

@@ -1,0 +1,1 @@
+"""The commands for topics and queues: ``topic``, ``subscription``, ``group`` and ``dlq``."""

@@ -1,0 +1,176 @@
+"""``sprawlctl dlq``: list and replay a subscription's dead letters.
+
+Replay is idempotent within the topic's deduplication window. Replayed messages remain in the
+dead-letter topic.
+"""
+
+from collections.abc import AsyncIterator
+
+import click
+
+from sprawl.cli.ctl.queues import dlq_jobs
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.messages.message import fetch_message, get
+from sprawl.cli.ctl.common.options import Range, confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.runner import run
+from sprawl.client import Client, Message
+from sprawl.client.codec import RepeatedHeaders
+from sprawl.client.timestamps import format_timestamp
+from sprawl.errors import InvalidRequest, NotFound
+
+_PREFIX = "dead-letter-"
+
+
+@click.group()
+def dlq() -> None:
+    """Inspect, redrive and purge dead letters."""
+
+
+dlq.add_command(get, "show")
+for _command in (dlq_jobs.redrive, dlq_jobs.purge, dlq_jobs.status, dlq_jobs.cancel):
+    dlq.add_command(_command)
+
+
+@dlq.command("ls")
+@click.argument("subscription")
+@click.option(
+    "--from", "from_", type=Range(), default="earliest", show_default=True, help="Start position."
+)
+@click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to list.")
+@nodes_option
+@output_option
+def ls(
+    subscription: str, nodes: tuple[str, ...], from_: str, limit: int | None, output: str
+) -> None:
+    """List the dead letters of SUBSCRIPTION that were neither redriven nor purged."""
+
+    async def work() -> None:
+        async with Client(nodes) as client:
+            found = [row_of(letter) async for letter in letters(client, subscription, from_, limit)]
+        out.rows(found, output)
+
+    run(work())
+
+
+@dlq.command("replay")
+@click.argument("subscription")
+@click.argument("ids", metavar="[ID]...", nargs=-1)
+@click.option(
+    "--from", "from_", type=Range(), default="earliest", show_default=True, help="Start position."
+)
+@click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to replay.")
+@yes_options
+@nodes_option
+@output_option
+def replay(
+    subscription: str,
+    ids: tuple[str, ...],
+    nodes: tuple[str, ...],
+    from_: str,
+    limit: int | None,
+    output: str,
+    yes: bool,
+    dry_run: bool,
+) -> None:
+    """Republish dead letters to their original topics.
+
+    Replays the given IDs, or all dead letters of SUBSCRIPTION. Every subscription to those topics
+    receives them; `dlq redrive` reaches only one. Repeating a replay within the deduplication
+    window stores no duplicates.
+    """
+
+    async def work() -> None:
+        async with Client(nodes) as client:
+            if ids:
+                found = [await fetch_message(client, name) for name in ids]
+            else:
+                found = [letter async for letter in letters(client, subscription, from_, limit)]
+            for letter in found:
+                if letter.headers.get(f"{_PREFIX}subscription") != subscription:
+                    raise InvalidRequest(
+                        f"message {letter.id} is not a dead letter of subscription {subscription}",
+                        code="invalid_parameter",
+                    )
+            if dry_run:
+                out.rows([row_of(letter) for letter in found], output)
+                return
+            if found and not yes and not confirm(f"Publish {len(found)} messages again?"):
+                raise click.Abort
+            # Publish sequentially to preserve per-key order.
+            rows = [{"letter": letter.id, **await _republish(client, letter)} for letter in found]
+        out.rows(rows, output)
+
+    run(work())
+
+
+async def letters(
+    client: Client, subscription: str, from_: str, limit: int | None
+) -> AsyncIterator[Message]:
+    """Yield a subscription's dead letters. Raise NotFound if the subscription does not exist."""
+    count = 0
+    async for letter in _all_letters(client, subscription, from_):
+        yield letter
+        count += 1
+        if count == limit:
+            return
+
+
+async def _all_letters(client: Client, subscription: str, from_: str) -> AsyncIterator[Message]:
+    """Yield the node's list of dead letters, or read their topic if the node is too old for it."""
+    has_listed = False
+    try:
+        async for letter in client.dead_letters(subscription).list(from_):
+            has_listed = True
+            yield letter
+    except NotFound as error:
+        if has_listed or error.code != "not_found":
+            raise
+        async for letter in _read_letters(client, subscription, from_):
+            yield letter
+
+
+async def _read_letters(client: Client, subscription: str, from_: str) -> AsyncIterator[Message]:
+    topic = (await client.subscriptions().get(subscription)).config.dead_letter
+    reader = client.read(topic, from_=from_, follow=False)
+    try:
+        await reader.start()
+    except NotFound:
+        return  # The topic is created with the first dead letter.
+    async for letter in reader:
+        # Several subscriptions may share a dead-letter topic.
+        if letter.headers.get(f"{_PREFIX}subscription") == subscription:
+            yield letter
+
+
+def row_of(letter: Message) -> dict[str, object]:
+    """Convert a dead letter to an output row."""
+    headers = letter.headers
+    return {
+        "id": letter.id,
+        "timestamp": format_timestamp(letter.timestamp_ms),
+        "cause": headers.get(f"{_PREFIX}cause"),
+        "reason": headers.get(f"{_PREFIX}reason"),
+        "attempts": int(headers.get(f"{_PREFIX}attempts", "0")),
+        "topic": headers.get(f"{_PREFIX}topic"),
+        "origin": headers.get(f"{_PREFIX}origin"),
+    }
+
+
+async def _republish(client: Client, letter: Message) -> dict[str, object]:
+    """Republish a message without its dead-letter headers, and return the receipt as a row."""
+    pairs = [
+        (name.decode(errors="replace"), value)
+        for name, value in letter.raw_headers
+        if not name.startswith(_PREFIX.encode())
+    ]
+    unique = dict(pairs)
+    receipt = await client.publish(
+        letter.headers[f"{_PREFIX}topic"],
+        None if letter.is_tombstone else letter.data,
+        key=letter.key,
+        headers=unique if len(unique) == len(pairs) else RepeatedHeaders(pairs),
+        content_type=letter.content_type,
+        tombstone=letter.is_tombstone,
+        idempotency_key=f"replay/{letter.id}",
+    )
+    return {"id": receipt.id, "topic": receipt.topic, "duplicate": receipt.is_duplicate}

@@ -1,0 +1,185 @@
+"""``sprawlctl dlq redrive``, ``purge``, ``status`` and ``cancel``."""
+
+import os
+import re
+import sys
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import click
+import msgspec
+
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.messages.message import fetch_message
+from sprawl.cli.ctl.common.options import Choice, confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.messages.pub import header
+from sprawl.cli.ctl.common.runner import run_with
+from sprawl.client import Client
+from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
+from sprawl.errors import NotFound
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+_BROKER_ID: Final = re.compile(r"[a-z2-7]{13}-[0-9]+-[0-9]+")
+
+
+def _job_options(command: _Command) -> _Command:
+    decorators: tuple[Callable[[_Command], _Command], ...] = (
+        click.argument("subscription"),
+        click.argument("ids", metavar="[ID]...", nargs=-1),
+        click.option("--topic", help="Only messages from this topic."),
+        click.option("--key", help="Only messages with this key."),
+        click.option(
+            "--cause", type=Choice(["terminated", "max_attempts"]), help="Only this cause."
+        ),
+        click.option(
+            "-H",
+            "--header",
+            "headers",
+            multiple=True,
+            metavar="NAME=VALUE",
+            help="Only messages with this header; repeatable.",
+        ),
+        click.option("--limit", type=click.IntRange(1), help="Maximum number of messages."),
+        click.option("--rate", type=click.FloatRange(0.01), help="Maximum messages per second."),
+        click.option("--no-wait", is_flag=True, help="Return once the job has started."),
+        yes_options,
+        nodes_option,
+        output_option,
+    )
+    for decorate in reversed(decorators):
+        command = decorate(command)
+    return command
+
+
+@click.command()
+@_job_options
+def redrive(**arguments: Any) -> None:
+    """Deliver dead letters again, to SUBSCRIPTION only.
+
+    Redrives all dead letters unless IDs or filters are given. An ID is that of a dead letter or of
+    its original, or the original's idempotency key. The job runs on the server and continues if
+    this command is interrupted.
+    """
+    _run_job("redrive", **arguments)
+
+
+@click.command()
+@_job_options
+def purge(**arguments: Any) -> None:
+    """Discard dead letters of SUBSCRIPTION permanently.
+
+    Purges all of them unless IDs or filters are given. Other subscriptions' dead letters in the
+    same topic are kept.
+    """
+    _run_job("purge", **arguments)
+
+
+@click.command()
+@click.argument("subscription")
+@nodes_option
+@output_option
+def status(subscription: str, nodes: tuple[str, ...], output: str) -> None:
+    """Show the latest redrive or purge of SUBSCRIPTION."""
+
+    async def work(client: Client) -> None:
+        out.record(msgspec.to_builtins(await client.dead_letters(subscription).status()), output)
+
+    run_with(nodes, work)
+
+
+@click.command()
+@click.argument("subscription")
+@nodes_option
+@output_option
+def cancel(subscription: str, nodes: tuple[str, ...], output: str) -> None:
+    """Stop the running redrive or purge of SUBSCRIPTION."""
+
+    async def work(client: Client) -> None:
+        out.record(msgspec.to_builtins(await client.dead_letters(subscription).cancel()), output)
+
+    run_with(nodes, work)
+
+
+def _run_job(
+    action: str,
+    *,
+    subscription: str,
+    nodes: tuple[str, ...],
+    output: str,
+    yes: bool,
+    dry_run: bool,
+    no_wait: bool,
+    **given: Any,
+) -> None:
+    options = {name: value for name, value in given.items() if value not in (None, ())}
+    options["headers"] = dict(map(header, given["headers"]))
+
+    async def work(client: Client) -> None:
+        letters = client.dead_letters(subscription)
+        if "ids" in options:
+            options["ids"] = [await _broker_id(client, name) for name in options["ids"]]
+        await _replace_binary_key(letters, options)
+        if dry_run:
+            count = await _count(letters, options)
+            out.record({"subscription": subscription, f"would_{action}_messages": count}, output)
+            return
+        if action == "purge" and not yes:
+            count = await _count(letters, options)
+            if not confirm(f"Discard {count} dead letters of {subscription}?"):
+                raise click.Abort
+        start = letters.purge if action == "purge" else letters.redrive
+        job = await start(wait=False, **options)
+        job = job if no_wait else await _follow(letters, job)
+        out.record(msgspec.to_builtins(job), output)
+        if job.state in {"failed", "cancelled"}:
+            raise click.ClickException(f"{action} did not finish: {job.error or job.state}")
+
+    run_with(nodes, work)
+
+
+async def _broker_id(client: Client, name: str) -> str:
+    """Look up an idempotency key, because a job selects only by broker-assigned ids."""
+    return name if _BROKER_ID.fullmatch(name) else (await fetch_message(client, name)).id
+
+
+async def _replace_binary_key(letters: DeadLetters, options: dict[str, Any]) -> None:
+    """Select by id instead of by a key that is not UTF-8, which a job's filter cannot hold."""
+    key = os.fsencode(options.get("key", ""))
+    try:
+        key.decode()
+    except UnicodeDecodeError:
+        wanted = options.get("ids")
+        options["ids"] = [
+            letter.id
+            async for letter in letters.list()
+            if letter.key == key
+            and (not wanted or {letter.id, letter.headers.get("dead-letter-origin")} & {*wanted})
+        ]
+        if not options["ids"]:
+            raise NotFound(f"no dead letter has the key {options['key']}") from None
+        del options["key"]
+
+
+async def _count(letters: DeadLetters, options: dict[str, Any]) -> int:
+    # Imported late, because only previews need the server's filter.
+    from sprawl.broker.dead_letters.redrive_ledger import Selection
+
+    selection, count = msgspec.convert(options, Selection), 0
+    async for letter in letters.list():
+        count += selection.matches(letter)
+        if count == options.get("limit"):
+            break
+    return count
+
+
+async def _follow(letters: DeadLetters, job: DeadLetterJob) -> DeadLetterJob:
+    """Wait for a job to end, with a progress bar on a terminal."""
+    is_hidden = job.state != "running" or not sys.stderr.isatty()
+    with click.progressbar(length=job.total, file=sys.stderr, hidden=is_hidden) as bar:
+        bar.update(job.scanned)
+        while job.state == "running":
+            previous, job = job, await letters.poll(job)
+            bar.update(job.scanned - previous.scanned)
+            if job.state == "running" and job.error not in (None, previous.error):
+                out.print_stderr(f"retrying: {job.error}")
+    return job

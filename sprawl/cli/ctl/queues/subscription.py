@@ -1,0 +1,196 @@
+"""``sprawlctl subscription``: manage subscriptions."""
+
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+import click
+import msgspec
+
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.deletion import delete_all
+from sprawl.cli.ctl.common.options import (
+    Range,
+    nodes_option,
+    output_option,
+    yes_options,
+)
+from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.queues.subscription_config import (
+    config_options,
+    current_options,
+    describe_resets,
+    given_options,
+    merge_options,
+)
+from sprawl.client import Client
+from sprawl.client.subscriptions import SubscriptionDetails, Subscriptions
+from sprawl.errors import Conflict, NotAllowed, NotFound
+
+
+@click.group()
+def subscription() -> None:
+    """Manage subscriptions."""
+
+
+def _show(
+    nodes: tuple[str, ...],
+    output: str,
+    work: Callable[[Subscriptions], Coroutine[Any, Any, SubscriptionDetails]],
+) -> None:
+    async def print_result(client: Client) -> None:
+        out.record(msgspec.to_builtins(await work(client.subscriptions())), output)
+
+    run_with(nodes, print_result)
+
+
+@subscription.command("ls")
+@nodes_option
+@output_option
+def ls(nodes: tuple[str, ...], output: str) -> None:
+    """List subscriptions."""
+
+    async def work(client: Client) -> None:
+        found = [msgspec.to_builtins(one) async for one in client.subscriptions().list()]
+        out.rows([{"name": one.pop("name"), **one} for one in found], output)
+
+    run_with(nodes, work)
+
+
+@subscription.command("show")
+@click.argument("name")
+@nodes_option
+@output_option
+def show(name: str, nodes: tuple[str, ...], output: str) -> None:
+    """Show a subscription's configuration and progress."""
+    _show(nodes, output, lambda subscriptions: subscriptions.get(name))
+
+
+@subscription.command("create")
+@click.argument("name")
+@click.argument("topics", nargs=-1, required=True)
+@config_options
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="Replace an existing configuration. Omitted options are reset; `edit` keeps them.",
+)
+@nodes_option
+@output_option
+def create(name: str, nodes: tuple[str, ...], output: str, replace: bool, **given: Any) -> None:
+    """Create subscription NAME for TOPICS.
+
+    TOPICS may be patterns: * matches one token and > matches the remaining tokens.
+    """
+    options = merge_options({}, given_options(given))
+
+    async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
+        before = {}
+        if replace:
+            with suppress(NotFound):
+                before = current_options((await subscriptions.get(name)).config)
+        try:
+            details = await subscriptions.put(name, replace=replace, **options)
+        except Conflict as error:
+            detail = error.detail.replace("?replace=true", "`subscription edit`")
+            raise Conflict(detail, code=error.code) from error
+        if resets := describe_resets(before, current_options(details.config), options):
+            out.print_stderr(
+                f"warning: --replace reset {', '.join(resets)}; "
+                "`subscription edit` keeps omitted options"
+            )
+        return details
+
+    _show(nodes, output, work)
+
+
+@subscription.command("edit")
+@click.argument("name")
+@click.argument("topics", nargs=-1)
+@config_options
+@click.option("--no-filter", is_flag=True, help="Remove the header filter.")
+@click.option("--no-push", is_flag=True, help="Remove the webhook.")
+@nodes_option
+@output_option
+def edit(
+    name: str, nodes: tuple[str, ...], output: str, no_filter: bool, no_push: bool, **given: Any
+) -> None:
+    """Change the given options of a subscription and keep the others.
+
+    TOPICS, --retry and --header each replace the whole list. The subscription keeps its position,
+    and messages in flight keep their leases.
+    """
+    changes = given_options(given)
+    if not (changes or no_filter or no_push):
+        raise click.UsageError("nothing to change; give topics or at least one option")
+
+    async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
+        current = current_options((await subscriptions.get(name)).config)
+        # A node blanks the name of a topic that the caller may not see.
+        if not current.get("dead_letter") and "dead_letter" not in changes:
+            raise NotAllowed(
+                f"editing subscription {name} needs the right to publish to its dead-letter topic"
+            )
+        if no_filter:
+            del current["headers"]
+        if no_push:
+            current.pop("push", None)
+        return await subscriptions.put(name, replace=True, **merge_options(current, changes))
+
+    _show(nodes, output, work)
+
+
+@subscription.command("seek")
+@click.argument("name")
+@click.argument("from_", metavar="FROM", type=Range())
+@nodes_option
+@output_option
+def seek(name: str, from_: str, nodes: tuple[str, ...], output: str) -> None:
+    """Move a subscription to the position FROM.
+
+    FROM is earliest, latest, offset:N, -10m (after --), @2026-01-01T00:00:00Z or cursor:C.
+    """
+    _show(nodes, output, lambda subscriptions: subscriptions.seek(name, from_))
+
+
+@subscription.command("pause")
+@click.argument("name")
+@nodes_option
+@output_option
+def pause(name: str, nodes: tuple[str, ...], output: str) -> None:
+    """Pause message delivery."""
+    _show(nodes, output, lambda subscriptions: subscriptions.pause(name))
+
+
+@subscription.command("resume")
+@click.argument("name")
+@nodes_option
+@output_option
+def resume(name: str, nodes: tuple[str, ...], output: str) -> None:
+    """Resume message delivery."""
+    _show(nodes, output, lambda subscriptions: subscriptions.resume(name))
+
+
+@subscription.command("delete")
+@click.argument("names", nargs=-1, required=True)
+@yes_options
+@nodes_option
+@output_option
+def delete(
+    names: tuple[str, ...], nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool
+) -> None:
+    """Delete subscriptions without deleting their topics."""
+
+    async def work(client: Client) -> None:
+        await delete_all(
+            client.subscriptions(),
+            names,
+            output,
+            noun="subscription",
+            fate="leave",
+            messages=lambda found: found.backlog,
+            yes=yes,
+            dry_run=dry_run,
+        )
+
+    run_with(nodes, work)

@@ -1,0 +1,267 @@
+"""``sprawlctl topic``: manage topics."""
+
+from contextlib import suppress
+from typing import Any
+
+import click
+import msgspec
+
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.deletion import delete_all
+from sprawl.cli.ctl.common.options import (
+    Choice,
+    Size,
+    WholeSeconds,
+    confirm,
+    nodes_option,
+    option_set,
+    output_option,
+    yes_options,
+)
+from sprawl.cli.ctl.common.runner import run_with
+from sprawl.client import Client
+from sprawl.client.topics import Topics
+from sprawl.errors import NotFound
+
+
+@click.group()
+def topic() -> None:
+    """Manage topics."""
+
+
+@topic.command("ls")
+@click.argument("prefix", default="")
+@click.option("--deleted", is_flag=True, help="List deleted topics that can be restored.")
+@nodes_option
+@output_option
+def ls(prefix: str, deleted: bool, nodes: tuple[str, ...], output: str) -> None:
+    """List the topics whose names begin with PREFIX."""
+
+    async def work(client: Client) -> None:
+        listed = client.topics().list(prefix, deleted=deleted)
+        found = [msgspec.structs.asdict(summary) async for summary in listed]
+        if not deleted:
+            for row in found:
+                del row["deleted"]
+        out.rows(found, output)
+
+    run_with(nodes, work)
+
+
+@topic.command("show")
+@click.argument("name")
+@nodes_option
+@output_option
+def show(name: str, nodes: tuple[str, ...], output: str) -> None:
+    """Show configuration and partitions of a topic."""
+
+    async def work(client: Client) -> None:
+        out.record(msgspec.to_builtins(await client.topics().get(name)), output)
+
+    run_with(nodes, work)
+
+
+_config_options = option_set(
+    click.option(
+        "--partitions", type=click.IntRange(1), default=None, help="Number of partitions."
+    ),
+    click.option(
+        "--replicas",
+        type=click.IntRange(1),
+        default=None,
+        help="Ignored: the cluster size decides.",
+    ),
+    click.option(
+        "--retention-age",
+        "retention_age_s",
+        type=WholeSeconds(),
+        default=None,
+        help="Retention limit by age.",
+    ),
+    click.option("--retention-bytes", type=Size(0), default=None, help="Retention limit by size."),
+    click.option(
+        "--retention-count",
+        type=click.IntRange(0),
+        default=None,
+        help="Retention limit by message count.",
+    ),
+    click.option(
+        "--ttl", "ttl_s", type=WholeSeconds(), default=None, help="Default message time to live."
+    ),
+    click.option(
+        "--durability",
+        type=str.lower,
+        metavar="LEVEL",
+        default=None,
+        help="memory, disk, quorum or quorum-disk.",
+    ),
+    click.option(
+        "--discard",
+        type=Choice(["old", "new"]),
+        default=None,
+        help="When storage is full, drop old messages or reject new ones.",
+    ),
+    click.option(
+        "--dedup-window",
+        "dedup_window_s",
+        type=WholeSeconds(),
+        default=None,
+        help="How long idempotency keys are remembered.",
+    ),
+    click.option(
+        "--cleanup-policy",
+        type=Choice(["delete", "compact", "compact,delete"]),
+        help="Remove messages by the retention limits, by key compaction, or both.",
+    ),
+    click.option(
+        "--tombstone-retention",
+        "tombstone_retention_s",
+        type=WholeSeconds(),
+        help="How long compaction keeps a tombstone.",
+    ),
+    click.option(
+        "--min-compaction-lag",
+        "min_compaction_lag_s",
+        type=WholeSeconds(),
+        help="Minimum age at which a message is compacted.",
+    ),
+    click.option(
+        "--partitioner",
+        type=Choice(["xxh3", "murmur2"]),
+        help="Key hash; murmur2 matches Kafka's Java client.",
+    ),
+)
+
+
+@topic.command("create")
+@click.argument("name")
+@_config_options
+@nodes_option
+@output_option
+def create(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> None:
+    """Create a topic, or update the given options (durations like 7d, sizes like 1GiB)."""
+
+    async def work(client: Client) -> None:
+        out.record(msgspec.to_builtins(await client.topics().put(name, **config)), output)
+
+    run_with(nodes, work)
+
+
+@topic.command("edit")
+@click.argument("name")
+@_config_options
+@nodes_option
+@output_option
+def edit(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> None:
+    """Change the given options of an existing topic and keep the others."""
+    if all(value is None for value in config.values()):
+        raise click.UsageError("nothing to change; give at least one option")
+
+    async def work(client: Client) -> None:
+        await client.topics().get(name)  # A misspelled name must not create a topic.
+        out.record(msgspec.to_builtins(await client.topics().put(name, **config)), output)
+
+    run_with(nodes, work)
+
+
+@topic.command("delete")
+@click.argument("names", nargs=-1, required=True)
+@yes_options
+@nodes_option
+@output_option
+def delete(
+    names: tuple[str, ...], nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool
+) -> None:
+    """Delete topics and their messages from all nodes and tiers."""
+
+    async def work(client: Client) -> None:
+        await delete_all(
+            client.topics(),
+            names,
+            output,
+            noun="topic",
+            fate="delete",
+            messages=lambda found: found.messages,
+            yes=yes,
+            dry_run=dry_run,
+        )
+
+    run_with(nodes, work)
+
+
+@topic.command("undelete")
+@click.argument("name")
+@click.option(
+    "--id", "topic_id", help="Topic id from `topic ls --deleted`; default: the last deleted."
+)
+@click.option("--rename", is_flag=True, help="If NAME is in use, restore as NAME~restored-ID.")
+@nodes_option
+@output_option
+def undelete(
+    name: str, topic_id: str | None, rename: bool, nodes: tuple[str, ...], output: str
+) -> None:
+    """Restore a deleted topic within its grace period."""
+
+    async def work(client: Client) -> None:
+        restored = await client.topics().undelete(name, topic_id=topic_id, rename=rename)
+        out.record(msgspec.to_builtins(restored), output)
+
+    run_with(nodes, work)
+
+
+@topic.command()
+@click.argument("name")
+@click.option(
+    "--deleted", is_flag=True, help="Purge the deleted topics of this name, not the current one."
+)
+@click.option("--topic-id", help="Purge only the topic with this id.")
+@yes_options
+@nodes_option
+@output_option
+def purge(
+    name: str,
+    nodes: tuple[str, ...],
+    output: str,
+    yes: bool,
+    dry_run: bool,
+    deleted: bool,
+    topic_id: str | None,
+) -> None:
+    """Remove all messages of a topic permanently.
+
+    The topic keeps its settings, offsets and subscriptions. If it was deleted, this frees its
+    space, and it can no longer be undeleted.
+    """
+
+    async def work(client: Client) -> None:
+        topics = client.topics()
+        count, is_deleted = await _count_messages(topics, name, topic_id, deleted=deleted)
+        if dry_run:
+            out.record({"topic": name, "would_purge_messages": count}, output)
+            return
+        target = f"the deleted topic {name}" if is_deleted else name
+        if not yes and not confirm(f"Permanently remove {count} messages from {target}?"):
+            raise click.Abort
+        left = (await topics.purge(name, deleted=is_deleted, topic_id=topic_id)).messages
+        out.record({"topic": name, "messages_before": count, "messages": left}, output)
+
+    run_with(nodes, work)
+
+
+async def _count_messages(
+    topics: Topics, name: str, topic_id: str | None, *, deleted: bool
+) -> tuple[int, bool]:
+    """Return how many messages a purge would remove, and whether they are of deleted topics."""
+    if not deleted:
+        with suppress(NotFound):
+            return (await topics.get(name)).messages, False
+    counts = [
+        topic.messages
+        async for topic in topics.list(name, deleted=True)
+        if topic.name == name and topic_id in (None, topic.topic_id)
+    ]
+    if not counts:
+        wanted = f"topic {name!r}" + (f" with id {topic_id}" if topic_id else "")
+        detail = f"no deleted {wanted} was found" if deleted else f"{wanted} does not exist"
+        raise NotFound(detail, code="topic_not_found")
+    return sum(counts), True

@@ -1,0 +1,1 @@
+"""The commands for certificates, tokens and keys: ``secure``, ``token`` and ``key``."""

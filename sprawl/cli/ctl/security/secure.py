@@ -1,0 +1,140 @@
+"""``sprawlctl secure``: create the files of a secured cluster and renew its certificates."""
+
+import re
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+import click
+
+from sprawl.text import clean_path, clean_value
+
+_PORT: Final = click.IntRange(1, 65_535)
+_HOST_NAME: Final = re.compile(r"([a-z0-9_-]{1,63}\.)*(?![0-9]+$)[a-z0-9_-]{1,63}")
+
+_directory_argument: Final = click.argument(
+    "directory",
+    default="sprawl-cluster",
+    callback=lambda _context, _parameter, text: Path(clean_path(text)).absolute(),
+)
+_days_option: Final = click.option(
+    "--days",
+    type=click.IntRange(1, 3_650),
+    default=365,
+    show_default=True,
+    help="Validity of the node certificates.",
+)
+
+
+def _hosts(
+    _context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]
+) -> list[str]:
+    return [_host(item) for value in values for item in re.findall(r"[^,\s]+", clean_value(value))]
+
+
+def _host(text: str) -> str:
+    host = text.lower().strip("[]").removesuffix(".")
+    if _HOST_NAME.fullmatch(host):
+        return host
+    try:
+        address = ip_address(host)
+    except ValueError:
+        raise click.BadParameter(
+            f"{text!r} is not an ASCII host name or an IP address (omit the scheme and port)"
+        ) from None
+    if address.is_unspecified or address.is_multicast:
+        raise click.BadParameter(f"{text!r} is not an address that clients can connect to")
+    return str(address)
+
+
+@contextmanager
+def _file_errors(directory: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise click.ClickException(
+            f"cannot write {error.filename or directory}: {error.strerror}"
+        ) from None
+
+
+@click.group()
+def secure() -> None:
+    """Set up TLS and authentication for a cluster."""
+
+
+@secure.command()
+@_directory_argument
+@click.option(
+    "--hosts",
+    "--host",
+    multiple=True,
+    callback=_hosts,
+    help="Host name or address of each node, comma-separated.  [default: three local nodes]",
+)
+@click.option(
+    "--name",
+    "names",
+    multiple=True,
+    callback=_hosts,
+    help="Another name for the certificates, such as a load balancer's. Repeatable.",
+)
+@click.option("--http-port", type=_PORT, default=8080, show_default=True, help="First HTTPS port.")
+@click.option("--bind-port", type=_PORT, default=7946, show_default=True, help="First peer port.")
+@_days_option
+def init(
+    directory: Path, hosts: list[str], names: list[str], http_port: int, bind_port: int, days: int
+) -> None:
+    """Write a CA, certificates, secrets and node settings.
+
+    DIRECTORY (default: sprawl-cluster) must be empty or absent. Prints the commands that start and
+    use the cluster.
+    """
+    # Imported late, because the cryptography package is slow to load.
+    from sprawl.cli.ctl.security.secure_files import plan_nodes, write_cluster
+
+    if not str(directory).isprintable():
+        raise click.UsageError(f"directory {str(directory)!r} contains a non-printable character")
+    nodes = plan_nodes(hosts or ["localhost"] * 3, http_port, bind_port)
+    with _file_errors(directory):
+        write_cluster(directory, nodes, names, days)
+
+    def path(name: str) -> str:
+        return shlex.quote(str(directory / name))
+
+    print(f"Wrote {directory}. Keep ca.key and admin.token private; nodes need neither.\n")
+    if not nodes[0].is_loopback:
+        print(
+            "Copy auth.conf, cluster.secret and the node's directory to the same path on each host."
+        )
+    print("Start the nodes:")
+    for node in nodes:
+        ending = "&" if node.is_loopback else f" # on {node.host}"
+        print(f"  sprawl -settings={path(f'{node.name}/sprawl.toml')} {ending}")
+    print("\nUse the cluster as its administrator:")
+    print(f"  . {path('admin.env')}")
+    print("  sprawlctl cluster")
+    print("\nCreate a token for an application:")
+    print(
+        f"  sprawlctl token create app --file {path('auth.conf')} --publish 'app.>' --read 'app.>'"
+    )
+    print(f"\nRenew the certificates within {days} days:")
+    print(f"  sprawlctl secure renew {path('')}")
+
+
+@secure.command()
+@_directory_argument
+@_days_option
+def renew(directory: Path, days: int) -> None:
+    """Reissue the node certificates in DIRECTORY.
+
+    Keys and names stay the same. A node loads its new tls.crt without a restart.
+    """
+    from sprawl.cli.ctl.security.secure_files import renew_certificates
+
+    with _file_errors(directory):
+        paths = renew_certificates(directory, days)
+    for path in paths:
+        print(f"Renewed {path}")
