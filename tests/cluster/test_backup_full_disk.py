@@ -92,6 +92,6 @@ def test_uploads_overtake_the_backup_of_a_single_node(
     move_to("cloud", restored, _TOPICS[0])
     sprawlctl("tier", "verify", *bucket_options(objects))
     stored_count = sum(acknowledged.values()) + len(_TOPICS)
-    manifests = map(Path.read_bytes, objects.glob(f"{BUCKET}/sprawl/*/{MANIFESTS_PREFIX}*"))
+    manifests = map(Path.read_bytes, objects.glob(f"{BUCKET}/sprawl/*/{MANIFESTS_PREFIX}*/*"))
     counts = [one[5] for manifest in manifests for one in SegmentManifest(manifest).partitions]
     assert sum(counts) == stored_count, "the bucket has each message once"
