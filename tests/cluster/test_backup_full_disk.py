@@ -56,19 +56,24 @@ def test_uploads_overtake_the_backup_of_a_single_node(
     settings = settings_of(objects)
     node = nodes.start("full", SPRAWL_STORAGE_DISK_MAX_SIZE=str(_DISK_BYTES), **settings)
     publisher = Publisher(node)
-    publisher.publish(_DISK_BYTES * 5 // 4)
+    for _ in range(10):
+        publisher.publish(_DISK_BYTES // 8)
+        # Seal a window, so that an upload frees only part of the disk.
+        httpx.post(
+            f"{node.url}/store/tiers", json={"topic": _TOPICS[0], "tier": "disk"}, timeout=60
+        ).raise_for_status()
     acknowledged = {topic: len(texts) for topic, texts in publisher.sent.items()}
     pages, batches = [], BackupClient.batches
 
     def slow_batches(client):
-        """Publish faster than the backup reads, until it has been overtaken."""
+        """Stall after the first page, while new messages push the oldest off the disk."""
         for page in batches(client):
             pages.append(page)
             yield page
-            if is_overtaken_entirely:
-                publisher.publish(_DISK_BYTES * 5 // 4 if len(pages) == 1 else 0)
-            elif sum(bool(one.watermarks) for one in pages) < 2:
-                publisher.publish(_DISK_BYTES // 6)
+            if len(pages) == 1:
+                publisher.publish(
+                    _DISK_BYTES * 5 // 4 if is_overtaken_entirely else _DISK_BYTES // 3
+                )
 
     monkeypatch.setattr(BackupClient, "batches", slow_batches)
     monkeypatch.setattr("sprawl.backup.create._ATTEMPTS", 1)
@@ -77,7 +82,8 @@ def test_uploads_overtake_the_backup_of_a_single_node(
         node.url, backup, Progress(len, clock), clock, skip_damaged=False, copy_raw_log=copy_raw_log
     )
     assert pages[0].entries
-    assert any(page.watermarks for page in pages[1:])
+    assert pages[1].watermarks
+    assert bool(pages[1].entries) != is_overtaken_entirely
     node.kill()
     shutil.rmtree(objects)
 
