@@ -36,9 +36,9 @@ from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan import mover as plan
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
-from sprawl.cloud.plan.mover import Mover
+from sprawl.cloud.plan.mover import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
-from sprawl.cloud.plan.window_queries import Indexes
+from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.stats import CloudStats
 from sprawl.cloud.store.client import RemoteStore
@@ -47,7 +47,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload.builder import SegmentBuilder
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
-from sprawl.cloud.upload.expediter import Expediter
+from sprawl.cloud.upload.early_uploader import EarlyUploader
 from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError, Unavailable
@@ -103,14 +103,17 @@ class CloudTier:
         self._prepare_log: Final = membership.prepare_log
         self._has_metadata: Final = membership.has_metadata
         cluster_id = catalogue.owner().for_history(catalogue.history()).fork_id or cluster_id
-        indexes = Indexes(log.store, log.windows, catalogue, disk)
-        self._mover: Final = Mover(
+        window_queries = WindowQueries(log.store, log.windows, catalogue, disk)
+        self._planner: Final = UploadPlanner(
             age_s=int(age_s), local_bytes_max=local_bytes_max, leads=not disk.is_replica
         )
-        self._scheduler: Final = Scheduler(self._mover, log.now_ns)
+        self._scheduler: Final = Scheduler(self._planner, log.now_ns)
         self.binding: Final = BucketBinding(remote, catalogue, disk, peers)
         self.slots: Final = SlotService(
-            log, ManifestLog(log), has_metadata=membership.has_metadata, indexes=indexes
+            log,
+            ManifestLog(log),
+            has_metadata=membership.has_metadata,
+            window_queries=window_queries,
         )
         self._prefix: Final = Prefix(remote, cluster_prefix(cluster_id))
         self.recorder: Final[Recorder] = Recorder(
@@ -122,7 +125,8 @@ class CloudTier:
             # The session depends on the recorder, so it is looked up late.
             check_contact=lambda: self.session.check_connection(),  # noqa: PLW0108
             may_grant=lambda: (
-                self._coordinator.assignment is not None and self._mover.has_cleaned_up
+                self._coordinator_client.assignment is not None
+                and self._planner.has_removed_orphans
             ),
             notify=self._scheduler.notify,
         )
@@ -135,7 +139,7 @@ class CloudTier:
             cluster_id=cluster_id,
             binding=self.binding,
             recorder=self.recorder,
-            mover=self._mover,
+            planner=self._planner,
             health=self._health,
             peers=peers,
             may_claim=membership.may_claim,
@@ -147,7 +151,7 @@ class CloudTier:
             locate=locate,
             check_store=self.session.check_connection,
             skip_expired=self._skip_expired,
-            require_current=self._require_current,
+            require_current=self._require_current_segment,
         )
         self.fencing: Final = Fencing(
             self.recorder,
@@ -155,29 +159,29 @@ class CloudTier:
             is_bound=self.session.is_bound,
             switch_prefix=self._switch_prefix,
         )
-        self._coordinator: Final[CoordinatorClient] = CoordinatorClient(
+        self._coordinator_client: Final[CoordinatorClient] = CoordinatorClient(
             self.recorder, self.fencing, peers
         )
-        self._tracker: Final = WindowTracker(
+        self._window_tracker: Final = WindowTracker(
             log,
-            mover=self._mover,
-            is_leader=lambda: bool(engine.led_slots()),
+            planner=self._planner,
+            leads_any_slot=lambda: bool(engine.led_slots()),
             # Waiting for the other nodes can take arbitrarily long.
             trusts_indexes=not self.binding.is_waiting,
         )
-        self.expediter: Final = Expediter(
+        self.early_uploader: Final = EarlyUploader(
             log,
             scheduler=self._scheduler,
-            coordinator=self._coordinator,
+            coordinator=self._coordinator_client,
             health=self._health,
-            indexes=indexes,
+            window_queries=window_queries,
             peers=peers,
         )
         self._builder: Final = SegmentBuilder(
-            log, remote=remote, recorder=self.recorder, indexes=indexes, peers=peers
+            log, remote=remote, recorder=self.recorder, window_queries=window_queries, peers=peers
         )
         self.revisions: Final = Revisions(
-            self.recorder, engine, owner_epoch=self._metadata_epoch, now_ns=log.now_ns
+            self.recorder, engine, owner_epoch=self._epoch_if_may_write, now_ns=log.now_ns
         )
         self.janitor: Final = Janitor(
             log, self.recorder, on_stray_revision=self.revisions.invalidate
@@ -185,10 +189,10 @@ class CloudTier:
         self._uploader: Final = Uploader(
             scheduler=self._scheduler,
             session=self.session,
-            tracker=self._tracker,
+            tracker=self._window_tracker,
             builder=self._builder,
-            coordinator=self._coordinator,
-            expediter=self.expediter,
+            coordinator=self._coordinator_client,
+            early_uploader=self.early_uploader,
             janitor=self.janitor,
             disk=disk,
         )
@@ -199,7 +203,7 @@ class CloudTier:
             binding=self.binding,
             recorder=self.recorder,
             scheduler=self._scheduler,
-            indexes=indexes,
+            window_queries=window_queries,
         )
         self.outage: Final = OutageMonitor(
             log,
@@ -209,8 +213,11 @@ class CloudTier:
             claim=lambda: self.admission.claim,
             peers=peers,
         )
-        self._metadata: Final = MetadataWriter(
-            log, recorder=self.recorder, epoch=self._metadata_epoch, upload=self._upload_metadata
+        self._metadata_writer: Final = MetadataWriter(
+            log,
+            recorder=self.recorder,
+            epoch=self._epoch_if_may_write,
+            upload=self._upload_metadata,
         )
         self.rewriter: Final = SegmentRewriter(
             engine, catalogue, self.revisions, run, peers=peers, is_writable=self._owns_bucket
@@ -222,11 +229,11 @@ class CloudTier:
 
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
-        await asyncio.gather(self._run_once_bound(), self.outage.run())
+        await asyncio.gather(self._run_after_bucket_agreed(), self.outage.run())
 
     async def stop(self) -> None:
         """Stop the metadata writer, pending reads and the worker process."""
-        await self._metadata.stop()
+        await self._metadata_writer.stop()
         self.slots.stop()
         await self.reads.stop()
         await self._worker.stop()
@@ -254,9 +261,9 @@ class CloudTier:
 
     def ask(self) -> None:
         """Schedule the metadata and all sealed windows for upload, regardless of their age."""
-        self._metadata.request()
+        self._metadata_writer.request()
         if windows := self._windows.all:
-            self.expediter.request(windows[-1].end_lsn)
+            self.early_uploader.request(windows[-1].end_lsn)
 
     async def flush(self) -> None:
         """Schedule everything in the local log for immediate upload."""
@@ -274,7 +281,7 @@ class CloudTier:
             detail = f"a slot leader did not schedule its upload: {error.detail}"
             raise Unavailable(detail, retry_after_s=1) from error
         # The other leaders have checkpointed their subscriptions now.
-        self._metadata.request()
+        self._metadata_writer.request()
 
     def pause_commits(self) -> AbstractAsyncContextManager[None]:
         """On the coordinator, return a context in which each build is in all of its slots or none."""
@@ -293,10 +300,10 @@ class CloudTier:
         """
         if windows := self._windows.all:
             if not ahead_bytes:
-                self._tracker.reclaim(windows[0].end_lsn)
+                self._window_tracker.reclaim(windows[0].end_lsn)
             until_lsn = windows[0].first_lsn + ahead_bytes
             last = next((one for one in windows if one.end_lsn >= until_lsn), windows[-1])
-            self.expediter.request(last.end_lsn)
+            self.early_uploader.request(last.end_lsn)
 
     async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Read the local log entry at an offset for a peer. Empty if it is deleted or corrupt."""
@@ -304,7 +311,7 @@ class CloudTier:
 
     def stats(self) -> CloudStats:
         """Return the status and statistics of the tier."""
-        covered_lsn = max(self._mover.covered_lsn, self._tracker.covered_lsn)
+        covered_lsn = max(self._planner.covered_lsn, self._window_tracker.covered_lsn)
         waiting = [w for w in self._windows.all if w.records and w.end_lsn > covered_lsn]
         now_ns = self._now_ns()
         stats = self.reads.stats
@@ -324,7 +331,7 @@ class CloudTier:
             stored_bytes=self.catalogue.stored_bytes,
             oldest_ns=oldest_ns,
             newest_ns=newest_ns,
-            moved_windows=self._tracker.dropped_count,
+            moved_windows=self._window_tracker.dropped_count,
             uploaded_bytes=self._uploader.uploaded_bytes,
             waiting_windows=len(waiting),
             lag_s=max(0, now_ns - waiting[0].newest_ns) / SECOND_NS if waiting else 0.0,
@@ -345,7 +352,7 @@ class CloudTier:
             return "", ""
         return "failing" if self.session.is_connected else "unreachable", self._health.error
 
-    async def _run_once_bound(self) -> None:
+    async def _run_after_bucket_agreed(self) -> None:
         await self.session.wait_for_binding()
         while self.binding.claim and self._prepare_log is not None:
             try:
@@ -357,8 +364,8 @@ class CloudTier:
         await asyncio.gather(
             self._uploader.run(),
             self._resolve_permits(),
-            self.expediter.run(),
-            self._metadata.run(),
+            self.early_uploader.run(),
+            self._metadata_writer.run(),
             self.fencing.run(),
             self._probe_bucket(),
         )
@@ -377,7 +384,7 @@ class CloudTier:
             is_busy = self.recorder.permits.is_busy or self.recorder.has_open_builds
             if is_busy and not self._ownership.fence_reason:
                 await self._health.attempt(self.recorder.resolve_permits())
-            if self.revisions.has_strays:
+            if self.revisions.has_stray_revisions:
                 await self._health.attempt(self.revisions.recover())
 
     async def _switch_prefix(self, fork_id: str) -> None:
@@ -386,7 +393,7 @@ class CloudTier:
             self.session.set_cluster_id(fork_id)
             self._uploader.abandon_upload()
             self._ownership.reset()
-            self._mover.retry_now()
+            self._planner.retry_now()
             self._health.error = None
             _log.warning("the cloud tier continues under the new prefix %s", self._prefix.path)
         await self.session.persist_fork_id(fork_id)
@@ -394,10 +401,12 @@ class CloudTier:
     def _owns_bucket(self) -> bool:
         return self.session.is_bound() and self._ownership.is_owner
 
-    def _metadata_epoch(self) -> int | None:
+    def _epoch_if_may_write(self) -> int | None:
         """Return the coordinator epoch if this node has caught up and owns the bucket."""
         # A topic that is not known yet would be treated as purged.
-        is_ready = self._owns_bucket() and self._mover.has_cleaned_up and self._has_metadata()
+        is_ready = (
+            self._owns_bucket() and self._planner.has_removed_orphans and self._has_metadata()
+        )
         return self.recorder.epoch if is_ready else None
 
     async def _upload_metadata(self, data: bytes, epoch: int) -> None:
@@ -405,7 +414,7 @@ class CloudTier:
         self.recorder.require_leading(epoch)
         await self._prefix.put(METADATA_KEY, data)
 
-    async def _require_current(self, cold: CloudReadRequest) -> None:
+    async def _require_current_segment(self, cold: CloudReadRequest) -> None:
         """Raise Unavailable if a missing segment was replaced, so that the read is retried.
 
         A replica applies a replacement only when it seals a window.

@@ -81,7 +81,7 @@ class Fencing(Protocol):
         """On the coordinator, take a follower's encoded bucket ownership state and return ours."""
 
 
-class Expediter(Protocol):
+class EarlyUploader(Protocol):
     """Handles requests to upload to the object store ahead of schedule."""
 
     async def handle_request(self, lasts: BySlot) -> str:
@@ -125,7 +125,7 @@ class Cloud(Protocol):
         """Return the batch that starts at ``offset``, or b"" if it is deleted or corrupt."""
 
     @property
-    def expediter(self) -> Expediter:
+    def early_uploader(self) -> EarlyUploader:
         """The handler of requests for an immediate upload."""
 
 
@@ -436,7 +436,7 @@ def _dispatch(cloud: Cloud, node_id: str, request: _Request) -> Awaitable[object
         case _Commit(number):
             result = cloud.recorder.commit(node_id, number)
         case _UploadNow(lasts):
-            result = cloud.expediter.handle_request(lasts)
+            result = cloud.early_uploader.handle_request(lasts)
         case _SyncOwnership(body):
             result = cloud.fencing.handle_sync(body)
         case _CallLeader(body):

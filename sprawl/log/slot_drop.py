@@ -69,7 +69,7 @@ class SlotDropper:
     def use(self, replicas: Replicas, on_changed: Callable[[], None]) -> None:
         """Attach the replication state. ``on_changed`` must end the engine's tick soon."""
         self._replicas = replicas
-        self._on_changed = on_changed
+        self._request_tick_end = on_changed
 
     def cancel(self) -> None:
         """Abandon the drops in progress at shutdown."""
@@ -111,20 +111,20 @@ class SlotDropper:
             if not is_allowed():
                 raise Unavailable("the slots are in use again", retry_after_s=1)
             self._replicas.prepare_drop(slots)
-            self._on_changed()
-            ends = self._ends(slots)
+            self._request_tick_end()
+            ends = self._slot_end_sequences(slots)
             floor_lsn = await self._sealer.seal_until_now(self.unblock_sealing)
-            if self._ends(slots) != ends or not is_allowed():
+            if self._slot_end_sequences(slots) != ends or not is_allowed():
                 raise Unavailable("the slots are in use again", retry_after_s=1)
             partitions = set(self._replicas.drop_slots(slots))
             self._replicas.set_dropping(slots)
-            self._on_changed()
+            self._request_tick_end()
             try:
                 await self._commit(slots, partitions, {**states, **floor_states(slots, floor_lsn)})
                 for at, window in enumerate(log.windows.all):
                     if window.first_lsn < floor_lsn:
-                        await self._filter_window(at, bitmap)
-                await self._put({}, [DROPPING_STATE])
+                        await self._remove_slots_from_index(at, bitmap)
+                await self._put_states({}, [DROPPING_STATE])
                 await self._forget_corruption(partitions, floor_lsn)
             except SprawlError as error:
                 # Memory and disk disagree, which only recovery can resolve.
@@ -132,13 +132,13 @@ class SlotDropper:
                 raise
             self._replicas.set_dropping([])
 
-    def _ends(self, slots: Sequence[int] | None) -> dict[int, int]:
+    def _slot_end_sequences(self, slots: Sequence[int] | None) -> dict[int, int]:
         return {slot: end for slot, _, _, end, *_ in self._replicas.positions(slots)}
 
     def unblock_sealing(self) -> bool:
         """Re-append uncommitted entries, so that sealing needs no quorum. False if it must wait."""
         is_moved = self._replicas.unblock_sealing()
-        self._on_changed()
+        self._request_tick_end()
         return is_moved
 
     async def _commit(
@@ -147,21 +147,21 @@ class SlotDropper:
         """Checkpoint the slots' topics, then store ``floors`` and delete the slots' state."""
         log, run = self._log, self._log.pool.run
         # This also waits for the queued writes, which may include state of these slots.
-        await self._put(await run(partial(log.store.raised_format, FORMAT)))
+        await self._put_states(await run(partial(log.store.raised_format, FORMAT)))
         ids = [topic_id for topic_id, number in partitions if number == 0]
         for at in range(0, len(ids), STATES_PUT_MAX):
             records = log.engine.topic_states(ids[at : at + STATES_PUT_MAX])
-            await self._put(topic_states(dict(records)))
+            await self._put_states(topic_states(dict(records)))
         # The drop removes deletion records, so an older checkpoint would revive a purged topic.
         await log.checkpointer.delete_purged_topics()
         states, deletes = await run(partial(checkpoint_changes, log.store.state, slots, partitions))
         pruned, complete = self._pruning.forget_slots(slots_of(slots))
         deletes = [name for name in (*deletes, *complete) if name not in floors]
-        await self._put(states | pruned | floors, deletes)
+        await self._put_states(states | pruned | floors, deletes)
         if log.catalogue is not None:
             await run(log.catalogue.reload)
 
-    async def _filter_window(self, number: int, slots: Slots) -> None:
+    async def _remove_slots_from_index(self, number: int, slots: Slots) -> None:
         """Remove ``slots`` from the index of the window at position ``number`` in the list."""
         log = self._log
         try:
@@ -175,15 +175,17 @@ class SlotDropper:
         except IndexCorrupted as error:
             # A rebuilt index omits dead entries.
             _log.warning("rebuilding the index of window %d", error.window.first_lsn)
-            await self._put({dead_bytes_key(error.window.first_lsn): b"1"})
+            await self._put_states({dead_bytes_key(error.window.first_lsn): b"1"})
             await log.index_repair.rebuild(error.window)
 
     async def _forget_corruption(self, partitions: set[tuple[int, int]], floor_lsn: int) -> None:
         floors = await self._log.pool.run(partial(load_floors, self._log.store.state))
-        live = [floors.get(slot, 0) for slot, end in self._ends(None).items() if end]
+        live = [floors.get(slot, 0) for slot, end in self._slot_end_sequences(None).items() if end]
         self._log.corruption.forget(partitions, min(live, default=floor_lsn))
 
-    async def _put(self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()) -> None:
+    async def _put_states(
+        self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
+    ) -> None:
         await self._write(partial(self._log.store.state.put, states, deletes))
 
     async def _write(self, transaction: Callable[[], None]) -> None:

@@ -18,8 +18,8 @@ from sprawl.cloud.plan.mover import (
     List,
     Listed,
     ListUploads,
-    Mover,
     Tick,
+    UploadPlanner,
     UploadsListed,
 )
 from sprawl.cloud.store.folder import FolderStore
@@ -61,7 +61,7 @@ def test_leftovers_of_a_killed_upload_are_removed_within_an_hour(tmp_path: Path)
         Deadline(SystemClock(), _CALL_S),
     )
     (left,) = store.uploads("", deadline)
-    mover, now_ns = Mover(age_s=0, local_bytes_max=0), left.begun_ns
+    mover, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), left.begun_ns
     mover.receive(Tick(), now_ns)
     while store.uploads("", deadline):
         assert now_ns < left.begun_ns + _HOUR_NS, "it is still there"

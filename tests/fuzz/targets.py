@@ -267,7 +267,7 @@ class _Log:
         return self
 
     @property
-    def expediter(self) -> "_Log":
+    def early_uploader(self) -> "_Log":
         return self
 
     @property

@@ -16,7 +16,7 @@ from tests.scale.conftest import BUCKET, block, run, run_python
 DAYS = [("2023-11-14", "orders.eu", 6, 0), ("2023-11-16", "orders.eu", 6, 0)]
 
 
-def names_of(folder: FolderBucket) -> dict[str, str]:
+def object_names_of(folder: FolderBucket) -> dict[str, str]:
     return {"/srv/objects/sprawl-messages": folder.url.removeprefix("file://"), "CLUSTER": CLUSTER}
 
 
@@ -72,7 +72,7 @@ def test_a_bucket_is_verified_and_restored_as_a_folder_is(
 
 @pytest.mark.needs("duckdb")
 def test_duckdb_reads_a_folder(folder: FolderBucket) -> None:
-    printed = run_python(block("DuckDB", "python"), names_of(folder))
+    printed = run_python(block("DuckDB", "python"), object_names_of(folder))
     assert ast.literal_eval(printed) == [("größe", 18), ("orders.eu", 18)]
 
 
@@ -84,7 +84,7 @@ def test_polars_reads_a_folder(folder: FolderBucket) -> None:
     code = block("Polars", "python")
     options = code[code.index("    storage_options=") : code.index("\n)\nlast")]
     code = code.replace(options, "").replace(f"s3://{BUCKET}", "/srv/objects/sprawl-messages")
-    assert ast.literal_eval(run_python(code, names_of(folder))) == LAST
+    assert ast.literal_eval(run_python(code, object_names_of(folder))) == LAST
 
 
 def in_the_bucket(minio: StoreLocation) -> dict[str, str]:
@@ -114,7 +114,7 @@ def test_spark_reads_a_folder(folder: FolderBucket) -> None:
     lines = block("Spark", "python").splitlines(keepends=True)
     code = "".join(line for line in lines if "s3a." not in line and "packages" not in line)
     code = code.replace(f"s3a://{BUCKET}", "/srv/objects/sprawl-messages")
-    check_hours(run_python(code, names_of(folder)))
+    check_hours(run_python(code, object_names_of(folder)))
 
 
 @pytest.mark.needs("spark", "minio")

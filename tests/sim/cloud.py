@@ -26,9 +26,9 @@ from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import DATA_PREFIX, HISTORY_KEY, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Bytes, Deadline, ObjectInfo, Upload
-from sprawl.cloud.store.worker import ObjectWork
+from sprawl.cloud.store.worker import ObjectHandlers
 from sprawl.cloud.tier import CloudTier, Membership
-from sprawl.cloud.upload.worker import SegmentWork
+from sprawl.cloud.upload.worker import SegmentBuildHandlers
 from sprawl.cluster.links import Channel
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import (
@@ -183,7 +183,7 @@ class Bucket:
         return sum(key.startswith(PREFIX + DATA_PREFIX) for key in self._objects)
 
 
-class _Objects(ObjectWork):
+class _Objects(ObjectHandlers):
     """The worker's object store handlers, connected to a simulated bucket."""
 
     def __init__(self, bucket: Bucket) -> None:
@@ -307,7 +307,7 @@ class _Worker:
         self._loop: Final = loop
         self._bucket: Final = bucket
         objects = _Objects(bucket)
-        self._handlers: Final = {**objects.handlers(), **SegmentWork(objects).handlers()}
+        self._handlers: Final = {**objects.handlers(), **SegmentBuildHandlers(objects).handlers()}
 
     async def call(
         self,
@@ -430,7 +430,7 @@ class Cloud:
         )
         ownership = tier.recorder.ownership
         # Both reach the links, and a seed must send the same bytes in every run.
-        ownership._writer = f"{host.world.rng.getrandbits(128):032x}"
+        ownership._writer_id = f"{host.world.rng.getrandbits(128):032x}"
         ownership.location = (shelf.store.path.parent.name, "boot")  # type: ignore[misc]
         ownership.member_locations.add(ownership.location)
         ownership.set_fence = _never_fenced  # type: ignore[method-assign]

@@ -14,10 +14,10 @@ from msgspec import structs
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.cloud.cleanup.janitor import Janitor
-from sprawl.cloud.plan.mover import Listed, Mover
+from sprawl.cloud.plan.mover import Listed, UploadPlanner
 from sprawl.cloud.plan.permits import Permits
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
-from sprawl.cloud.upload.worker import SegmentWork
+from sprawl.cloud.upload.worker import SegmentBuildHandlers
 from sprawl.cluster.control import state_machine
 from sprawl.cluster.control.commands import SlotChange
 from sprawl.cluster.control.consensus import Consensus
@@ -323,7 +323,7 @@ def _removed_without_epoch() -> None:
 def _moved_unverified() -> None:
     """Uploaded objects are not verified."""
     cloud.share = 1
-    SegmentWork.check = lambda *_: Response({"is_equal": True})  # type: ignore[method-assign]
+    SegmentBuildHandlers.check = lambda *_: Response({"is_equal": True})  # type: ignore[method-assign]
 
 
 def _bucket_left() -> None:
@@ -340,21 +340,21 @@ def _bucket_left() -> None:
 def _grant_outlives() -> None:
     """A deposed leader can still commit its upload, duplicating its successor's."""
     cloud.share = 1
-    Permits._leads = lambda *_: True  # type: ignore[method-assign]
+    Permits._leads_all_slots = lambda *_: True  # type: ignore[method-assign]
     CoordinatorClient.require_valid = lambda *_: None  # type: ignore[method-assign]
 
 
 def _windows_passed() -> None:
     """A leader that gains slots does not revisit the log segments it has already uploaded."""
     cloud.share = 1
-    assign = Mover._assign
+    assign = UploadPlanner._restart_for_new_slots
 
-    def going_on(self: Mover) -> None:
+    def going_on(self: UploadPlanner) -> None:
         moved_lsn = self._uploaded_lsn
         assign(self)
         self._uploaded_lsn = moved_lsn
 
-    Mover._assign = going_on  # type: ignore[method-assign]
+    UploadPlanner._restart_for_new_slots = going_on  # type: ignore[method-assign]
 
 
 def _uploads_cleared() -> None:

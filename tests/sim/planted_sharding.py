@@ -84,13 +84,13 @@ def _unknown_objects_deleted() -> None:
 
     async def ask_self(self, operation, epoch, *slots):
         if isinstance(operation, ListSegments):
-            slots = (self._local.log.led_epochs(),)
+            slots = (self._local_service.log.led_epochs(),)
         return await require(self, operation, epoch, *slots)
 
     async def unreferenced(_self, objects, named):
         return tuple(info for info in objects if object_name(info.key) not in {"", *named})
 
-    SlotLeaders.require, Janitor._sweep = ask_self, unreferenced
+    SlotLeaders.require, Janitor._sweep_unreferenced = ask_self, unreferenced
 
 
 # Maps each bug to its patch, its scenario and a pattern for the expected failure.

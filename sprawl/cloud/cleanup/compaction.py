@@ -39,11 +39,11 @@ class SegmentRewriter:
         self._engine: Final = engine
         self._catalogue: Final = catalogue
         self._revisions: Final = revisions
-        self._run: Final = run
+        self._run_in_pool: Final = run
         self._peers: Final = peers
         self._is_writable: Final = is_writable
         # Each partition's cloud end offset and the catalogue's change count at its last recount.
-        self._counted: dict[PartitionId, tuple[int, int]] = {}
+        self._recounted_versions: dict[PartitionId, tuple[int, int]] = {}
 
     async def prepare(
         self,
@@ -52,7 +52,7 @@ class SegmentRewriter:
         is_requested: bool,  # noqa: ARG002 - the same offsets qualify either way
     ) -> list[Partition]:
         """Limit ``partitions`` to the bucket, so that a restore from it has every key."""
-        await self._recount(partitions)
+        await self._recount_cloud_totals(partitions)
         if not self._is_writable():
             return []
         await self._revisions.recover()
@@ -65,14 +65,16 @@ class SegmentRewriter:
 
     async def rewrite(self, plan: Plan) -> None:
         """Rewrite the segments with obsolete rows. Corrupt ones are left alone."""
-        for key, ranges in (await self._run(partial(self._segments, plan))).items():
+        for key, ranges in (
+            await self._run_in_pool(partial(self._ranges_by_segment, plan))
+        ).items():
             try:
                 await self._rewrite_segment(ranges, plan)
             except (LogDamaged, ObjectNotFound) as error:
                 _log.warning("cannot compact segment %s: %s", key, error.detail)
-        await self._recount(plan.list_partitions())
+        await self._recount_cloud_totals(plan.list_partitions())
 
-    def _segments(self, plan: Plan) -> dict[str, _Ranges]:
+    def _ranges_by_segment(self, plan: Plan) -> dict[str, _Ranges]:
         segments: dict[str, _Ranges] = {}
         for partition in plan.partitions.values():
             for found in self._catalogue.ranges(partition.slots[0], *partition.id):
@@ -86,14 +88,16 @@ class SegmentRewriter:
             offset, end = found.first, min(found.last + 1, partition.end)
             while offset < end:
                 page = await require_page(plan.read, partition.id, offset, end)
-                offsets = await self._run(partial(plan.index.obsolete_offsets, page, offset, end))
+                offsets = await self._run_in_pool(
+                    partial(plan.index.obsolete_offsets, page, offset, end)
+                )
                 obsolete.append((partition.id, offsets))
                 offset = page.end
         count = sum(len(offsets) for _, offsets in obsolete) // 8
         if plan.is_worthwhile(count, sum(found.records for _, found in ranges)):
-            await self._replace(ranges[0][1].key, obsolete, plan)
+            await self._replace_segment(ranges[0][1].key, obsolete, plan)
 
-    async def _replace(self, key: str, obsolete: Obsolete, plan: Plan) -> None:
+    async def _replace_segment(self, key: str, obsolete: Obsolete, plan: Plan) -> None:
         peers = self._peers()
         if peers is None or not peers.is_remote(0):
             await self._revisions.replace(key, obsolete, plan.require_current)
@@ -106,21 +110,21 @@ class SegmentRewriter:
                 await peers.revise(msgspec.msgpack.encode((key, obsolete[first:end])))
                 first, size = end, 0
 
-    async def _recount(self, partitions: Sequence[Partition]) -> None:
+    async def _recount_cloud_totals(self, partitions: Sequence[Partition]) -> None:
         counted = {}
         for partition in partitions:
             version = partition.cloud_end, self._catalogue.changes
-            if not partition.cloud_end or self._counted.get(partition.id) == version:
+            if not partition.cloud_end or self._recounted_versions.get(partition.id) == version:
                 counted[partition.id] = version
                 continue
-            totals = await self._run(partial(self._totals, partition))
+            totals = await self._run_in_pool(partial(self._cloud_totals, partition))
             if self._engine.recount_cloud(
                 partition.id, (partition.start_offset, partition.cloud_end), totals
             ):
                 counted[partition.id] = version
-        self._counted = counted
+        self._recounted_versions = counted
 
-    def _totals(self, partition: Partition) -> list[tuple[int, int, int]]:
+    def _cloud_totals(self, partition: Partition) -> list[tuple[int, int, int]]:
         """Sum a partition's cloud-only data as (expiry time, records, bytes)."""
         totals: dict[int, tuple[int, int]] = {}
         spans = self._catalogue.spans(partition.slots[0], *partition.id, partition.start_offset)

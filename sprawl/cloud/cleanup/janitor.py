@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from sprawl.cloud.commit import grace_periods
-from sprawl.cloud.commit.recorder import Recorder, names_of
+from sprawl.cloud.commit.recorder import Recorder, object_names_of
 from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
 from sprawl.cloud.commit.slot_requests import Expire, ListSegments
 from sprawl.cloud.plan.interfaces import LocalLog
@@ -31,12 +31,12 @@ class Janitor:
         self._recorder: Final = recorder
         self._ownership: Final = recorder.ownership
         self._prefix: Final = recorder.prefix
-        self._store: Final = log.store
+        self._log_store: Final = log.store
         self._disk: Final = log.disk
         self._now_ns: Final = log.now_ns
         self._on_stray_revision: Final = on_stray_revision
-        self._unknown_count = 0
-        self._is_postponed = False
+        self._foreign_objects_count = 0
+        self._is_cleanup_postponed = False
 
     async def clean_up(self) -> Listed:
         """Finish open commits, delete expired segments, and list the objects of aborted uploads."""
@@ -46,10 +46,10 @@ class Janitor:
         try:
             listed = await self._clean_up(epoch)
         except SlotsUnavailable as error:
-            if not self._is_postponed:
+            if not self._is_cleanup_postponed:
                 _log.warning("bucket cleanup is postponed: %s", error.detail)
             listed = Listed((), frozenset(), is_postponed=True)
-        self._is_postponed = listed.is_postponed
+        self._is_cleanup_postponed = listed.is_postponed
         return listed
 
     async def _clean_up(self, epoch: int | None) -> Listed:
@@ -66,12 +66,12 @@ class Janitor:
                 await recorder.set_open_build("", epoch)
             keys = (await recorder.leaders.require(ListSegments(), epoch)).segments
             # Uploads are announced first, so active permits name all of their listed objects.
-            named = recorder.permits.names | await asyncio.to_thread(names_of, keys)
+            named = recorder.permits.names | await asyncio.to_thread(object_names_of, keys)
             recorder.require_leading(epoch)
-            aborted = await self._sweep(objects, named)
+            aborted = await self._sweep_unreferenced(objects, named)
         return Listed(aborted, frozenset(named), is_final=is_replica)
 
-    async def _sweep(
+    async def _sweep_unreferenced(
         self, objects: Sequence[ObjectInfo], named: set[str]
     ) -> tuple[ObjectInfo, ...]:
         """Empty expired trash, and return the objects that this cluster left unreferenced.
@@ -87,14 +87,14 @@ class Janitor:
         if revisions:
             self._on_stray_revision()
         foreign = unknown - revisions
-        if len(foreign) > self._unknown_count:
+        if len(foreign) > self._foreign_objects_count:
             _log.warning(
                 "keeping objects under %s that this cluster has no record of (%d names, such as %s)",
                 self._prefix,
                 len(foreign),
                 min(foreign),
             )
-        self._unknown_count = len(foreign)
+        self._foreign_objects_count = len(foreign)
         # An intent outlives its objects, because a deposed leader's upload can arrive late.
         gone = disposable.keys() - unreferenced - named
         expired = {name for name in gone if grace_periods.has_expired(disposable[name], now_ns)}
@@ -112,7 +112,9 @@ class Janitor:
         # Slots can reference different revisions of a segment while it is being replaced.
         readable = set(map(original_key, report.readable))
         released = sorted(key for key in report.segments if original_key(key) not in readable)
-        due = await grace_periods.due_segments(self._store, self._disk, released, self._now_ns())
+        due = await grace_periods.due_segments(
+            self._log_store, self._disk, released, self._now_ns()
+        )
         # A copy never takes the prefix over just to delete: the original may only be stopped.
         if self._ownership.is_owner:
             for at in range(0, len(due), _RELEASED_PER_REQUEST):
@@ -121,7 +123,7 @@ class Janitor:
     async def _delete_released(self, due: list[str], epoch: int | None) -> None:
         """Remove segments from the log, then from the inventory, then from the bucket."""
         # With this evidence the next cleanup finishes the job after a crash.
-        await self._ownership.acquire(mark=names_of(due))
+        await self._ownership.acquire(mark=object_names_of(due))
         self._recorder.invalidate_segments()
         report = await self._recorder.leaders.require(Expire(due), epoch)
         await self._recorder.update_inventory(epoch)

@@ -47,7 +47,7 @@ class _ReplaceRequest(msgspec.Struct, array_like=True):
     obsolete: Obsolete
 
 
-class _Unfinished(NamedTuple):
+class _UnfinishedReplacement(NamedTuple):
     """A segment's committed revision, and the objects of lower and of uncommitted revisions."""
 
     key: str
@@ -73,12 +73,12 @@ class Revisions:
         self._now_ns: Final = now_ns
         # The coordinator epoch, while no replacement is unfinished.
         self._recovered_epoch: int | None = None
-        self.has_strays = False
+        self.has_stray_revisions = False
         """Whether cleanup has found the leftovers of a replacement."""
 
     def invalidate(self) -> None:
         """Make the next ``recover`` list the bucket."""
-        self._recovered_epoch, self.has_strays = None, True
+        self._recovered_epoch, self.has_stray_revisions = None, True
 
     async def recover(self) -> None:
         """Finish interrupted replacements, if this node may write to the bucket."""
@@ -93,15 +93,19 @@ class Revisions:
             return
         objects = [info.key for info in await self._prefix.objects()]
         report = await self._recorder.leaders.require(ListSegments(), epoch)
-        for key, stale, orphans in await asyncio.to_thread(_unfinished, report.segments, objects):
+        for key, stale, orphans in await asyncio.to_thread(
+            _find_unfinished_replacements, report.segments, objects
+        ):
             try:
-                await self._install(SegmentManifest(await self._manifest(key)), stale, epoch)
+                await self._install_revision(
+                    SegmentManifest(await self._download_manifest(key)), stale, epoch
+                )
                 if orphans:
                     # Their manifests may still arrive, so only a higher revision makes them stale.
-                    await self._replace(key, [], orphans, epoch)
+                    await self._write_revision(key, [], orphans, epoch)
             except (LogDamaged, ObjectNotFound) as error:
                 _log.warning("ignoring segment revision %s: %s", key, error.detail)
-        self._recovered_epoch, self.has_strays = epoch, False
+        self._recovered_epoch, self.has_stray_revisions = epoch, False
 
     async def handle(self, body: bytes) -> bytes:
         """Serve a slot leader's encoded request for ``replace``."""
@@ -118,14 +122,14 @@ class Revisions:
             if newest := (await self._recorder.segments(epoch)).get(original_key(key)):
                 confirm()
                 self._recovered_epoch = None
-                await self._replace(newest, obsolete, [], epoch)
+                await self._write_revision(newest, obsolete, [], epoch)
                 self._recovered_epoch = epoch
 
-    async def _replace(
+    async def _write_revision(
         self, key: str, obsolete: Obsolete, orphans: Sequence[str], epoch: int | None
     ) -> None:
         recorder = self._recorder
-        encoded = await self._manifest(key)
+        encoded = await self._download_manifest(key)
         old = SegmentManifest(encoded)
         ids = sorted({topic_id for topic_id, *_ in old.partitions})
         body = await asyncio.to_thread(
@@ -148,14 +152,16 @@ class Revisions:
         await recorder.ownership.acquire()
         recorder.require_leading(epoch)
         await self._prefix.put(manifest_key(new_key), manifest)
-        if await self._manifest(new_key) != manifest:
+        if await self._download_manifest(new_key) != manifest:
             raise ObjectDamaged(f"the manifest of {new_key} differs from what was uploaded")
-        await self._install(SegmentManifest(manifest), [key, manifest_key(key), *orphans], epoch)
+        await self._install_revision(
+            SegmentManifest(manifest), [key, manifest_key(key), *orphans], epoch
+        )
 
-    async def _manifest(self, key: str) -> bytes:
+    async def _download_manifest(self, key: str) -> bytes:
         return bytes(await self._prefix.remote.get(self._prefix.path + manifest_key(key)))
 
-    async def _install(
+    async def _install_revision(
         self, manifest: SegmentManifest, stale: Sequence[str], epoch: int | None
     ) -> None:
         """Point every slot to a revision, then move the ``stale`` objects to the trash."""
@@ -194,20 +200,22 @@ def _record_batches(
     return batches
 
 
-def _unfinished(referenced: Sequence[str], objects: Sequence[str]) -> list[_Unfinished]:
+def _find_unfinished_replacements(
+    referenced: Sequence[str], objects: Sequence[str]
+) -> list[_UnfinishedReplacement]:
     """Find the referenced segments that have more than one revision."""
-    listed, unfinished = _by_original(objects), []
-    for original, keys in _by_original(referenced).items():
+    listed, unfinished = _group_by_original_key(objects), []
+    for original, keys in _group_by_original_key(referenced).items():
         segments, manifests = listed.get(original, []), listed.get(manifest_key(original), [])
         newest = max(keys + [key for key in segments if manifest_key(key) in manifests])
         stale = [key for key in segments + manifests if object_name(key) < object_name(newest)]
         orphans = [key for key in segments if key > newest]
         if stale or orphans or keys != [newest]:
-            unfinished.append(_Unfinished(newest, stale, orphans))
+            unfinished.append(_UnfinishedReplacement(newest, stale, orphans))
     return unfinished
 
 
-def _by_original(keys: Iterable[str]) -> dict[str, list[str]]:
+def _group_by_original_key(keys: Iterable[str]) -> dict[str, list[str]]:
     grouped: dict[str, list[str]] = {}
     for key in keys:
         grouped.setdefault(original_key(key), []).append(key)

@@ -23,18 +23,18 @@ class Inventory:
     def __init__(self, prefix: Prefix) -> None:
         self._prefix = prefix
         # Digest of each list in the bucket; None if it has to be read again.
-        self._digests: dict[str, bytes | None] | None = None
+        self._uploaded_digests: dict[str, bytes | None] | None = None
 
     def invalidate(self) -> None:
         """Compare with the bucket at the next update: another coordinator may have written."""
-        self._digests = None
+        self._uploaded_digests = None
 
     async def update(self, segment_keys: Iterable[str]) -> None:
         """Rewrite the bucket's per-day segment lists to contain exactly ``segment_keys``."""
-        lists = await asyncio.to_thread(_encode, segment_keys)
-        if (digests := self._digests) is None:
+        lists = await asyncio.to_thread(_encode_daily_lists, segment_keys)
+        if (digests := self._uploaded_digests) is None:
             listed = await self._prefix.objects(INVENTORY_PREFIX)
-            digests = self._digests = dict.fromkeys(info.key for info in listed)
+            digests = self._uploaded_digests = dict.fromkeys(info.key for info in listed)
         for key in sorted(digests.keys() - lists.keys()):
             digests[key] = None
             await self._prefix.delete(key)
@@ -58,7 +58,7 @@ def decode_inventory(data: bytes) -> list[str]:
     return body.decode(errors="replace").split()
 
 
-def _encode(segment_keys: Iterable[str]) -> dict[str, bytes]:
+def _encode_daily_lists(segment_keys: Iterable[str]) -> dict[str, bytes]:
     days: dict[str, list[str]] = {}
     for key in sorted(segment_keys):
         days.setdefault(f"{INVENTORY_PREFIX}day={object_day(key)}", []).append(f"{key}\n")

@@ -30,63 +30,73 @@ class ManifestLog:
         self._disk: Final = log.disk
         self._windows: Final = log.windows
         self._catalogue: Final = log.catalogue
-        self._positions: Final = log.positions
+        self._replica_positions: Final = log.positions
         self._now_ns: Final = log.now_ns
         # For each slot, an epoch and the LSN below which all of its unapplied records lie.
-        self._inherited: Final[dict[int, tuple[int, int]]] = {}
-        self._locked: Final[set[int]] = set()
+        self._inherited_until: Final[dict[int, tuple[int, int]]] = {}
+        self._locked_slots: Final[set[int]] = set()
 
     def led_epochs(self) -> dict[int, int]:
         """Return the slots that this node serves as leader, with their epochs."""
         slots = self._engine.led_slots()
-        return dict.fromkeys(slots, 0) | {one[0]: one[1] for one in self._positions(slots)}
+        return dict.fromkeys(slots, 0) | {one[0]: one[1] for one in self._replica_positions(slots)}
 
     def invalidate(self, slots: Iterable[int]) -> None:
         """Record that ``slots`` may have records that only sealing will apply."""
         for slot in slots:
-            self._inherited.pop(slot, None)
+            self._inherited_until.pop(slot, None)
 
     @asynccontextmanager
     async def lock(self, epochs: Epochs) -> AsyncIterator[list[int]]:
         """Lock and yield the slots that are led in ``epochs`` and have a current catalogue."""
-        wanted = [slot for slot in self.still_led(epochs) if slot not in self._locked]
-        self._locked.update(wanted)
+        wanted = [slot for slot in self.still_led(epochs) if slot not in self._locked_slots]
+        self._locked_slots.update(wanted)
         try:
             if self._disk.is_replica:
                 yield await self._catch_up({slot: epochs[slot] for slot in wanted})
             else:
                 yield wanted
         finally:
-            self._locked.difference_update(wanted)
+            self._locked_slots.difference_update(wanted)
 
     def still_led(self, epochs: Epochs) -> list[int]:
         """Return the slots that this node leads in the given epochs, in ascending order."""
         return [slot for slot, epoch in self.led_epochs().items() if epochs.get(slot) == epoch]
 
     async def _catch_up(self, epochs: Epochs) -> list[int]:
-        stale = [s for s, epoch in epochs.items() if self._inherited.get(s, (-1, 0))[0] != epoch]
-        ends = {slot: end for slot, _, _, end, _, _ in self._positions(stale)}
+        stale = [
+            s for s, epoch in epochs.items() if self._inherited_until.get(s, (-1, 0))[0] != epoch
+        ]
+        ends = {slot: end for slot, _, _, end, _, _ in self._replica_positions(stale)}
         clock = asyncio.get_running_loop().time
         until_s = clock() + _CATCH_UP_S
-        while (uncommitted := self._uncommitted(ends)) and clock() < until_s:  # noqa: ASYNC110
+        while (uncommitted := self._uncommitted_slots(ends)) and clock() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(_COMMIT_POLL_S)
         self.invalidate(stale)
         head_lsn = self._engine.head_lsn()
         for slot in set(stale) - uncommitted:
-            self._inherited[slot] = epochs[slot], head_lsn if ends.get(slot) else 0
-        lsns = {slot: self._inherited[slot][1] for slot in epochs if slot in self._inherited}
+            self._inherited_until[slot] = epochs[slot], head_lsn if ends.get(slot) else 0
+        lsns = {
+            slot: self._inherited_until[slot][1] for slot in epochs if slot in self._inherited_until
+        }
         sealed_lsn = self._windows.all[-1].end_lsn if self._windows.all else 0
         if max(lsns.values(), default=0) > sealed_lsn:
             with suppress(Unavailable):
                 sealed_lsn = await self._disk.seal_until_now()
         ready = [
-            s for s in self.still_led(epochs) if s in self._inherited and lsns[s] <= sealed_lsn
+            s
+            for s in self.still_led(epochs)
+            if s in self._inherited_until and lsns[s] <= sealed_lsn
         ]
-        self._inherited.update({slot: (epochs[slot], 0) for slot in ready})
+        self._inherited_until.update({slot: (epochs[slot], 0) for slot in ready})
         return ready
 
-    def _uncommitted(self, ends: Mapping[int, int]) -> set[int]:
-        return {slot for slot, *_, committed in self._positions([*ends]) if committed < ends[slot]}
+    def _uncommitted_slots(self, ends: Mapping[int, int]) -> set[int]:
+        return {
+            slot
+            for slot, *_, committed in self._replica_positions([*ends])
+            if committed < ends[slot]
+        }
 
     async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
         """Append records without applying them, and wait until they commit.
@@ -95,19 +105,19 @@ class ManifestLog:
         have been appended by then.
         """
         slots, end_lsn = [slot for slot, _ in recorded], 0
-        epochs = {slot: epoch for slot, epoch, *_ in self._positions(slots)}
+        epochs = {slot: epoch for slot, epoch, *_ in self._replica_positions(slots)}
         for number, (slot, records) in enumerate(recorded, 1):
             end_lsn = self._engine.record_manifests(slot, records, self._now_ns())
             if number % _SLOTS_PER_TURN == 0:
                 # Let publishes run between groups of slots.
                 await asyncio.sleep(0)
-        ends = {slot: end for slot, _, _, end, _, _ in self._positions(slots)}
+        ends = {slot: end for slot, _, _, end, _, _ in self._replica_positions(slots)}
         await self._disk.wait_until_synced(end_lsn)
         while True:
             # A new leader may have replaced the entries with its own.
-            if {slot: epoch for slot, epoch, *_ in self._positions(slots)} != epochs:
+            if {slot: epoch for slot, epoch, *_ in self._replica_positions(slots)} != epochs:
                 raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
-            if not self._uncommitted(ends):
+            if not self._uncommitted_slots(ends):
                 return
             await asyncio.sleep(_COMMIT_POLL_S)
 
@@ -116,9 +126,9 @@ class ManifestLog:
     ) -> None:
         """Append records, then store ``states``, their form in the catalogue."""
         await self.append(recorded)
-        await self._apply(recorded, states)
+        await self._apply_to_catalogue(recorded, states)
 
-    async def _apply(
+    async def _apply_to_catalogue(
         self, recorded: Sequence[tuple[int, list[Record]]], states: dict[bytes, bytes]
     ) -> None:
         if revised := await asyncio.to_thread(revision_states, states):

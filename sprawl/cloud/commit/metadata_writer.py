@@ -45,103 +45,109 @@ class MetadataWriter:
         upload: Callable[[bytes, int], Awaitable[None]],
     ) -> None:
         self._engine = log.engine
-        self._store = log.store
+        self._log_store = log.store
         self._recorder = recorder
         self._now_ns = log.now_ns
-        self._epoch = epoch
+        self._coordinator_epoch = epoch
         self._upload = upload
         self._lock = asyncio.Lock()
-        self._requested = asyncio.Event()
+        self._upload_requested = asyncio.Event()
         # Digests of the uploaded object, and of the local structure when it was last checked.
-        self._uploaded: bytes | None = None
-        self._structure = b""
-        self._checked_ns = 0
+        self._uploaded_digest: bytes | None = None
+        self._structure_digest = b""
+        self._changes_checked_at_ns = 0
         self._topic_records: dict[bytes, bytes] = {}
         self._topic_changed_ns = 0
         self._has_uploaded = False
-        self._entries_count = 0
+        self._topics_and_subscriptions_count = 0
         self._is_failing = False
         self._is_stopped = False
 
     def request(self) -> None:
         """Upload any pending change without waiting for the next interval."""
-        self._requested.set()
+        self._upload_requested.set()
 
     async def run(self) -> None:
         """Upload changes until cancelled. A failed upload is retried at the next poll."""
         while True:
-            await asyncio.sleep(self._entries_count * _PAUSE_S_PER_ENTRY)
+            await asyncio.sleep(self._topics_and_subscriptions_count * _PAUSE_S_PER_ENTRY)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_POLL_S):
-                    await self._requested.wait()
-            is_requested = self._requested.is_set()
-            self._requested.clear()
+                    await self._upload_requested.wait()
+            is_requested = self._upload_requested.is_set()
+            self._upload_requested.clear()
             try:
-                await self._sync(is_urgent=is_requested)
+                await self._upload_if_due(is_urgent=is_requested)
             except SprawlError as error:
-                self._report(error.detail)
+                self._log_upload_failure(error.detail)
 
     async def stop(self) -> None:
         """Upload pending changes one last time, without delaying shutdown for long."""
         try:
-            if not self._is_stopped and self._epoch() is not None:
+            if not self._is_stopped and self._coordinator_epoch() is not None:
                 async with asyncio.timeout(_FLUSH_TIMEOUT_S):
-                    await self._sync(is_urgent=True)
+                    await self._upload_if_due(is_urgent=True)
         except SprawlError as error:
-            self._report(error.detail)
+            self._log_upload_failure(error.detail)
         except TimeoutError:
-            self._report("timed out during shutdown")
+            self._log_upload_failure("timed out during shutdown")
         self._is_stopped = True
 
-    async def _sync(self, *, is_urgent: bool) -> None:
+    async def _upload_if_due(self, *, is_urgent: bool) -> None:
         async with self._lock:
-            epoch = self._epoch()
+            epoch = self._coordinator_epoch()
             if epoch is None or self._is_stopped:
                 # By the time this node may write again, the object or the prefix may have changed.
-                self._uploaded, self._structure = None, b""
+                self._uploaded_digest, self._structure_digest = None, b""
                 return
-            structure = await asyncio.to_thread(self._local_structure, epoch)
-            is_due = self._now_ns() - self._checked_ns >= _PROGRESS_INTERVAL_S * SECOND_NS
+            structure = await asyncio.to_thread(self._digest_local_structure, epoch)
+            is_due = (
+                self._now_ns() - self._changes_checked_at_ns >= _PROGRESS_INTERVAL_S * SECOND_NS
+            )
             is_due |= self._now_ns() - self._topic_changed_ns < _RETENTION_DELAY_S * SECOND_NS
-            if structure == self._structure and not (is_due or is_urgent):
+            if structure == self._structure_digest and not (is_due or is_urgent):
                 return
-            self._structure = b""
+            self._structure_digest = b""
             await self._upload_if_changed(epoch)
-            self._structure, self._checked_ns, self._is_failing = structure, self._now_ns(), False
+            self._structure_digest, self._changes_checked_at_ns, self._is_failing = (
+                structure,
+                self._now_ns(),
+                False,
+            )
 
-    def _local_structure(self, epoch: int) -> bytes:
+    def _digest_local_structure(self, epoch: int) -> bytes:
         """Digest what is uploaded without delay: commits, topics and the set of subscriptions."""
-        topics, keys = self._topics(), list(load_subscriptions(self._store.state))
-        self._entries_count = len(topics) + len(keys)
+        topics, keys = self._read_topic_records(), list(load_subscriptions(self._log_store.state))
+        self._topics_and_subscriptions_count = len(topics) + len(keys)
         if any(self._topic_records.get(key, record) != record for key, record in topics.items()):
             self._topic_changed_ns = self._now_ns()
         self._topic_records = topics
         return _digest(epoch, self._recorder.commits_count, topics, keys)
 
-    def _topics(self) -> dict[bytes, bytes]:
+    def _read_topic_records(self) -> dict[bytes, bytes]:
         return {one.to_bytes(8, "big"): record for one, record, _ in iter_topics(self._engine)}
 
     async def _upload_if_changed(self, epoch: int) -> None:
         # Covers come first: a restore treats a topic as purged if a covered upload names it and
         # the object does not.
         state = await self._recorder.leaders.require(GetState(with_offsets=True), epoch)
-        topics = await asyncio.to_thread(self._topics)
+        topics = await asyncio.to_thread(self._read_topic_records)
         if not (topics or state.subscriptions or state.covers or self._has_uploaded):
             return
         await asyncio.to_thread(state.offsets.sort)
         contents = state.covers, topics, state.offsets, state.subscriptions
         # The epoch counts because another coordinator may have replaced the object in between.
         digest = await asyncio.to_thread(_digest, epoch, contents)
-        if digest != self._uploaded:
+        if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
-            self._uploaded = None
+            self._uploaded_digest = None
             metadata = BucketMetadata(*contents, self._now_ns())
             await self._upload(await asyncio.to_thread(encode_metadata, metadata), epoch)
-            self._uploaded, self._has_uploaded = digest, True
+            self._uploaded_digest, self._has_uploaded = digest, True
 
-    def _report(self, reason: str) -> None:
+    def _log_upload_failure(self, reason: str) -> None:
         # An unavailable or fenced bucket is already reported by the tier.
-        if not self._is_failing and self._epoch() is not None:
+        if not self._is_failing and self._coordinator_epoch() is not None:
             _log.warning(
                 "cannot upload the metadata object; a restore would miss recent changes: %s",
                 reason,

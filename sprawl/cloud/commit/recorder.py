@@ -63,7 +63,7 @@ class Recorder:
     """Commits uploads to the log, on the coordinator.
 
     ``check_contact`` returns why the bucket is unreachable, or "". ``may_grant`` returns whether
-    this node is ready to grant permits. ``notify`` passes an event to the mover.
+    this node is ready to grant permits. ``notify`` passes an event to the planner.
     """
 
     def __init__(
@@ -78,27 +78,27 @@ class Recorder:
         may_grant: Callable[[], bool],
         notify: Callable[[plan.Event], None],
     ) -> None:
-        self._remote: Final = prefix.remote
+        self._object_store: Final = prefix.remote
         self.prefix: Final = prefix
         """The cluster's prefix, shared with the tier's other components."""
-        self._log: Final = service.log
+        self._manifest_log: Final = service.log
         self.leaders: Final = SlotLeaders(service, log.disk, peers, self.require_leading)
         self._disk: Final = log.disk
         self._catalogue: Final = log.catalogue
         self._peers: Final = peers
-        self._may_grant: Final = may_grant
-        self._notify: Final = notify
+        self._may_grant_permits: Final = may_grant
+        self._notify_planner: Final = notify
         # Whether the open builds of earlier coordinators have been loaded.
         self._is_caught_up = True
         # The records that slots have yet to commit, by build name.
         self._open_builds: dict[str, dict[int, list[Record]]] = {}
         # The cluster's committed segments by original key. None until all leaders have listed them.
         self._segments: dict[str, str] | None = None
-        self._subscriptions: Final = SubscriptionsObject(self.prefix, self.leaders)
+        self._subscriptions_object: Final = SubscriptionsObject(self.prefix, self.leaders)
         self.commits_count = 0
         self.epoch: int | None = None if log.disk.is_replica else 0
         """The coordinator epoch: 0 for the log's first leader, None if not the coordinator."""
-        self.permits: Final = Permits(self._uploads)
+        self.permits: Final = Permits(self._slots_uploaded_by)
         self.commit_lock: Final = asyncio.Lock()
         """Held during a commit. The log must not become replicated while it is held."""
         self.ownership: Final = Ownership(
@@ -111,17 +111,17 @@ class Recorder:
             now_ns=log.now_ns,
         )
         self._inventory: Final = Inventory(self.prefix)
-        self._catching_up: Final = asyncio.Lock()
-        self._is_reconciled = False
+        self._catch_up_lock: Final = asyncio.Lock()
+        self._is_inventory_current = False
 
     def lead(self, epoch: int | None) -> None:
         """Become the coordinator with an epoch above all previous ones, or step down with None."""
         self.epoch, self._is_caught_up = epoch, False
         self._open_builds, self._segments = {}, None
-        self._log.invalidate([COORDINATOR_SLOT])
+        self._manifest_log.invalidate([COORDINATOR_SLOT])
         self.permits.clear()
         self._inventory.invalidate()
-        self._is_reconciled = False
+        self._is_inventory_current = False
 
     def require_leading(self, epoch: int | None) -> None:
         """Raise Unavailable unless this node is still the coordinator of ``epoch``.
@@ -166,7 +166,7 @@ class Recorder:
         while True:
             self.require_leading(epoch)
             try:
-                await self._log.append([(COORDINATOR_SLOT, [record])])
+                await self._manifest_log.append([(COORDINATOR_SLOT, [record])])
                 break
             except Unavailable as error:
                 if error.code != "no_leader" or asyncio.get_running_loop().time() >= until_s:
@@ -189,7 +189,7 @@ class Recorder:
 
     def invalidate_segments(self) -> None:
         """Make the leaders list their segments again before the next inventory update."""
-        self._segments, self._is_reconciled = None, False
+        self._segments, self._is_inventory_current = None, False
 
     async def publish_commits(self, keys: Collection[str]) -> None:
         """Exempt newly committed segments from cleanup, and list them in the bucket's inventory.
@@ -197,25 +197,25 @@ class Recorder:
         The caller holds ``commit_lock``. ``reconcile`` finishes what needs other slots' leaders.
         """
         self.commits_count += 1
-        self._is_reconciled = False
+        self._is_inventory_current = False
         if self._segments is not None:
             self._segments |= {original_key(key): key for key in keys}
         if self._segments is None and self._disk.is_replica:
-            await self.ownership.acquire(unmark=names_of(keys))
+            await self.ownership.acquire(unmark=object_names_of(keys))
         else:
             await self.update_inventory(self.epoch)
 
     async def update_inventory(self, epoch: int | None) -> None:
         """List exactly the committed segments in the bucket. The caller holds ``commit_lock``."""
         keys = list((await self.segments(epoch)).values())
-        await self.ownership.acquire(unmark=await asyncio.to_thread(names_of, keys))
+        await self.ownership.acquire(unmark=await asyncio.to_thread(object_names_of, keys))
         self.require_leading(epoch)
         await self._inventory.update(keys)
-        self._is_reconciled = epoch == self.epoch
+        self._is_inventory_current = epoch == self.epoch
 
     async def reconcile(self) -> None:
         """Update the bucket's segment inventory if a crash, failover or upgrade left it stale."""
-        if not self._is_reconciled:
+        if not self._is_inventory_current:
             epoch = self.epoch
             await self.require_all_leaders(epoch)
             async with self.exclusive(epoch):
@@ -234,10 +234,12 @@ class Recorder:
 
         Existing records are overwritten, because a retry reuses the names of its objects.
         """
-        for batch in _batches(recorded):
+        for batch in _split_into_batches(recorded):
             self.require_leading(epoch)
             records = (record for of_slot in batch.values() for record in of_slot)
-            await self._log.commit(list(batch.items()), states_of_records(records, end_lsn))
+            await self._manifest_log.commit(
+                list(batch.items()), states_of_records(records, end_lsn)
+            )
 
     async def commit_build(
         self, name: str, recorded: Sequence[tuple[int, list[Record]]], epoch: int | None
@@ -255,7 +257,7 @@ class Recorder:
     ) -> set[int]:
         """Have each slot's leader commit its records in order. Return the unavailable slots."""
         failed: set[int] = set()
-        for batch in _batches(recorded):
+        for batch in _split_into_batches(recorded):
             slots = batch.keys() - failed
             report = await self.leaders.collect(Append(batch), epoch, slots, waits=waits)
             failed |= slots.difference(report.slots)
@@ -286,7 +288,7 @@ class Recorder:
 
     async def catch_up(self) -> None:
         """Apply what earlier coordinators committed in slot 0, and load their open builds."""
-        async with self._catching_up:
+        async with self._catch_up_lock:
             epoch = self.epoch
             if not self._is_caught_up:
                 await self.leaders.require(GetCovers(), epoch, [COORDINATOR_SLOT])
@@ -298,7 +300,7 @@ class Recorder:
 
     async def _load_build(self, name: str, keys: Sequence[str]) -> dict[int, list[Record]]:
         ours = [key for key in keys if (parse_manifest_key(key) or ("", 0))[0] == name]
-        if not (manifests := await self._manifests(ours)):
+        if not (manifests := await self._download_manifests(ours)):
             raise LogDamaged(f"cannot finish committing build {name}: its manifests are missing")
         return dict(await asyncio.to_thread(slot_records, manifests[0].covers, manifests))
 
@@ -313,7 +315,7 @@ class Recorder:
         unknown = {object_name(key) for key in keys if key.startswith(TOPICS_PREFIX)}
         unknown -= self._open_builds.keys()
         if unknown:
-            unknown -= names_of((await self.leaders.collect(ListSegments(), epoch)).segments)
+            unknown -= object_names_of((await self.leaders.collect(ListSegments(), epoch)).segments)
         redundant: set[str] = set()
         for key in keys:
             if (build := parse_manifest_key(key)) is None or build[0] not in unknown:
@@ -327,13 +329,13 @@ class Recorder:
             if report.ahead:
                 return True, set()
             if report.pending:
-                redundant |= names_of([manifest.key])
+                redundant |= object_names_of([manifest.key])
         return False, redundant
 
-    async def _manifests(self, keys: Sequence[str]) -> list[SegmentManifest]:
+    async def _download_manifests(self, keys: Sequence[str]) -> list[SegmentManifest]:
         """Download the manifests among ``keys``, in order. Raises LogDamaged if incomplete."""
         manifests = [
-            SegmentManifest(bytes(await self._remote.get(self.prefix.path + key)))
+            SegmentManifest(bytes(await self._object_store.get(self.prefix.path + key)))
             for key in keys
             if parse_manifest_key(key) is not None
         ]
@@ -358,7 +360,7 @@ class Recorder:
         """
         async with self.commit_lock:
             epoch = self.epoch
-            if epoch is None or not (self._is_caught_up and self._may_grant()):
+            if epoch is None or not (self._is_caught_up and self._may_grant_permits()):
                 raise Unavailable("no coordinator is ready to commit an upload", retry_after_s=1)
             self.permits.revoke(node_id)
             await self._resolve_permits_locked(epoch)
@@ -397,7 +399,7 @@ class Recorder:
             await self._resolve_permits_locked(self.epoch)
         return True
 
-    def _uploads(self, node_id: str) -> Epochs:
+    def _slots_uploaded_by(self, node_id: str) -> Epochs:
         peers = self._peers()
         return ALL_SLOTS if peers is None else peers.uploads(node_id)
 
@@ -413,9 +415,9 @@ class Recorder:
         for permit in self.permits.verified:
             await self._commit_permit(permit, epoch)
             self.permits.end(permit)
-            self._notify(plan.Tick())
+            self._notify_planner(plan.Tick())
         if orphaned_keys := sorted(self.permits.orphaned_keys):
-            self._notify(plan.OrphansRemoved())
+            self._notify_planner(plan.OrphansRemoved())
             await self.ownership.acquire()
             # A copy of this cluster can be given the same names; only recorded intents are ours.
             ours = self.ownership.disposable
@@ -425,7 +427,7 @@ class Recorder:
     async def _commit_permit(self, permit: Permit, epoch: int | None) -> None:
         """Commit a verified upload, or its remaining slots, using the manifests in the bucket."""
         try:
-            manifests = await self._manifests(permit.keys)
+            manifests = await self._download_manifests(permit.keys)
         except (ObjectNotFound, LogDamaged):
             # The manifests changed after verification, so the uploader must rebuild.
             self.permits.invalidate(permit)
@@ -443,7 +445,7 @@ class Recorder:
                 raise self.leaders.unavailable(failed)
             return
         await self.ownership.acquire()
-        await self._subscriptions.update(epoch)
+        await self._subscriptions_object.update(epoch)
         permit.is_committing = True
         await self.commit_build(build_name(manifests[0].key), list(records.items()), epoch)
         await self.publish_commits([manifest.key for manifest in manifests])
@@ -453,16 +455,18 @@ class Recorder:
         for key in keys:
             await grace_periods.move_to_trash(self.prefix, key)
         for upload in uploads:
-            await self._remote.abort(upload)
+            await self._object_store.abort(upload)
 
 
-def names_of(segment_keys: Iterable[str]) -> frozenset[str]:
+def object_names_of(segment_keys: Iterable[str]) -> frozenset[str]:
     """Return the names (see ``object_name``) of these segments and of their topics objects."""
     names = set(map(segment_name, segment_keys))
     return frozenset(names | {name.partition("-")[0] for name in names})
 
 
-def _batches(recorded: Sequence[tuple[int, list[Record]]]) -> Iterator[dict[int, list[Record]]]:
+def _split_into_batches(
+    recorded: Sequence[tuple[int, list[Record]]],
+) -> Iterator[dict[int, list[Record]]]:
     """Split records into batches of bounded size. A slot's watermark stays after its parts."""
     batch: dict[int, list[Record]] = {}
     size = 0

@@ -38,7 +38,7 @@ class SlotLeaders:
         peers: Callable[[], Peers | None],
         require_leading: Callable[[int | None], None],
     ) -> None:
-        self._local: Final = local
+        self._local_service: Final = local
         self._disk: Final = disk
         self._peers: Final = peers
         self._require_leading: Final = require_leading
@@ -76,7 +76,7 @@ class SlotLeaders:
         self._require_leading(epoch)
         while left:
             self._last_error = ""
-            calls = (self._call(*route, operation) for route in self._routes(left))
+            calls = (self._call(*route, operation) for route in self._group_by_leader(left))
             reports = await asyncio.gather(*calls)
             for report in reports:
                 merged.merge(report)
@@ -89,9 +89,9 @@ class SlotLeaders:
             self._require_leading(epoch)
         return merged
 
-    def _routes(self, slots: Collection[int]) -> list[tuple[str | None, Epochs]]:
+    def _group_by_leader(self, slots: Collection[int]) -> list[tuple[str | None, Epochs]]:
         """Group slots by leader. None stands for this node."""
-        led: list[tuple[str | None, Epochs]] = [(None, self._local.log.led_epochs())]
+        led: list[tuple[str | None, Epochs]] = [(None, self._local_service.log.led_epochs())]
         if self._disk.is_replica and (peers := self._peers()) is not None:
             led += [(node_id, peers.uploads(node_id)) for node_id in peers.uploaders()]
         return [
@@ -106,7 +106,7 @@ class SlotLeaders:
         request = SlotRequest(dict(epochs), operation)
         try:
             if node_id is None or (peers := self._peers()) is None:
-                return await self._local.serve(request)
+                return await self._local_service.serve(request)
             response = await peers.call_leader(node_id, msgspec.msgpack.encode(request))
             return decode_message(response, SlotReport)
         except SprawlError as error:

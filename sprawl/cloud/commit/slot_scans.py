@@ -25,7 +25,7 @@ _END_OFFSET_STEP: Final = 1 << 20
 
 
 @dataclass(slots=True)
-class Expiry:
+class ExpiryScan:
     """The uploaded data that retention no longer needs, and the segments that it still needs.
 
     ``ranges`` has (manifest, topic id, partition) for each expired range; expanded into offset
@@ -61,9 +61,9 @@ def scan_parts(
     return scanned, parts
 
 
-def find_expired(engine: Engine, parts: Sequence[SegmentManifest], now_ns: int) -> Expiry:
+def find_expired(engine: Engine, parts: Sequence[SegmentManifest], now_ns: int) -> ExpiryScan:
     """Classify parts given in offset order. A live range retains later ones in its partition."""
-    found = Expiry()
+    found = ExpiryScan()
     kept: set[tuple[int, int]] = set()
     for manifest in parts:
         for topic_id, partition, _, _, last, _, since_ns, _, _, expiry_ns in manifest.partitions:

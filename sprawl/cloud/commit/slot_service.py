@@ -11,7 +11,7 @@ from sprawl.cloud.commit import slot_scans as scans
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.plan.window_queries import Indexes
+from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.errors import Unavailable
 from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, Record
@@ -31,15 +31,15 @@ class SlotService:
         manifests: ManifestLog,
         *,
         has_metadata: Callable[[], bool],
-        indexes: Indexes,
+        window_queries: WindowQueries,
     ) -> None:
         self.log: Final = manifests
         self._has_metadata: Final = has_metadata
         self._engine: Final = log.engine
         self._disk: Final = log.disk
-        self._store: Final = log.store
+        self._log_store: Final = log.store
         self._catalogue: Final = log.catalogue
-        self._indexes: Final = indexes
+        self._window_queries: Final = window_queries
         self._now_ns: Final = log.now_ns
         self._tasks: Final[set[asyncio.Task[SlotReport]]] = set()
 
@@ -57,7 +57,7 @@ class SlotService:
         # Cancellation could separate the stored catalogue from its cache.
         task = asyncio.create_task(self._serve_locked(request), name="cloud.slot_request")
         self._tasks.add(task)
-        task.add_done_callback(self._forget)
+        task.add_done_callback(self._forget_task)
         await asyncio.wait([task], timeout=_TIMEOUT_S)
         if not task.done():
             raise Unavailable("the manifest records are not committed yet", retry_after_s=1)
@@ -68,7 +68,7 @@ class SlotService:
         for task in self._tasks:
             task.cancel()
 
-    def _forget(self, task: asyncio.Task[SlotReport]) -> None:
+    def _forget_task(self, task: asyncio.Task[SlotReport]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
             # After a timeout, the retry reports the error.
@@ -79,7 +79,7 @@ class SlotService:
             if not slots:
                 return SlotReport()
             try:
-                report = await self._run(request.operation, slots)
+                report = await self._run_operation(request.operation, slots)
             except BaseException:
                 self.log.invalidate(slots)
                 raise
@@ -88,7 +88,7 @@ class SlotService:
                 raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
             return report
 
-    async def _run(self, operation: requests.Operation, slots: list[int]) -> SlotReport:
+    async def _run_operation(self, operation: requests.Operation, slots: list[int]) -> SlotReport:
         report, catalogue = SlotReport(slots), self._catalogue
         match operation:
             case requests.Append(records):
@@ -97,14 +97,16 @@ class SlotService:
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, slots)
             case requests.ListSegments():
                 report.slots, parts = await asyncio.to_thread(
-                    scans.scan_parts, self._store, catalogue, slots
+                    scans.scan_parts, self._log_store, catalogue, slots
                 )
                 report.segments = sorted({part.key for part in parts.values()})
             case requests.Expire(release):
-                report = await self._expire(slots, set(release))
+                report = await self._expire_segments(slots, set(release))
             case requests.LocateUpload(lasts):
                 ours = {slot: lasts.get(slot, -1) for slot in slots}
-                end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
+                end_lsn = await self._window_queries.query(
+                    self._window_queries.upload_end_lsn, ours
+                )
                 report.ahead, report.pending = end_lsn is None, bool(end_lsn)
             case requests.CountParts(lasts, part):
                 report.part_counts = await asyncio.to_thread(
@@ -114,15 +116,19 @@ class SlotService:
                 )
             case requests.GetState(with_offsets):
                 report = await asyncio.to_thread(
-                    scans.scan_state, self._engine, self._store, slots, with_offsets=with_offsets
+                    scans.scan_state,
+                    self._engine,
+                    self._log_store,
+                    slots,
+                    with_offsets=with_offsets,
                 )
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, report.slots)
         return report
 
     async def _append(self, recorded: Mapping[int, list[Record]]) -> None:
         records = [record for of_slot in recorded.values() for record in of_slot]
-        states = await self._indexes.query(
-            unapplied_states, records, self._catalogue, self._indexes.window_ends
+        states = await self._window_queries.query(
+            unapplied_states, records, self._catalogue, self._window_queries.window_ends
         )
         # A repeated record must not follow a newer one with the same key.
         new = {name.partition(b":")[2] for name in states}
@@ -130,9 +136,9 @@ class SlotService:
         if changed:
             await self.log.commit(changed, states)
 
-    async def _expire(self, slots: list[int], release: Collection[str]) -> SlotReport:
+    async def _expire_segments(self, slots: list[int], release: Collection[str]) -> SlotReport:
         slots, parts = await asyncio.to_thread(
-            scans.scan_parts, self._store, self._catalogue, slots
+            scans.scan_parts, self._log_store, self._catalogue, slots
         )
         found = await asyncio.to_thread(
             scans.find_expired, self._engine, list(parts.values()), self._now_ns()
@@ -148,15 +154,17 @@ class SlotService:
         released = unreadable.intersection(release)
         names = [name for name, part in parts.items() if part.key in released]
         for at in range(0, len(names), STATES_PUT_MAX):
-            await self._remove({name: parts[name].key for name in names[at : at + STATES_PUT_MAX]})
+            await self._remove_manifest_parts(
+                {name: parts[name].key for name in names[at : at + STATES_PUT_MAX]}
+            )
         oldest_ns = self._catalogue.time_range[0] or self._now_ns()
         if names := await asyncio.to_thread(
-            expired_publisher_id_keys, self._store.state, oldest_ns
+            expired_publisher_id_keys, self._log_store.state, oldest_ns
         ):
             await self._disk.put_states({}, names)
         return SlotReport(slots, segments=sorted(keys - released), readable=sorted(found.readable))
 
-    async def _remove(self, parts: Mapping[bytes, str]) -> None:
+    async def _remove_manifest_parts(self, parts: Mapping[bytes, str]) -> None:
         """Delete manifest parts, given as state keys with their segments' keys."""
         tombstones: dict[int, list[tuple[bytes, None]]] = {}
         for name in parts:

@@ -21,7 +21,7 @@ class SubscriptionsObject:
     def __init__(self, prefix: Prefix, leaders: SlotLeaders) -> None:
         self._prefix: Final = prefix
         self._leaders: Final = leaders
-        self._uploaded: tuple[int | None, str, bytes] | None = None
+        self._uploaded_version: tuple[int | None, str, bytes] | None = None
 
     async def update(self, epoch: int | None) -> None:
         """Upload the leaders' records if they changed. Unavailable slots keep their old ones."""
@@ -32,13 +32,13 @@ class SubscriptionsObject:
             records |= await asyncio.to_thread(_records_except, previous, current)
         data = await asyncio.to_thread(lambda: pack_states(sorted(records.items())))
         version = epoch, self._prefix.path, hashlib.sha256(data).digest()
-        if version == self._uploaded:
+        if version == self._uploaded_version:
             return
-        self._uploaded = None
+        self._uploaded_version = None
         await self._prefix.put(SUBSCRIPTIONS_KEY, data)
         if await self._prefix.get(SUBSCRIPTIONS_KEY) != data:
             raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} differs from what was uploaded")
-        self._uploaded = version
+        self._uploaded_version = version
 
 
 def pack_states(states: Sequence[tuple[bytes, bytes]]) -> bytes:

@@ -10,7 +10,7 @@ from sprawl.cloud.fencing.history import split_claim
 from sprawl.cloud.plan import mover as plan
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.scheduler import Scheduler
-from sprawl.cloud.plan.window_queries import Indexes
+from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import SprawlError
 from sprawl.log.catalogue.bucket_identity import CLUSTER_STATE
@@ -29,15 +29,15 @@ class ReplicaAdmission:
         binding: BucketBinding,
         recorder: Recorder,
         scheduler: Scheduler,
-        indexes: Indexes,
+        window_queries: WindowQueries,
     ) -> None:
-        self._place: Final = place
+        self._bucket_location: Final = place
         self._session: Final = session
         self._binding: Final = binding
         self._recorder: Final = recorder
         self._scheduler: Final = scheduler
         self._catalogue: Final = log.catalogue
-        self._indexes: Final = indexes
+        self._window_queries: Final = window_queries
         self._disk: Final = log.disk
 
     @property
@@ -88,7 +88,7 @@ class ReplicaAdmission:
             await self._binding.bind(claim)
             return ""
         return (
-            f"its bucket {self._place.bucket} at {self._place.url} is not the cluster's bucket; "
+            f"its bucket {self._bucket_location.bucket} at {self._bucket_location.url} is not the cluster's bucket; "
             "set the same MINIO_ENDPOINT and SPRAWL_S3_BUCKET on all nodes"
         )
 
@@ -98,7 +98,7 @@ class ReplicaAdmission:
         A replicated log would upload the remaining slots under a new name and duplicate them.
         """
         try:
-            window = await asyncio.to_thread(self._indexes.first_partly_uploaded)
+            window = await asyncio.to_thread(self._window_queries.first_partly_uploaded)
         except IndexCorrupted as error:
             await self._disk.verify_index(error.window)
             return f"index of window {error.window.first_lsn} was corrupt and has been rebuilt"

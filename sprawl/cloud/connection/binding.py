@@ -52,11 +52,11 @@ class BucketBinding:
         disk: Disk,
         peers: Callable[[], Peers | None],
     ) -> None:
-        self._remote: Final = remote
+        self._object_store: Final = remote
         self._catalogue: Final = catalogue
         self._disk: Final = disk
         self._peers: Final = peers
-        self._place: Final = f"bucket {remote.place.bucket} at {remote.place.url}"
+        self._bucket_description: Final = f"bucket {remote.place.bucket} at {remote.place.url}"
         self._lock: Final = asyncio.Lock()
         self.claim = catalogue.bucket_binding()
         """The bound claim. Empty if unbound, or if the cloud tier predates replication."""
@@ -118,12 +118,12 @@ class BucketBinding:
             return BucketStatus(f"its object store cannot be used: {error.detail}")
         if not found and self._catalogue.segments_count:
             return BucketStatus(
-                missing_history_error(self._remote.place, cluster_prefix(cluster_id)).detail
+                missing_history_error(self._object_store.place, cluster_prefix(cluster_id)).detail
             )
         if not self._disk.is_replica and found == claim:
             # Nothing is stored: the request to become a replica will repeat the claim.
             bound = claim
-        return BucketStatus("", self._place, found, bound, is_active)
+        return BucketStatus("", self._bucket_description, found, bound, is_active)
 
     def _bound_claim(self) -> tuple[str, bool]:
         """Return the replica's committed bucket identity (or "") and whether it is in use.
@@ -141,14 +141,14 @@ class BucketBinding:
 
         Members that find the identity ``claim`` in their bucket commit to it first.
         """
-        peers = self._members()
+        peers = self._require_peers()
         own, responses = await asyncio.gather(
             self.status(peers.cluster_id, claim), peers.bucket_statuses(claim)
         )
         statuses = {node_id: BucketStatus(*one) for node_id, one in responses.items()}
         return next_step(own, statuses, is_coordinator=not peers.is_remote(0))
 
-    def _members(self) -> Peers:
+    def _require_peers(self) -> Peers:
         peers = self._peers()
         if peers is None:
             raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
@@ -161,11 +161,11 @@ class BucketBinding:
         """
         prefix = cluster_prefix(cluster_id)
         try:
-            history = await read_history(self._remote, prefix)
+            history = await read_history(self._object_store, prefix)
         except ObjectNotFound:
             return ""
         if not CLAIM.fullmatch(cluster_id + history):
-            detail = f"{prefix}{HISTORY_KEY} in {self._place} cannot be read: use another bucket"
+            detail = f"{prefix}{HISTORY_KEY} in {self._bucket_description} cannot be read: use another bucket"
             raise Unavailable(detail, retry_after_s=1)
         return cluster_id + history
 
@@ -174,18 +174,18 @@ class BucketBinding:
 
         Raises Unavailable if the prefix is not empty, to protect its objects from cleanup.
         """
-        cluster_id = self._members().cluster_id
+        cluster_id = self._require_peers().cluster_id
         prefix = cluster_prefix(cluster_id)
-        await self._remote.prepare()
-        if await self._remote.page(prefix, limit=1):
+        await self._object_store.prepare()
+        if await self._object_store.page(prefix, limit=1):
             raise Unavailable(
-                f"{self._place} holds objects of another log under {prefix}: use another bucket",
+                f"{self._bucket_description} holds objects of another log under {prefix}: use another bucket",
                 retry_after_s=1,
             )
         # Always use a new id, because the old one may have been written to another bucket.
         history = new_history()
         await self._disk.put_states({HISTORY_STATE: history})
-        await put_history(self._remote, cluster_id, history.hex())
+        await put_history(self._object_store, cluster_id, history.hex())
 
     async def _require_own_marker(self, claim: str) -> None:
         """Raise Unavailable unless this node wrote the bucket identity ``claim``.
@@ -196,7 +196,7 @@ class BucketBinding:
         if history != await asyncio.to_thread(self._catalogue.history):
             raise Unavailable(
                 f"waiting for the node that wrote {cluster_prefix(cluster_id)}{HISTORY_KEY} to "
-                f"{self._place}; if that node is not in this cluster, use another bucket, or "
+                f"{self._bucket_description}; if that node is not in this cluster, use another bucket, or "
                 "delete the object if no other cluster uses it",
                 retry_after_s=1,
             )

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from sprawl.cloud.commit.recorder import Recorder, names_of
+from sprawl.cloud.commit.recorder import Recorder, object_names_of
 from sprawl.cloud.commit.slot_requests import ListSegments, decode_message
 from sprawl.cloud.fencing.generations import Location
 from sprawl.cloud.fencing.history import put_history
@@ -31,14 +31,14 @@ from sprawl.log.catalogue.bucket_identity import OwnerRecord
 _log: Final = logging.getLogger("sprawl.log")
 
 
-class _Request(msgspec.Struct, frozen=True):
+class _OwnershipSyncRequest(msgspec.Struct, frozen=True):
     record: OwnerRecord
     is_owner: bool
     location: Location
     starts_fork: bool
 
 
-class _Response(msgspec.Struct, frozen=True):
+class _OwnershipSyncResponse(msgspec.Struct, frozen=True):
     record: OwnerRecord
     is_owner: bool
     fence_reason: str
@@ -65,7 +65,7 @@ class Fencing:
         self._recorder = recorder
         self._ownership = recorder.ownership
         self._peers = peers
-        self._is_bound = is_bound
+        self._is_bucket_usable = is_bound
         self._switch_prefix = switch_prefix
         # Kept after a failed fork, so that a retry leaves no second partial copy.
         self._fork_id = ""
@@ -79,7 +79,9 @@ class Fencing:
         """Check bucket ownership periodically and run requested forks, until cancelled."""
         # Separate loops: waiting for a commit must not delay the response to a probe.
         await asyncio.gather(
-            _repeat(self._poll), _repeat(self._reconcile), self._test_conditional_put()
+            _repeat(self._poll_ownership),
+            _repeat(self._reconcile_inventory),
+            self._test_conditional_put(),
         )
 
     async def start_fork(self) -> None:
@@ -102,24 +104,26 @@ class Fencing:
         ownership, peers = self._ownership, self._peers()
         if peers is None or not peers.is_remote(0):
             return
-        request = _Request(ownership.record, ownership.is_owner, ownership.location, starts_fork)
+        request = _OwnershipSyncRequest(
+            ownership.record, ownership.is_owner, ownership.location, starts_fork
+        )
         body = await peers.sync_ownership(msgspec.msgpack.encode(request))
-        response = decode_message(body, _Response)
-        if await self._learn(response.record) and self._recorder.epoch is None:
+        response = decode_message(body, _OwnershipSyncResponse)
+        if await self._apply_owner_record(response.record) and self._recorder.epoch is None:
             ownership.is_owner |= response.is_owner
             ownership.set_fence(response.fence_reason)
             self.is_forking, self.fork_status = response.is_forking, response.fork_status
 
     async def handle_sync(self, body: bytes) -> bytes:
         """On the coordinator, merge a follower's bucket ownership state and return its own."""
-        ownership, request = self._ownership, decode_message(body, _Request)
+        ownership, request = self._ownership, decode_message(body, _OwnershipSyncRequest)
         self._recorder.require_leading(self._recorder.epoch)
-        if await self._learn(request.record):
+        if await self._apply_owner_record(request.record):
             ownership.member_locations.add(request.location)
             ownership.is_owner |= request.is_owner and not ownership.fence_reason
         if request.starts_fork:
             await self.start_fork()
-        response = _Response(
+        response = _OwnershipSyncResponse(
             ownership.record,
             ownership.is_owner,
             ownership.fence_reason,
@@ -128,7 +132,7 @@ class Fencing:
         )
         return msgspec.msgpack.encode(response)
 
-    async def _learn(self, record: OwnerRecord) -> bool:
+    async def _apply_owner_record(self, record: OwnerRecord) -> bool:
         """Apply a peer's bucket owner record. Return False if it belongs to a different log.
 
         That happens until a new replica has adopted the cluster's bucket identity.
@@ -143,7 +147,7 @@ class Fencing:
         if fork_id := self._ownership.record.fork_id:
             await self._switch_prefix(fork_id)
 
-    async def _poll(self) -> None:
+    async def _poll_ownership(self) -> None:
         await self._apply_fork()
         if self._recorder.epoch is None:
             await self.sync()
@@ -157,11 +161,15 @@ class Fencing:
                 self.fork_status = f"fork failed: {error.detail}"
                 _log.warning("%s", self.fork_status)
             self.is_forking = False
-        elif self._is_bound():
+        elif self._is_bucket_usable():
             await self._ownership.poll()
 
-    async def _reconcile(self) -> None:
-        if self._recorder.epoch is not None and self._ownership.is_owner and self._is_bound():
+    async def _reconcile_inventory(self) -> None:
+        if (
+            self._recorder.epoch is not None
+            and self._ownership.is_owner
+            and self._is_bucket_usable()
+        ):
             await self._recorder.reconcile()
 
     async def _test_conditional_put(self) -> None:
@@ -169,7 +177,7 @@ class Fencing:
         prefix = self._recorder.prefix
         while self.is_atomic is None:
             await asyncio.sleep(POLL_S)
-            if self._ownership.is_owner and self._is_bound():
+            if self._ownership.is_owner and self._is_bucket_usable():
                 try:
                     key = prefix.path + CONDITIONAL_PUT_KEY
                     self.is_atomic = await prefix.remote.supports_conditional_put(key)
@@ -190,7 +198,7 @@ class Fencing:
             await recorder.catch_up()
             await recorder.finish_builds(epoch)
             report = await recorder.leaders.require(ListSegments(), epoch)
-            names = await asyncio.to_thread(names_of, report.segments)
+            names = await asyncio.to_thread(object_names_of, report.segments)
             # The owner may have compacted some segments and moved them to the trash.
             located = locate_objects(info.key for info in await source.objects())
             keys = [key for key in located if object_name(key) in names]

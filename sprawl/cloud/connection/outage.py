@@ -25,16 +25,20 @@ class HealthyPeers:
 
     def __init__(self) -> None:
         self.nodes: frozenset[str] = frozenset()
-        self._since_ns: dict[str, int] = {}
+        self._healthy_since_ns: dict[str, int] = {}
 
     def update(self, healthy: Iterable[str], now_ns: int) -> None:
         """Record the ids of the peers that reached the bucket in the latest poll.
 
         ``healthy`` is empty once this node has reconnected.
         """
-        self._since_ns = {node_id: self._since_ns.get(node_id, now_ns) for node_id in healthy}
+        self._healthy_since_ns = {
+            node_id: self._healthy_since_ns.get(node_id, now_ns) for node_id in healthy
+        }
         until_ns = now_ns - CLOUD_LOCAL_OUTAGE_S * SECOND_NS
-        self.nodes = frozenset(name for name, at_ns in self._since_ns.items() if at_ns <= until_ns)
+        self.nodes = frozenset(
+            name for name, at_ns in self._healthy_since_ns.items() if at_ns <= until_ns
+        )
 
 
 class OutageMonitor:
@@ -54,15 +58,15 @@ class OutageMonitor:
         self._health: Final = health
         self._permits: Final = permits
         self._disk: Final = log.disk
-        self._claim: Final = claim
+        self._bucket_identity: Final = claim
         self._peers: Final = peers
         self._now_ns: Final = log.now_ns
-        self._healthy: Final = HealthyPeers()
+        self._healthy_peers: Final = HealthyPeers()
 
     @property
     def preferred_leaders(self) -> frozenset[str]:
         """The peers that should lead this node's slots. Empty while the bucket is reachable."""
-        return frozenset() if self._session.is_connected else self._healthy.nodes
+        return frozenset() if self._session.is_connected else self._healthy_peers.nodes
 
     async def run(self) -> None:
         """Poll every ``CLOUD_OUTAGE_POLL_S`` until cancelled."""
@@ -76,7 +80,7 @@ class OutageMonitor:
                 healthy = await self._poll_peers()
             except SprawlError as error:
                 _log.debug("failed to get the bucket status of peers: %s", error.detail)
-            self._healthy.update(healthy, self._now_ns())
+            self._healthy_peers.update(healthy, self._now_ns())
             if self.preferred_leaders and not before:
                 _log.warning("transferring leadership to nodes that can reach the bucket")
 
@@ -96,10 +100,12 @@ class OutageMonitor:
             node_id: BucketStatus(*one)
             for node_id, one in (await peers.bucket_statuses("")).items()
         }
-        connected = [name for name, status in statuses.items() if status.uses(self._claim())]
+        connected = [
+            name for name, status in statuses.items() if status.uses(self._bucket_identity())
+        ]
         if not peers.is_remote(0):
             return connected
-        known = self._healthy.nodes
+        known = self._healthy_peers.nodes
         return [
             name for name in connected if name in known or not await peers.request_upload(name, {})
         ]

@@ -12,7 +12,7 @@ from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import rfc3339
-from sprawl.cloud.commit.recorder import Recorder, names_of
+from sprawl.cloud.commit.recorder import Recorder, object_names_of
 from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.fencing.history import (
     missing_history_error,
@@ -23,7 +23,7 @@ from sprawl.cloud.fencing.history import (
 )
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
-from sprawl.cloud.plan.mover import Mover
+from sprawl.cloud.plan.mover import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
 from sprawl.cloud.store.layout import TOPICS_PREFIX, cluster_prefix
@@ -62,30 +62,30 @@ class BucketSession:
         cluster_id: str,
         binding: BucketBinding,
         recorder: Recorder,
-        mover: Mover,
+        planner: UploadPlanner,
         health: Health,
         peers: Callable[[], Peers | None],
         may_claim: Callable[[], bool],
     ) -> None:
-        self._remote: Final = recorder.prefix.remote
+        self._object_store: Final = recorder.prefix.remote
         self._catalogue: Final = log.catalogue
         self._disk: Final = log.disk
         self.binding: Final = binding
         self.recorder: Final = recorder
         self._ownership: Final = recorder.ownership
         self._prefix: Final = recorder.prefix
-        self._mover: Final = mover
+        self._planner: Final = planner
         self.health: Final = health
-        self._positions: Final = log.positions
+        self._replica_positions: Final = log.positions
         self._peers: Final = peers
-        self._may_claim: Final = may_claim
+        self._may_claim_prefix: Final = may_claim
         self.cluster_id = cluster_id
         self.history = log.catalogue.history()
         # For a pending takeover: the previous history id, and where each slot ended locally.
-        self._predecessor, self._inherited_ends = log.catalogue.pending_takeover()
+        self._predecessor_history_id, self._slot_ends_at_takeover = log.catalogue.pending_takeover()
         # Builds in the bucket that contain nothing that this log lacks.
         self._checked_builds: set[str] = set()
-        self._must_claim = False
+        self._must_claim_prefix = False
         self._stored_fork_id = ""
         self._first_attempt_done: Final = asyncio.Event()
         self.is_connected = False
@@ -95,11 +95,11 @@ class BucketSession:
     @property
     def is_takeover_pending(self) -> bool:
         """Whether this restored or re-bootstrapped log has yet to take over the bucket prefix."""
-        return bool(self._predecessor)
+        return bool(self._predecessor_history_id)
 
     def is_bound(self) -> bool:
         """Return whether the last check reached the bucket and found it marked as this log's."""
-        return self.is_connected and self.has_claimed and not self._predecessor
+        return self.is_connected and self.has_claimed and not self._predecessor_history_id
 
     async def open(self) -> None:
         """Make the first connection attempt, for at most ``CLOUD_OPEN_TIMEOUT_S``.
@@ -150,14 +150,14 @@ class BucketSession:
 
         Return why the bucket cannot be written to, or "" on success.
         """
-        self._must_claim = True
+        self._must_claim_prefix = True
         return await self.check_writable()
 
     async def read_history(self, cluster_id: str) -> str:
         """Wait for ``open``, then return the id of the log owning a cluster's prefix, or ""."""
         await self._first_attempt_done.wait()
         try:
-            return await read_history(self._remote, cluster_prefix(cluster_id))
+            return await read_history(self._object_store, cluster_prefix(cluster_id))
         except ObjectNotFound:
             return ""
 
@@ -165,8 +165,8 @@ class BucketSession:
         """Set the tier's health from the last upload step. A connection error takes precedence."""
         if not self.is_connected:
             return
-        if self._mover.error:
-            self.health.fail(self._mover.error)
+        if self._planner.error:
+            self.health.fail(self._planner.error)
         else:
             self.health.recover()
 
@@ -180,7 +180,7 @@ class BucketSession:
         states = {CLUSTER_STATE: bytes.fromhex(cluster_id), HISTORY_STATE: bytes.fromhex(history)}
         await self._disk.put_states(states, [TAKEOVER_STATE])
         self.set_cluster_id(cluster_id)
-        self.history, self._predecessor, self._inherited_ends = history, "", {}
+        self.history, self._predecessor_history_id, self._slot_ends_at_takeover = history, "", {}
         self._ownership.reset()
         self._ownership.is_owner = False
 
@@ -216,9 +216,11 @@ class BucketSession:
             # The former peers may have uploaded already, and this log may reference their objects.
             await self._activate_binding()
             await self.reconnect()
-        if self._predecessor:
+        if self._predecessor_history_id:
             return
-        ends = {slot: (last, end - 1) for slot, _, last, end, *_ in self._positions() if end > 0}
+        ends = {
+            slot: (last, end - 1) for slot, _, last, end, *_ in self._replica_positions() if end > 0
+        }
         if not await self.check_writable():
             try:
                 await self._require_bucket_not_ahead(ends)
@@ -228,7 +230,11 @@ class BucketSession:
                 self.health.fail(error.detail)
         previous, history = self.history, new_history()
         await self._disk.put_states({HISTORY_STATE: history, **takeover_state(previous, ends)})
-        self.history, self._predecessor, self._inherited_ends = history.hex(), previous, ends
+        self.history, self._predecessor_history_id, self._slot_ends_at_takeover = (
+            history.hex(),
+            previous,
+            ends,
+        )
 
     async def _activate_binding(self) -> None:
         """Adopt the cluster id and history id of the bucket that the replicas agreed on."""
@@ -238,7 +244,7 @@ class BucketSession:
                 await self.binding.activate()
                 cluster_id, self.history = split_claim(self.binding.claim)
                 self.set_cluster_id(cluster_id)
-                self._predecessor, self._inherited_ends = "", {}
+                self._predecessor_history_id, self._slot_ends_at_takeover = "", {}
                 _log.info(
                     "all nodes have enabled the cloud tier with the same bucket; starting uploads"
                 )
@@ -251,22 +257,28 @@ class BucketSession:
         if self.binding.is_waiting:
             raise Unavailable("waiting for the other nodes", retry_after_s=1)
         # These can change during the awaits below. The next call sees the new values.
-        cluster_id, history, predecessor = self.cluster_id, self.history, self._predecessor
+        cluster_id, history, predecessor = (
+            self.cluster_id,
+            self.history,
+            self._predecessor_history_id,
+        )
         is_used = self.has_claimed or self._catalogue.segments_count > 0
         # A replica must not write its history id to a second bucket, which it would then mistake
         # for the cluster's. The id of a takeover is new, so no bucket has it yet.
         expects_marker = is_used or (self._disk.is_replica and not predecessor)
-        claims = is_used or self._disk.is_replica or self._must_claim or self._may_claim()
+        claims = (
+            is_used or self._disk.is_replica or self._must_claim_prefix or self._may_claim_prefix()
+        )
         try:
-            await self._remote.prepare(may_create=not expects_marker)
+            await self._object_store.prepare(may_create=not expects_marker)
             if claims and (
                 expects_marker
-                or not await put_history(self._remote, cluster_id, history)
+                or not await put_history(self._object_store, cluster_id, history)
                 or predecessor
             ):
                 await self._verify_history(history, predecessor)
         except ObjectNotFound:
-            error = missing_history_error(self._remote.place, self._prefix.path)
+            error = missing_history_error(self._object_store.place, self._prefix.path)
             if is_used:
                 raise error from None
             if expects_marker:
@@ -283,13 +295,13 @@ class BucketSession:
         The takeover waits until the node has a cluster. A node that discovers the original cluster
         still running exits without having changed the bucket.
         """
-        if predecessor and await read_history(self._remote, self._prefix.path) == predecessor:
+        if predecessor and await read_history(self._object_store, self._prefix.path) == predecessor:
             if self._ownership.fence_reason:
                 return
             try:
-                await self._require_bucket_not_ahead(self._inherited_ends)
+                await self._require_bucket_not_ahead(self._slot_ends_at_takeover)
             except StartError as error:
-                if not self._inherited_ends:
+                if not self._slot_ends_at_takeover:
                     raise
                 # The store was unreachable at bootstrap, and the cluster has accepted writes since.
                 raise Unavailable(error.detail, retry_after_s=1) from error
@@ -299,11 +311,11 @@ class BucketSession:
                 return
             if not await self._ownership.is_vacant():
                 return
-            await put_history(self._remote, self.cluster_id, history, create_only=False)
-        await require_history(self._remote, self._prefix.path, history)
+            await put_history(self._object_store, self.cluster_id, history, create_only=False)
+        await require_history(self._object_store, self._prefix.path, history)
         if predecessor:
             await self._disk.put_states({}, [TAKEOVER_STATE])
-            self._predecessor = ""
+            self._predecessor_history_id = ""
 
     async def _require_bucket_not_ahead(self, ends: SplitPositions) -> None:
         """Raise StartError if the bucket has data that this log lacks and a takeover would orphan.
@@ -314,7 +326,7 @@ class BucketSession:
         objects = await self._prefix.objects()
         if not ends:
             self._checked_builds |= await asyncio.to_thread(
-                names_of, self._catalogue.segment_keys()
+                object_names_of, self._catalogue.segment_keys()
             )
         sizes = {info.key: info.size_bytes for info in objects}
         manifests = {
@@ -322,15 +334,15 @@ class BucketSession:
         }
         complete = {key.rpartition("/")[2] for key in sizes if key.startswith(TOPICS_PREFIX)}
         for name in sorted((complete & manifests.keys()) - self._checked_builds):
-            data = bytes(await self._remote.get(self._prefix.path + manifests[name]))
+            data = bytes(await self._object_store.get(self._prefix.path + manifests[name]))
             try:
                 manifest = SegmentManifest(data)
             except LogDamaged:
                 # Treat it as missing: the restore reported it, and the operator chose to skip it.
                 continue
             exists = sizes.get(manifest.key) == manifest.size
-            if exists and await asyncio.to_thread(self._is_ahead, manifest, ends):
-                place = self._remote.place
+            if exists and await asyncio.to_thread(self._is_upload_ahead_of_log, manifest, ends):
+                place = self._object_store.place
                 raise StartError(
                     f"bucket {place.bucket} at {place.url} has messages or acknowledgements that "
                     f"are not in this log (newest: {rfc3339(manifest.newest_ns)}); rebuild the "
@@ -338,7 +350,7 @@ class BucketSession:
                 )
             self._checked_builds.add(name)
 
-    def _is_ahead(self, manifest: SegmentManifest, ends: SplitPositions) -> bool:
+    def _is_upload_ahead_of_log(self, manifest: SegmentManifest, ends: SplitPositions) -> bool:
         """Return whether an upload has entries beyond the local log and its recorded uploads.
 
         ``ends`` has each slot's last local (epoch, sequence).

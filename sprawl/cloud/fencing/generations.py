@@ -17,7 +17,7 @@ from sprawl.cloud.store.layout import OWNER_PREFIX
 from sprawl.cloud.store.prefix import Prefix
 
 # Older generations stay for a while so that a delayed attempt to create one still conflicts.
-_KEPT_COUNT: Final = 8
+_GENERATIONS_KEPT: Final = 8
 
 Location = tuple[str, str]
 """Digests of a data directory (path and inode) and of its mount (boot id and device)."""
@@ -54,7 +54,7 @@ async def read_latest(prefix: Prefix, hints: Iterable[int]) -> Generation | None
     """
     latest = await _first_existing(prefix, hints)
     if latest is None:
-        latest = await _first_existing(prefix, await _numbers(prefix))
+        latest = await _first_existing(prefix, await _list_generation_numbers(prefix))
     # Listings can be stale, so only a failed read proves that there is no successor.
     while latest is not None and (successor := await _read(prefix, latest.number + 1)):
         latest = successor
@@ -63,9 +63,9 @@ async def read_latest(prefix: Prefix, hints: Iterable[int]) -> Generation | None
 
 async def create(prefix: Prefix, generation: Generation) -> None:
     """Store a fencing generation. Raises ObjectExists if another writer took its number."""
-    if generation.number >= _KEPT_COUNT:
+    if generation.number >= _GENERATIONS_KEPT:
         # Deleting first keeps the sequence free of holes, which would stop ``read_latest`` early.
-        await prefix.delete(_key(generation.number - _KEPT_COUNT))
+        await prefix.delete(_key(generation.number - _GENERATIONS_KEPT))
     body = msgspec.json.encode(generation)
     await prefix.put(_key(generation.number), add_checksum(body), create_only=True)
 
@@ -88,7 +88,7 @@ async def _first_existing(prefix: Prefix, numbers: Iterable[int]) -> Generation 
     return None
 
 
-async def _numbers(prefix: Prefix) -> list[int]:
+async def _list_generation_numbers(prefix: Prefix) -> list[int]:
     names = (info.key.removeprefix(OWNER_PREFIX) for info in await prefix.objects(OWNER_PREFIX))
     return [int(name) for name in names if name.isdecimal()]
 

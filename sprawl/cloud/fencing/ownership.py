@@ -83,18 +83,18 @@ class Ownership:
     ) -> None:
         self._prefix = prefix
         self._coordinator = coordinator
-        self._store = store
+        self._log_store = store
         self._disk = disk
-        self._history = history
-        self._check_contact = check_contact
+        self._history_id = history
+        self._check_bucket_connection = check_contact
         self._now_ns = now_ns
         self._lock = asyncio.Lock()
-        self._writer = secrets.token_hex(16)
-        self._record = decode_owner(store.state.get(OWNER_KEY))
-        self._serial = 0
-        self._latest: Generation | None = None
+        self._writer_id = secrets.token_hex(16)
+        self._owner_record = decode_owner(store.state.get(OWNER_KEY))
+        self._last_record_serial = 0
+        self._latest_generation: Generation | None = None
         self._checked_epoch: int | None = None
-        self._recheck_s = 0.0
+        self._next_check_at_s = 0.0
         self._has_probed = False
         self._takeover_probe: tuple[float, Generation | None] | None = None
         self.location: Final = generations.locate(store.path.parent)
@@ -107,7 +107,7 @@ class Ownership:
     @property
     def record(self) -> OwnerRecord:
         """The newest committed bucket ownership record that this node knows."""
-        return self._record.for_history(self._history())
+        return self._owner_record.for_history(self._history_id())
 
     @property
     def disposable(self) -> Mapping[str, int]:
@@ -115,12 +115,12 @@ class Ownership:
 
         Cleanup may delete them unless the log or an active upload permit references them.
         """
-        return {} if self._latest is None else self._latest.disposable
+        return {} if self._latest_generation is None else self._latest_generation.disposable
 
     async def learn(self, record: OwnerRecord) -> None:
         """Persist a committed bucket ownership record if it is newer than the known one."""
-        if record.serial > self._record.serial:
-            self._record, self._recheck_s = record, 0.0
+        if record.serial > self._owner_record.serial:
+            self._owner_record, self._next_check_at_s = record, 0.0
             await self._disk.put_states({OWNER_KEY: msgspec.json.encode(record)})
 
     def set_fence(self, reason: str) -> None:
@@ -141,13 +141,16 @@ class Ownership:
         The coordinator calls this regularly. Raises Unavailable if a check fences this cluster.
         """
         is_new_term = self._checked_epoch != self._coordinator.epoch
-        if is_new_term or _now_s() >= self._recheck_s:
+        if is_new_term or _now_s() >= self._next_check_at_s:
             await self.check()
-        if self.fence_reason or self._latest is None:
+        if self.fence_reason or self._latest_generation is None:
             return
         if self.is_owner:
             await self._respond_to_probe()
-        elif any(self._latest.location[0] == directory for directory, _ in self.member_locations):
+        elif any(
+            self._latest_generation.location[0] == directory
+            for directory, _ in self.member_locations
+        ):
             # The last writer's directory after a reboot, or a block-level snapshot of it.
             await self.acquire()
         elif not self._has_probed:
@@ -182,7 +185,7 @@ class Ownership:
             names = dict.fromkeys(sorted(mark), self._now_ns()) | dict(self.disposable)
             names = {name: at_ns for name, at_ns in names.items() if name not in unmark}
             if names != self.disposable:
-                await self._advance(names, epoch)
+                await self._create_next_generation(names, epoch)
 
     async def is_vacant(self) -> bool:
         """Return True once a restored log may take over the prefix. Call it until then.
@@ -194,12 +197,12 @@ class Ownership:
         if latest is None:
             return True
         if self._takeover_probe is None:
-            await self._prefix.put(PROBE_KEY, self._writer.encode())
+            await self._prefix.put(PROBE_KEY, self._writer_id.encode())
             self._takeover_probe = _now_s() + PROBE_WAIT_S, latest
         deadline_s, probed = self._takeover_probe
         if latest != probed:
             self.set_fence(
-                self._explain("the cluster that this one was restored from is still running")
+                self._fence_message("the cluster that this one was restored from is still running")
             )
         return not self.fence_reason and now_s >= deadline_s
 
@@ -207,11 +210,13 @@ class Ownership:
         """Commit that the cluster's objects are under a new prefix from now on."""
         async with self._lock:
             await self._load_record()
-            await self._commit(OwnerRecord(history=self._history(), fork_id=fork_id), epoch)
+            await self._commit_owner_record(
+                OwnerRecord(history=self._history_id(), fork_id=fork_id), epoch
+            )
 
     def reset(self) -> None:
         """Forget what was read under the previous prefix."""
-        self._latest = self._checked_epoch = None
+        self._latest_generation = self._checked_epoch = None
         self.set_fence("")
 
     async def _check(self) -> int | None:
@@ -226,9 +231,9 @@ class Ownership:
         hints = [number for number, _ in self.record.accepted] or [0]
         latest = await generations.read_latest(self._prefix, hints)
         # After the read: a generation of another history is a predecessor's, not a successor's.
-        await self._require_contact()
-        is_unclaimed = latest is None or latest.history not in ("", self._history())
-        if self.record.is_behind or not (is_unclaimed or self._recognizes(latest)):
+        await self._require_bucket_connection()
+        is_unclaimed = latest is None or latest.history not in ("", self._history_id())
+        if self.record.is_behind or not (is_unclaimed or self._is_own_generation(latest)):
             raise await self._fence(self.record, epoch)
         if latest is not None and latest.location in self.member_locations and not is_unclaimed:
             self.is_owner = True
@@ -238,19 +243,21 @@ class Ownership:
             is_ahead, redundant = await self._coordinator.unknown_builds()
             if is_ahead:
                 raise await self._fence(replace(self.record, is_behind=True), epoch)
-        self._latest = latest
+        self._latest_generation = latest
         if is_unclaimed:
             # After a takeover, this log re-uploads local data that its predecessor had uploaded.
             inherited = dict.fromkeys(sorted(redundant) if latest else (), self._now_ns())
-            await self._advance({**self.disposable, **inherited}, epoch, is_first=True)
+            await self._create_next_generation(
+                {**self.disposable, **inherited}, epoch, is_first=True
+            )
             self.is_owner = True
         self._coordinator.require_leading(epoch)
         interval_s = _RECHECK_S if self.is_owner else _UNDECIDED_RECHECK_S
-        self._checked_epoch, self._recheck_s = epoch, _now_s() + interval_s
+        self._checked_epoch, self._next_check_at_s = epoch, _now_s() + interval_s
         self.set_fence("")
         return epoch
 
-    def _recognizes(self, latest: Generation | None) -> bool:
+    def _is_own_generation(self, latest: Generation | None) -> bool:
         assert latest is not None
         accepted = self.record.accepted
         if not latest.history:
@@ -261,17 +268,17 @@ class Ownership:
     async def _fence(self, record: OwnerRecord, epoch: int | None) -> Unavailable:
         if not self.fence_reason or record != self.record:
             # A deposed coordinator also sees unknown generations, but cannot commit.
-            await self._commit(record, epoch)
-        self._checked_epoch, self._recheck_s = epoch, _now_s() + _RECHECK_S
+            await self._commit_owner_record(record, epoch)
+        self._checked_epoch, self._next_check_at_s = epoch, _now_s() + _RECHECK_S
         self.set_fence(
-            self._explain(
+            self._fence_message(
                 "the bucket is ahead of this cluster's state: it was started from an older copy of "
                 "its data, or another cluster with the same identity uses the prefix"
             )
         )
         return Unavailable(self.fence_reason, retry_after_s=1)
 
-    def _explain(self, cause: str) -> str:
+    def _fence_message(self, cause: str) -> str:
         return (
             f"{cause}. Uploads and deletes under {self._prefix.path} are stopped. To keep "
             "this cluster's data and continue under a new prefix, run `sprawlctl tier fork`. To "
@@ -279,36 +286,40 @@ class Ownership:
             "run `sprawlctl tier restore --path NEW_DIR` and start a node on that directory"
         )
 
-    async def _advance(
+    async def _create_next_generation(
         self, disposable: dict[str, int], epoch: int | None, *, is_first: bool = False
     ) -> None:
-        latest, record = self._latest, self.record
+        latest, record = self._latest_generation, self.record
         number = 0 if latest is None else latest.number + 1
         # The first generation needs no record, so a new log stays empty and can join a cluster.
-        writer = "" if is_first and not record.accepted else self._writer
+        writer = "" if is_first and not record.accepted else self._writer_id
         if writer:
             # An earlier coordinator's attempt at this number may still reach the bucket.
             accepted = {one for one in record.accepted if number - 1 <= one[0] <= number}
             accepted.add((number, writer))
             if latest is not None:
                 accepted.add((latest.number, latest.writer))
-            await self._commit(replace(record, accepted=tuple(sorted(accepted))), epoch)
-        generation = Generation(number, self._history(), writer, self.location, disposable)
+            await self._commit_owner_record(
+                replace(record, accepted=tuple(sorted(accepted))), epoch
+            )
+        generation = Generation(number, self._history_id(), writer, self.location, disposable)
         await generations.create(self._prefix, generation)
-        self._latest = generation
+        self._latest_generation = generation
 
-    async def _commit(self, record: OwnerRecord, epoch: int | None) -> None:
+    async def _commit_owner_record(self, record: OwnerRecord, epoch: int | None) -> None:
         # An append that failed may still be committed, so its serial is never reused.
-        self._serial = max(self._serial, self._record.serial) + 1
-        record = replace(record, serial=self._serial)
+        self._last_record_serial = max(self._last_record_serial, self._owner_record.serial) + 1
+        record = replace(record, serial=self._last_record_serial)
         await self._coordinator.commit_owner(msgspec.json.encode(record), epoch)
         await self.learn(record)
 
     async def _load_record(self) -> None:
-        await self.learn(decode_owner(await asyncio.to_thread(self._store.state.get, OWNER_KEY)))
+        await self.learn(
+            decode_owner(await asyncio.to_thread(self._log_store.state.get, OWNER_KEY))
+        )
 
     async def _probe(self) -> None:
-        await self._prefix.put(PROBE_KEY, self._writer.encode())
+        await self._prefix.put(PROBE_KEY, self._writer_id.encode())
         self._has_probed = True
 
     async def _respond_to_probe(self) -> None:
@@ -316,13 +327,13 @@ class Ownership:
             return
         async with self._lock:
             epoch = await self._check()
-            if prober != self._writer.encode():
-                await self._advance(dict(self.disposable), epoch)
+            if prober != self._writer_id.encode():
+                await self._create_next_generation(dict(self.disposable), epoch)
                 _log.info("responded to an ownership probe under %s", self._prefix)
             await self._prefix.delete(PROBE_KEY)
 
-    async def _require_contact(self) -> None:
-        if why := await self._check_contact():
+    async def _require_bucket_connection(self) -> None:
+        if why := await self._check_bucket_connection():
             raise Unavailable(why, retry_after_s=1)
 
 

@@ -17,7 +17,7 @@ class Health:
 
     def __init__(self, is_suppressed: Callable[[], bool]) -> None:
         self._is_suppressed: Final = is_suppressed
-        self._last_logged = ""
+        self._last_logged_error = ""
         self.error: str | None = None
 
     def fail(self, reason: str) -> None:
@@ -39,6 +39,6 @@ class Health:
         try:
             await work
         except SprawlError as error:
-            if error.detail != self._last_logged:
+            if error.detail != self._last_logged_error:
                 _log.info("cloud upload is delayed: %s", error.detail)
-            self._last_logged = error.detail
+            self._last_logged_error = error.detail

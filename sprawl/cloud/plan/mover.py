@@ -140,7 +140,7 @@ class Covered(Struct, frozen=True):
     end_lsn: int
 
 
-class Released(Struct, frozen=True):
+class DropsAllowed(Struct, frozen=True):
     """Uploaded log windows below ``end_lsn`` need not be kept for lagging replicas any longer.
 
     Later windows must stay on disk. Before the first such event there is no limit.
@@ -201,10 +201,10 @@ class UploadsListed(Struct, frozen=True):
 
 
 class Done(Struct, frozen=True):
-    """The effect last returned by ``Mover.take`` succeeded."""
+    """The effect last returned by ``UploadPlanner.take`` succeeded."""
 
 
-class PartDone(Struct, frozen=True):
+class OwnSlotsCommitted(Struct, frozen=True):
     """The slots that this node leads in a log window are uploaded and committed.
 
     ``Covered`` follows once the other leaders have uploaded theirs.
@@ -226,47 +226,56 @@ class Failed(Struct, frozen=True):
 
 
 class Tick(Struct, frozen=True):
-    """Time has passed. Send it no later than ``Mover.wakes_ns``."""
+    """Time has passed. Send it no later than ``UploadPlanner.wakes_ns``."""
 
 
-_Report = Built | Listed | UploadsListed | Done | PartDone | Mismatch | Failed
+_EffectResult = Built | Listed | UploadsListed | Done | OwnSlotsCommitted | Mismatch | Failed
 _RoleChange = Elected | Deposed | Assigned | OrphansRemoved
-Event = Sealed | Requested | Covered | Released | WindowsDeleted | Tick | _RoleChange | _Report
+Event = (
+    Sealed
+    | Requested
+    | Covered
+    | DropsAllowed
+    | WindowsDeleted
+    | Tick
+    | _RoleChange
+    | _EffectResult
+)
 
 
-class Mover:
+class UploadPlanner:
     """Plans one node's uploads. Pass events to ``receive`` and perform the effects from ``take``.
 
     With ``leads=False``, it uploads nothing until it receives ``Elected`` or ``Assigned``.
     """
 
     def __init__(self, *, age_s: int, local_bytes_max: int, leads: bool = True) -> None:
-        self._leads = leads
-        self._has_cleaned_up = True
+        self._is_coordinator = leads
+        self._has_removed_orphans = True
         """Whether the objects orphaned by earlier coordinators have been removed."""
         self._age_ns = age_s * SECOND_NS
         self._local_bytes_max = local_bytes_max
         self._windows: list[LocalWindow] = []
-        self._is_assigned = False
+        self._has_slot_assignment = False
         self._covered_lsn = 0
         self._uploaded_lsn = 0
         """This node's slots are uploaded below this LSN."""
         self._build_has_all_slots = True
         """Whether the current build includes all slots assigned to this node."""
-        self._released_lsn = sys.maxsize
+        self._droppable_below_lsn = sys.maxsize
         self._requested_lsn = 0
         self._steps: list[Effect] = []
         """The remaining steps in order. Empty when idle."""
-        self._in_progress: Effect | None = None
-        self._is_taken = False
-        self._retry_ns = 0
+        self._current_effect: Effect | None = None
+        self._is_effect_taken = False
+        self._retry_at_ns = 0
         self._failures = 0
         self._transient_since_ns: int | None = None
         """When the current run of transient failures began."""
-        self._mismatches = 0
-        self._janitor_ns: int | None = None
-        self._late_ns = 0
-        self._uploads_ns = 0
+        self._read_back_mismatches = 0
+        self._next_cleanup_ns: int | None = None
+        self._late_object_cleanup_ns = 0
+        self._next_multipart_cleanup_ns = 0
         self._error: str | None = None
 
     @property
@@ -280,9 +289,9 @@ class Mover:
         return self._covered_lsn
 
     @property
-    def has_cleaned_up(self) -> bool:
+    def has_removed_orphans(self) -> bool:
         """Whether this node is the coordinator and has removed earlier ones' aborted uploads."""
-        return self._leads and self._has_cleaned_up
+        return self._is_coordinator and self._has_removed_orphans
 
     @property
     def is_uploading(self) -> bool:
@@ -292,31 +301,36 @@ class Mover:
     @property
     def droppable(self) -> LocalWindow | None:
         """The oldest log window, if it is uploaded and not kept for lagging replicas, or None."""
-        until_lsn = min(self._covered_lsn, self._released_lsn)
+        until_lsn = min(self._covered_lsn, self._droppable_below_lsn)
         return self._windows[0] if self._windows and self._windows[0].end_lsn <= until_lsn else None
 
     def wakes_ns(self, now_ns: int) -> int:
         """Return the latest time at which the driver must send a ``Tick``."""
-        if self._in_progress is not None:
+        if self._current_effect is not None:
             return now_ns + CLOUD_RETRY_S_MAX * SECOND_NS
-        wakes = [self._retry_ns] if self._steps else []
-        if (waiting := self._waiting()) and not self._steps:
+        wakes = [self._retry_at_ns] if self._steps else []
+        if (waiting := self._windows_to_upload()) and not self._steps:
             due_ns = (
                 now_ns if self._is_due(waiting, now_ns) else waiting[0].newest_ns + self._age_ns
             )
-            wakes.append(max(self._retry_ns, due_ns))
-        if self._leads:
-            if not self._has_cleaned_up:
-                wakes.append(self._retry_ns)
-            if self._janitor_ns is not None:
-                wakes.append(max(self._retry_ns, min(self._janitor_ns, self._uploads_ns)))
+            wakes.append(max(self._retry_at_ns, due_ns))
+        if self._is_coordinator:
+            if not self._has_removed_orphans:
+                wakes.append(self._retry_at_ns)
+            if self._next_cleanup_ns is not None:
+                wakes.append(
+                    max(
+                        self._retry_at_ns,
+                        min(self._next_cleanup_ns, self._next_multipart_cleanup_ns),
+                    )
+                )
         return min(wakes, default=now_ns + CLOUD_RETRY_S_MAX * SECOND_NS)
 
     def receive(self, event: Event, now_ns: int) -> None:
         """Apply an event. Call ``take`` afterwards for the next effect."""
-        if self._janitor_ns is None:
-            self._janitor_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
-            self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
+        if self._next_cleanup_ns is None:
+            self._next_cleanup_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
+            self._next_multipart_cleanup_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
         match event:
             case Sealed():
                 self._windows.append(event.window)
@@ -326,55 +340,57 @@ class Mover:
                 self._requested_lsn = max(self._requested_lsn, event.end_lsn)
             case Covered():
                 self._covered_lsn = max(self._covered_lsn, event.end_lsn)
-            case Released():
-                self._released_lsn = event.end_lsn
+            case DropsAllowed():
+                self._droppable_below_lsn = event.end_lsn
             case Elected() | Deposed():
                 self._change_role(now_ns, leads=isinstance(event, Elected))
             case Assigned():
-                self._assign()
+                self._restart_for_new_slots()
             case OrphansRemoved():
-                self._late_ns = now_ns + JANITOR_LATE_S * SECOND_NS
-                self._janitor_ns = min(self._janitor_ns, self._late_ns)
+                self._late_object_cleanup_ns = now_ns + JANITOR_LATE_S * SECOND_NS
+                self._next_cleanup_ns = min(self._next_cleanup_ns, self._late_object_cleanup_ns)
             case WindowsDeleted():
-                self._forget(event.end_lsn)
+                self._forget_windows_below(event.end_lsn)
             case Tick():
                 pass
             case _:
-                self._report(event, now_ns)
-        self._advance(now_ns)
+                self._handle_result(event, now_ns)
+        self._select_next_effect(now_ns)
 
     def retry_now(self) -> None:
         """Forget the last error and its backoff, because the cause has been removed."""
         self._error, self._transient_since_ns = None, None
-        self._retry_ns = self._failures = 0
+        self._retry_at_ns = self._failures = 0
 
     def take(self) -> Effect | None:
         """Return the next effect, or None if one is in progress or nothing is due."""
-        if self._is_taken:
+        if self._is_effect_taken:
             return None
-        self._is_taken = self._in_progress is not None
-        return self._in_progress
+        self._is_effect_taken = self._current_effect is not None
+        return self._current_effect
 
     def _change_role(self, now_ns: int, *, leads: bool) -> None:
         # Abandon the remaining steps. An effect in progress still reports its result.
         del self._steps[:]
-        if not self._is_taken:
-            self._in_progress = None
-        self._leads, self._has_cleaned_up = leads, not leads
-        self._retry_ns = self._failures = 0
+        if not self._is_effect_taken:
+            self._current_effect = None
+        self._is_coordinator, self._has_removed_orphans = leads, not leads
+        self._retry_at_ns = self._failures = 0
         # Uploads started under the previous coordinator may arrive late.
-        self._janitor_ns = now_ns + (JANITOR_LATE_S if leads else JANITOR_INTERVAL_S) * SECOND_NS
-        self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
+        self._next_cleanup_ns = (
+            now_ns + (JANITOR_LATE_S if leads else JANITOR_INTERVAL_S) * SECOND_NS
+        )
+        self._next_multipart_cleanup_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
 
-    def _assign(self) -> None:
-        assert not self._is_taken, "the assignment may change only between steps"
+    def _restart_for_new_slots(self) -> None:
+        assert not self._is_effect_taken, "the assignment may change only between steps"
         # Restart from the oldest window: a slot's watermark must not skip older data.
         if self._steps and isinstance(self._steps[0], Build):
-            self._steps, self._in_progress = [], None
-        self._is_assigned, self._build_has_all_slots = True, False
-        self._uploaded_lsn = self._retry_ns = self._failures = 0
+            self._steps, self._current_effect = [], None
+        self._has_slot_assignment, self._build_has_all_slots = True, False
+        self._uploaded_lsn = self._retry_at_ns = self._failures = 0
 
-    def _forget(self, end_lsn: int) -> None:
+    def _forget_windows_below(self, end_lsn: int) -> None:
         self._windows = [window for window in self._windows if window.end_lsn > end_lsn]
         # Abandon the remaining steps. An effect in progress still reports its result.
         if self._steps and self._is_for_window_below(self._steps[0], end_lsn):
@@ -384,11 +400,11 @@ class Mover:
     def _is_for_window_below(step: Effect, end_lsn: int) -> bool:
         return not isinstance(step, List | ListUploads | Delete) and step.window.end_lsn <= end_lsn
 
-    def _report(self, event: _Report, now_ns: int) -> None:
-        effect = self._in_progress
+    def _handle_result(self, event: _EffectResult, now_ns: int) -> None:
+        effect = self._current_effect
         assert effect is not None, f"{event} reported without an effect"
-        assert self._is_taken, f"{event} reported for an effect that was not taken"
-        self._in_progress, self._is_taken = None, False
+        assert self._is_effect_taken, f"{event} reported for an effect that was not taken"
+        self._current_effect, self._is_effect_taken = None, False
         is_abandoned = not self._steps or self._steps[0] is not effect
         match event:
             case Failed():
@@ -396,37 +412,37 @@ class Mover:
                 return
             case Mismatch():
                 assert isinstance(effect, Check)
-                self._mismatches += 1
+                self._read_back_mismatches += 1
                 if not is_abandoned:
                     self._steps.insert(0, Put(effect.window, effect.built))
-                if self._mismatches >= CLOUD_MISMATCHES_MAX:
-                    self._mismatches = 0
+                if self._read_back_mismatches >= CLOUD_MISMATCHES_MAX:
+                    self._read_back_mismatches = 0
                     self._back_off(f"{effect.built.key} differs from what was uploaded", now_ns)
                 return
         self._failures, self._error, self._transient_since_ns = 0, None, None
         if isinstance(effect, Check):
-            self._mismatches = 0
+            self._read_back_mismatches = 0
         if isinstance(effect, Drop):
-            self._forget(effect.window.end_lsn)
+            self._forget_windows_below(effect.window.end_lsn)
         if is_abandoned or not self._steps:
             return
         del self._steps[0]
         if isinstance(event, Built):
             assert isinstance(effect, Build)
             self._steps, self._build_has_all_slots = (
-                _after_build(effect.window, event.objects),
+                _upload_steps(effect.window, event.objects),
                 True,
             )
         elif isinstance(event, Listed):
             self._steps = self._cleanup_steps(event, now_ns)
-            self._has_cleaned_up = self._has_cleaned_up or not self._steps
+            self._has_removed_orphans = self._has_removed_orphans or not self._steps
         elif isinstance(effect, Delete) and effect.keys:
-            self._has_cleaned_up = True
+            self._has_removed_orphans = True
         elif isinstance(event, UploadsListed):
             limit_ns = now_ns - UPLOAD_AGE_S * SECOND_NS
             left = tuple(upload for upload in event.uploads if upload.begun_ns < limit_ns)
             self._steps = [Delete((), left)] if left else []
-        elif isinstance(effect, Record) and not isinstance(event, PartDone):
+        elif isinstance(effect, Record) and not isinstance(event, OwnSlotsCommitted):
             self._covered_lsn = max(self._covered_lsn, effect.window.end_lsn)
         elif isinstance(effect, Record) and self._build_has_all_slots:
             self._uploaded_lsn = effect.window.end_lsn
@@ -440,57 +456,65 @@ class Mover:
             event.is_transient
             and now_ns - (self._transient_since_ns or 0) < CLOUD_TRANSIENT_S * SECOND_NS
         ):
-            self._retry_ns = now_ns + round(CLOUD_TRANSIENT_RETRY_S * SECOND_NS)
-        elif self._leads or not is_abandoned:
+            self._retry_at_ns = now_ns + round(CLOUD_TRANSIENT_RETRY_S * SECOND_NS)
+        elif self._is_coordinator or not is_abandoned:
             self._back_off(event.reason, now_ns)
         # Interrupt a failing upload for cleanup, as unfinished uploads may be using up the space.
         # Never interrupt a commit: rebuilding its remainder would duplicate data in the bucket.
-        is_late = self._leads and now_ns >= self._uploads_ns and not isinstance(effect, Record)
+        is_late = (
+            self._is_coordinator
+            and now_ns >= self._next_multipart_cleanup_ns
+            and not isinstance(effect, Record)
+        )
         if isinstance(effect, List | ListUploads | Delete) or is_late or event.needs_rebuild:
             del self._steps[:]
         if isinstance(effect, List | Delete):
             # Orphans can contain duplicate messages, so retry before the next hourly cleanup.
             soon_ns = now_ns + JANITOR_LATE_S * SECOND_NS
-            self._janitor_ns = min(self._janitor_ns or soon_ns, soon_ns)
+            self._next_cleanup_ns = min(self._next_cleanup_ns or soon_ns, soon_ns)
 
     def _back_off(self, reason: str, now_ns: int) -> None:
         self._error = reason
         wait_s = min(CLOUD_RETRY_S_MIN << min(self._failures, 16), CLOUD_RETRY_S_MAX)
         self._failures += 1
-        self._retry_ns = now_ns + wait_s * SECOND_NS
+        self._retry_at_ns = now_ns + wait_s * SECOND_NS
 
-    def _advance(self, now_ns: int) -> None:
-        if self._in_progress is not None or now_ns < self._retry_ns:
+    def _select_next_effect(self, now_ns: int) -> None:
+        if self._current_effect is not None or now_ns < self._retry_at_ns:
             return
         if not self._steps:
             self._steps = self._next_steps(now_ns)
         if self._steps:
-            self._in_progress = self._steps[0]
+            self._current_effect = self._steps[0]
 
     def _next_steps(self, now_ns: int) -> list[Effect]:
-        if self._leads and self._janitor_ns is not None and now_ns >= self._uploads_ns:
+        if (
+            self._is_coordinator
+            and self._next_cleanup_ns is not None
+            and now_ns >= self._next_multipart_cleanup_ns
+        ):
             # This is a single quick request, so it runs first regardless of the upload backlog.
-            self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
+            self._next_multipart_cleanup_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
             return [ListUploads()]
         if (oldest := self.droppable) is not None:
             return [Drop(oldest)]
-        if not self._has_cleaned_up:
+        if not self._has_removed_orphans:
             return [List()]
-        if (waiting := self._waiting()) and self._is_due(waiting, now_ns):
+        if (waiting := self._windows_to_upload()) and self._is_due(waiting, now_ns):
             return [Build(waiting[0])]
-        if not self._leads:
+        if not self._is_coordinator:
             # Another node has since uploaded the data that failed here.
             self._error, self._transient_since_ns = None, None
-        elif self._janitor_ns is not None and now_ns >= self._janitor_ns:
-            self._janitor_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
-            if self._late_ns > now_ns:
-                self._janitor_ns = min(self._janitor_ns, self._late_ns)
+        elif self._next_cleanup_ns is not None and now_ns >= self._next_cleanup_ns:
+            self._next_cleanup_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
+            if self._late_object_cleanup_ns > now_ns:
+                self._next_cleanup_ns = min(self._next_cleanup_ns, self._late_object_cleanup_ns)
             return [List()]
         return []
 
-    def _waiting(self) -> list[LocalWindow]:
+    def _windows_to_upload(self) -> list[LocalWindow]:
         """Return the windows that may still contain data for this node to upload."""
-        if not (self._leads or self._is_assigned):
+        if not (self._is_coordinator or self._has_slot_assignment):
             return []
         done_lsn = max(self._covered_lsn, self._uploaded_lsn)
         return [window for window in self._windows if window.end_lsn > done_lsn]
@@ -506,8 +530,10 @@ class Mover:
     def _cleanup_steps(self, listed: Listed, now_ns: int) -> list[Effect]:
         if listed.is_postponed:
             # The retry must not replace the later search for uploads that arrive late.
-            self._late_ns = now_ns + JANITOR_LATE_S * SECOND_NS
-            self._janitor_ns = min(self._late_ns, now_ns + _CLEANUP_RETRY_S * SECOND_NS)
+            self._late_object_cleanup_ns = now_ns + JANITOR_LATE_S * SECOND_NS
+            self._next_cleanup_ns = min(
+                self._late_object_cleanup_ns, now_ns + _CLEANUP_RETRY_S * SECOND_NS
+            )
         oldest_ns = min((window.oldest_ns for window in self._windows), default=now_ns)
         if listed.is_final:
             keys = tuple(info.key for _, info in _unreferenced(listed.objects, listed.named))
@@ -516,7 +542,7 @@ class Mover:
         return [Delete(keys, ())] if keys else []
 
 
-def _after_build(window: LocalWindow, objects: tuple[BuiltObject, ...]) -> list[Effect]:
+def _upload_steps(window: LocalWindow, objects: tuple[BuiltObject, ...]) -> list[Effect]:
     steps: list[Effect] = []
     for built in objects:
         steps += [Put(window, built), Check(window, built)]

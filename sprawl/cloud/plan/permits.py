@@ -22,7 +22,7 @@ Sequences = Mapping[int, int]
 
 # A permit number has the coordinator epoch in its high bits and a counter in its low bits.
 _COUNT_BITS: Final = 32
-_NUMBERS: Final = 1 << 63
+_PERMIT_NUMBER_MODULUS: Final = 1 << 63
 
 
 class Permit(Struct):
@@ -48,8 +48,8 @@ class Permits:
     """
 
     def __init__(self, led: Callable[[str], Epochs]) -> None:
-        self._led: Final = led
-        self._count = 0
+        self._slots_led_by: Final = led
+        self._issued_count = 0
         self._active: dict[str, Permit] = {}
         # Each node's last revoked permit. The node may keep uploading and try to commit it later.
         self._revoked: dict[str, Permit] = {}
@@ -87,7 +87,7 @@ class Permits:
     def revoke_stale(self) -> None:
         """Revoke the permits of nodes that no longer lead all of their slots in the same epoch."""
         for permit in list(self._active.values()):
-            if not self._leads(permit.node_id, permit.epochs):
+            if not self._leads_all_slots(permit.node_id, permit.epochs):
                 self.revoke(permit.node_id)
 
     def revoke(self, node_id: str) -> None:
@@ -110,10 +110,10 @@ class Permits:
         self.revoke_stale()
         if self.orphaned_keys or self.verified or node_id in self._active:
             return None
-        if not self._leads(node_id, epochs):
+        if not self._leads_all_slots(node_id, epochs):
             return None
-        self._count += 1
-        number = ((epoch << _COUNT_BITS) + self._count) % _NUMBERS
+        self._issued_count += 1
+        number = ((epoch << _COUNT_BITS) + self._issued_count) % _PERMIT_NUMBER_MODULUS
         permit = self._active[node_id] = Permit(number, node_id, epochs, lasts)
         return permit
 
@@ -160,5 +160,5 @@ class Permits:
         permit = self._active.get(node_id)
         return permit if permit is not None and permit.number == number else None
 
-    def _leads(self, node_id: str, epochs: Epochs) -> bool:
-        return epochs.items() <= self._led(node_id).items()
+    def _leads_all_slots(self, node_id: str, epochs: Epochs) -> bool:
+        return epochs.items() <= self._slots_led_by(node_id).items()

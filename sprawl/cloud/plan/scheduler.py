@@ -1,27 +1,27 @@
-"""Connect the ``Mover`` state machine to the clock and to the upload loop."""
+"""Connect the ``UploadPlanner`` state machine to the clock and to the upload loop."""
 
 import asyncio
 from collections.abc import Callable
 from typing import Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.plan.mover import Event, Mover, Tick
+from sprawl.cloud.plan.mover import Event, Tick, UploadPlanner
 
 POLL_INTERVAL_S: Final = 1.0
 """Longest sleep of the cloud tier's upload and retry loops."""
 
 
 class Scheduler:
-    """Passes timestamped events to the upload planner (``Mover``) and wakes the upload loop."""
+    """Passes timestamped events to ``UploadPlanner`` and wakes the upload loop."""
 
-    def __init__(self, mover: Mover, now_ns: Callable[[], int]) -> None:
-        self.mover: Final = mover
+    def __init__(self, planner: UploadPlanner, now_ns: Callable[[], int]) -> None:
+        self.planner: Final = planner
         self._now_ns: Final = now_ns
         self._wakeup: Final = asyncio.Event()
 
     def report(self, event: Event) -> None:
         """Pass an event to the upload planner without waking the upload loop."""
-        self.mover.receive(event, self._now_ns())
+        self.planner.receive(event, self._now_ns())
 
     def notify(self, event: Event) -> None:
         """Pass an event to the upload planner and wake the upload loop."""
@@ -30,7 +30,7 @@ class Scheduler:
 
     async def wait(self) -> None:
         """Sleep until ``notify``, the upload planner's deadline or the next poll, then tick it."""
-        wait_s = (self.mover.wakes_ns(self._now_ns()) - self._now_ns()) / SECOND_NS
+        wait_s = (self.planner.wakes_ns(self._now_ns()) - self._now_ns()) / SECOND_NS
         await wait_and_clear(self._wakeup, max(0.01, min(wait_s, POLL_INTERVAL_S)))
         self.report(Tick())
 

@@ -21,7 +21,7 @@ from sprawl.log.index.windows import Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Pruned
 
-_PARTITION_ORDER: Final = 1
+_PARTITIONS_SECTION: Final = 1
 _SECTION: Final = struct.Struct(">QB")
 # How long a negative result is cached while the catalogue is unchanged.
 _RECHECK_S: Final = 60
@@ -41,18 +41,18 @@ class UploadedWindows:
         engine: Engine,
         now_ns: Callable[[], int],
     ) -> None:
-        self._store = store
+        self._log_store = store
         self._windows = windows
         self._catalogue = catalogue
         self._engine = engine
         self._now_ns = now_ns
-        self._not_covered: Window | None = None
-        self._seen = 0
-        self._until_ns = 0
+        self._unuploaded_window: Window | None = None
+        self._unuploaded_catalogue_version = 0
+        self._recheck_at_ns = 0
         # The covered windows, each with the catalogue's change count when it was checked.
-        self._known: dict[Window, int] = {}
+        self._uploaded_windows: dict[Window, int] = {}
         # Expired data that was never uploaded, by window start: (slot, partition, first offset).
-        self._expired: dict[int, list[tuple[int, Partition, int]]] = {}
+        self._expired_without_upload: dict[int, list[tuple[int, Partition, int]]] = {}
 
     def end(self, below_lsn: int) -> int:
         """Return the LSN below which all local log windows are fully uploaded, or 0 if none is.
@@ -60,7 +60,7 @@ class UploadedWindows:
         Windows that end after ``below_lsn`` are not considered.
         """
         end_lsn = 0
-        known, self._known = self._known, {}
+        known, self._uploaded_windows = self._uploaded_windows, {}
         for window in self._windows.all:
             changes = self._catalogue.changes
             is_known = known.get(window) == changes or (
@@ -68,11 +68,13 @@ class UploadedWindows:
             )
             if window.end_lsn > below_lsn or not (is_known or self._is_covered(window)):
                 break
-            self._known[window] = changes
+            self._uploaded_windows[window] = changes
             end_lsn = window.end_lsn
         # Retention also deletes windows.
-        here = {window.first_lsn for window in self._known}
-        self._expired = {lsn: expired for lsn, expired in self._expired.items() if lsn in here}
+        here = {window.first_lsn for window in self._uploaded_windows}
+        self._expired_without_upload = {
+            lsn: expired for lsn, expired in self._expired_without_upload.items() if lsn in here
+        }
         return end_lsn
 
     def lost(self, window: Window) -> list[CloudSpan]:
@@ -83,10 +85,10 @@ class UploadedWindows:
         readers would report a missing range at its start as corruption.
         """
         spans: list[CloudSpan] = []
-        for slot, of_slot in groupby(self._ends(window), lambda found: found[0]):
+        for slot, of_slot in groupby(self._partition_end_offsets(window), lambda found: found[0]):
             ends = {place: end for _, place, end in of_slot}
             moved = self._catalogue.uploaded_offsets(
-                slot, ends, last_deleted_sequence(self._store.state, slot)
+                slot, ends, last_deleted_sequence(self._log_store.state, slot)
             )
             missing: dict[Partition, int] = {}
             for place, end in ends.items():
@@ -124,7 +126,7 @@ class UploadedWindows:
         for batch in self._windows.batches_in(window, *place, 0):
             if batch.base >= end:
                 break
-            (data,) = self._store.payloads.read_entries([(batch.lsn, batch.length)])
+            (data,) = self._log_store.payloads.read_entries([(batch.lsn, batch.length)])
             if isinstance(data, Pruned):
                 continue
             if not isinstance(data, bytes):
@@ -145,7 +147,7 @@ class UploadedWindows:
             below = [one for one in self._catalogue.ranges(slot, *place) if one.first < end]
             last = max((one.last for one in below), default=-1)
             # The log start offset must not skip live data in the bucket.
-            if last < end - 1 and not self._any_live(place, below, now_ns):
+            if last < end - 1 and not self._has_live_range(place, below, now_ns):
                 yield (*place, slot, last + 1, end - 1, end - 1 - last, 0, 0, 0, 1)
 
     def _is_still_covered(self, window: Window) -> bool:
@@ -158,39 +160,39 @@ class UploadedWindows:
         return not any(
             self._catalogue.last_offset(slot, *place) >= first
             or self._has_live_data(slot, place, now_ns)
-            for slot, place, first in self._expired.get(window.first_lsn, ())
+            for slot, place, first in self._expired_without_upload.get(window.first_lsn, ())
         )
 
     def _is_covered(self, window: Window) -> bool:
         changes = self._catalogue.changes
         if (
-            window is self._not_covered
-            and changes == self._seen
-            and self._now_ns() < self._until_ns
+            window is self._unuploaded_window
+            and changes == self._unuploaded_catalogue_version
+            and self._now_ns() < self._recheck_at_ns
         ):
             return False
         try:
-            if self._has_all(window):
+            if self._bucket_has_live_records(window):
                 # An incomplete index could hide records that are still needed.
                 self._windows.verify_window_index(window)
                 return True
         except LogDamaged:
             # The index is rebuilt before the window is uploaded or dropped.
             pass
-        self._not_covered, self._seen = window, changes
+        self._unuploaded_window, self._unuploaded_catalogue_version = window, changes
         # Read the clock again, because the check can take long.
-        self._until_ns = self._now_ns() + _RECHECK_S * SECOND_NS
+        self._recheck_at_ns = self._now_ns() + _RECHECK_S * SECOND_NS
         return False
 
-    def _has_all(self, window: Window) -> bool:
-        self._expired.pop(window.first_lsn, None)
-        newest = newest_sequences(self._store.index, window)
+    def _bucket_has_live_records(self, window: Window) -> bool:
+        self._expired_without_upload.pop(window.first_lsn, None)
+        newest = newest_sequences(self._log_store.index, window)
         behind = {slot for slot, at in newest.items() if self._catalogue.watermark(slot) < at}
         if not behind:
             return True
         now_ns = self._now_ns()
         expired: list[tuple[int, Partition, int]] = []
-        for slot, place, end in self._ends(window):
+        for slot, place, end in self._partition_end_offsets(window):
             if slot not in behind:
                 continue
             last = self._catalogue.last_offset(slot, *place)
@@ -206,16 +208,16 @@ class UploadedWindows:
             expired.append((slot, place, last + 1))
         if not all(self._is_expired(window, place, first, now_ns) for _, place, first in expired):
             return False
-        self._expired[window.first_lsn] = expired
+        self._expired_without_upload[window.first_lsn] = expired
         return True
 
-    def _ends(self, window: Window) -> list[tuple[int, Partition, int]]:
+    def _partition_end_offsets(self, window: Window) -> list[tuple[int, Partition, int]]:
         """Return (slot, partition, end offset) for each user partition in a window, by slot."""
-        section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
+        section = _SECTION.pack(window.first_lsn, _PARTITIONS_SECTION)
         # A partition can continue in the next index value. Its last entry wins.
         ends = {
             (slot, (topic_id, partition)): base + records
-            for _, value in self._store.index.items(section)
+            for _, value in self._log_store.index.items(section)
             for topic_id, partition, slot, base, records, _ in last_entries(value)
             if topic_id > INTERNAL_TOPIC_ID_MAX
         }
@@ -224,7 +226,7 @@ class UploadedWindows:
     def _is_expired(self, window: Window, place: Partition, offset: int, now_ns: int) -> bool:
         """Return whether all of a partition's batches in a window have expired, from ``offset``."""
         for batch in self._windows.batches_in(window, *place, offset):
-            (data,) = self._store.payloads.read_entries([(batch.lsn, batch.length)])
+            (data,) = self._log_store.payloads.read_entries([(batch.lsn, batch.length)])
             if isinstance(data, Pruned):
                 until_ns = indexed_expiry(self._windows, self._engine, place, batch)
             else:
@@ -235,9 +237,9 @@ class UploadedWindows:
 
     def _has_live_data(self, slot: int, place: Partition, now_ns: int) -> bool:
         """Return whether the bucket has readable records of a partition, even if also on disk."""
-        return self._any_live(place, self._catalogue.ranges(slot, *place), now_ns)
+        return self._has_live_range(place, self._catalogue.ranges(slot, *place), now_ns)
 
-    def _any_live(self, place: Partition, ranges: Iterable[CloudRange], now_ns: int) -> bool:
+    def _has_live_range(self, place: Partition, ranges: Iterable[CloudRange], now_ns: int) -> bool:
         return any(
             self._engine.is_needed(*place, found.last + 1)
             and not 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns

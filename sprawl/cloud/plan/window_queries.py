@@ -24,20 +24,20 @@ ALL_SLOTS: Final[Epochs] = dict.fromkeys(range(SLOTS_COUNT), 0)
 INTERNAL_TOPIC_ID_MAX: Final = 3
 """The highest id of an internal topic."""
 
-_PARTITION_ORDER: Final = b"\x01"
+_PARTITIONS_SECTION: Final = b"\x01"
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Indexes:
+class WindowQueries:
     """Read-only queries on the indexes of sealed log windows, for planning uploads.
 
     They block and can raise IndexCorrupted; run them with ``query``.
     """
 
     def __init__(self, store: LogStore, windows: Windows, catalogue: Catalogue, disk: Disk) -> None:
-        self._store: Final = store
+        self._log_store: Final = store
         self._windows: Final = windows
         self._catalogue: Final = catalogue
         self._disk: Final = disk
@@ -53,12 +53,12 @@ class Indexes:
     def window_ends(self, places: Collection[SlotSequence]) -> dict[SlotSequence, int]:
         """Map each (slot, sequence) to the end LSN of its sealed log window, or to 0 if none."""
         newest = (
-            (window.end_lsn, newest_sequences(self._store.index, window))
+            (window.end_lsn, newest_sequences(self._log_store.index, window))
             for window in self._windows.all
         )
-        return window_ends(places, partial(last_deleted_sequence, self._store.state), newest)
+        return window_ends(places, partial(last_deleted_sequence, self._log_store.state), newest)
 
-    def sealed_until(self, lasts: Sequences) -> int | None:
+    def upload_end_lsn(self, lasts: Sequences) -> int | None:
         """Return the LSN up to which to upload for each slot to reach its sequence in ``lasts``.
 
         Return 0 if nothing needs uploading, or None if some of the data is not sealed yet.
@@ -67,11 +67,13 @@ class Indexes:
             (slot, last)
             for slot, last in lasts.items()
             if last
-            > max(self._catalogue.watermark(slot), last_deleted_sequence(self._store.state, slot))
+            > max(
+                self._catalogue.watermark(slot), last_deleted_sequence(self._log_store.state, slot)
+            )
         ]
         ends = self.window_ends(places)
         absent = [place for place, end_lsn in ends.items() if not end_lsn]
-        if any(last >= snapshot_end(self._store.state, slot) for slot, last in absent):
+        if any(last >= snapshot_end(self._log_store.state, slot) for slot, last in absent):
             return None
         # A snapshot omits entries such as acks. The batches before them can be in any window.
         windows = self._windows.all
@@ -80,7 +82,7 @@ class Indexes:
     def first_partly_uploaded(self) -> Window | None:
         """Return the oldest window in which some slots are uploaded and others are not."""
         for window in self._windows.all:
-            newest = newest_sequences(self._store.index, window)
+            newest = newest_sequences(self._log_store.index, window)
             are_covered = {self._catalogue.watermark(slot) >= at for slot, at in newest.items()}
             if len(are_covered) > 1:
                 return window
@@ -96,7 +98,7 @@ class Indexes:
         return {
             slot: cut
             for slot in behind
-            if (cut := last_deleted_sequence(self._store.state, slot)) >= 0
+            if (cut := last_deleted_sequence(self._log_store.state, slot)) >= 0
         }
 
     def fully_deleted(self, lasts: Sequences) -> tuple[dict[int, int], int]:
@@ -115,7 +117,7 @@ class Indexes:
             # An incomplete index would hide messages.
             self._windows.verify_window_index(window)
             newest, pending = (
-                newest_sequences(self._store.index, window),
+                newest_sequences(self._log_store.index, window),
                 self.lasts(window, deleted_sequences),
             )
             for slot in deleted_sequences.keys() & newest.keys():
@@ -131,7 +133,7 @@ class Indexes:
 
     def lasts(self, window: Window, slots: Epochs = ALL_SLOTS) -> dict[int, int]:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
-        newest = newest_sequences(self._store.index, window)
+        newest = newest_sequences(self._log_store.index, window)
         return {
             slot: newest[slot]
             for slot in sorted({slot for _, slot in self.topics(window.first_lsn)})
@@ -141,7 +143,9 @@ class Indexes:
     def topics(self, first_lsn: int) -> set[tuple[int, int]]:
         """Return (topic id, slot) for the user messages in the log window at ``first_lsn``."""
         found: set[tuple[int, int]] = set()
-        for _, value in self._store.index.items(first_lsn.to_bytes(8, "big") + _PARTITION_ORDER):
+        for _, value in self._log_store.index.items(
+            first_lsn.to_bytes(8, "big") + _PARTITIONS_SECTION
+        ):
             found |= {
                 (one[0], one[2]) for one in last_entries(value) if one[0] > INTERNAL_TOPIC_ID_MAX
             }

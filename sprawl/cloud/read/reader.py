@@ -66,14 +66,14 @@ class CloudReader:
     ) -> None:
         self.stats: Final = ReadStats()
         self.corrupt_count = 0
-        self._corrupt: dict[tuple[int, int, int], CorruptRange] = {}
-        self._store = store
+        self._corrupt_ranges: dict[tuple[int, int, int], CorruptRange] = {}
+        self._object_store = store
         self._prefix = prefix
-        self._run = run
-        self._locate = locate
+        self._run_in_pool = run
+        self._locate_next_data = locate
         self._check_store = check_store
         self._skip_expired = skip_expired
-        self._require_current = require_current
+        self._require_current_segment = require_current
         self._fetch_limit = asyncio.Semaphore(COLD_FETCHES_MAX)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._is_stopped = False
@@ -81,7 +81,7 @@ class CloudReader:
     @property
     def corrupt(self) -> tuple[CorruptRange, ...]:
         """The corrupt ranges found since startup, at most ``CORRUPT_RANGES_LISTED_MAX``."""
-        return tuple(self._corrupt.values())
+        return tuple(self._corrupt_ranges.values())
 
     def read(self, want: CloudReadRequest, done: Callable[[Page | None], None]) -> None:
         """Read a page of messages from the bucket in the background, and pass it to ``done``.
@@ -101,7 +101,7 @@ class CloudReader:
                 # Always notify the caller, even on cancellation.
                 done(page)
 
-        self._start(act())
+        self._start_task(act())
 
     async def stop(self) -> None:
         """Cancel pending reads, whose callbacks get None, and stop logging read failures."""
@@ -132,8 +132,8 @@ class CloudReader:
                 break
             rest = (want[0], want[1], found.end, 0, want[4], want[5] and want[5] - found.records)
             left = DISK_PAGE_BYTES - found.size
-            following = await self._run(partial(self._locate, rest, left))
-        return await self._run(partial(_page_of, want, found))
+            following = await self._run_in_pool(partial(self._locate_next_data, rest, left))
+        return await self._run_in_pool(partial(_page_of, want, found))
 
     async def _read_segment(self, cold: CloudReadRequest, found: "_PageBuilder") -> None:
         for bypass_cache in (False, True):
@@ -151,13 +151,16 @@ class CloudReader:
                     # A wrong or missing bucket is no evidence that this log's data is corrupt.
                     if why := await self._check_store():
                         raise StoreRefused(why) from error
-                    if isinstance(error, ObjectNotFound) and await self._run(
+                    if isinstance(error, ObjectNotFound) and await self._run_in_pool(
                         partial(self._skip_expired, cold)
                     ):
                         found.end = min(cold.found.last + 1, cold.end)
                         return
-                    if isinstance(error, ObjectNotFound) and self._require_current is not None:
-                        await self._require_current(cold)
+                    if (
+                        isinstance(error, ObjectNotFound)
+                        and self._require_current_segment is not None
+                    ):
+                        await self._require_current_segment(cold)
                     gap = _gap(cold, error)
                     found.add_gap(gap.first, gap.end)
                     self._record_corruption(cold, gap)
@@ -167,14 +170,14 @@ class CloudReader:
     def _record_corruption(self, cold: CloudReadRequest, gap: CorruptRange) -> None:
         """Record a corrupt range, counting it once per segment and partition."""
         place = (gap.topic_id, gap.partition, cold.found.first)
-        known = self._corrupt.get(place)
+        known = self._corrupt_ranges.get(place)
         if known is not None:
             first, end = min(known.first, gap.first), max(known.end, gap.end)
-            self._corrupt[place] = replace(gap, first=first, end=end)
+            self._corrupt_ranges[place] = replace(gap, first=first, end=end)
             return
         self.corrupt_count += 1
-        if len(self._corrupt) < CORRUPT_RANGES_LISTED_MAX:
-            self._corrupt[place] = gap
+        if len(self._corrupt_ranges) < CORRUPT_RANGES_LISTED_MAX:
+            self._corrupt_ranges[place] = gap
 
     async def _fetch_entries(
         self, cold: CloudReadRequest, bytes_max: int, bypass_cache: bool
@@ -193,35 +196,35 @@ class CloudReader:
             bypass_cache=bypass_cache,
         )
         async with self._fetch_limit:
-            response = await self._store.call(
+            response = await self._object_store.call(
                 "segments.page",
                 msgspec.to_builtins(request),
                 cold.found.manifest_part,
                 urgency=URGENT,
             )
         page = msgspec.convert(response.members, PageResponse)
-        self._count(page.requests, page.fetched_bytes)
+        self._count_fetches(page.requests, page.fetched_bytes)
         self.stats.kept_reads += page.requests == 0
         if page.ahead is not None:
-            self._start(self._read_ahead(page.ahead))
+            self._start_task(self._read_ahead(page.ahead))
         end = min(page.end, cold.end)
         return response.body, end, min(page.records, end - first)
 
     async def _read_ahead(self, place: ByteRange) -> None:
         try:
-            response = await self._store.call("segments.ahead", {"place": place})
+            response = await self._object_store.call("segments.ahead", {"place": place})
         except SprawlError as error:
             # A reader that needs this range will fetch it and get the error.
             _log.debug("read-ahead of %s failed: %s", place[0], error.detail)
         else:
             found = msgspec.convert(response.members, dict[str, int])
-            self._count(found["requests"], found["fetched_bytes"])
+            self._count_fetches(found["requests"], found["fetched_bytes"])
 
-    def _count(self, requests: int, fetched_bytes: int) -> None:
+    def _count_fetches(self, requests: int, fetched_bytes: int) -> None:
         self.stats.requests += requests
         self.stats.fetched_bytes += fetched_bytes
 
-    def _start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    def _start_task(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
         task = asyncio.get_running_loop().create_task(work, name="log.cold-read")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -16,17 +16,17 @@ from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
 from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
 from sprawl.cloud.store.layout import trash_key
-from sprawl.cloud.store.worker import ObjectWork, deadline_of
+from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import COLD_CACHE_BYTES, COLD_FETCH_BYTES, SEGMENT_GROUP_ROWS_MAX
 from sprawl.worker.work import Call, Handler, Response
 
 
-class SegmentReads:
+class SegmentReadHandlers:
     """Handles page and read-ahead requests, using a cache of downloaded byte ranges."""
 
-    def __init__(self, objects: ObjectWork) -> None:
-        self._objects: Final = objects
+    def __init__(self, objects: ObjectHandlers) -> None:
+        self._object_handlers: Final = objects
         self._clock = SystemClock()
         self._cache = RangeCache(COLD_CACHE_BYTES)
 
@@ -54,11 +54,11 @@ class SegmentReads:
             self._cache.evict(key)
         at = self._locate(manifest, request, request.offset)
         if at is None:
-            raise _missing(manifest, request)
+            raise _missing_offset_error(manifest, request)
         fetched: list[int] = []
         footer_at = manifest.footer_at
-        footer = self._bytes((key, footer_at, manifest.size - footer_at), call, fetched)
-        data = self._bytes((key, *at), call, fetched)
+        footer = self._read_cached_range((key, footer_at, manifest.size - footer_at), call, fetched)
+        data = self._read_cached_range((key, *at), call, fetched)
         found = manifest.page(
             footer,
             at[0],
@@ -71,7 +71,7 @@ class SegmentReads:
             request.bytes_max,
         )
         if found is None:
-            raise _missing(manifest, request)
+            raise _missing_offset_error(manifest, request)
         envelopes, end, records = found
         # Suggest read-ahead once the next offset is beyond the downloaded range.
         then = self._locate(manifest, request, end)
@@ -83,7 +83,7 @@ class SegmentReads:
     def ahead(self, call: Call) -> Response:
         """Prefetch the byte range ``place`` and respond with request and byte counts."""
         fetched: list[int] = []
-        self._bytes(msgspec.convert(call.members["place"], ByteRange), call, fetched)
+        self._read_cached_range(msgspec.convert(call.members["place"], ByteRange), call, fetched)
         return Response({"requests": len(fetched), "fetched_bytes": sum(fetched)})
 
     @staticmethod
@@ -100,13 +100,13 @@ class SegmentReads:
             COLD_FETCH_BYTES,
         )
 
-    def _bytes(self, place: ByteRange, call: Call, fetched: list[int]) -> bytes:
+    def _read_cached_range(self, place: ByteRange, call: Call, fetched: list[int]) -> bytes:
         """Read a byte range through the cache. On a miss, append its size to ``fetched``."""
         key, start, length = place
 
         def fetch() -> bytes:
             deadline = deadline_of(call, self._clock)
-            data = self._objects.store.get(key, deadline, start=start, length=length)
+            data = self._object_handlers.store.get(key, deadline, start=start, length=length)
             fetched.append(len(data))
             if len(data) != length:
                 raise LogDamaged(
@@ -141,7 +141,7 @@ class RangeCache:
             self._drop(place, future)
             future.set_exception(error)
             raise
-        self._shrink()
+        self._evict_to_limit()
         return future.result()
 
     def evict(self, key: str) -> None:
@@ -155,7 +155,7 @@ class RangeCache:
             if self._ranges.get(place) is future:
                 del self._ranges[place]
 
-    def _shrink(self) -> None:
+    def _evict_to_limit(self) -> None:
         with self._lock:
             size = sum(length for _, _, length in self._ranges)
             while size > self._bytes_max and len(self._ranges) > 1:
@@ -163,7 +163,7 @@ class RangeCache:
                 size -= length
 
 
-def _missing(manifest: SegmentManifest, request: PageRequest) -> LogDamaged:
+def _missing_offset_error(manifest: SegmentManifest, request: PageRequest) -> LogDamaged:
     return LogDamaged(
         f"segment {manifest.key} lacks offset {request.offset} listed in its manifest"
     )

@@ -18,11 +18,11 @@ from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_CHUNK_BYTES, OBJECTS_PAGE_MAX
 from sprawl.log.catalogue.manifest_records import original_key
 
-_MANIFEST: Final = re.compile(
+_MANIFEST_KEY: Final = re.compile(
     MANIFESTS_PREFIX + r"day=\d{4}-\d\d-\d\d/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})"
     r"(?:r[0-9a-f]{24})?"
 )
-_ID: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
+_HEX_ID: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
 # The character after "/". Appended to a directory name, it skips that directory in a listing.
 _AFTER_SLASH: Final = "0"
 
@@ -40,7 +40,7 @@ def clusters(store: ObjectStore, clock: Clock) -> Iterator[str]:
     after = ROOT_PREFIX
     while found := store.page(ROOT_PREFIX, _deadline(clock), after=after, limit=1):
         cluster_id = found[0].key.split("/")[1]
-        if _ID.fullmatch(cluster_id):  # Ignore foreign objects.
+        if _HEX_ID.fullmatch(cluster_id):  # Ignore foreign objects.
             yield cluster_id
         after = f"{ROOT_PREFIX}{cluster_id}{_AFTER_SLASH}"
 
@@ -70,7 +70,7 @@ class Bucket:
 
     def __init__(self, store: ObjectStore, cluster_id: str, clock: Clock) -> None:
         self.cluster_id: Final = cluster_id
-        self._store = store
+        self._object_store = store
         self._clock = clock
         self._prefix = cluster_prefix(cluster_id)
 
@@ -78,7 +78,9 @@ class Bucket:
         """Yield the objects under a prefix, in key order."""
         after = ""
         while True:
-            page = self._store.page(self._prefix + prefix, _deadline(self._clock), after=after)
+            page = self._object_store.page(
+                self._prefix + prefix, _deadline(self._clock), after=after
+            )
             for info in page:
                 yield ObjectInfo(
                     info.key.removeprefix(self._prefix),
@@ -99,12 +101,12 @@ class Bucket:
 
     def read(self, key: str) -> bytes:
         """Download a whole object."""
-        return self._store.get(self._prefix + key, _deadline(self._clock))
+        return self._object_store.get(self._prefix + key, _deadline(self._clock))
 
     def has(self, key: str) -> bool:
         """Return whether an object exists now. Unlike a listing, the result is not stale."""
         try:
-            self._store.head(self._prefix + key, _deadline(self._clock))
+            self._object_store.head(self._prefix + key, _deadline(self._clock))
         except ObjectNotFound:
             return False
         return True
@@ -114,7 +116,7 @@ class Bucket:
         start = 0
         while True:
             deadline = _deadline(self._clock)
-            chunk = self._store.get(
+            chunk = self._object_store.get(
                 self._prefix + key, deadline, start=start, length=BUCKET_CHUNK_BYTES
             )
             yield chunk
@@ -131,7 +133,7 @@ class Bucket:
             found = msgspec.json.decode(self.read(HISTORY_KEY), type=History)
         except msgspec.MsgspecError as error:
             raise ObjectDamaged(f"{HISTORY_KEY} cannot be read: {error}") from error
-        if found.version != 1 or not _ID.fullmatch(found.history):
+        if found.version != 1 or not _HEX_ID.fullmatch(found.history):
             raise ObjectDamaged(f"{HISTORY_KEY} is not a valid version 1 marker")
         if found.cluster_id != self.cluster_id:
             raise ObjectDamaged(
@@ -145,7 +147,7 @@ def parse_manifest_key(key: str) -> tuple[str, int] | None:
 
     The build name is shared by all segments uploaded from one log window. The part numbers them.
     """
-    match = _MANIFEST.fullmatch(key)
+    match = _MANIFEST_KEY.fullmatch(key)
     return None if match is None else (match["cover"], int(match["part"]))
 
 

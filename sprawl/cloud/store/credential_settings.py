@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 
 from sprawl.errors import SettingsError
 
-_MODE: Final = "SPRAWL_S3_CREDENTIALS"
-_ENDPOINT: Final = "SPRAWL_S3_CREDENTIALS_ENDPOINT"
-_TOKEN_FILE: Final = "AWS_WEB_IDENTITY_TOKEN_FILE"  # noqa: S105 # a variable's name
+_MODE_VARIABLE: Final = "SPRAWL_S3_CREDENTIALS"
+_ENDPOINT_VARIABLE: Final = "SPRAWL_S3_CREDENTIALS_ENDPOINT"
+_TOKEN_FILE_VARIABLE: Final = "AWS_WEB_IDENTITY_TOKEN_FILE"  # noqa: S105 # a variable's name
 _URL: Final = re.compile(r"https?://[^\s@?#]+")
 
 
@@ -43,26 +43,35 @@ def resolve_role(options: AuthOptions) -> Role | None:
     mode, environment = options.mode.lower(), options.environment
     if mode == "static":
         if options.endpoint:
-            detail = f"{_ENDPOINT} requires {_MODE}=web-identity or instance-role"
-            raise SettingsError(detail, location=_MODE)
+            detail = f"{_ENDPOINT_VARIABLE} requires {_MODE_VARIABLE}=web-identity or instance-role"
+            raise SettingsError(detail, location=_MODE_VARIABLE)
         return None
     if mode not in ("web-identity", "instance-role"):
-        detail = f"invalid {_MODE} {mode!r}: expected static, web-identity or instance-role"
-        raise SettingsError(detail, location=_MODE)
+        detail = (
+            f"invalid {_MODE_VARIABLE} {mode!r}: expected static, web-identity or instance-role"
+        )
+        raise SettingsError(detail, location=_MODE_VARIABLE)
     if not is_url(options.endpoint):
         service = "STS" if mode == "web-identity" else "the metadata service"
-        detail = f"{_MODE}={mode} requires {_ENDPOINT}: the http(s) URL of {service}"
-        raise SettingsError(detail, location=_ENDPOINT)
-    endpoint, token_file = options.endpoint.rstrip("/"), environment.get(_TOKEN_FILE, "")
+        detail = (
+            f"{_MODE_VARIABLE}={mode} requires {_ENDPOINT_VARIABLE}: the http(s) URL of {service}"
+        )
+        raise SettingsError(detail, location=_ENDPOINT_VARIABLE)
+    endpoint, token_file = options.endpoint.rstrip("/"), environment.get(_TOKEN_FILE_VARIABLE, "")
     if mode == "instance-role":
         if token_file:
             # minio's provider would send the token to the metadata service.
-            detail = f"{_TOKEN_FILE} is set: unset it, or use {_MODE}=web-identity"
-            raise SettingsError(detail, location=_MODE)
+            detail = (
+                f"{_TOKEN_FILE_VARIABLE} is set: unset it, or use {_MODE_VARIABLE}=web-identity"
+            )
+            raise SettingsError(detail, location=_MODE_VARIABLE)
         path = environment.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "").lstrip("/")
         return Role(f"{endpoint}/{path}" if path else endpoint)
     if not token_file:
-        raise SettingsError(f"{_MODE}={mode} requires {_TOKEN_FILE}", location=_TOKEN_FILE)
+        raise SettingsError(
+            f"{_MODE_VARIABLE}={mode} requires {_TOKEN_FILE_VARIABLE}",
+            location=_TOKEN_FILE_VARIABLE,
+        )
     session_name = environment.get("AWS_ROLE_SESSION_NAME") or "sprawl"
     return Role(endpoint, token_file, environment.get("AWS_ROLE_ARN", ""), session_name)
 

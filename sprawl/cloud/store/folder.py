@@ -36,12 +36,12 @@ from sprawl.errors import (
 from sprawl.limits import OBJECTS_PAGE_MAX
 from sprawl.log.store.filesystem import require_writable, sync_folder
 
-_UPLOADS: Final = ".uploads"
-_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-_REFUSED: Final = frozenset(
+_UPLOADS_FOLDER: Final = ".uploads"
+_NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_PERMANENT_ERRNOS: Final = frozenset(
     {errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EISDIR, errno.EEXIST}
 )
-_ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EISDIR})
+_NOT_FOUND_ERRNOS: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EISDIR})
 
 
 class FolderStore:
@@ -50,26 +50,26 @@ class FolderStore:
     def __init__(self, place: StoreLocation) -> None:
         self._display_name = place.url
         self._root = Path(place.folder) / place.bucket
-        self._uploads = self._root / _UPLOADS
+        self._uploads_folder = self._root / _UPLOADS_FOLDER
 
     def prepare(self, deadline: Deadline, *, may_create: bool = True) -> None:
         """Create the directories and test a write. Without ``may_create``, only check existence."""
         self._check_deadline(deadline)
-        with self._translated("create its directory"):
+        with self._translating_os_errors("create its directory"):
             if not may_create:
                 if not self._root.is_dir():
                     raise ObjectNotFound(f"no directory {self._root}")
                 return
-            _make_folders(self._uploads)
-            probe = self._uploads / f"probe-{secrets.token_hex(8)}"
+            _make_folders(self._uploads_folder)
+            probe = self._uploads_folder / f"probe-{secrets.token_hex(8)}"
             _write(probe, b"")
             probe.unlink()
 
     def check_creatable(self, deadline: Deadline) -> None:
         """Check permissions without creating anything: a parent may have to stay empty for now."""
         self._check_deadline(deadline)
-        with self._translated("create its directory"):
-            require_writable(self._uploads)
+        with self._translating_os_errors("create its directory"):
+            require_writable(self._uploads_folder)
 
     def put(
         self, key: str, data: Bytes, deadline: Deadline, *, create_only: bool = False
@@ -79,10 +79,10 @@ class FolderStore:
         require_size(key, data)
         self._check_deadline(deadline)
         path = self._root / key
-        with self._translated(f"put {key}"):
+        with self._translating_os_errors(f"put {key}"):
             _make_folders(path.parent, below=self._root)
-            _make_folders(self._uploads, below=self._root)
-            written = self._uploads / f"{_token()}"
+            _make_folders(self._uploads_folder, below=self._root)
+            written = self._uploads_folder / f"{_random_file_name()}"
             try:
                 _write(written, data)
                 if create_only:
@@ -110,7 +110,7 @@ class FolderStore:
         """Read a byte range of an object."""
         require_key(key)
         self._check_deadline(deadline)
-        with self._translated(f"get {key}", key), (self._root / key).open("rb") as file:
+        with self._translating_os_errors(f"get {key}", key), (self._root / key).open("rb") as file:
             file.seek(start)
             return file.read(-1 if length is None else length)
 
@@ -118,7 +118,7 @@ class FolderStore:
         """Return an object's metadata."""
         require_key(key)
         self._check_deadline(deadline)
-        with self._translated(f"head {key}", key):
+        with self._translating_os_errors(f"head {key}", key):
             path = self._root / key
             if path.is_dir():
                 raise ObjectNotFound(f"no object {key} at {self._display_name}")
@@ -133,7 +133,7 @@ class FolderStore:
         if folder := prefix.rpartition("/")[0]:
             require_key(folder)
         found: list[ObjectInfo] = []
-        with self._translated(f"list {prefix}"):
+        with self._translating_os_errors(f"list {prefix}"):
             keys = sorted(k for k in self._keys(prefix) if k.startswith(prefix) and k > after)
             for key in keys:
                 if len(found) == limit:
@@ -147,11 +147,11 @@ class FolderStore:
         """Delete an object if it exists, leaving its directories in place."""
         require_key(key)
         self._check_deadline(deadline)
-        with self._translated(f"delete {key}"):
+        with self._translating_os_errors(f"delete {key}"):
             try:
                 (self._root / key).unlink()
             except OSError as error:
-                if error.errno not in _ABSENT:
+                if error.errno not in _NOT_FOUND_ERRNOS:
                     raise
                 return
             sync_folder((self._root / key).parent)
@@ -161,10 +161,10 @@ class FolderStore:
         del prefix
         self._check_deadline(deadline)
         found: list[Upload] = []
-        with self._translated("list unfinished uploads"):
-            if not self._uploads.exists():
+        with self._translating_os_errors("list unfinished uploads"):
+            if not self._uploads_folder.exists():
                 return found
-            for path in sorted(self._uploads.iterdir())[:OBJECTS_PAGE_MAX]:
+            for path in sorted(self._uploads_folder.iterdir())[:OBJECTS_PAGE_MAX]:
                 with contextlib.suppress(FileNotFoundError):
                     found.append(Upload("", path.name, path.stat().st_mtime_ns))
         return found
@@ -174,8 +174,8 @@ class FolderStore:
         self._check_deadline(deadline)
         if "/" in upload.upload_id or upload.upload_id in ("", ".", ".."):
             raise StoreRefused(f"invalid upload id {upload.upload_id!r}")
-        with self._translated("abort an upload"):
-            (self._uploads / upload.upload_id).unlink(missing_ok=True)
+        with self._translating_os_errors("abort an upload"):
+            (self._uploads_folder / upload.upload_id).unlink(missing_ok=True)
 
     def close(self) -> None:
         """Do nothing: this store keeps no files open."""
@@ -183,8 +183,8 @@ class FolderStore:
     def _keys(self, prefix: str) -> Iterator[str]:
         top = self._root / prefix.rpartition("/")[0]
         for folder, names, files in os.walk(top):
-            if _UPLOADS in names:
-                names.remove(_UPLOADS)
+            if _UPLOADS_FOLDER in names:
+                names.remove(_UPLOADS_FOLDER)
             for file in files:
                 yield (Path(folder) / file).relative_to(self._root).as_posix()
 
@@ -193,25 +193,25 @@ class FolderStore:
             raise StoreUnreachable(f"deadline exceeded before the request to {self._display_name}")
 
     @contextlib.contextmanager
-    def _translated(self, what: str, key: str = "") -> Iterator[None]:
+    def _translating_os_errors(self, what: str, key: str = "") -> Iterator[None]:
         try:
             yield
         except OSError as error:
             raise self._error(error, what, key) from error
 
     def _error(self, error: OSError, what: str, key: str) -> SprawlError:
-        if key and error.errno in _ABSENT:
+        if key and error.errno in _NOT_FOUND_ERRNOS:
             return ObjectNotFound(f"no object {key} at {self._display_name}")
         why = error.strerror or str(error)
         detail = f"the object store {self._display_name} cannot {what}: {why}"
-        if error.errno in _FULL:
+        if error.errno in _NO_SPACE_ERRNOS:
             return StorageFull(detail)
-        if error.errno in _REFUSED:
+        if error.errno in _PERMANENT_ERRNOS:
             return StoreRefused(detail)
         return StoreUnreachable(detail)
 
 
-def _token() -> str:
+def _random_file_name() -> str:
     return secrets.token_hex(8)
 
 

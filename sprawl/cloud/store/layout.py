@@ -29,11 +29,11 @@ OWNER_PREFIX: Final = "_sprawl/owner/"
 PROBE_KEY: Final = OWNER_PREFIX + "probe"
 CONDITIONAL_PUT_KEY: Final = OWNER_PREFIX + "conditional-put"
 
-_SEGMENT: Final = re.compile(
+_SEGMENT_KEY: Final = re.compile(
     r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-"
     r"(?P<part>\d{4}(?:r[0-9a-f]{24})?)\.parquet"
 )
-_OF_BUILD: Final = re.compile(
+_BUILD_OBJECT_KEY: Final = re.compile(
     r"(?:data|_sprawl/manifest|_sprawl/topics)/day=(?P<day>\d{4}-\d\d-\d\d)/"
     r"(?P<name>[0-9a-f]{32}(?:-\d{4}(?:r[0-9a-f]{24})?)?)(?:\.parquet)?"
 )
@@ -47,13 +47,13 @@ def cluster_prefix(cluster_id: str) -> str:
 
 def segment_name(key: str) -> str:
     """Return a segment key's file name without its extension: ``{build}-{part}``."""
-    match = _parsed(key)
+    match = _parse_segment_key(key)
     return f"{match['cover']}-{match['part']}"
 
 
 def build_name(key: str) -> str:
     """Extract from a segment key the hex name shared by all objects of the same upload."""
-    return _parsed(key)["cover"]
+    return _parse_segment_key(key)["cover"]
 
 
 def object_name(key: str) -> str:
@@ -61,19 +61,19 @@ def object_name(key: str) -> str:
 
     That is ``{build}-{part}`` or ``{build}``. Return "" for any other key.
     """
-    match = _OF_BUILD.fullmatch(key)
+    match = _BUILD_OBJECT_KEY.fullmatch(key)
     return "" if match is None else match["name"]
 
 
 def object_day(key: str) -> str:
     """Return the ``YYYY-MM-DD`` date in a segment, manifest or topics key, or "" for others."""
-    match = _OF_BUILD.fullmatch(key)
+    match = _BUILD_OBJECT_KEY.fullmatch(key)
     return "" if match is None else match["day"]
 
 
 def manifest_key(key: str) -> str:
     """Return the key of the manifest for a segment key."""
-    match = _parsed(key)
+    match = _parse_segment_key(key)
     return f"{MANIFESTS_PREFIX}{match['day']}/{match['cover']}-{match['part']}"
 
 
@@ -95,7 +95,7 @@ def locate_objects(keys: Iterable[str]) -> dict[str, str]:
 
 def topics_key(key: str) -> str:
     """Return the key of the topic configurations that were uploaded with the segment ``key``."""
-    match = _parsed(key)
+    match = _parse_segment_key(key)
     return f"{TOPICS_PREFIX}{match['day']}/{match['cover']}"
 
 
@@ -117,8 +117,8 @@ def unpack_values(data: bytes) -> Iterator[bytes]:
         at = end
 
 
-def _parsed(key: str) -> re.Match[str]:
-    match = _SEGMENT.fullmatch(key)
+def _parse_segment_key(key: str) -> re.Match[str]:
+    match = _SEGMENT_KEY.fullmatch(key)
     if match is None:
         raise ObjectDamaged(f"{key!r} is not a segment key")
     return match

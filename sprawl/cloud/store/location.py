@@ -14,9 +14,9 @@ from sprawl.errors import SettingsError
 
 _BUCKET: Final = re.compile(r"(?!\d+\.\d+\.\d+\.\d+$)[a-z0-9](?:[a-z0-9-]|\.(?!\.)){1,61}[a-z0-9]")
 # DNS labels have 1 to 63 characters. The resolver rejects anything else.
-_NAME: Final = r"[A-Za-z0-9_-]{1,63}"
+_DNS_LABEL: Final = r"[A-Za-z0-9_-]{1,63}"
 _HOST: Final = re.compile(
-    rf"(?:{_NAME}(?:\.{_NAME})*\.?|\[[0-9A-Fa-f:.]+\])(?::[0-9]{{1,5}})?", re.ASCII
+    rf"(?:{_DNS_LABEL}(?:\.{_DNS_LABEL})*\.?|\[[0-9A-Fa-f:.]+\])(?::[0-9]{{1,5}})?", re.ASCII
 )
 _SCHEMES: Final = ("http", "https")
 _DEFAULT_REGION: Final = "us-east-1"

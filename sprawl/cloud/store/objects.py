@@ -22,9 +22,9 @@ from sprawl.limits import OBJECT_BYTES_MAX, OBJECT_KEY_BYTES_MAX
 
 Bytes = bytes | bytearray | memoryview
 
-_PART_BYTES_MAX: Final = 255
+_KEY_COMPONENT_BYTES_MAX: Final = 255
 # No plus sign, because servers encode it inconsistently in listings.
-_PART: Final = re.compile(r"[A-Za-z0-9_=.@-]+", re.ASCII)
+_KEY_COMPONENT: Final = re.compile(r"[A-Za-z0-9_=.@-]+", re.ASCII)
 
 
 class ObjectInfo(Struct, frozen=True):
@@ -137,7 +137,7 @@ def require_key(key: str) -> None:
             f"object key of {len(key)} bytes exceeds object_key_bytes_max {OBJECT_KEY_BYTES_MAX}"
         )
     for part in key.split("/"):
-        is_valid = _PART.fullmatch(part) and len(part) <= _PART_BYTES_MAX
+        is_valid = _KEY_COMPONENT.fullmatch(part) and len(part) <= _KEY_COMPONENT_BYTES_MAX
         if not is_valid or part.startswith("."):
             raise StoreRefused(f"object key {key!r} has an invalid path component {part!r}")
 

@@ -70,7 +70,7 @@ from sprawl.limits import (
 _log: Final = logging.getLogger("sprawl.log.cloud")
 _T = TypeVar("_T")
 _SUCCESS: Final = frozenset({200, 204, 206})
-_KEY_CODES: Final = frozenset(
+_BAD_CREDENTIALS_CODES: Final = frozenset(
     {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId"}
 )
 _EXPIRED_CODES: Final = frozenset({"ExpiredToken", "TokenRefreshRequired"})
@@ -80,12 +80,16 @@ _REGION_CODES: Final = frozenset(
 _ABSENT_CODES: Final = frozenset({"NoSuchKey", "NoSuchObject", "NotFound"})
 _FULL_CODES: Final = frozenset({"XMinioStorageFull", "InsufficientStorage", "QuotaExceeded"})
 # OpenSSL's messages for a non-TLS response (before and since 3.2) and a rejected certificate.
-_NO_TLS: Final = ("wrong version number", "record layer failure", "certificate verify failed")
+_PERMANENT_TLS_ERRORS: Final = (
+    "wrong version number",
+    "record layer failure",
+    "certificate verify failed",
+)
 _PART_BYTES: Final = max(OBJECT_BYTES_MAX, 5 * MIB)
 _MESSAGE_CHARS_MAX: Final = 200
 
 
-class Bandwidth:
+class BandwidthLimiter:
     """A rate limiter shared by all threads. A ``bytes_per_s`` of 0 means unlimited."""
 
     def __init__(self, bytes_per_s: int, clock: Clock, sleep: Callable[[float], None]) -> None:
@@ -93,7 +97,7 @@ class Bandwidth:
         self._clock = clock
         self._sleep = sleep
         self._lock = threading.Lock()
-        self._free_at_ns = 0.0
+        self._next_send_at_ns = 0.0
 
     def take(self, byte_count: int) -> None:
         """Block until ``byte_count`` more bytes may be sent."""
@@ -101,8 +105,8 @@ class Bandwidth:
             return
         with self._lock:
             now_ns = self._clock.monotonic_ns()
-            start_ns = max(self._free_at_ns, now_ns)
-            self._free_at_ns = start_ns + byte_count * self._ns_per_byte
+            start_ns = max(self._next_send_at_ns, now_ns)
+            self._next_send_at_ns = start_ns + byte_count * self._ns_per_byte
         if start_ns > now_ns:
             self._sleep((start_ns - now_ns) / SECOND_NS)
 
@@ -127,7 +131,7 @@ class _Attempt(threading.local):
 class _Pool(VerifiedPool):
     """A connection pool that enforces deadlines, bandwidth and response size limits."""
 
-    def __init__(self, attempt: _Attempt, bandwidth: Bandwidth) -> None:
+    def __init__(self, attempt: _Attempt, bandwidth: BandwidthLimiter) -> None:
         super().__init__(num_pools=1, maxsize=STORE_CONNECTIONS_MAX, block=True, retries=False)
         self._attempt = attempt
         self._bandwidth = bandwidth
@@ -164,7 +168,7 @@ class _Pool(VerifiedPool):
         self._attempt.status = response.status
         if response.status in _SUCCESS and not preload_content:
             return response
-        with _released(response):
+        with _releasing_connection(response):
             data = b"" if method == "HEAD" else _read(response, deadline, STORE_RESPONSE_BYTES_MAX)
         return HTTPResponse(
             body=io.BytesIO(data),
@@ -211,23 +215,23 @@ class S3Store:
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._display_name = f"{place.url}/{place.bucket}"
-        self._place = place
+        self._location = place
         self._bucket = place.bucket
         self._clock = clock
         self._rng = rng
         self._sleep = sleep
         self._attempt = _Attempt()
-        self._pool = _Pool(self._attempt, Bandwidth(upload_bytes_per_s, clock, sleep))
-        self._role: RoleProvider | None = None
+        self._pool = _Pool(self._attempt, BandwidthLimiter(upload_bytes_per_s, clock, sleep))
+        self._role_provider: RoleProvider | None = None
         if place.role:
-            self._role = RoleProvider(place.role, clock, lambda: self._attempt.deadline)
+            self._role_provider = RoleProvider(place.role, clock, lambda: self._attempt.deadline)
         try:
             self._client = _Client(
                 endpoint=place.host,
                 access_key=place.access_key,
                 secret_key=place.secret_key,
                 session_token=place.session_token,
-                credentials=self._role,
+                credentials=self._role_provider,
                 region=place.region,
                 secure=place.is_secure,
                 http_client=self._pool,
@@ -252,7 +256,9 @@ class S3Store:
                     detail = f"the object store {self._display_name} has no bucket {self._bucket}"
                     raise ObjectNotFound(detail) from error
                 try:
-                    self._client.make_bucket(bucket_name=self._bucket, location=self._place.region)
+                    self._client.make_bucket(
+                        bucket_name=self._bucket, location=self._location.region
+                    )
                 except S3Error as rejection:
                     if rejection.code == "AccessDenied":
                         raise StoreRefused(
@@ -331,9 +337,9 @@ class S3Store:
             except S3Error as error:
                 if error.code == "InvalidRange":
                     return b""
-                self._check_hidden_absence(key, error)
+                self._raise_if_denied_key_is_missing(key, error)
                 raise
-            with _released(response):
+            with _releasing_connection(response):
                 _require_range(response, start, length)
                 bytes_max = OBJECT_BYTES_MAX if length is None else length
                 return _read(response, deadline, bytes_max)
@@ -423,10 +429,10 @@ class S3Store:
         try:
             return self._client.stat_object(bucket_name=self._bucket, object_name=key)
         except S3Error as error:
-            self._check_hidden_absence(key, error)
+            self._raise_if_denied_key_is_missing(key, error)
             raise
 
-    def _check_hidden_absence(self, key: str, error: S3Error) -> None:
+    def _raise_if_denied_key_is_missing(self, key: str, error: S3Error) -> None:
         """Raise ObjectNotFound if a 403 stands for a missing key.
 
         S3 can respond with 403 instead of 404 to a caller that may not list the whole bucket.
@@ -538,11 +544,11 @@ class S3Store:
         if code in _REGION_CODES:
             actual = error.response.headers.get("x-amz-bucket-region")
             reason = f"the bucket is in {actual}" if actual else error.message or code
-            detail = f"rejected region {self._place.region} ({self._scrubbed(reason)}): set SPRAWL_S3_REGION"
-        elif code not in _KEY_CODES | _EXPIRED_CODES:
+            detail = f"rejected region {self._location.region} ({self._redact_secrets(reason)}): set SPRAWL_S3_REGION"
+        elif code not in _BAD_CREDENTIALS_CODES | _EXPIRED_CODES:
             return None
-        elif self._role:
-            self._role.invalidate()
+        elif self._role_provider:
+            self._role_provider.invalidate()
             detail = f"rejected the role's credentials ({code})"
         elif code in _EXPIRED_CODES:
             detail = "rejected the expired session token: restart with a new one, or use a role"
@@ -550,8 +556,10 @@ class S3Store:
             detail = (
                 f"does not accept the keys ({code}): check MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
             )
-            detail += ", and the session token" if self._place.session_token else ""
-        return StoreRefused(f"{here} {detail}"), bool(self._role) and code in _EXPIRED_CODES
+            detail += ", and the session token" if self._location.session_token else ""
+        return StoreRefused(f"{here} {detail}"), bool(
+            self._role_provider
+        ) and code in _EXPIRED_CODES
 
     def _translate_s3_error(self, what: str, here: str, error: S3Error) -> tuple[SprawlError, bool]:
         code = error.code or ""
@@ -565,8 +573,10 @@ class S3Store:
         if code in ("AccessDenied", "AllAccessDisabled"):
             return StoreRefused(f"{here} does not allow these keys to {what}"), False
         if code == "RequestTimeTooSkewed":
-            return StoreRefused(f"{here} reports clock skew: {self._skew(error)}"), False
-        reason = self._scrubbed(f"{code or f'HTTP {status}'} {error.message or ''}")
+            return StoreRefused(
+                f"{here} reports clock skew: {self._describe_clock_skew(error)}"
+            ), False
+        reason = self._redact_secrets(f"{code or f'HTTP {status}'} {error.message or ''}")
         detail = f"{here} cannot {what}: {reason}"
         if code in _FULL_CODES or status == 507:
             return StorageFull(detail), False
@@ -574,7 +584,7 @@ class S3Store:
             return StoreUnreachable(detail), True
         return StoreRefused(detail), False
 
-    def _skew(self, error: S3Error) -> str:
+    def _describe_clock_skew(self, error: S3Error) -> str:
         date = error.response.headers.get("Date", "")
         try:
             there_s = email.utils.parsedate_to_datetime(date).timestamp()
@@ -593,11 +603,11 @@ class S3Store:
         if isinstance(reason, SSLError):
             # Strip OpenSSL's bracketed error code.
             text = text.rpartition("] ")[2]
-        return self._scrubbed(text or type(reason).__name__)
+        return self._redact_secrets(text or type(reason).__name__)
 
-    def _scrubbed(self, text: str) -> str:
-        static = self._place.session_token, self._place.secret_key, self._place.access_key
-        for secret in self._role.secrets if self._role else static:
+    def _redact_secrets(self, text: str) -> str:
+        static = self._location.session_token, self._location.secret_key, self._location.access_key
+        for secret in self._role_provider.secrets if self._role_provider else static:
             text = text.replace(secret, "***") if secret else text
         return " ".join(text.split())[:_MESSAGE_CHARS_MAX]
 
@@ -605,12 +615,12 @@ class S3Store:
 def _has_no_listener(error: Exception) -> bool:
     """Return whether the endpoint has no usable server. An interrupted handshake does not count."""
     if isinstance(error, SSLError):
-        return any(text in str(error) for text in _NO_TLS)
+        return any(text in str(error) for text in _PERMANENT_TLS_ERRORS)
     return isinstance(error, NewConnectionError)
 
 
 @contextlib.contextmanager
-def _released(response: BaseHTTPResponse) -> Iterator[None]:
+def _releasing_connection(response: BaseHTTPResponse) -> Iterator[None]:
     """Release the response's connection to the pool on exit, closing it first after an error."""
     try:
         yield

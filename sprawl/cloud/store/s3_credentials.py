@@ -44,7 +44,7 @@ class RoleProvider(Provider):
         self._deadline = deadline
         self._lock = threading.Lock()
         self._credentials: Credentials | None = None
-        self._refresh_ns = self._expiry_ns = 0
+        self._refresh_at_ns = self._expiry_ns = 0
 
     @property
     def secrets(self) -> tuple[str, ...]:
@@ -55,14 +55,14 @@ class RoleProvider(Provider):
 
     def invalidate(self) -> None:
         """Fetch new credentials before the next request."""
-        self._refresh_ns = 0
+        self._refresh_at_ns = 0
 
     def retrieve(self) -> Credentials:
         """Return credentials. Raise StoreUnreachable if a retry may help, else StoreRefused."""
         if not self._lock.acquire(timeout=self._deadline().left_s):
-            raise StoreUnreachable(_failure(self._role, "timed out"))
+            raise StoreUnreachable(_failure_message(self._role, "timed out"))
         try:
-            if self._credentials is None or self._clock.now_ns() >= self._refresh_ns:
+            if self._credentials is None or self._clock.now_ns() >= self._refresh_at_ns:
                 self._credentials = self._refresh()
             return self._credentials
         finally:
@@ -77,18 +77,20 @@ class RoleProvider(Provider):
             _log.warning("%s; using the current credentials until they expire", error.detail)
             credentials = self._credentials
         retry_ns = min(self._clock.now_ns() + _REFRESH_RETRY_NS, self._expiry_ns)
-        self._refresh_ns = max(self._expiry_ns - _REFRESH_AHEAD_NS, retry_ns)
+        self._refresh_at_ns = max(self._expiry_ns - _REFRESH_AHEAD_NS, retry_ns)
         return credentials
 
     def _fetch(self) -> tuple[Credentials, int]:
-        invalid = StoreRefused(_failure(self._role, "the response has no valid credentials"))
+        invalid = StoreRefused(
+            _failure_message(self._role, "the response has no valid credentials")
+        )
         try:
-            with _Pool(self._role, self._deadline()) as pool:
+            with _CredentialsHttpPool(self._role, self._deadline()) as pool:
                 fresh = self._new_provider(pool).retrieve()
             is_valid = is_header_text(fresh.access_key + (fresh.session_token or ""))
         except OSError as error:
             reason = f"cannot read {error.filename}: {error.strerror}"
-            raise StoreRefused(_failure(self._role, reason)) from None
+            raise StoreRefused(_failure_message(self._role, reason)) from None
         except (ValueError, LookupError, TypeError, AttributeError, ParseError):
             # These errors may quote the response.
             raise invalid from None
@@ -111,7 +113,7 @@ class RoleProvider(Provider):
         )
 
 
-class _Pool(VerifiedPool):
+class _CredentialsHttpPool(VerifiedPool):
     """Sends a provider's requests within a deadline, and only to the configured endpoint."""
 
     def __init__(self, role: Role, deadline: Deadline) -> None:
@@ -125,7 +127,7 @@ class _Pool(VerifiedPool):
         """Return a successful response, or raise StoreRefused or StoreUnreachable."""
         if urlsplit(url)[:2] != urlsplit(self._role.endpoint)[:2]:
             reason = "AWS_CONTAINER_CREDENTIALS_FULL_URI names a different endpoint"
-            raise StoreRefused(_failure(self._role, reason))
+            raise StoreRefused(_failure_message(self._role, reason))
         if method == "POST":
             # The query string holds the web identity token, and URLs get logged.
             url, _, body = url.partition("?")
@@ -138,34 +140,36 @@ class _Pool(VerifiedPool):
                 headers={name: value.strip() for name, value in (headers or {}).items()},
                 redirect=False,
                 preload_content=False,
-                timeout=self._timeout_s(),
+                timeout=self._next_request_timeout_s(),
             ) as response:
                 data = self._read(response)
         except HTTPError as error:
-            raise StoreUnreachable(_failure(self._role, str(error).rpartition(": ")[2])) from None
+            raise StoreUnreachable(
+                _failure_message(self._role, str(error).rpartition(": ")[2])
+            ) from None
         status = response.status
         if status == 200:
             return HTTPResponse(body=data, status=status)
         code = match[1].decode() if (match := _ERROR_CODE.search(data)) else ""
-        detail = _failure(self._role, f"HTTP {status} {code}".rstrip())
+        detail = _failure_message(self._role, f"HTTP {status} {code}".rstrip())
         if is_transient(status, code):
             raise StoreUnreachable(detail)
         raise StoreRefused(detail)
 
-    def _timeout_s(self) -> float:
+    def _next_request_timeout_s(self) -> float:
         if (left_s := self._deadline.left_s) == 0:
-            raise StoreUnreachable(_failure(self._role, "timed out"))
+            raise StoreUnreachable(_failure_message(self._role, "timed out"))
         return min(_TIMEOUT_S, left_s)
 
     def _read(self, response: BaseHTTPResponse) -> bytes:
         data = b""
-        while self._timeout_s() and (chunk := response.read1(_RESPONSE_BYTES_MAX)):
+        while self._next_request_timeout_s() and (chunk := response.read1(_RESPONSE_BYTES_MAX)):
             data += chunk
             if len(data) > _RESPONSE_BYTES_MAX:
-                raise StoreRefused(_failure(self._role, "the response is too large"))
+                raise StoreRefused(_failure_message(self._role, "the response is too large"))
         return data
 
 
-def _failure(role: Role, reason: str) -> str:
+def _failure_message(role: Role, reason: str) -> str:
     # The path of a container's credentials URL is a secret.
     return f"cannot get S3 credentials from {urlsplit(role.endpoint).netloc}: {reason}"

@@ -20,7 +20,7 @@ from sprawl.errors import Closed, ObjectDamaged
 from sprawl.worker.work import Call, Handler, Response
 
 # The fraction of the caller's timeout that the store may use.
-_STORE_SHARE: Final = 0.9
+_STORE_TIMEOUT_FRACTION: Final = 0.9
 
 
 def open_store(place: StoreLocation, upload_bytes_per_s: int = 0) -> Store:
@@ -33,13 +33,13 @@ def open_store(place: StoreLocation, upload_bytes_per_s: int = 0) -> Store:
     return S3Store(place, clock=SystemClock(), rng=rng, upload_bytes_per_s=upload_bytes_per_s)
 
 
-class ObjectWork:
+class ObjectHandlers:
     """Handles object requests against the most recently opened store."""
 
     def __init__(self) -> None:
         self._clock = SystemClock()
         self._lock = threading.Lock()
-        self._opened: tuple[StoreLocation, int] | None = None
+        self._store_settings: tuple[StoreLocation, int] | None = None
         self._store: Store | None = None
 
     def handlers(self) -> Mapping[str, Handler]:
@@ -64,11 +64,11 @@ class ObjectWork:
         place = msgspec.convert(call.members["place"], StoreLocation)
         upload_bytes_per_s = msgspec.convert(call.members["upload_bytes_per_s"], int)
         with self._lock:
-            if self._opened != (place, upload_bytes_per_s):
+            if self._store_settings != (place, upload_bytes_per_s):
                 # Another thread may still use the previous store. It closes with its last
                 # reference.
                 self._store = open_store(place, upload_bytes_per_s)
-                self._opened = (place, upload_bytes_per_s)
+                self._store_settings = (place, upload_bytes_per_s)
         return Response()
 
     def open(self, call: Call) -> Response:
@@ -155,7 +155,7 @@ class ObjectWork:
 
 def deadline_of(call: Call, clock: Clock) -> Deadline:
     """Return the store's deadline for a request, leaving time to send back a specific error."""
-    return Deadline(clock, _STORE_SHARE * call.left_s)
+    return Deadline(clock, _STORE_TIMEOUT_FRACTION * call.left_s)
 
 
 def _key(call: Call) -> str:

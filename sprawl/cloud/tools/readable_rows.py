@@ -19,7 +19,7 @@ _PRIVATE_PREFIX: Final = b"~redrive."
 _COMMIT_DELAY_NS: Final = 3600 * SECOND_NS
 
 
-class Readable(NamedTuple):
+class ReadableRows(NamedTuple):
     """The segments to read, and the rows in them that have not been removed."""
 
     segments: list[ObjectInfo]
@@ -30,7 +30,7 @@ class Readable(NamedTuple):
     """Log start offsets above 0, by topic id and partition."""
 
 
-def find_readable(bucket: Bucket) -> Readable:
+def find_readable(bucket: Bucket) -> ReadableRows:
     """Read a bucket's metadata. Raises ObjectDamaged or LogDamaged if it is corrupt."""
     builds = {object_name(info.key): info for info in bucket.objects(TOPICS_PREFIX)}
     stored = {object_name(info.key): info for info in bucket.objects(DATA_PREFIX)}
@@ -57,7 +57,7 @@ def find_readable(bucket: Bucket) -> Readable:
     for topic_id, topic in topics.items():
         for number, offset in enumerate(topic.purged_below):
             starts[topic_id, number] = max(offset, starts.get((topic_id, number), 0))
-    return Readable(
+    return ReadableRows(
         segments,
         {topic_id: topic.name.decode() for topic_id, topic in topics.items()},
         {partition: start for partition, start in starts.items() if start},

@@ -56,14 +56,14 @@ _JUMP_OFFSETS: Final = 1 << 24
 # The marked positions must lie within the header of the first entry that will be appended.
 _JUMPS_MAX: Final = 64
 # The window end recorded for restored segments. It precedes all future appends.
-_GONE_LSN: Final = 0
+_RESTORED_WINDOW_END_LSN: Final = 0
 
 Fault = Callable[[str, str], None]
 """Called with an object's key and the reason to skip it. Raises to abort the restore."""
 
 
 @dataclass(slots=True)
-class Restored:
+class RestoreSummary:
     """A restore summary. ``newest_ns``, the newest message's append time, is the recovery point.
 
     ``unfinished_builds`` counts interrupted uploads, whose messages are not restored.
@@ -84,7 +84,7 @@ class Restored:
     """Time of the metadata object, or 0 if the bucket has none."""
 
 
-def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) -> Restored:
+def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) -> RestoreSummary:
     """Write the metadata from a bucket into a new log, so that it can serve those messages.
 
     ``start`` is the node's start counter, recorded as a clean shutdown. ``fault`` gets the key and
@@ -92,16 +92,16 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
     ObjectDamaged if the history marker is missing or invalid.
     """
     history = bucket.history()
-    found = Restored(bucket.cluster_id, history.history)
-    states, totals = _StateWriter(store), _Totals(_read_metadata(bucket, fault))
+    found = RestoreSummary(bucket.cluster_id, history.history)
+    states, totals = _StateWriter(store), _UploadedRanges(_read_metadata(bucket, fault))
     topics = {info.key.rpartition("/")[2]: info.key for info in bucket.objects(TOPICS_PREFIX)}
     unfinished: set[str] = set()
     for cover, manifest in _manifests(bucket, fault):
         if cover not in topics:
             unfinished.add(cover)
         elif totals.add(cover, manifest):
-            _count(found, manifest)
-            states.put(_parts(manifest))
+            _add_to_summary(found, manifest)
+            states.put(_manifest_part_states(manifest))
         else:
             fault(manifest.key, "the manifests of its build contradict each other")
     found.unfinished_builds, found.partitions = len(unfinished), len(totals.starts)
@@ -129,25 +129,28 @@ class _StateWriter:
     """Writes state entries in transactions of bounded size. The last value for a key wins."""
 
     def __init__(self, store: LogStore) -> None:
-        self._store = store
-        self._waiting: dict[bytes, bytes] = {}
-        self._bytes = 0
+        self._log_store = store
+        self._buffered_states: dict[bytes, bytes] = {}
+        self._buffered_bytes = 0
 
     def put(self, states: Mapping[bytes, bytes]) -> None:
         """Buffer state entries, flushing when the buffer is full."""
         for name, value in states.items():
-            self._waiting[name] = value
-            self._bytes += len(value)
-            if len(self._waiting) >= STATES_PUT_MAX or self._bytes >= _PUT_BYTES_MAX:
+            self._buffered_states[name] = value
+            self._buffered_bytes += len(value)
+            if (
+                len(self._buffered_states) >= STATES_PUT_MAX
+                or self._buffered_bytes >= _PUT_BYTES_MAX
+            ):
                 self.flush()
 
     def flush(self) -> None:
         """Write and fsync the buffered entries."""
-        self._store.state.put(self._waiting)
-        self._waiting, self._bytes = {}, 0
+        self._log_store.state.put(self._buffered_states)
+        self._buffered_states, self._buffered_bytes = {}, 0
 
 
-class _Totals:
+class _UploadedRanges:
     """Partition offset ranges and last uploaded slot sequences, over all restored segments."""
 
     def __init__(self, metadata: BucketMetadata) -> None:
@@ -202,9 +205,9 @@ def _read_metadata(bucket: Bucket, fault: Fault) -> BucketMetadata:
 def _restore_metadata(
     bucket: Bucket,
     states: _StateWriter,
-    totals: _Totals,
+    totals: _UploadedRanges,
     topic_keys: Mapping[str, str],
-    found: Restored,
+    found: RestoreSummary,
     fault: Fault,
 ) -> None:
     """Restore topics, subscriptions and offsets from the metadata object and later uploads.
@@ -213,7 +216,11 @@ def _restore_metadata(
     """
     metadata = totals.metadata
     now_ns = found.newest_ns or metadata.taken_ns
-    newer = (_records(bucket, [topic_keys[c]], fault) for c in totals.covers() if c in totals.newer)
+    newer = (
+        _merge_state_objects(bucket, [topic_keys[c]], fault)
+        for c in totals.covers()
+        if c in totals.newer
+    )
     topics = merge_topics(chain([metadata.topics], newer), now_ns)
     states.put(topic_states({key: topic.record for key, topic in topics.items()}))
     found.deleted_topics = sum(topic.is_deleted for topic in topics.values())
@@ -221,7 +228,7 @@ def _restore_metadata(
 
     subscriptions = metadata.subscriptions
     if (totals.newer or not metadata.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
-        subscriptions = _records(bucket, [SUBSCRIPTIONS_KEY], fault)
+        subscriptions = _merge_state_objects(bucket, [SUBSCRIPTIONS_KEY], fault)
     states.put(subscription_states(subscriptions))
 
     # Compaction removes a partition's first records without advancing its log start offset.
@@ -281,7 +288,7 @@ class _SegmentSizes:
         return self._size if self._key == key else None
 
 
-def _count(found: Restored, manifest: SegmentManifest) -> None:
+def _add_to_summary(found: RestoreSummary, manifest: SegmentManifest) -> None:
     found.segments += 1
     found.records += manifest.records
     found.bytes += manifest.size
@@ -289,16 +296,16 @@ def _count(found: Restored, manifest: SegmentManifest) -> None:
     found.newest_ns = max(found.newest_ns, manifest.newest_ns)
 
 
-def _parts(manifest: SegmentManifest) -> dict[bytes, bytes]:
+def _manifest_part_states(manifest: SegmentManifest) -> dict[bytes, bytes]:
     """Return the state entries that list a segment in the catalogue, without slot watermarks."""
     states: dict[bytes, bytes] = {}
     for _, records in slot_records(manifest.covers, [manifest]):
         parts = [record for record in records if len(record[0]) == MANIFEST_PART_KEY.size]
-        states |= states_of_records(parts, _GONE_LSN)
+        states |= states_of_records(parts, _RESTORED_WINDOW_END_LSN)
     return states
 
 
-def _records(bucket: Bucket, keys: Iterable[str], fault: Fault) -> dict[bytes, bytes]:
+def _merge_state_objects(bucket: Bucket, keys: Iterable[str], fault: Fault) -> dict[bytes, bytes]:
     """Merge state objects, given oldest first, into the latest record for each key."""
     newest: dict[bytes, bytes | None] = {}
     for key in keys:

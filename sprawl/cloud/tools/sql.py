@@ -17,7 +17,7 @@ from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import cluster_prefix
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
-from sprawl.cloud.tools.readable_rows import Readable, find_readable
+from sprawl.cloud.tools.readable_rows import ReadableRows, find_readable
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, SprawlError
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, QUERY_ROWS_COUNT
 
@@ -27,7 +27,9 @@ _TIMESTAMP_ADVICE: Final = (
     "a producer sent a timestamp that is not in milliseconds, so omit that column: "
     "select * exclude (create_time)"
 )
-_MISSING: Final = "tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout"
+_MISSING_PACKAGES_MESSAGE: Final = (
+    "tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout"
+)
 
 
 class Result:
@@ -57,7 +59,7 @@ def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterat
         import fsspec
         import pytz
     except ImportError as error:
-        raise NotAvailable(_MISSING, code="not_available") from error
+        raise NotAvailable(_MISSING_PACKAGES_MESSAGE, code="not_available") from error
     del fsspec, pytz  # Imported only to give a clearer error than DuckDB does.
     readable = find_readable(Bucket(store, cluster_id, clock))
     files, prefix = _Files(store, clock), cluster_prefix(cluster_id)
@@ -86,7 +88,7 @@ def _prepare(connection: Any, folder: str, files: "_Files") -> None:
     )
 
 
-def _create_view(connection: Any, prefix: str, readable: Readable, now_ns: int) -> None:
+def _create_view(connection: Any, prefix: str, readable: ReadableRows, now_ns: int) -> None:
     paths = [f"{_SCHEME}://{prefix}{info.key}" for info in readable.segments]
     connection.read_parquet(paths, hive_partitioning=True).create_view("_rows")
     connection.execute(
@@ -124,28 +126,28 @@ class _Files:
 
     def __init__(self, store: ObjectStore, clock: Clock) -> None:
         self.failure: SprawlError | None = None
-        self._store = store
+        self._object_store = store
         self._clock = clock
-        self._known: dict[str, ObjectInfo] = {}
+        self._object_infos: dict[str, ObjectInfo] = {}
 
     @property
     def keys(self) -> Iterable[str]:
         """The keys of the known objects."""
-        return self._known.keys()
+        return self._object_infos.keys()
 
     def add(self, prefix: str, listed: Iterable[ObjectInfo]) -> None:
         """Cache the metadata of objects whose keys are relative to ``prefix``."""
-        self._known |= {prefix + info.key: info for info in listed}
+        self._object_infos |= {prefix + info.key: info for info in listed}
 
     def info(self, key: str) -> ObjectInfo:
         """Return an object's metadata."""
-        if key not in self._known:
-            self._known[key] = self._call(self._store.head, key)
-        return self._known[key]
+        if key not in self._object_infos:
+            self._object_infos[key] = self._call(self._object_store.head, key)
+        return self._object_infos[key]
 
     def read(self, key: str, start: int, end: int) -> bytes:
         """Read the bytes ``[start, end)`` of an object."""
-        found: bytes = self._call(self._store.get, key, start=start, length=end - start)
+        found: bytes = self._call(self._object_store.get, key, start=start, length=end - start)
         return found
 
     def _call(self, call: Callable[..., Any], key: str, **arguments: object) -> Any:

@@ -34,9 +34,9 @@ from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.limits import MANIFEST_BYTES_MAX
 from sprawl.log.catalogue.manifest_records import original_key
 
-_PLACE: Final = struct.Struct(">QH")
+_PARTITION_KEY: Final = struct.Struct(">QH")
 _OFFSET: Final = struct.Struct(">Q")
-_MISSING: Final = (
+_MISSING_SEGMENT_MESSAGE: Final = (
     "missing data: the segment was committed and never released, but is not in the bucket"
 )
 _TABLES: Final = """
@@ -52,7 +52,7 @@ Fault = Callable[[str, str], None]
 
 
 @dataclass(slots=True)
-class Verified:
+class VerificationSummary:
     """A verification summary.
 
     ``unfinished_builds`` and ``unnamed_objects`` (segments without a manifest) come from running or
@@ -77,25 +77,25 @@ class Verified:
     newest_ns: int = 0
 
 
-def verify(bucket: Bucket, fault: Fault) -> Verified:
+def verify(bucket: Bucket, fault: Fault) -> VerificationSummary:
     """Verify everything under the cluster's prefix, calling ``fault`` for each problem."""
-    found = Verified(bucket.cluster_id)
+    found = VerificationSummary(bucket.cluster_id)
 
     def report(key: str, why: str) -> None:
         found.faults += 1
         fault(key, why)
 
-    with closing(_Ledger()) as ledger:
+    with closing(_ManifestDatabase()) as ledger:
         found.history = _history(bucket, report)
         for key, manifest in _manifests(bucket, ledger, report):
             ledger.add(key, manifest)
-            _count(found, manifest)
+            _add_to_summary(found, manifest)
             for why in _object_faults(bucket, manifest):
                 report(manifest.key, why)
-        _topics(bucket, ledger, report)
+        _check_topic_objects(bucket, ledger, report)
         for key, why in ledger.faults():
             report(key, why)
-        found.unnamed_objects = _unnamed(bucket, ledger, report)
+        found.unnamed_objects = _check_segments_without_manifest(bucket, ledger, report)
         found.missing_segments = _check_inventory(bucket, ledger, report)
         found.builds, found.partitions, found.topics = ledger.counts()
         found.unfinished_builds, found.removed_segments = ledger.missing()
@@ -111,7 +111,7 @@ def _history(bucket: Bucket, report: Fault) -> str:
 
 
 def _manifests(
-    bucket: Bucket, ledger: "_Ledger", report: Fault
+    bucket: Bucket, ledger: "_ManifestDatabase", report: Fault
 ) -> Iterator[tuple[str, SegmentManifest]]:
     for info in bucket.manifests():
         if parse_manifest_key(info.key) is None:
@@ -134,7 +134,7 @@ def _manifests(
         yield info.key, manifest
 
 
-def _count(found: Verified, manifest: SegmentManifest) -> None:
+def _add_to_summary(found: VerificationSummary, manifest: SegmentManifest) -> None:
     found.manifests += 1
     found.records += manifest.records
     found.bytes += manifest.size
@@ -168,27 +168,33 @@ class _Checksums:
 
     def __init__(self, ranges: Sequence[tuple[int, int, int]]) -> None:
         self._ranges = ranges
-        self._number = 0
-        self._at = 0
+        self._range_index = 0
+        self._stream_position = 0
         self._hash = xxhash.xxh3_64()
 
     def feed(self, chunk: bytes) -> Iterator[str]:
         """Consume the next chunk, and yield an error for each corrupt range that ends in it."""
-        view, end = memoryview(chunk), self._at + len(chunk)
-        while self._number < len(self._ranges):
-            start, length, expected = self._ranges[self._number]
+        view, end = memoryview(chunk), self._stream_position + len(chunk)
+        while self._range_index < len(self._ranges):
+            start, length, expected = self._ranges[self._range_index]
             stop = start + length
-            self._hash.update(view[max(start, self._at) - self._at : max(0, stop - self._at)])
+            self._hash.update(
+                view[
+                    max(start, self._stream_position) - self._stream_position : max(
+                        0, stop - self._stream_position
+                    )
+                ]
+            )
             if stop > end:
                 break
             if self._hash.intdigest() != expected:
                 yield f"checksum mismatch in bytes {start} to {stop}"
-            self._number += 1
+            self._range_index += 1
             self._hash.reset()
-        self._at = end
+        self._stream_position = end
 
 
-def _topics(bucket: Bucket, ledger: "_Ledger", report: Fault) -> None:
+def _check_topic_objects(bucket: Bucket, ledger: "_ManifestDatabase", report: Fault) -> None:
     for info in bucket.objects(TOPICS_PREFIX):
         ledger.finish(info.key.rpartition("/")[2])
         try:
@@ -198,13 +204,14 @@ def _topics(bucket: Bucket, ledger: "_Ledger", report: Fault) -> None:
             report(info.key, error.detail)
 
 
-def _check_inventory(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
+def _check_inventory(bucket: Bucket, ledger: "_ManifestDatabase", report: Fault) -> int:
     """Report committed segments that a restore would miss. Return how many are gone entirely."""
     count = 0
     for info in bucket.objects(INVENTORY_PREFIX):
         try:
             losses = {
-                key: _loss(bucket, ledger, key) for key in decode_inventory(bucket.read(info.key))
+                key: _describe_missing_objects(bucket, ledger, key)
+                for key in decode_inventory(bucket.read(info.key))
             }
             # A running node unlists a segment before deleting it.
             listed = decode_inventory(bucket.read(info.key)) if any(losses.values()) else []
@@ -215,19 +222,19 @@ def _check_inventory(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
             continue
         for key in listed:
             if why := losses.get(key):
-                count += why == _MISSING
+                count += why == _MISSING_SEGMENT_MESSAGE
                 report(key, why)
     return count
 
 
-def _loss(bucket: Bucket, ledger: "_Ledger", key: str) -> str:
+def _describe_missing_objects(bucket: Bucket, ledger: "_ManifestDatabase", key: str) -> str:
     """Describe what is missing for the committed segment ``key``.
 
     Return "" if nothing is, or if another check reports it.
     """
     manifest, build = manifest_key(key), build_name(key)
     if not (ledger.has(manifest) or bucket.has(manifest) or bucket.has(key)):
-        return _MISSING
+        return _MISSING_SEGMENT_MESSAGE
     if not ledger.is_finished(build):
         # The build may have been committed since the first listing.
         for info in bucket.objects(TOPICS_PREFIX):
@@ -237,7 +244,9 @@ def _loss(bucket: Bucket, ledger: "_Ledger", key: str) -> str:
     return ""
 
 
-def _unnamed(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
+def _check_segments_without_manifest(
+    bucket: Bucket, ledger: "_ManifestDatabase", report: Fault
+) -> int:
     """Report the segments of complete uploads that lack a manifest.
 
     Return the number of other data objects without one, such as those of running uploads.
@@ -262,7 +271,7 @@ def _unnamed(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
     return count
 
 
-class _Ledger:
+class _ManifestDatabase:
     """A temporary SQLite database for cross-checking manifests and topic configurations."""
 
     def __init__(self) -> None:
@@ -284,7 +293,12 @@ class _Ledger:
         self._database.executemany(
             "insert into ranges values (?, ?, ?, ?)",
             (
-                (_PLACE.pack(topic_id, partition), _OFFSET.pack(first), _OFFSET.pack(last), key)
+                (
+                    _PARTITION_KEY.pack(topic_id, partition),
+                    _OFFSET.pack(first),
+                    _OFFSET.pack(last),
+                    key,
+                )
                 for topic_id, partition, _, first, last, *_ in manifest.partitions
             ),
         )
@@ -333,11 +347,11 @@ class _Ledger:
 
     def faults(self) -> Iterator[tuple[str, str]]:
         """Yield (key, reason) for conflicting manifests, offset overlaps and unknown topics."""
-        yield from self._builds()
+        yield from self._contradictory_builds()
         yield from self._overlaps()
         yield from self._unknown_topics()
 
-    def _builds(self) -> Iterator[tuple[str, str]]:
+    def _contradictory_builds(self) -> Iterator[tuple[str, str]]:
         for (key,) in self._database.execute(
             "select min(key) from parts group by cover"
             " having count(distinct parts) > 1 or count(distinct covers) > 1 order by 1"
@@ -352,7 +366,7 @@ class _Ledger:
             if here != place:
                 place, end, before = here, b"", ""
             if before and first <= end:
-                topic_id, partition = _PLACE.unpack(here)
+                topic_id, partition = _PARTITION_KEY.unpack(here)
                 name = f"{topic_id_text(topic_id)}-{partition}"
                 offset = _OFFSET.unpack(first)[0]
                 yield key, f"offset {offset} of partition {name} is also in {before}"

@@ -15,7 +15,7 @@ from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.mover import BuiltObject, LocalWindow
 from sprawl.cloud.plan.permits import Epochs, Sequences
-from sprawl.cloud.plan.window_queries import ALL_SLOTS, INTERNAL_TOPIC_ID_MAX, Indexes
+from sprawl.cloud.plan.window_queries import ALL_SLOTS, INTERNAL_TOPIC_ID_MAX, WindowQueries
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, TOPICS_PREFIX, build_name
 from sprawl.cloud.upload.coordinator_client import HeldPermit
@@ -81,25 +81,25 @@ class SegmentBuilder:
         *,
         remote: RemoteStore,
         recorder: Recorder,
-        indexes: Indexes,
+        window_queries: WindowQueries,
         peers: Callable[[], Peers | None],
     ) -> None:
-        self._remote: Final = remote
+        self._object_store: Final = remote
         self._recorder: Final = recorder
         self._engine: Final = log.engine
         self._disk: Final = log.disk
-        self._store: Final = log.store
+        self._log_store: Final = log.store
         self._windows: Final = log.windows
         self._catalogue: Final = log.catalogue
-        self._indexes: Final = indexes
+        self._window_queries: Final = window_queries
         self._peers: Final = peers
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
-        if not slots or (stored := self._find(window)) is None:
+        if not slots or (stored := self._find_window(window)) is None:
             return {}
         await self._require_intact_index(window)
-        return await self._indexes.query(self._indexes.lasts, stored, slots)
+        return await self._window_queries.query(self._window_queries.lasts, stored, slots)
 
     async def build(self, window: LocalWindow, permit: HeldPermit | None = None) -> WindowBuild:
         """Convert a sealed log window to Parquet segments and metadata objects, in the worker.
@@ -111,7 +111,7 @@ class SegmentBuilder:
         if permit is None:
             # With a permit, ``pending_slots`` has checked the index.
             await self._require_intact_index(window)
-        topics = await asyncio.to_thread(self._indexes.topics, window.first_lsn)
+        topics = await asyncio.to_thread(self._window_queries.topics, window.first_lsn)
         slots = ALL_SLOTS if permit is None else permit.assignment.slots
         ids = sorted({topic_id for topic_id, slot in topics if slot in slots})
         if not ids:
@@ -120,7 +120,7 @@ class SegmentBuilder:
             return await self._request_build(epoch, window, ids, (), permit)
         except LogDamaged:
             corrupt = await asyncio.to_thread(
-                corrupt_ranges, self._store.payloads, window.first_lsn, window.end_lsn
+                corrupt_ranges, self._log_store.payloads, window.first_lsn, window.end_lsn
             )
             if not corrupt:
                 raise
@@ -135,21 +135,21 @@ class SegmentBuilder:
         """Upload one object, calling ``rebuild`` first if the worker restarted and lost it."""
         fields = self._object_fields(built)
         try:
-            await self._remote.call("segments.put", fields, timeout_s=_timeout_s(built))
+            await self._object_store.call("segments.put", fields, timeout_s=_timeout_s(built))
         except ObjectNotFound:
             if built not in (await rebuild()).objects and not _is_state_object(built):
                 raise BuildMismatch(f"{built.key} changed when it was rebuilt") from None
-            await self._remote.call("segments.put", fields, timeout_s=_timeout_s(built))
+            await self._object_store.call("segments.put", fields, timeout_s=_timeout_s(built))
 
     async def verify(self, built: BuiltObject) -> bool:
         """Read an uploaded object back and return whether it matches the worker's copy."""
         fields = self._object_fields(built)
         try:
-            response = await self._remote.call(
+            response = await self._object_store.call(
                 "segments.check", fields, timeout_s=_timeout_s(built)
             )
         except ObjectNotFound:
-            # The worker restarted. The mover uploads and verifies the object again.
+            # The worker restarted. The planner uploads and verifies the object again.
             return False
         return response.members["is_equal"] is True
 
@@ -157,12 +157,12 @@ class SegmentBuilder:
         sha256 = "" if _is_state_object(built) else built.sha256.hex()
         return {"prefix": self._recorder.prefix.path, "key": built.key, "sha256": sha256}
 
-    def _find(self, window: LocalWindow) -> Window | None:
+    def _find_window(self, window: LocalWindow) -> Window | None:
         return next((one for one in self._windows.all if one.first_lsn == window.first_lsn), None)
 
     async def _require_intact_index(self, window: LocalWindow) -> None:
         # A build from an incomplete index would omit topics.
-        stored = self._find(window)
+        stored = self._find_window(window)
         if stored is not None and not await self._disk.verify_index(stored):
             raise LogDamaged(f"index of window {window.first_lsn} was corrupt and has been rebuilt")
 
@@ -172,7 +172,7 @@ class SegmentBuilder:
         Replicas drop their copies after the upload, so this raises Unavailable if a peer that may
         have a batch does not respond.
         """
-        peers, stored = self._peers(), self._find(window)
+        peers, stored = self._peers(), self._find_window(window)
         if peers is None or stored is None:
             return b""
         entries = await asyncio.to_thread(
@@ -213,7 +213,7 @@ class SegmentBuilder:
         async with self._disk.unpruned(window.first_lsn, slots) as dead:
             patches = sorted([*patches, *((start, end, b"") for start, end in dead)])
             body, sizes = await asyncio.to_thread(self._request_body, window, ids, patches, permit)
-        response = await self._remote.call(
+        response = await self._object_store.call(
             "segments.build", {**sizes, **scope}, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S
         )
         return await asyncio.to_thread(
@@ -235,7 +235,7 @@ class SegmentBuilder:
             names += self._engine.topics_for_segment(page)
             states += self._engine.topic_states(page)
         # With a permit, the coordinator uploads the subscription states.
-        subscriptions = load_subscriptions(self._store.state) if permit is None else {}
+        subscriptions = load_subscriptions(self._log_store.state) if permit is None else {}
         sections = {
             "topics_bytes": msgspec.json.encode(names),
             "states_bytes": pack_states(states),
@@ -250,7 +250,7 @@ class SegmentBuilder:
     def _read_window(self, window: LocalWindow, patches: _Patches) -> Iterator[Body]:
         at = window.first_lsn
         for start, end, replacement in (*patches, (window.end_lsn, window.end_lsn, b"")):
-            for part in self._store.payloads.iter_range(at, start):
+            for part in self._log_store.payloads.iter_range(at, start):
                 if isinstance(part, Corruption):
                     raise LogDamaged(
                         f"log positions {part.lsn} to {part.end_lsn}: {part.why}",

@@ -1,4 +1,4 @@
-"""The upload loop: perform the mover's effects one at a time and report each result."""
+"""The upload loop: perform the planner's effects one at a time and report each result."""
 
 import asyncio
 import logging
@@ -24,7 +24,7 @@ from sprawl.cloud.upload.coordinator_client import (
     PermitRevoked,
     leader_changed,
 )
-from sprawl.cloud.upload.expediter import Expediter
+from sprawl.cloud.upload.early_uploader import EarlyUploader
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError
 
@@ -42,7 +42,7 @@ _STEP_NAMES: Final = {
 
 
 class Uploader:
-    """Drives the ``Mover`` state machine and owns the upload in progress."""
+    """Drives the ``UploadPlanner`` state machine and owns the upload in progress."""
 
     def __init__(
         self,
@@ -52,18 +52,18 @@ class Uploader:
         tracker: WindowTracker,
         builder: SegmentBuilder,
         coordinator: CoordinatorClient,
-        expediter: Expediter,
+        early_uploader: EarlyUploader,
         janitor: Janitor,
         disk: Disk,
     ) -> None:
         self._scheduler: Final = scheduler
-        self._mover: Final = scheduler.mover
+        self._planner: Final = scheduler.planner
         self._session: Final = session
         self._binding: Final = session.binding
-        self._tracker: Final = tracker
+        self._window_tracker: Final = tracker
         self._builder: Final = builder
         self._coordinator: Final = coordinator
-        self._expediter: Final = expediter
+        self._early_uploader: Final = early_uploader
         self._recorder: Final = session.recorder
         self._janitor: Final = janitor
         self._health: Final = session.health
@@ -83,8 +83,8 @@ class Uploader:
         session = self._session
         while True:
             # Also during an outage, because the index check from startup soon becomes stale.
-            await self._tracker.report_sealed()
-            await self._tracker.report_covered()
+            await self._window_tracker.report_sealed()
+            await self._window_tracker.report_covered()
             is_ready = session.is_connected and not session.is_takeover_pending
             is_waiting = not is_ready and (await session.reconnect() or session.is_takeover_pending)
             if is_waiting or self._recorder.ownership.fence_reason:
@@ -94,8 +94,8 @@ class Uploader:
             await self._discard_uncommitted()
             self._refresh_assignment()
             if self._binding.claim:
-                await self._health.attempt(self._expediter.skip_deleted())
-            effect = self._mover.take()
+                await self._health.attempt(self._early_uploader.mark_deleted_as_uploaded())
+            effect = self._planner.take()
             if effect is None:
                 await self._drop_if_urgent()
                 await self._scheduler.wait()
@@ -115,7 +115,7 @@ class Uploader:
         """On a replica, report leader changes to the upload planner. Call only between steps."""
         was_standalone = self._coordinator.assignment is None
         # An upload that started before the log was replicated finishes without a permit.
-        if not self._disk.is_replica or (was_standalone and self._mover.is_uploading):
+        if not self._disk.is_replica or (was_standalone and self._planner.is_uploading):
             return
         has_changed = self._coordinator.refresh_assignment()
         if was_standalone and self._recorder.epoch == 0:
@@ -133,7 +133,7 @@ class Uploader:
         if (
             self._uncommitted_keys
             and self._disk.is_replica
-            and not self._mover.is_uploading
+            and not self._planner.is_uploading
             and not await self._session.check_writable()
         ):
             try:
@@ -166,10 +166,10 @@ class Uploader:
                 assert build.window == window, "only the latest build can be committed"
                 if self._coordinator.assignment is not None:
                     await self._commit_with_permit(build.permit)
-                    return plan.PartDone()
+                    return plan.OwnSlotsCommitted()
                 await self._commit_locally(build)
                 if self._disk.is_replica:
-                    return plan.PartDone()
+                    return plan.OwnSlotsCommitted()
             case plan.Drop(window):
                 await self._drop(window)
             case plan.List():
@@ -181,7 +181,7 @@ class Uploader:
                 prefix = self._recorder.prefix
                 return plan.UploadsListed(tuple(await prefix.remote.uploads(prefix.path)))
             case plan.Delete(keys, uploads):
-                await self._discard(keys, uploads)
+                await self._discard_aborted_uploads(keys, uploads)
         return plan.Done()
 
     def _current_build(self) -> WindowBuild:
@@ -250,16 +250,18 @@ class Uploader:
                 await recorder.publish_commits(keys)
 
     async def _drop(self, window: LocalWindow) -> None:
-        await self._tracker.drop(window)
-        if not self._mover.is_uploading:
+        await self._window_tracker.drop(window)
+        if not self._planner.is_uploading:
             self._build = None
 
     async def _drop_if_urgent(self) -> None:
         """Free disk space even while this node's own uploads are failing or waiting."""
-        if (window := self._tracker.urgent_drop()) is not None:
+        if (window := self._window_tracker.window_to_drop_for_space()) is not None:
             await self._health.attempt(self._drop(window))
 
-    async def _discard(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
+    async def _discard_aborted_uploads(
+        self, keys: Sequence[str], uploads: Sequence[Upload]
+    ) -> None:
         if keys:
             await self._recorder.ownership.acquire()
         await self._recorder.discard(keys, uploads)

@@ -1,4 +1,4 @@
-"""Report local windows to the mover, and drop them from disk once they are uploaded."""
+"""Report local windows to the planner, and drop them from disk once they are uploaded."""
 
 import asyncio
 from collections import deque
@@ -8,7 +8,7 @@ from typing import Final
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import mover as plan
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.plan.mover import LocalWindow, Mover
+from sprawl.cloud.plan.mover import LocalWindow, UploadPlanner
 from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.limits import COVERED_KEPT_S
 from sprawl.log.index.windows import Window
@@ -21,27 +21,32 @@ class WindowTracker:
     """
 
     def __init__(
-        self, log: LocalLog, *, mover: Mover, is_leader: Callable[[], bool], trusts_indexes: bool
+        self,
+        log: LocalLog,
+        *,
+        planner: UploadPlanner,
+        leads_any_slot: Callable[[], bool],
+        trusts_indexes: bool,
     ) -> None:
-        self._mover: Final = mover
+        self._planner: Final = planner
         self._engine: Final = log.engine
         self._disk: Final = log.disk
         self._windows: Final = log.windows
         self._catalogue: Final = log.catalogue
         self._now_ns: Final = log.now_ns
-        self._is_leader: Final = is_leader
-        self._covered: Final = UploadedWindows(
+        self._leads_any_slot: Final = leads_any_slot
+        self._uploaded_windows: Final = UploadedWindows(
             log.store, log.windows, log.catalogue, log.engine, log.now_ns
         )
         # (end LSN, time first seen) of uploaded ranges that are retained for lagging replicas.
-        self._retained: Final[deque[tuple[int, int]]] = deque()
-        self._released_lsn = 0
-        self._reported_lsn = 0
-        self._verified_lsn = (
+        self._retained_for_replicas: Final[deque[tuple[int, int]]] = deque()
+        self._droppable_below_lsn = 0
+        self._reported_to_planner_lsn = 0
+        self._indexes_verified_lsn = (
             log.windows.all[-1].end_lsn if log.windows.all and trusts_indexes else 0
         )
         # The disk needs the space below this LSN.
-        self._pressure_lsn = 0
+        self._space_needed_below_lsn = 0
         self.dropped_count = 0
         self.covered_lsn = 0
         """On a replica, the end of the windows with nothing to upload, even if still in memory."""
@@ -49,42 +54,49 @@ class WindowTracker:
     async def report_sealed(self) -> None:
         """Tell the upload planner which log windows were evicted from memory or deleted."""
         windows, tail_lsn, now_ns = self._windows.all, self._engine.tail_lsn(), self._now_ns()
-        self._mover.receive(
-            plan.WindowsDeleted(windows[0].first_lsn if windows else self._reported_lsn), now_ns
+        self._planner.receive(
+            plan.WindowsDeleted(windows[0].first_lsn if windows else self._reported_to_planner_lsn),
+            now_ns,
         )
         for window in windows:
-            if window.first_lsn < self._reported_lsn:
+            if window.first_lsn < self._reported_to_planner_lsn:
                 continue
             if window.end_lsn > tail_lsn:
                 return
-            is_verified = window.end_lsn <= self._verified_lsn
+            is_verified = window.end_lsn <= self._indexes_verified_lsn
             if not (is_verified or await self._disk.verify_index(window)):
                 return  # The next call reports it, with its index rebuilt.
             # Window boundaries differ between replicas, so replicas rely on ``report_covered``.
             is_covered = not self._disk.is_replica and await asyncio.to_thread(
                 self._catalogue.is_uploaded, window
             )
-            self._reported_lsn = window.end_lsn
-            self._mover.receive(plan.Sealed(local_window(window), is_covered=is_covered), now_ns)
+            self._reported_to_planner_lsn = window.end_lsn
+            self._planner.receive(plan.Sealed(local_window(window), is_covered=is_covered), now_ns)
 
     async def report_covered(self) -> None:
         """On a replica, tell the upload planner which log windows are uploaded and droppable."""
         if self._disk.is_replica:
-            self.covered_lsn = await asyncio.to_thread(self._covered.end, self._engine.head_lsn())
-            end_lsn = min(self.covered_lsn, self._reported_lsn)
-            self._release(end_lsn)
-            self._mover.receive(plan.Released(self._released_lsn), self._now_ns())
-            self._mover.receive(plan.Covered(end_lsn), self._now_ns())
+            self.covered_lsn = await asyncio.to_thread(
+                self._uploaded_windows.end, self._engine.head_lsn()
+            )
+            end_lsn = min(self.covered_lsn, self._reported_to_planner_lsn)
+            self._allow_drops_below(end_lsn)
+            self._planner.receive(plan.DropsAllowed(self._droppable_below_lsn), self._now_ns())
+            self._planner.receive(plan.Covered(end_lsn), self._now_ns())
 
     def reclaim(self, end_lsn: int) -> None:
         """Stop retaining windows below ``end_lsn`` for lagging replicas: the disk needs space."""
-        self._pressure_lsn = end_lsn
-        self._released_lsn = max(self._released_lsn, end_lsn)
+        self._space_needed_below_lsn = end_lsn
+        self._droppable_below_lsn = max(self._droppable_below_lsn, end_lsn)
 
-    def urgent_drop(self) -> LocalWindow | None:
+    def window_to_drop_for_space(self) -> LocalWindow | None:
         """Return the uploaded window to drop now to free disk space."""
-        window = self._mover.droppable
-        if not self._disk.is_replica or window is None or window.end_lsn > self._pressure_lsn:
+        window = self._planner.droppable
+        if (
+            not self._disk.is_replica
+            or window is None
+            or window.end_lsn > self._space_needed_below_lsn
+        ):
             return None
         return window
 
@@ -92,23 +104,28 @@ class WindowTracker:
         """Delete an uploaded window from disk, if it is still the oldest one."""
         for oldest in self._windows.all[:1]:
             if oldest.first_lsn == window.first_lsn:
-                unreadable = self._covered.lost if self._disk.is_replica else None
+                unreadable = self._uploaded_windows.lost if self._disk.is_replica else None
                 await self._disk.release_to_cloud(oldest, unreadable)
                 self.dropped_count += 1
 
-    def _release(self, covered_lsn: int) -> None:
+    def _allow_drops_below(self, covered_lsn: int) -> None:
         """Allow dropping the uploaded log windows below ``covered_lsn`` after a delay.
 
         The delay, ``COVERED_KEPT_S``, lets a replica that was briefly offline catch up from this
         disk. A leader skips it for windows that all of its followers have.
         """
         now_ns = self._now_ns()
-        if not self._retained or self._retained[-1][0] < covered_lsn:
-            self._retained.append((covered_lsn, now_ns))
-        while self._retained and now_ns - self._retained[0][1] >= COVERED_KEPT_S * SECOND_NS:
-            self._released_lsn = max(self._released_lsn, self._retained.popleft()[0])
-        if self._is_leader():
-            self._released_lsn = max(self._released_lsn, self._engine.shared_lsn())
+        if not self._retained_for_replicas or self._retained_for_replicas[-1][0] < covered_lsn:
+            self._retained_for_replicas.append((covered_lsn, now_ns))
+        while (
+            self._retained_for_replicas
+            and now_ns - self._retained_for_replicas[0][1] >= COVERED_KEPT_S * SECOND_NS
+        ):
+            self._droppable_below_lsn = max(
+                self._droppable_below_lsn, self._retained_for_replicas.popleft()[0]
+            )
+        if self._leads_any_slot():
+            self._droppable_below_lsn = max(self._droppable_below_lsn, self._engine.shared_lsn())
 
 
 def local_window(window: Window) -> LocalWindow:

@@ -13,9 +13,9 @@ import msgspec
 
 from sprawl._native import SegmentManifest, build_segments
 from sprawl.clock import SystemClock
-from sprawl.cloud.read.worker import SegmentReads
+from sprawl.cloud.read.worker import SegmentReadHandlers
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, manifest_key, topics_key
-from sprawl.cloud.store.worker import ObjectWork, deadline_of
+from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.errors import ObjectDamaged, ObjectNotFound
 from sprawl.limits import MANIFEST_PART_BYTES, REVISION_SLOT_BYTES_MAX
 from sprawl.worker.work import Call, Handler, Response
@@ -23,27 +23,27 @@ from sprawl.worker.work import Call, Handler, Response
 Topics = list[tuple[int, str | None, list[tuple[int, int]]]]
 """Per topic: id, name (None if purged), and TTL history as (effective from in ns, seconds)."""
 
-_Revision = tuple[bytes, Topics, list[tuple[tuple[int, int], bytes]]]
+_RevisionRequest = tuple[bytes, Topics, list[tuple[tuple[int, int], bytes]]]
 
 
 def handlers() -> Mapping[str, Handler]:
     """Return all of the cloud tier's worker handlers, by request name."""
-    objects = ObjectWork()
+    objects = ObjectHandlers()
     return {
         **objects.handlers(),
-        **SegmentWork(objects).handlers(),
-        **SegmentReads(objects).handlers(),
+        **SegmentBuildHandlers(objects).handlers(),
+        **SegmentReadHandlers(objects).handlers(),
     }
 
 
-class SegmentWork:
+class SegmentBuildHandlers:
     """Converts a log window to objects in the worker process, and holds them for upload."""
 
-    def __init__(self, objects: ObjectWork) -> None:
-        self._objects: Final = objects
+    def __init__(self, objects: ObjectHandlers) -> None:
+        self._object_handlers: Final = objects
         self._clock = SystemClock()
         self._lock = threading.Lock()
-        self._built: Mapping[str, tuple[bytes, str]] = {}
+        self._built_objects: Mapping[str, tuple[bytes, str]] = {}
 
     def handlers(self) -> Mapping[str, Handler]:
         """Return the handlers by request name."""
@@ -85,7 +85,7 @@ class SegmentWork:
             objects[topics_key(first)] = bytes(body[topics_end:states_end])
         sums = {key: hashlib.sha256(data).hexdigest() for key, data in objects.items()}
         with self._lock:
-            self._built = {key: (data, sums[key]) for key, data in objects.items()}
+            self._built_objects = {key: (data, sums[key]) for key, data in objects.items()}
         members = {
             "covers": covers,
             "objects": [(key, len(data), sums[key]) for key, data in objects.items()],
@@ -99,14 +99,14 @@ class SegmentWork:
         Raises ObjectNotFound if the build has no such object or its hash differs from ``sha256``.
         """
         prefix, key, data, _ = self._object(call)
-        self._objects.store.put(prefix + key, data, deadline_of(call, self._clock))
+        self._object_handlers.store.put(prefix + key, data, deadline_of(call, self._clock))
         return Response()
 
     def check(self, call: Call) -> Response:
         """Download an object uploaded by ``put``, and report in ``is_equal`` whether it matches."""
         prefix, key, data, sha256 = self._object(call)
         try:
-            stored = self._objects.store.get(prefix + key, deadline_of(call, self._clock))
+            stored = self._object_handlers.store.get(prefix + key, deadline_of(call, self._clock))
         except ObjectNotFound:
             return Response({"is_equal": False})
         is_equal = len(stored) == len(data) and hashlib.sha256(stored).hexdigest() == sha256
@@ -118,11 +118,11 @@ class SegmentWork:
         The body has the old manifest, its topics and the obsolete offsets. Nothing is uploaded or
         returned if none of them can be removed, or if a slot's manifest would not fit one log entry.
         """
-        encoded, topics, obsolete = msgspec.msgpack.decode(call.body, type=_Revision)
+        encoded, topics, obsolete = msgspec.msgpack.decode(call.body, type=_RevisionRequest)
         prefix, key = (msgspec.convert(call.members[name], str) for name in ("prefix", "key"))
         old, store, deadline = (
             SegmentManifest(encoded),
-            self._objects.store,
+            self._object_handlers.store,
             deadline_of(call, self._clock),
         )
         manifest, data = old.rewrite(store.get(prefix + old.key, deadline), topics, obsolete, key)
@@ -139,7 +139,7 @@ class SegmentWork:
         key = msgspec.convert(call.members["key"], str)
         wanted = msgspec.convert(call.members.get("sha256", ""), str)
         with self._lock:
-            data, sha256 = self._built.get(key, (None, ""))
+            data, sha256 = self._built_objects.get(key, (None, ""))
         # A rebuild keeps the object's name but may omit records that have expired since.
         if data is None or wanted not in ("", sha256):
             raise ObjectNotFound(f"{key} is not part of the worker's current build")

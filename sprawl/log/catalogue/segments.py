@@ -41,7 +41,7 @@ from sprawl.log.index.windows import Window, newest_sequences
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter
 
-_Slot = tuple[tuple[SegmentManifest, bytes], ...]
+_SlotManifests = tuple[tuple[SegmentManifest, bytes], ...]
 """The manifests of a slot, each parsed and encoded."""
 
 CloudSpan = tuple[int, int, int, int, int, int, int, int, int, int]
@@ -78,41 +78,41 @@ class Catalogue:
     """The index of one log's cloud segments, with a per-slot cache of their manifests."""
 
     def __init__(self, store: LogStore) -> None:
-        self._store = store
+        self._log_store = store
         self._lock = threading.Lock()
-        self._slots: OrderedDict[int, tuple[_Slot, int]] = OrderedDict()
-        self._loaded_bytes = 0
-        self._sizes: dict[str, int] = {}
-        self._times: dict[str, tuple[int, int]] = {}
+        self._cached_slots: OrderedDict[int, tuple[_SlotManifests, int]] = OrderedDict()
+        self._cached_bytes = 0
+        self._segment_sizes: dict[str, int] = {}
+        self._segment_time_ranges: dict[str, tuple[int, int]] = {}
         # The newest key of each compacted segment, by its original key.
-        self._revisions: dict[str, str] = {}
+        self._newest_revision_keys: dict[str, str] = {}
         self.changes = 0
         """Incremented whenever manifest records are added or replicated."""
 
     @property
     def segments_count(self) -> int:
         """The number of committed segments."""
-        return len(self._sizes)
+        return len(self._segment_sizes)
 
     @property
     def stored_bytes(self) -> int:
         """The total size of the committed segments."""
-        return sum(self._sizes.values())
+        return sum(self._segment_sizes.values())
 
     @property
     def time_range(self) -> tuple[int, int]:
         """The oldest and newest append times in all segments, or zeros if there are none."""
-        times = tuple(self._times.values())
+        times = tuple(self._segment_time_ranges.values())
         return min((t for t, _ in times), default=0), max((t for _, t in times), default=0)
 
     def segment_keys(self) -> list[str]:
         """Return the keys of all committed segments."""
         with self._lock:
-            return list(self._sizes)
+            return list(self._segment_sizes)
 
     def owner(self) -> OwnerRecord:
         """Return the stored record of this log's bucket ownership, or a blank one."""
-        return decode_owner(self._store.state.get(OWNER_KEY))
+        return decode_owner(self._log_store.state.get(OWNER_KEY))
 
     def load(self) -> Iterator[tuple[int, bytes]]:
         """Yield the stored manifests in slot order, adding their segments to the statistics.
@@ -120,7 +120,7 @@ class Catalogue:
         Each item is the end position of the uploaded log window and an encoded single-slot part of
         a manifest. Call once at startup.
         """
-        for name, value in self._store.state.items(MANIFEST_STATE):
+        for name, value in self._log_store.state.items(MANIFEST_STATE):
             end_lsn, part = decode_manifest_state(name, value)
             self._count_segment(SegmentManifest(part))
             yield end_lsn, part
@@ -128,12 +128,16 @@ class Catalogue:
     def reload(self) -> None:
         """Recompute the statistics and clear the cache, after whole slots were deleted."""
         with self._lock:
-            fresh = Catalogue(self._store)
+            fresh = Catalogue(self._log_store)
             for _, manifest in self.manifest_parts():
                 fresh._count_segment(manifest)
-            self._sizes, self._times, self._revisions = fresh._sizes, fresh._times, fresh._revisions
-            self._slots.clear()
-            self._loaded_bytes = 0
+            self._segment_sizes, self._segment_time_ranges, self._newest_revision_keys = (
+                fresh._segment_sizes,
+                fresh._segment_time_ranges,
+                fresh._newest_revision_keys,
+            )
+            self._cached_slots.clear()
+            self._cached_bytes = 0
             self.changes += 1
 
     def count_segments(self, states: Mapping[bytes, bytes]) -> None:
@@ -185,7 +189,7 @@ class Catalogue:
         """
         prefix, left = MANIFEST_STATE + SLOT_KEY.pack(slot), dict(ends)
         uploaded: dict[tuple[int, int], tuple[int, int]] = {}
-        with self._store.state.view() as states:
+        with self._log_store.state.view() as states:
             found = states.seek_ge(prefix + (after + 1).to_bytes(8, "big"), prefix)
             while found is not None and left:
                 name, value = found
@@ -205,7 +209,7 @@ class Catalogue:
 
     def stored_manifests(self, names: Iterable[bytes]) -> dict[bytes, SegmentManifest]:
         """Return the manifests that are still stored under the given state keys."""
-        found = ((name, self._store.state.get(name)) for name in names)
+        found = ((name, self._log_store.state.get(name)) for name in names)
         return {
             name: SegmentManifest(decode_manifest_state(name, value)[1])
             for name, value in found
@@ -238,7 +242,7 @@ class Catalogue:
 
     def ranges(self, slot: int, topic_id: int, partition: int) -> Iterator[CloudRange]:
         """Yield all cloud ranges of a partition in offset order."""
-        for manifest, part in self._of_slot(slot):
+        for manifest, part in self._manifests_of_slot(slot):
             found = manifest.partition(topic_id, partition)
             if found is not None:
                 _, _, _, first, last, records, oldest_ns, newest_ns, log_bytes, expiry_ns = found
@@ -256,14 +260,14 @@ class Catalogue:
 
     def last_offset(self, slot: int, topic_id: int, partition: int) -> int:
         """Return a partition's highest offset in the cloud, or -1 if it has none."""
-        for manifest, _ in reversed(self._of_slot(slot)):
+        for manifest, _ in reversed(self._manifests_of_slot(slot)):
             if (found := manifest.partition(topic_id, partition)) is not None:
                 return found[4]
         return -1
 
     def spans(self, slot: int, topic_id: int, partition: int, offset: int) -> Iterator[CloudSpan]:
         """Yield a partition's spans of records that expire together, from ``offset`` upwards."""
-        for manifest, _ in self._of_slot(slot):
+        for manifest, _ in self._manifests_of_slot(slot):
             found = manifest.partition(topic_id, partition)
             if found is not None and found[4] >= offset:
                 yield from (
@@ -273,7 +277,7 @@ class Catalogue:
     def manifest_parts(self, slot: int | None = None) -> Iterator[tuple[bytes, SegmentManifest]]:
         """Yield (state key, manifest) for the stored manifest parts of one slot, or of all."""
         prefix = MANIFEST_STATE if slot is None else MANIFEST_STATE + SLOT_KEY.pack(slot)
-        for name, value in self._store.state.items(prefix):
+        for name, value in self._log_store.state.items(prefix):
             yield name, SegmentManifest(decode_manifest_state(name, value)[1])
 
     def stored_parts(self, slot: int, sequence: int, segment: int) -> list[tuple[int, bytes]]:
@@ -284,34 +288,34 @@ class Catalogue:
 
     def is_uploaded(self, window: Window) -> bool:
         """Return True if a sealed log window has entries and all of them have been uploaded."""
-        newest = newest_sequences(self._store.index, window)
+        newest = newest_sequences(self._log_store.index, window)
         return bool(newest) and all(self.watermark(slot) >= at for slot, at in newest.items())
 
     def watermark(self, slot: int) -> int:
         """Return the sequence up to which a slot has been uploaded, or -1."""
-        return self._store.state.get_counter(WATERMARK_STATE + SLOT_KEY.pack(slot), -1)
+        return self._log_store.state.get_counter(WATERMARK_STATE + SLOT_KEY.pack(slot), -1)
 
     def watermarks(self) -> list[SlotSequence]:
         """Return (slot, last uploaded sequence) for every slot with uploads, in slot order."""
         return [
             (SLOT_KEY.unpack_from(name, len(WATERMARK_STATE))[0], decode_counter(name, value))
-            for name, value in self._store.state.items(WATERMARK_STATE)
+            for name, value in self._log_store.state.items(WATERMARK_STATE)
         ]
 
     def open_build(self) -> str:
         """Return the space-separated names of the builds that some slots have yet to commit."""
-        return (self._store.state.get(BUILD_KEY) or b"").decode()
+        return (self._log_store.state.get(BUILD_KEY) or b"").decode()
 
     def cluster_id(self) -> str:
         """Return the hex cluster id under which replicas store their objects, or "" if unset."""
-        return decode_id(CLUSTER_STATE, self._store.state.get(CLUSTER_STATE))
+        return decode_id(CLUSTER_STATE, self._log_store.state.get(CLUSTER_STATE))
 
     def history(self) -> str:
         """Return the history id in hex, or "" if it is not yet assigned.
 
         This random id distinguishes this log's cloud objects from those of any other log.
         """
-        return decode_id(HISTORY_STATE, self._store.state.get(HISTORY_STATE))
+        return decode_id(HISTORY_STATE, self._log_store.state.get(HISTORY_STATE))
 
     def bucket_binding(self) -> str:
         """Return the bucket identity agreed by replicas that enabled the cloud tier later.
@@ -319,7 +323,7 @@ class Catalogue:
         The result is 64 hex digits: the cluster id (the object prefix), then the history id (which
         identifies the owning log). It is "" if there is no such agreement.
         """
-        return (self._store.state.get(BINDING_STATE) or b"").hex()
+        return (self._log_store.state.get(BINDING_STATE) or b"").hex()
 
     def pending_takeover(self) -> tuple[str, SplitPositions]:
         """Describe the log whose cloud segments this one has yet to take over.
@@ -327,42 +331,42 @@ class Catalogue:
         Return its hex history id and the last (epoch, sequence) of each slot when this log split
         from it. Both are empty if no takeover is pending.
         """
-        return decode_takeover(self._store.state.get(TAKEOVER_STATE) or b"")
+        return decode_takeover(self._log_store.state.get(TAKEOVER_STATE) or b"")
 
     def _count_segment(self, manifest: SegmentManifest) -> None:
         """Record a segment's size, and widen its time range by that of one manifest part."""
         key, oldest_ns, newest_ns = manifest.key, manifest.oldest_ns, manifest.newest_ns
         original = original_key(key)
-        newest = self._revisions.get(original, original)
+        newest = self._newest_revision_keys.get(original, original)
         if key < newest:
             return
         if key > newest:
             self._forget_segment(newest)
-            self._revisions[original] = key
-        known = self._times.get(key, (oldest_ns, newest_ns))
-        self._sizes[key] = manifest.size
-        self._times[key] = (min(known[0], oldest_ns), max(known[1], newest_ns))
+            self._newest_revision_keys[original] = key
+        known = self._segment_time_ranges.get(key, (oldest_ns, newest_ns))
+        self._segment_sizes[key] = manifest.size
+        self._segment_time_ranges[key] = (min(known[0], oldest_ns), max(known[1], newest_ns))
 
     def _forget_segment(self, key: str) -> None:
         original = original_key(key)
-        newest = self._revisions.pop(original, original)
-        self._sizes.pop(newest, None)
-        self._times.pop(newest, None)
+        newest = self._newest_revision_keys.pop(original, original)
+        self._segment_sizes.pop(newest, None)
+        self._segment_time_ranges.pop(newest, None)
 
     def _load_parts(self, prefix: bytes) -> list[tuple[int, bytes]]:
         """Read parts in one transaction, because compaction replaces several at once."""
         parts, start = [], prefix
-        with self._store.state.view() as states:
+        with self._log_store.state.view() as states:
             while found := states.seek_ge(start, prefix):
                 parts.append(decode_manifest_state(found[0], bytes(found[1])))
                 start = found[0] + b"\0"
         return parts
 
-    def _of_slot(self, slot: int) -> _Slot:
+    def _manifests_of_slot(self, slot: int) -> _SlotManifests:
         with self._lock:
-            kept = self._slots.get(slot)
+            kept = self._cached_slots.get(slot)
             if kept is not None:
-                self._slots.move_to_end(slot)
+                self._cached_slots.move_to_end(slot)
                 return kept[0]
             # Load under the lock, so that a concurrent addition is not missed.
             parts = [part for _, part in self._load_parts(MANIFEST_STATE + SLOT_KEY.pack(slot))]
@@ -371,16 +375,16 @@ class Catalogue:
             self._cache_slot(slot, found, 2 * sum(map(len, parts)))
             return found
 
-    def _cache_slot(self, slot: int, found: _Slot, size: int) -> None:
+    def _cache_slot(self, slot: int, found: _SlotManifests, size: int) -> None:
         self._evict_slot(slot)
-        self._slots[slot] = (found, size)
-        self._loaded_bytes += size
-        while self._loaded_bytes > CATALOGUE_BYTES and len(self._slots) > 1:
-            self._evict_slot(next(iter(self._slots)))
+        self._cached_slots[slot] = (found, size)
+        self._cached_bytes += size
+        while self._cached_bytes > CATALOGUE_BYTES and len(self._cached_slots) > 1:
+            self._evict_slot(next(iter(self._cached_slots)))
 
     def _evict_slot(self, slot: int) -> None:
-        if (kept := self._slots.pop(slot, None)) is not None:
-            self._loaded_bytes -= kept[1]
+        if (kept := self._cached_slots.pop(slot, None)) is not None:
+            self._cached_bytes -= kept[1]
 
 
 def unapplied_states(
@@ -412,14 +416,14 @@ def unapplied_states(
         if catalogue.watermark(slot) < sequence:
             missing.append(((slot, sequence), (key, value)))
         elif len(key) == MANIFEST_PART_KEY.size and is_revision(value):
-            states |= _replacement(catalogue, key, value)
+            states |= _revised_part_state(catalogue, key, value)
     found = ends({position for position, _ in missing})
     for position, record in missing:
         states |= states_of_records([record], found[position])
     return states
 
 
-def _replacement(catalogue: Catalogue, key: bytes, part: bytes) -> dict[bytes, bytes]:
+def _revised_part_state(catalogue: Catalogue, key: bytes, part: bytes) -> dict[bytes, bytes]:
     """Return the state record for a revised part, or {} if its segment is newer or deleted."""
     slot, sequence, segment, number = MANIFEST_PART_KEY.unpack(key)
     stored = catalogue.stored_parts(slot, sequence, segment)

@@ -36,10 +36,10 @@ class Checkpointer:
         self._store: Final = store
         self._engine: Final = engine
         self._committer: Final = committer
-        self._run: Final = run
+        self._run_in_pool: Final = run
         self._now_ns: Final = now_ns
         self._purged_topic_ids: list[int] = []
-        self._time_write: asyncio.Future[None] | None = None
+        self._pending_time_write: asyncio.Future[None] | None = None
 
     # --- Node time ---
 
@@ -50,9 +50,9 @@ class Checkpointer:
     def submit_time(self) -> bool:
         """Queue a write of the node time. Return False if the previous one is still queued."""
         # The disk may stay full for days.
-        if self._time_write is not None and not self._time_write.done():
+        if self._pending_time_write is not None and not self._pending_time_write.done():
             return False
-        self._time_write = self._committer.submit_states(self.time_state())
+        self._pending_time_write = self._committer.submit_states(self.time_state())
         return True
 
     async def add_downtime(self, start_ns: int, end_ns: int) -> None:
@@ -73,7 +73,9 @@ class Checkpointer:
 
     async def raise_format(self, number: int) -> None:
         """Persist the log format ``number``, unless the stored one is at least that."""
-        if number and (raised := await self._run(partial(self._store.raised_format, number))):
+        if number and (
+            raised := await self._run_in_pool(partial(self._store.raised_format, number))
+        ):
             await self._committer.put_states(raised)
 
     # --- Log start offsets and purged topics ---
@@ -114,7 +116,7 @@ class Checkpointer:
         await self.save_start_offsets()
         purged, self._purged_topic_ids = self._purged_topic_ids, []
         for topic_id in purged:
-            names = await self._run(partial(states_of_topic, self._store.state, topic_id))
+            names = await self._run_in_pool(partial(states_of_topic, self._store.state, topic_id))
             await self._committer.put_states({}, names)
 
     # --- Windows that are about to lose data ---
@@ -122,7 +124,7 @@ class Checkpointer:
     async def save_window(self, window: Window) -> None:
         """Persist everything that must outlive the deletion of ``window``."""
         await self.save_start_offsets()
-        pages = await self._run(
+        pages = await self._run_in_pool(
             lambda: list(states_of_window(self._store, window, self._engine.is_known))
         )
         for states in (*await self.dedup_checkpoint(window), *pages):
@@ -135,11 +137,11 @@ class Checkpointer:
         """
         if window.newest_ns < self._dedup_since_ns():
             return ()
-        return await self._run(lambda: list(dedup_states(self._store, window)))
+        return await self._run_in_pool(lambda: list(dedup_states(self._store, window)))
 
     async def expire_dedup_states(self) -> None:
         """Delete expired deduplication checkpoints."""
-        names = await self._run(
+        names = await self._run_in_pool(
             partial(expired_dedup_keys, self._store.state, self._dedup_since_ns())
         )
         if names:
@@ -150,11 +152,13 @@ class Checkpointer:
 
         The oldest saved records are deleted if they exceed their fraction of the size limit.
         """
-        for states in await self._run(lambda: list(publisher_id_states(self._store.index, window))):
+        for states in await self._run_in_pool(
+            lambda: list(publisher_id_states(self._store.index, window))
+        ):
             await self._committer.put_states(states)
         # These records need their own budget, because uploading never frees them.
         bytes_max = disk_bytes_max // PUBLISHER_IDS_SHARE
-        if names := await self._run(
+        if names := await self._run_in_pool(
             partial(excess_publisher_id_keys, self._store.state, bytes_max)
         ):
             await self._committer.put_states({}, names)

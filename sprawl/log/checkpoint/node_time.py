@@ -19,13 +19,13 @@ Downtime = tuple[int, int]
 """A downtime interval ``[start, end)`` that retention ignores, in Unix nanoseconds."""
 
 _VERSION: Final = 1
-_NEWEST: Final = struct.Struct("<B7xq")
+_TIME_HEADER: Final = struct.Struct("<B7xq")
 _INTERVAL: Final = struct.Struct("<qq")
 
 
 def time_state(newest_ns: int, downtime: Iterable[Downtime] = ()) -> dict[bytes, bytes]:
     """Encode node time and all downtime intervals, oldest first, as a state record."""
-    value = _NEWEST.pack(_VERSION, newest_ns)
+    value = _TIME_HEADER.pack(_VERSION, newest_ns)
     return {TIME_STATE: value + b"".join(_INTERVAL.pack(*interval) for interval in downtime)}
 
 
@@ -38,10 +38,10 @@ def load_time(store: StateStore, windows: Sequence[Window]) -> tuple[int, list[D
     value = store.get(TIME_STATE)
     if value is None:
         return newest_ns, []
-    rest = len(value) - _NEWEST.size
+    rest = len(value) - _TIME_HEADER.size
     if rest < 0 or rest % _INTERVAL.size or value[0] != _VERSION:
         raise LogDamaged("state time of the log is malformed, expected version 1")
-    saved_ns: int = _NEWEST.unpack_from(value)[1]
-    downtime: list[Downtime] = list(_INTERVAL.iter_unpack(value[_NEWEST.size :]))
+    saved_ns: int = _TIME_HEADER.unpack_from(value)[1]
+    downtime: list[Downtime] = list(_INTERVAL.iter_unpack(value[_TIME_HEADER.size :]))
     # If the node crashed after recording a clock jump but before applying it, apply it now.
     return max(newest_ns, saved_ns, *(end_ns for _, end_ns in downtime)), downtime

@@ -22,9 +22,9 @@ from sprawl.log.store.index_store import IndexStore, Section, section_key
 from sprawl.log.store.state_store import StateStore
 
 PUBLISHER_ID_STATE: Final = b"sent:"
-_WINDOW: Final = struct.Struct(">Qq")
-_BEGIN: Final = struct.Struct(">Q")
-_PREFIX_BYTES: Final = len(PUBLISHER_ID_STATE) + _WINDOW.size
+_WINDOW_KEY: Final = struct.Struct(">Qq")
+_WINDOW_LSN: Final = struct.Struct(">Q")
+_PREFIX_BYTES: Final = len(PUBLISHER_ID_STATE) + _WINDOW_KEY.size
 IMPORTED_WINDOW: Final = (1 << 64) - 1
 # The key hashes of the first and the last entry in a value.
 _FIRST_HASH, _LAST_HASH = slice(16, 32), slice(-56, -40)
@@ -34,7 +34,7 @@ _END_OF_SEARCH: Final = -1
 
 def publisher_id_states(store: IndexStore, window: Window) -> Iterator[dict[bytes, bytes]]:
     """Yield a window's idempotency key index as batches of state records."""
-    prefix = PUBLISHER_ID_STATE + _WINDOW.pack(window.first_lsn, window.newest_ns)
+    prefix = PUBLISHER_ID_STATE + _WINDOW_KEY.pack(window.first_lsn, window.newest_ns)
     section = section_key(window.first_lsn, Section.KEYS)
     values = store.items(section)
     while some := list(islice(values, DEDUP_VALUES_PUT_MAX)):
@@ -52,7 +52,7 @@ def imported_publisher_id_states(values: Iterable[tuple[int, bytes]]) -> dict[by
     """Encode a snapshot's (last append time, value) pairs as state records."""
     return {
         PUBLISHER_ID_STATE
-        + _WINDOW.pack(IMPORTED_WINDOW, at_ns)
+        + _WINDOW_KEY.pack(IMPORTED_WINDOW, at_ns)
         + value[_FIRST_HASH]
         + value[_LAST_HASH]: value
         for at_ns, value in values
@@ -70,11 +70,13 @@ def find_publisher_id(store: StateStore, key: str, below_lsn: int) -> KeyMatches
     hashed = key_hash(key)
     with store.view() as states:
         for _ in range(KEY_WINDOWS_COUNT):
-            newest = states.seek_le(PUBLISHER_ID_STATE + _BEGIN.pack(below_lsn), PUBLISHER_ID_STATE)
+            newest = states.seek_le(
+                PUBLISHER_ID_STATE + _WINDOW_LSN.pack(below_lsn), PUBLISHER_ID_STATE
+            )
             if newest is None:
                 break
             prefix = newest[0][:_PREFIX_BYTES]
-            (below_lsn, _) = _WINDOW.unpack(prefix[len(PUBLISHER_ID_STATE) :])
+            (below_lsn, _) = _WINDOW_KEY.unpack(prefix[len(PUBLISHER_ID_STATE) :])
             if matches := find_key_in_window(states, prefix, hashed):
                 return matches[::-1], below_lsn
         else:
@@ -84,7 +86,7 @@ def find_publisher_id(store: StateStore, key: str, below_lsn: int) -> KeyMatches
 
 def _find_imported(store: StateStore, hashed: bytes) -> KeyMatches | None:
     matches: list[tuple[int, int, int]] = []
-    for name in store.names(PUBLISHER_ID_STATE + _BEGIN.pack(IMPORTED_WINDOW)):
+    for name in store.names(PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)):
         first, last = name[_PREFIX_BYTES:-_HASH_BYTES], name[-_HASH_BYTES:]
         if first <= hashed <= last and (value := store.get(name)):
             matches += find_key_entries(value, hashed)[0]
@@ -92,7 +94,7 @@ def _find_imported(store: StateStore, hashed: bytes) -> KeyMatches | None:
 
 
 def _newest_ns(name: bytes) -> int:
-    return int(_WINDOW.unpack_from(name, len(PUBLISHER_ID_STATE))[1])
+    return int(_WINDOW_KEY.unpack_from(name, len(PUBLISHER_ID_STATE))[1])
 
 
 def expired_publisher_id_keys(store: StateStore, oldest_ns: int) -> list[bytes]:

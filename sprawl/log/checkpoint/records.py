@@ -35,27 +35,27 @@ from sprawl.log.store.state_store import (
 )
 
 TOPIC_STATE: Final = b"topic:"
-_START_OFFSET: Final = b"low:"
-_SLOT: Final = b"slot:"
+_START_OFFSET_STATE: Final = b"low:"
+_SLOT_SEQUENCE_STATE: Final = b"slot:"
 _SUBSCRIPTION: Final = b"sub:"
 _METADATA_VERSION: Final = b"sub:w"
 _SUBSCRIPTIONS_END: Final = b"subscriptions"
-_CLEANED: Final = b"cleaned:"
+_CLEANED_BYTES_STATE: Final = b"cleaned:"
 DEDUP_STATE: Final = b"known:"
 _DEDUP_KEY: Final = struct.Struct(">QqBI")
 _ID: Final = struct.Struct(">Q")
 _PARTITION_KEY: Final = struct.Struct(">QH")
-_NUMBER: Final = struct.Struct(">H")
+_SLOT_NUMBER: Final = struct.Struct(">H")
 # Key lengths in $sys.subscriptions. The other internal topics use different lengths.
-_SUBSCRIPTION_KEYS: Final = (3, 9, 17, 19, 6, 12, 20, 22)
+_SUBSCRIPTION_KEY_LENGTHS: Final = (3, 9, 17, 19, 6, 12, 20, 22)
 # Marks a key that starts with its slot.
-_IN_SLOT: Final = b"/"
-_IN_SLOT_BYTES: Final = 3
+_SLOT_KEY_MARKER: Final = b"/"
+_SLOT_PREFIX_BYTES: Final = 3
 # Key layouts of a subscription's config (id) and progress (id, topic id, partition).
-_CONFIG: Final = struct.Struct(">cQ")
-_PROGRESS: Final = struct.Struct(">cQQH")
+_CONFIG_KEY: Final = struct.Struct(">cQ")
+_PROGRESS_KEY: Final = struct.Struct(">cQQH")
 # Shard progress and log start offsets are in their partition's slot, without a config beside them.
-_PARTITION_TYPES: Final = (b"q", b"t")
+_PER_PARTITION_RECORD_TYPES: Final = (b"q", b"t")
 
 
 def restore_topics(engine: Engine, store: StateStore) -> None:
@@ -72,8 +72,8 @@ def restore_metadata(engine: Engine, store: StateStore) -> None:
 
 def restore_ends(engine: Engine, store: StateStore) -> None:
     """Load log start offsets and slot sequences. Call after all topics are restored."""
-    for name, value in store.items(_START_OFFSET):
-        topic_id, partition = _PARTITION_KEY.unpack(name[len(_START_OFFSET) :])
+    for name, value in store.items(_START_OFFSET_STATE):
+        topic_id, partition = _PARTITION_KEY.unpack(name[len(_START_OFFSET_STATE) :])
         engine.recovery.restore_start_offset(topic_id, partition, decode_counter(name, value))
     for last in last_deleted_sequences(store):
         engine.recovery.restore_sequence(*last)
@@ -113,7 +113,7 @@ def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
         key: record
         for value in values
         for key, record in state_entries(value)
-        if len(key) in _SUBSCRIPTION_KEYS
+        if len(key) in _SUBSCRIPTION_KEY_LENGTHS
     }
 
 
@@ -142,12 +142,12 @@ def stale_progress(
     """
     stale = {}
     for key in records:
-        at = _IN_SLOT_BYTES if key.startswith(_IN_SLOT) else 0
-        if len(key) == at + _PROGRESS.size:
-            kind, subscription_id, topic_id, _ = _PROGRESS.unpack_from(key, at)
+        at = _SLOT_PREFIX_BYTES if key.startswith(_SLOT_KEY_MARKER) else 0
+        if len(key) == at + _PROGRESS_KEY.size:
+            kind, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
             has_config = (
-                kind in _PARTITION_TYPES
-                or key[:at] + _CONFIG.pack(b"s", subscription_id) in records
+                kind in _PER_PARTITION_RECORD_TYPES
+                or key[:at] + _CONFIG_KEY.pack(b"s", subscription_id) in records
             )
             if not (has_config and is_known(topic_id)):
                 stale[key] = _SUBSCRIPTION + key
@@ -157,7 +157,7 @@ def stale_progress(
 def start_offset_states(offsets: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
     """Encode (topic id, partition, log start offset) tuples as state records."""
     return {
-        _START_OFFSET + _PARTITION_KEY.pack(topic_id, partition): encode_counter(offset)
+        _START_OFFSET_STATE + _PARTITION_KEY.pack(topic_id, partition): encode_counter(offset)
         for topic_id, partition, offset in offsets
         if topic_id
     }
@@ -171,21 +171,21 @@ def topic_states(topics: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
 def sequence_states(sequences: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
     """Encode (slot, last deleted sequence, epoch or 0) tuples as state records."""
     return {
-        _SLOT + _NUMBER.pack(slot): encode_counter(sequence, epoch)
+        _SLOT_SEQUENCE_STATE + _SLOT_NUMBER.pack(slot): encode_counter(sequence, epoch)
         for slot, sequence, epoch in sequences
     }
 
 
 def last_deleted_sequence(store: StateStore, slot: int) -> int:
     """Return a slot's last sequence in the deleted or cleaned log windows, or -1 if none."""
-    return store.get_counter(_SLOT + _NUMBER.pack(slot), -1)
+    return store.get_counter(_SLOT_SEQUENCE_STATE + _SLOT_NUMBER.pack(slot), -1)
 
 
 def last_deleted_sequences(store: StateStore) -> Iterator[tuple[int, int, int]]:
     """Yield (slot, sequence, epoch) of each slot's last entry in deleted or cleaned windows."""
-    for name, value in store.items(_SLOT):
+    for name, value in store.items(_SLOT_SEQUENCE_STATE):
         yield (
-            _NUMBER.unpack(name[len(_SLOT) :])[0],
+            _SLOT_NUMBER.unpack(name[len(_SLOT_SEQUENCE_STATE) :])[0],
             decode_counter(name, value),
             counter_epoch(value),
         )
@@ -193,14 +193,14 @@ def last_deleted_sequences(store: StateStore) -> Iterator[tuple[int, int, int]]:
 
 def cleaned_state(first_lsn: int, cleaned_bytes: int) -> dict[bytes, bytes]:
     """Encode how many obsolete bytes were removed from the log window at ``first_lsn``."""
-    return {_CLEANED + _ID.pack(first_lsn): encode_counter(cleaned_bytes)}
+    return {_CLEANED_BYTES_STATE + _ID.pack(first_lsn): encode_counter(cleaned_bytes)}
 
 
 def cleaned_windows(store: StateStore) -> dict[int, int]:
     """Map the start of each cleaned log window to the number of obsolete bytes removed."""
     return {
-        _ID.unpack(name[len(_CLEANED) :])[0]: decode_counter(name, value)
-        for name, value in store.items(_CLEANED)
+        _ID.unpack(name[len(_CLEANED_BYTES_STATE) :])[0]: decode_counter(name, value)
+        for name, value in store.items(_CLEANED_BYTES_STATE)
     }
 
 
@@ -267,7 +267,7 @@ def expired_dedup_keys(store: StateStore, since_ns: int) -> list[bytes]:
 def states_of_topic(store: StateStore, topic_id: int) -> list[bytes]:
     """Return the state keys to delete when a topic is purged."""
     key = _ID.pack(topic_id)
-    return [TOPIC_STATE + key, *(name for name, _ in store.items(_START_OFFSET + key))]
+    return [TOPIC_STATE + key, *(name for name, _ in store.items(_START_OFFSET_STATE + key))]
 
 
 def states_of_window(
@@ -296,12 +296,12 @@ def internal_offset_states(store: LogStore, window: Window) -> dict[bytes, bytes
     Higher stored offsets are kept: a later window may have been cleaned before this one is deleted.
     """
     # Ids are big-endian, so internal topic ids differ only in their last byte.
-    prefix = _START_OFFSET + bytes(_ID.size - 1)
+    prefix = _START_OFFSET_STATE + bytes(_ID.size - 1)
     newest = {name: decode_counter(name, value) for name, value in store.state.items(prefix)}
     states: dict[bytes, bytes] = {}
     for value in store.index.values(window.first_lsn, Section.PARTITIONS):
         for topic_id, partition, _slot, base, records, _at in last_entries(value):
-            name = _START_OFFSET + _PARTITION_KEY.pack(topic_id, partition)
+            name = _START_OFFSET_STATE + _PARTITION_KEY.pack(topic_id, partition)
             if topic_id <= INTERNAL_ID_MAX and base + records > newest.get(name, 0):
                 newest[name] = base + records
                 states[name] = encode_counter(base + records)
@@ -310,7 +310,9 @@ def internal_offset_states(store: LogStore, window: Window) -> dict[bytes, bytes
 
 def slot_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
     """Return state records for a window's last slot sequences, unless higher ones are stored."""
-    newest = {name: decode_counter(name, value) for name, value in store.state.items(_SLOT)}
+    newest = {
+        name: decode_counter(name, value) for name, value in store.state.items(_SLOT_SEQUENCE_STATE)
+    }
     states: dict[bytes, bytes] = {}
     for value in store.index.values(window.first_lsn, Section.SLOTS):
         found = sequence_states(last_sequences(value))

@@ -30,11 +30,17 @@ from sprawl.limits import (
 from sprawl.log.checkpoint.records import cleaned_state, internal_offset_states, slot_states
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.index.builder import build_live_index, prune_state_key, stale_index_keys
-from sprawl.log.index.windows import IndexCorrupted, Window, Windows, blaming_index, window_of
+from sprawl.log.index.windows import (
+    IndexCorrupted,
+    Window,
+    Windows,
+    reporting_index_corruption,
+    window_of,
+)
 from sprawl.log.open_log import OpenLog
 from sprawl.log.pruning import Pruning
 from sprawl.log.store.index_store import IndexStore, Section, section_key
-from sprawl.log.store.log_store import Cleaning, LogStore
+from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import LogBytes, Range
 from sprawl.model import ALL_SLOTS
 
@@ -57,16 +63,19 @@ class WindowCleaner:
         self.cleaned_windows = 0
         self._log: Final = log
         self._windows: Final = log.windows
-        self._limit: Final = limit
+        self._disk_limit: Final = limit
         self._pruning: Final = pruning
         self._scan: Final = _ReclaimableScan(log.store.index, log.windows, log.engine)
         # The end of the sealed log at the last full scan.
-        self._scanned_lsn: int | None = None
+        self._last_full_scan_lsn: int | None = None
 
     def is_full_scan_due(self) -> bool:
         """Return True if the log has grown enough to justify another scan of all windows."""
-        reserve = self._limit.bytes_max * (100 - DISK_REJECT_PERCENT) // 100
-        return self._scanned_lsn is None or self._sealed_lsn() - self._scanned_lsn >= reserve
+        reserve = self._disk_limit.bytes_max * (100 - DISK_REJECT_PERCENT) // 100
+        return (
+            self._last_full_scan_lsn is None
+            or self._sealed_lsn() - self._last_full_scan_lsn >= reserve
+        )
 
     async def clean(self, *, full_scan: bool) -> None:
         """Clean the reclaimable windows among all windows, or among the next few.
@@ -74,14 +83,14 @@ class WindowCleaner:
         Nothing is cleaned with a cloud tier, which will upload the windows soon. Raises
         IndexCorrupted.
         """
-        log, limit = self._log, self._limit
+        log, limit = self._log, self._disk_limit
         if log.has_cloud:
             return
         self._scan.is_urgent = 100 * limit.used_bytes >= DISK_CLEAN_PERCENT * limit.bytes_max
         end_lsn = self._sealed_lsn()
         if full_scan:
             self._scan.restart()
-            self._scanned_lsn = end_lsn
+            self._last_full_scan_lsn = end_lsn
         find = partial(self._scan.find, sys.maxsize if full_scan else CLEAN_VALUES_MAX)
         while (found := await log.pool.run(find)) is not None:
             window = found.window
@@ -117,10 +126,10 @@ class WindowCleaner:
         log, window = self._log, reclaimable.window
         await log.checkpointer.save_start_offsets()
         async with self._windows.rewriting:
-            if self._limit.are_windows_frozen() or window not in self._windows.all:
+            if self._disk_limit.are_windows_frozen() or window not in self._windows.all:
                 return False
             planned = await log.pool.run(partial(plan_cleaning, log.store, reclaimable))
-            return await self._apply(window, *planned)
+            return await self._write_cleaned_window(window, *planned)
 
     async def _clean_unless_changed(self, reclaimable: Reclaimable) -> bool:
         """Remove a window's obsolete batches, unless it has changed since it was scanned.
@@ -129,7 +138,7 @@ class WindowCleaner:
         """
         log, window = self._log, reclaimable.window
         async with self._windows.rewriting:
-            if self._limit.are_windows_frozen():
+            if self._disk_limit.are_windows_frozen():
                 return False
             if window not in self._windows.all:
                 return True
@@ -140,9 +149,11 @@ class WindowCleaner:
                 _log.warning("cannot clean window %d: %s", window.first_lsn, error.detail)
                 self._scan.exclude(window)
                 return True
-            return await self._apply(window, *planned)
+            return await self._write_cleaned_window(window, *planned)
 
-    async def _apply(self, window: Window, cleaning: Cleaning, cleaned: Window) -> bool:
+    async def _write_cleaned_window(
+        self, window: Window, cleaning: CleaningWrites, cleaned: Window
+    ) -> bool:
         """Write a planned cleaning. Return False if the disk is too full for that."""
         dedup = await self._log.checkpointer.dedup_checkpoint(window)
         if not await self._log.committer.clean_window(replace(cleaning, dedup_checkpoint=dedup)):
@@ -171,7 +182,7 @@ class _ReclaimableScan:
         self._windows: Final = windows
         self._engine: Final = engine
         self._next_lsn = 0
-        self._excluded: Final[set[int]] = set()
+        self._excluded_window_lsns: Final[set[int]] = set()
 
     def restart(self) -> None:
         """Restart the scan at the oldest window."""
@@ -179,7 +190,7 @@ class _ReclaimableScan:
 
     def exclude(self, window: Window) -> None:
         """Exclude a window from cleaning until the node restarts."""
-        self._excluded.add(window.first_lsn)
+        self._excluded_window_lsns.add(window.first_lsn)
 
     def find(self, values_max: int) -> Reclaimable | None:
         """Return the next reclaimable window.
@@ -189,12 +200,12 @@ class _ReclaimableScan:
         """
         scanned = 0
         for window in self._windows.all:
-            if window.first_lsn < self._next_lsn or window.first_lsn in self._excluded:
+            if window.first_lsn < self._next_lsn or window.first_lsn in self._excluded_window_lsns:
                 continue
             if scanned >= values_max:
                 return None
             self._next_lsn = window.end_lsn
-            with blaming_index(window):
+            with reporting_index_corruption(window):
                 kept, count = self._ranges_to_keep(window)
                 if kept is None and self._skip_expired(window):
                     kept, _ = self._ranges_to_keep(window)
@@ -266,7 +277,7 @@ class _ReclaimableScan:
         return runs if is_reclaimable else None, count
 
 
-def plan_cleaning(store: LogStore, reclaimable: Reclaimable) -> tuple[Cleaning, Window]:
+def plan_cleaning(store: LogStore, reclaimable: Reclaimable) -> tuple[CleaningWrites, Window]:
     """Return the writes that remove a window's obsolete batches, and the resulting window.
 
     Blocks. Raises LogDamaged if a batch that must be kept is corrupt.
@@ -286,7 +297,7 @@ def plan_cleaning(store: LogStore, reclaimable: Reclaimable) -> tuple[Cleaning, 
         at = part.lsn + len(part.data)
     header, index = build_live_index(store.state, window.first_lsn, parts, removed)
     cleaned_bytes = sum(end - start for start, end in removed)
-    cleaning = Cleaning(
+    cleaning = CleaningWrites(
         checkpoint=slot_states(store, window) | internal_offset_states(store, window),
         rewrites=rewrites,
         index=index,

@@ -19,7 +19,7 @@ from sprawl.log.catalogue.segments import CloudSpan
 from sprawl.log.checkpoint.records import cleaned_state
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.cleanup.retention import indexed_expiry
-from sprawl.log.index.windows import IndexCorrupted, Window, Windows, blaming_index
+from sprawl.log.index.windows import IndexCorrupted, Window, Windows, reporting_index_corruption
 from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import DELETED_CORRUPT_STATE
 from sprawl.log.store.index_store import Section, section_key
@@ -39,7 +39,7 @@ class WindowDeleter:
         self.dropped_windows = 0
         self._log: Final = log
         self._windows: Final = log.windows
-        self._limit: Final = limit
+        self._disk_limit: Final = limit
         self._scan: Final = ObsoleteWindowScan(
             log.store, log.windows, log.engine, log.now_ns, lambda: log.replica.is_replica
         )
@@ -47,7 +47,7 @@ class WindowDeleter:
     async def delete_obsolete(self) -> None:
         """Delete leading windows without live batches. Newly sealed ones wait for the next call."""
         for _ in self._windows.all:
-            if self._limit.are_windows_frozen():
+            if self._disk_limit.are_windows_frozen():
                 return
             async with self._windows.rewriting:
                 window = await self._log.pool.run(self._scan.obsolete_window)
@@ -72,7 +72,7 @@ class WindowDeleter:
                 except IndexCorrupted:
                     await log.index_repair.rebuild(oldest)
                     raise
-                await log.checkpointer.save_publisher_ids(oldest, self._limit.bytes_max)
+                await log.checkpointer.save_publisher_ids(oldest, self._disk_limit.bytes_max)
                 await self.delete(oldest, is_uploaded=True, find_lost=find_lost)
 
     async def discard_oldest(self) -> bool:
@@ -90,7 +90,7 @@ class WindowDeleter:
             _log.log(
                 logging.DEBUG if log.store.is_volatile else logging.WARNING,
                 "the %s tier is full: the oldest %d messages are dropped",
-                self._limit.tier_name,
+                self._disk_limit.tier_name,
                 window.records,
                 extra={"lsn": window.first_lsn, "bytes": window.end_lsn - window.first_lsn},
             )
@@ -99,7 +99,7 @@ class WindowDeleter:
         return False
 
     def _may_discard(self, window: Window) -> bool:
-        with blaming_index(window):
+        with reporting_index_corruption(window):
             self._windows.verify_window_index(window)
             return all(map(self._log.engine.may_discard, self._windows.partition_values(window)))
 
@@ -178,7 +178,7 @@ class ObsoleteWindowScan:
         self._windows: Final = windows
         self._engine: Final = engine
         self._now_ns: Final = now_ns
-        self._keeps_corrupt: Final = keeps_corrupt
+        self._must_keep_corrupt_batches: Final = keeps_corrupt
         self._position: _ScanPosition | None = None
 
     def obsolete_window(self) -> Window | None:
@@ -253,7 +253,7 @@ class ObsoleteWindowScan:
         except LogDamaged as error:
             data = Corruption(lsn, lsn + length, error.detail)
         if isinstance(data, Corruption):
-            if self._keeps_corrupt():
+            if self._must_keep_corrupt_batches():
                 return None
             self.has_passed_corruption = True
         return 0

@@ -38,7 +38,7 @@ class DiskLimit:
         self._capacity_bytes = 1
         # The used bytes and the end of the stored log at the last measurement.
         self.used_bytes, self._stored_lsn = self._measure()
-        self._set_thresholds(*self._thresholds())
+        self._set_rejection_lsns(*self._rejection_lsns())
 
     @property
     def bytes_max(self) -> int:
@@ -51,7 +51,7 @@ class DiskLimit:
         head_lsn = self._engine.head_lsn()
         if head_lsn >= self._reject_lsn:
             return "refusing"
-        return "warning" if head_lsn >= self._lsn_at(DISK_WARN_PERCENT) else "ok"
+        return "warning" if head_lsn >= self._lsn_at_usage_percent(DISK_WARN_PERCENT) else "ok"
 
     def are_windows_frozen(self) -> bool:
         """Return True if windows must not change: they are pinned, and space is sufficient."""
@@ -63,7 +63,7 @@ class DiskLimit:
         The result is negative if it fits. The forecast is capped at a fraction of the size limit.
         """
         forecast = min(int(forecast_bytes), self._configured_bytes * DISK_AHEAD_PERCENT // 100)
-        return self._engine.head_lsn() + forecast - self._lsn_at(DISK_WARN_PERCENT)
+        return self._engine.head_lsn() + forecast - self._lsn_at_usage_percent(DISK_WARN_PERCENT)
 
     async def measure_percent(self) -> float:
         """Measure usage as a percentage of the size limit, including data not yet written."""
@@ -82,31 +82,36 @@ class DiskLimit:
 
         ``can_discard`` means that windows could be dropped, so ``discard=old`` topics may continue.
         """
-        reject_lsn, reject_all_lsn = self._thresholds()
+        reject_lsn, reject_all_lsn = self._rejection_lsns()
         is_rejecting = percent >= DISK_REJECT_PERCENT
         self.is_out_of_space = is_rejecting and not can_discard and not self._configured_bytes
         if is_rejecting:
-            self._set_thresholds(0, reject_all_lsn if can_discard else 0)
+            self._set_rejection_lsns(0, reject_all_lsn if can_discard else 0)
             self._log_usage("refusing", percent)
         else:
-            self._set_thresholds(reject_lsn, reject_all_lsn)
+            self._set_rejection_lsns(reject_lsn, reject_all_lsn)
             self._log_usage("warning" if percent >= DISK_WARN_PERCENT else "ok", percent)
 
-    def _thresholds(self) -> tuple[int, int]:
+    def _rejection_lsns(self) -> tuple[int, int]:
         """Return the positions at which ``discard=new`` topics and all topics reject publishes."""
-        reject_lsn = self._lsn_at(DISK_REJECT_PERCENT)
+        reject_lsn = self._lsn_at_usage_percent(DISK_REJECT_PERCENT)
         # With a cloud tier, data is never dropped to free space.
-        return reject_lsn, reject_lsn if self._log.has_cloud else self._lsn_at(DISK_DROP_PERCENT)
+        return reject_lsn, reject_lsn if self._log.has_cloud else self._lsn_at_usage_percent(
+            DISK_DROP_PERCENT
+        )
 
-    def _set_thresholds(self, reject_lsn: int, reject_all_lsn: int) -> None:
+    def _set_rejection_lsns(self, reject_lsn: int, reject_all_lsn: int) -> None:
         self._reject_lsn = reject_lsn
         self._engine.set_room(reject_lsn, reject_all_lsn)
         head_lsn = self._engine.head_lsn()
-        checks = (*map(self._lsn_at, (DISK_WARN_PERCENT, DISK_CLEAN_PERCENT)), reject_lsn)
+        checks = (
+            *map(self._lsn_at_usage_percent, (DISK_WARN_PERCENT, DISK_CLEAN_PERCENT)),
+            reject_lsn,
+        )
         self.next_check_lsn = min((lsn for lsn in checks if lsn > head_lsn), default=sys.maxsize)
         """The position at which usage crosses its next threshold."""
 
-    def _lsn_at(self, percent: int) -> int:
+    def _lsn_at_usage_percent(self, percent: int) -> int:
         """Return the log position at which usage reaches ``percent`` of the size limit."""
         return max(0, self._stored_lsn + self.bytes_max * percent // 100 - self.used_bytes)
 

@@ -131,12 +131,12 @@ class LogMaintenance:
                 await self.cleaner.clean(full_scan=True)
             percent = await limit.measure_percent()
         can_discard = False
-        while percent >= DISK_REJECT_PERCENT and await self._discard():
+        while percent >= DISK_REJECT_PERCENT and await self._discard_oldest_window():
             can_discard = True
             percent = await limit.measure_percent()
         limit.apply(percent, can_discard=can_discard)
 
-    async def _discard(self) -> bool:
+    async def _discard_oldest_window(self) -> bool:
         """Drop the oldest window if its topics allow that and there is no cloud tier."""
         if self._log.has_cloud:
             return False

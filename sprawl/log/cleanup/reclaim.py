@@ -55,21 +55,23 @@ class SpaceReclaimer:
 
     def __init__(self, log: OpenLog, limit: DiskLimit) -> None:
         self._log: Final = log
-        self._limit: Final = limit
-        self._corrupt: Final[set[Window]] = set()
-        self._reclaimed: Final = load_reclaimed(log.store.state)
+        self._disk_limit: Final = limit
+        self._corrupt_windows: Final[set[Window]] = set()
+        self._reclaimed_bytes_by_window: Final = load_reclaimed(log.store.state)
 
     def freed_bytes(self, window: Window) -> int:
         """Return how many of a window's bytes were cleaned or reclaimed."""
-        return max(window.cleaned_bytes, self._reclaimed.get(window.first_lsn, 0))
+        return max(window.cleaned_bytes, self._reclaimed_bytes_by_window.get(window.first_lsn, 0))
 
     async def round(self) -> None:
         """Reclaim all marked windows. Raises Unavailable if the rest must be retried later."""
         log = self._log
-        if deleted := self._reclaimed.keys() - {window.first_lsn for window in log.windows.all}:
+        if deleted := self._reclaimed_bytes_by_window.keys() - {
+            window.first_lsn for window in log.windows.all
+        }:
             await log.committer.put_states({}, list(map(reclaimed_key, deleted)))
             for first_lsn in deleted:
-                del self._reclaimed[first_lsn]
+                del self._reclaimed_bytes_by_window[first_lsn]
         for first_lsn in await log.pool.run(partial(windows_with_dead_bytes, log.store.state)):
             async with log.windows.entries_lock:
                 found = [window for window in log.windows.all if window.first_lsn == first_lsn]
@@ -78,7 +80,7 @@ class SpaceReclaimer:
 
     async def _reclaim(self, window: Window) -> bool:
         """Rewrite one window. Return False if it is too corrupt for that."""
-        if window in self._corrupt:
+        if window in self._corrupt_windows:
             return False
         log = self._log
         try:
@@ -95,9 +97,11 @@ class SpaceReclaimer:
                 _log.warning(
                     "cannot reclaim space in window %d: %s", window.first_lsn, error.detail
                 )
-                self._corrupt.add(window)
+                self._corrupt_windows.add(window)
             return False
-        size = self._reclaimed[window.first_lsn] = sum(end - start for start, end in dead)
+        size = self._reclaimed_bytes_by_window[window.first_lsn] = sum(
+            end - start for start, end in dead
+        )
         await log.committer.put_states({reclaimed_key(window.first_lsn): encode_counter(size)})
         return True
 
@@ -110,5 +114,5 @@ class SpaceReclaimer:
                 raise Unavailable("the window has changed or is being backed up", retry_after_s=1)
             if planned := await log.pool.run(partial(log.store.payloads.plan_removal, step, dead)):
                 await commit_rewrite(log, planned, {})
-        if self._limit.state == "ok":
+        if self._disk_limit.state == "ok":
             await asyncio.sleep(clock() - started_s)

@@ -19,7 +19,7 @@ from sprawl.log.index.windows import BatchSummary, IndexedBatch, Windows
 from sprawl.log.open_log import OpenLog
 
 
-class Overdue(NamedTuple):
+class PartitionOverRetention(NamedTuple):
     """A partition that exceeds its retention limits."""
 
     partition: tuple[int, int]
@@ -41,7 +41,7 @@ async def apply_retention(log: OpenLog) -> None:
     while has_more:
         has_more = log.engine.expire()
         await asyncio.sleep(0)
-    for overdue in map(Overdue._make, log.engine.overdue(RETIRE_PARTITIONS_MAX)):
+    for overdue in map(PartitionOverRetention._make, log.engine.overdue(RETIRE_PARTITIONS_MAX)):
         if overdue.cloud_end and log.has_cloud:
             await _retire_from_cloud(log, overdue)
         else:
@@ -50,7 +50,7 @@ async def apply_retention(log: OpenLog) -> None:
     await log.checkpointer.save_start_offsets()
 
 
-async def _retire_from_cloud(log: OpenLog, overdue: Overdue) -> None:
+async def _retire_from_cloud(log: OpenLog, overdue: PartitionOverRetention) -> None:
     partition, offset = overdue.partition, overdue.start_offset
     while spans := await log.pool.run(partial(log.locator.cloud_spans, *partition, offset)):
         if not log.engine.retire_cloud(spans):
@@ -65,7 +65,7 @@ async def _retire_from_cloud(log: OpenLog, overdue: Overdue) -> None:
         )
 
 
-async def _retire_from_disk(log: OpenLog, overdue: Overdue) -> None:
+async def _retire_from_disk(log: OpenLog, overdue: PartitionOverRetention) -> None:
     offset = overdue.start_offset
     while found := await log.pool.run(partial(retention_candidates, log.windows, overdue, offset)):
         batches, ttls = found
@@ -79,7 +79,7 @@ async def _retire_from_disk(log: OpenLog, overdue: Overdue) -> None:
 
 
 def retention_candidates(
-    windows: Windows, overdue: Overdue, offset: int
+    windows: Windows, overdue: PartitionOverRetention, offset: int
 ) -> tuple[list[BatchSummary], TtlIndex] | None:
     """Return the next batches from ``offset`` that retention may remove, with their TTLs.
 

@@ -18,14 +18,14 @@ from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Absent, Cleaned, Pruned
 
 _SECTION: Final = struct.Struct(">QB")
-_PARTITIONS: Final = 1
+_PARTITIONS_SECTION: Final = 1
 # Concurrent transfers whose position in a window's index is cached.
 _CACHED_WINDOWS_COUNT: Final = 2
 # A page opens no further window after this many, or after this much of the log.
 _PAGE_WINDOWS_MAX: Final = 256
 _PAGE_SPAN_BYTES: Final = 64 * MIB
 
-_Indexed = tuple[int, int, int, int, int, int, int]
+_IndexEntry = tuple[int, int, int, int, int, int, int]
 """Relative LSN, length, slot, topic id, partition, base offset and record count."""
 
 
@@ -58,7 +58,7 @@ class BatchReader:
         self._store = store
         self._windows = windows
         self._is_wanted = is_wanted
-        self._indexed = lru_cache(_CACHED_WINDOWS_COUNT)(self._load_index)
+        self._cached_index = lru_cache(_CACHED_WINDOWS_COUNT)(self._load_index)
 
     def read(self, windows: Sequence[Window], slots: bytes, lsn: int) -> Batches:
         """Read a page from ``lsn``, for the bitmap ``slots``. Raises IndexCorrupted.
@@ -67,15 +67,15 @@ class BatchReader:
         """
         page = Batches(lsn)
         for window in windows[:_PAGE_WINDOWS_MAX]:
-            self._extend(page, window, slots)
+            self._extend_page(page, window, slots)
             if page.next_lsn < window.end_lsn or page.next_lsn - lsn >= _PAGE_SPAN_BYTES:
                 break
         return page
 
-    def _extend(self, page: Batches, window: Window, slots: bytes) -> None:
-        indexed = self._indexed(window, slots)
+    def _extend_page(self, page: Batches, window: Window, slots: bytes) -> None:
+        indexed = self._cached_index(window, slots)
         at = bisect_left(indexed, (page.next_lsn - window.first_lsn,))
-        live: list[_Indexed] = []
+        live: list[_IndexEntry] = []
         first, size, is_wanted = at, page.size_bytes, self._is_wanted
         for one in indexed[at : at + SNAPSHOT_PAGE_ENTRIES_MAX - page.examined_count]:
             _, length, _, topic_id, partition, base, records = one
@@ -98,12 +98,12 @@ class BatchReader:
                 is_pruned = isinstance(entry, Pruned)
                 page.unreadable.append(Unreadable(batch, len(page.entries), is_pruned))
         if at == len(indexed):
-            self._indexed.cache_clear()
+            self._cached_index.cache_clear()
 
-    def _read_entries(self, window: Window, batches: Sequence[_Indexed]) -> list[bytes | Absent]:
+    def _read_entries(self, window: Window, batches: Sequence[_IndexEntry]) -> list[bytes | Absent]:
         """Read adjacent batches as one range, or one by one if part of that range is absent."""
         payloads, first_lsn = self._store.payloads, window.first_lsn
-        runs: list[list[_Indexed]] = []
+        runs: list[list[_IndexEntry]] = []
         end = -1
         for one in batches:
             if one[0] != end:
@@ -120,10 +120,10 @@ class BatchReader:
                 entries += payloads.read_entries([(first_lsn + one[0], one[1]) for one in run])
         return entries
 
-    def _load_index(self, window: Window, slots: bytes) -> list[_Indexed]:
+    def _load_index(self, window: Window, slots: bytes) -> list[_IndexEntry]:
         # A missing index value would silently omit batches.
         self._windows.verify_window_index(window)
-        values = self._store.index.items(_SECTION.pack(window.first_lsn, _PARTITIONS))
+        values = self._store.index.items(_SECTION.pack(window.first_lsn, _PARTITIONS_SECTION))
         try:
             entries = chain.from_iterable(entries_of_slots(value, slots) for _, value in values)
             return sorted(entries, key=itemgetter(0))

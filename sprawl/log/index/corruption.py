@@ -30,37 +30,37 @@ class CorruptionRegistry:
 
     def __init__(self, windows: Windows, is_known: Callable[[int], bool]) -> None:
         self._windows = windows
-        self._is_known = is_known
-        self._known: Final[set[tuple[int, ...]]] = set()
-        self._listed: Final[list[CorruptRange]] = []
+        self._is_known_topic = is_known
+        self._corrupt_ranges: Final[set[tuple[int, ...]]] = set()
+        self._reported_ranges: Final[list[CorruptRange]] = []
         self._unrecoverable: Final[set[tuple[int, ...]]] = set()
-        self._ignored: Final[list[range]] = []
+        self._ignored_lsn_ranges: Final[list[range]] = []
         self._lock = threading.Lock()
 
     @property
     def count(self) -> int:
         """The number of corrupt ranges, capped at ``CORRUPT_RANGES_KNOWN_MAX``."""
-        return len(self._known)
+        return len(self._corrupt_ranges)
 
     @property
     def repairable_count(self) -> int:
         """The number of corrupt ranges that may be intact on another node."""
-        return len(self._known) - len(self._unrecoverable)
+        return len(self._corrupt_ranges) - len(self._unrecoverable)
 
     @property
     def listed(self) -> Sequence[CorruptRange]:
         """The first ``CORRUPT_RANGES_LISTED_MAX`` corrupt ranges whose offsets are known."""
         with self._lock:
-            return tuple(self._listed)
+            return tuple(self._reported_ranges)
 
     def record(self, found: CorruptRange) -> bool:
         """Record a corrupt offset range. Return False if it was already known."""
         with self._lock:
-            if any(_covers(known, found) for known in self._listed):
+            if any(_covers(known, found) for known in self._reported_ranges):
                 return False
             is_new = self._add(_offsets_of(found))
-            if is_new and len(self._listed) < CORRUPT_RANGES_LISTED_MAX:
-                self._listed.append(found)
+            if is_new and len(self._reported_ranges) < CORRUPT_RANGES_LISTED_MAX:
+                self._reported_ranges.append(found)
             return is_new
 
     def record_unrecoverable(self, found: CorruptRange) -> bool:
@@ -73,11 +73,11 @@ class CorruptionRegistry:
             if key in self._unrecoverable:
                 return False
             self._add(key)
-            if key in self._known:
+            if key in self._corrupt_ranges:
                 self._unrecoverable.add(key)
-                others = [one for one in self._listed if _offsets_of(one) != key]
-                self._listed[:] = [*others[: CORRUPT_RANGES_LISTED_MAX - 1], found]
-            return key in self._known
+                others = [one for one in self._reported_ranges if _offsets_of(one) != key]
+                self._reported_ranges[:] = [*others[: CORRUPT_RANGES_LISTED_MAX - 1], found]
+            return key in self._corrupt_ranges
 
     def is_lost(self, found: CorruptRange) -> bool:
         """Return whether exactly this range was recorded as unrecoverable."""
@@ -86,7 +86,11 @@ class CorruptionRegistry:
     def offset_ranges(self, *, includes_unrecoverable: bool = False) -> list[Offsets]:
         """Return the corrupt ranges whose offsets are known."""
         with self._lock:
-            keys = self._known if includes_unrecoverable else self._known - self._unrecoverable
+            keys = (
+                self._corrupt_ranges
+                if includes_unrecoverable
+                else self._corrupt_ranges - self._unrecoverable
+            )
             return sorted((key[0], key[1], key[2], key[3]) for key in keys if len(key) > 1)
 
     def unrecoverable_ranges(self) -> set[Offsets]:
@@ -97,13 +101,15 @@ class CorruptionRegistry:
     def resolve(self, offsets: Offsets) -> None:
         """Remove a range that has been repaired or deleted."""
         with self._lock:
-            self._known.discard(offsets)
+            self._corrupt_ranges.discard(offsets)
             self._unrecoverable.discard(offsets)
-            self._listed[:] = [one for one in self._listed if _offsets_of(one) != offsets]
+            self._reported_ranges[:] = [
+                one for one in self._reported_ranges if _offsets_of(one) != offsets
+            ]
 
     def ignore_unindexed(self, lsn: int, end_lsn: int) -> None:
         """Make ``record_unindexed`` ignore a log range whose loss is already accounted for."""
-        self._ignored.append(range(lsn, end_lsn))
+        self._ignored_lsn_ranges.append(range(lsn, end_lsn))
 
     def record_unindexed(self, lsn: int, claim: ClaimedBatch | None, why: str) -> None:
         """Record corruption at log position ``lsn``, for which the index lists no batch.
@@ -111,9 +117,9 @@ class CorruptionRegistry:
         ``claim`` is the unverified (topic id, partition, base offset, record count) from the
         entry's header. Checking it against the index blocks.
         """
-        if any(lsn in ignored for ignored in self._ignored):
+        if any(lsn in ignored for ignored in self._ignored_lsn_ranges):
             return
-        if found := self._claimed(claim, why):
+        if found := self._range_from_entry_header(claim, why):
             self.record(found)
             return
         with self._lock:
@@ -122,22 +128,24 @@ class CorruptionRegistry:
     def forget(self, partitions: Container[tuple[int, ...]], live_lsn: int) -> None:
         """Remove the ranges of dropped ``partitions``, and unindexed ones below ``live_lsn``."""
         with self._lock:
-            self._known.difference_update(
-                [key for key in self._known if key[:2] in partitions]
-                + [key for key in self._known if len(key) == 1 and key[0] < live_lsn]
+            self._corrupt_ranges.difference_update(
+                [key for key in self._corrupt_ranges if key[:2] in partitions]
+                + [key for key in self._corrupt_ranges if len(key) == 1 and key[0] < live_lsn]
             )
-            self._unrecoverable.intersection_update(self._known)
-            self._listed[:] = [
-                one for one in self._listed if (one.topic_id, one.partition) not in partitions
+            self._unrecoverable.intersection_update(self._corrupt_ranges)
+            self._reported_ranges[:] = [
+                one
+                for one in self._reported_ranges
+                if (one.topic_id, one.partition) not in partitions
             ]
 
-    def _claimed(self, claim: ClaimedBatch | None, why: str) -> CorruptRange | None:
+    def _range_from_entry_header(self, claim: ClaimedBatch | None, why: str) -> CorruptRange | None:
         """Return the offsets in a corrupt entry's header if they are plausible, else None.
 
         The header itself may be corrupt. It is trusted only if its offsets overlap no intact batch,
         and either adjoin one or start the partition.
         """
-        if claim is None or not self._is_known(claim[0]):
+        if claim is None or not self._is_known_topic(claim[0]):
             return None
         topic_id, partition, base, records = claim
         end = base + records
@@ -157,9 +165,9 @@ class CorruptionRegistry:
         return CorruptRange(topic_id, partition, base, end, why)
 
     def _add(self, key: tuple[int, ...]) -> bool:
-        if key in self._known or len(self._known) >= CORRUPT_RANGES_KNOWN_MAX:
+        if key in self._corrupt_ranges or len(self._corrupt_ranges) >= CORRUPT_RANGES_KNOWN_MAX:
             return False
-        self._known.add(key)
+        self._corrupt_ranges.add(key)
         return True
 
 

@@ -22,19 +22,19 @@ from sprawl.log.store.state_store import StateStore, decode_counter, encode_coun
 from sprawl.model import Slots, slot_bits, slots_of
 
 DROPPING_STATE: Final = b"dropping"
-_FLOOR: Final = b"floor:"
-_DEAD: Final = b"dead:"
-_RECLAIMED: Final = b"reclaimed:"
+_FLOOR_STATE: Final = b"floor:"
+_DEAD_BYTES_STATE: Final = b"dead:"
+_RECLAIMED_BYTES_STATE: Final = b"reclaimed:"
 
 
 def load_floors(store: StateStore) -> dict[int, int]:
     """Return the floor of every slot that was ever dropped."""
-    return _load_counters(store, _FLOOR)
+    return _load_counters(store, _FLOOR_STATE)
 
 
 def load_reclaimed(store: StateStore) -> dict[int, int]:
     """Return the reclaimed bytes of each window, by its first position."""
-    return _load_counters(store, _RECLAIMED)
+    return _load_counters(store, _RECLAIMED_BYTES_STATE)
 
 
 def _load_counters(store: StateStore, prefix: bytes) -> dict[int, int]:
@@ -46,12 +46,12 @@ def _load_counters(store: StateStore, prefix: bytes) -> dict[int, int]:
 
 def reclaimed_key(first_lsn: int) -> bytes:
     """Return the state key of a window's reclaimed bytes."""
-    return _RECLAIMED + first_lsn.to_bytes(8, "big")
+    return _RECLAIMED_BYTES_STATE + first_lsn.to_bytes(8, "big")
 
 
 def floor_states(slots: Iterable[int], lsn: int) -> dict[bytes, bytes]:
     """Encode the state records that commit a drop of ``slots`` below ``lsn``."""
-    floors = {_FLOOR + slot.to_bytes(2, "big"): encode_counter(lsn) for slot in slots}
+    floors = {_FLOOR_STATE + slot.to_bytes(2, "big"): encode_counter(lsn) for slot in slots}
     return floors | {DROPPING_STATE: b"1"}
 
 
@@ -62,12 +62,15 @@ def dead_slots(floors: Mapping[int, int], first_lsn: int) -> Slots:
 
 def dead_bytes_key(first_lsn: int) -> bytes:
     """Return the state key which marks that a window has dead bytes."""
-    return _DEAD + first_lsn.to_bytes(8, "big")
+    return _DEAD_BYTES_STATE + first_lsn.to_bytes(8, "big")
 
 
 def windows_with_dead_bytes(store: StateStore) -> list[int]:
     """Return the first positions of the marked windows, which may have been deleted."""
-    return [int.from_bytes(name[len(_DEAD) :], "big") for name in store.names(_DEAD)]
+    return [
+        int.from_bytes(name[len(_DEAD_BYTES_STATE) :], "big")
+        for name in store.names(_DEAD_BYTES_STATE)
+    ]
 
 
 class FilteredIndex(NamedTuple):

@@ -18,8 +18,8 @@ from sprawl.model import Slots, slot_bits
 _SLOT_KEY: Final = struct.Struct(">QBHQ")
 _LENGTH: Final = struct.Struct("<I")
 # The record counts in an entry: as appended (little-endian), and as stored (big-endian).
-_ENVELOPE_COUNT: Final = slice(56, 60)
-_BATCH_COUNT: Final = slice(121, 125)
+_ENVELOPE_RECORD_COUNT: Final = slice(56, 60)
+_BATCH_RECORD_COUNT: Final = slice(121, 125)
 
 Envelopes = tuple[bytes, int]
 """Consecutive encoded entries of a slot, and the next sequence."""
@@ -98,7 +98,7 @@ def _read_entry(store: PayloadStore, window: Window, lsn: int) -> bytes | Pruned
     if is_corrupt(entry):
         raise EntryCorrupted(window, lsn)
     if isinstance(entry, bytes):
-        return entry if entry[_ENVELOPE_COUNT] == entry[_BATCH_COUNT][::-1] else None
+        return entry if entry[_ENVELOPE_RECORD_COUNT] == entry[_BATCH_RECORD_COUNT][::-1] else None
     return entry if isinstance(entry, Pruned) else None
 
 

@@ -50,7 +50,7 @@ _FIRST_OFFSETS_CACHED: Final = 4_096
 _BATCH_KEY: Final = struct.Struct(">QBQHQ")
 _PARTITION: Final = struct.Struct(">QH")
 _OFFSET: Final = struct.Struct(">Q")
-_NUMBERED_KEY: Final = struct.Struct(">QBH")
+_BLOOM_KEY: Final = struct.Struct(">QBH")
 
 
 class IndexCorrupted(LogDamaged):
@@ -82,7 +82,7 @@ class Window:
 
 
 @contextmanager
-def blaming_index(window: Window) -> Iterator[None]:
+def reporting_index_corruption(window: Window) -> Iterator[None]:
     """Turn LogDamaged into IndexCorrupted, so that the index of ``window`` gets rebuilt."""
     try:
         yield
@@ -110,7 +110,9 @@ def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader 
     if header is None:
         fault = fault or "it has no header"
     elif tuple(counts[1:]) != header["value_counts"]:
-        fault = fault or f"sections 1 to 7 have {counts[1:]} values of {list(header['value_counts'])}"
+        fault = (
+            fault or f"sections 1 to 7 have {counts[1:]} values of {list(header['value_counts'])}"
+        )
     return header, fault
 
 
@@ -130,7 +132,7 @@ def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
 
 def newest_sequences(store: IndexStore, window: Window) -> dict[int, int]:
     """Return the last sequence of each slot in a window. Raises IndexCorrupted."""
-    with blaming_index(window):
+    with reporting_index_corruption(window):
         return newest_in(store.values(window.first_lsn, Section.SLOTS))
 
 
@@ -198,7 +200,7 @@ class Windows:
         self._index = index
         self._windows = tuple(windows)
         # Consecutive reads of a partition probe the same windows in their binary search.
-        self._cached_first_in = lru_cache(_FIRST_OFFSETS_CACHED)(self.first_in)
+        self._cached_first_offset = lru_cache(_FIRST_OFFSETS_CACHED)(self.first_in)
 
     @property
     def all(self) -> tuple[Window, ...]:
@@ -292,7 +294,7 @@ class Windows:
     def _find_key_in(self, window: Window, hashed: bytes) -> list[tuple[int, int, int]]:
         """Return (topic id, partition, offset) of the window's records with this key hash."""
         section = section_key(window.first_lsn, Section.KEYS)
-        with self._index.view() as index, blaming_index(window):
+        with self._index.view() as index, reporting_index_corruption(window):
             return find_key_in_window(index, section, hashed)
 
     def verify_window_index(self, window: Window) -> None:
@@ -334,7 +336,7 @@ class Windows:
             middle = at = (low + high) // 2
             first = None
             while at >= low and first is None:
-                first = self._cached_first_in(windows[at], topic_id, partition)
+                first = self._cached_first_offset(windows[at], topic_id, partition)
                 at -= first is None
             if first is None:
                 low = middle + 1
@@ -356,12 +358,12 @@ class Windows:
         offset: int,
         bytes_max: int = DISK_PAGE_BYTES,
     ) -> Iterator[IndexedBatch]:
-        while entries := self._find(window, topic_id, partition, offset, bytes_max):
+        while entries := self._find_index_entries(window, topic_id, partition, offset, bytes_max):
             for base, lsn, length, records, append_ns in entries:
                 offset = base + records
                 yield IndexedBatch(base, window.first_lsn + lsn, length, records, append_ns)
 
-    def _find(
+    def _find_index_entries(
         self, window: Window, topic_id: int, partition: int, offset: int, bytes_max: int
     ) -> "list[_PartitionEntry]":
         """Return the partition's next index entries in a window, or [] at the end."""
@@ -396,6 +398,6 @@ def _may_have_partition(index: View, head: memoryview, topic_id: int, partition:
     bloom_position = bloom_place(topic_id, partition, bloom_bytes)
     if bloom_position is None:
         return False
-    value = index.get(_NUMBERED_KEY.pack(first_lsn, Section.BLOOM, bloom_position[0]))
+    value = index.get(_BLOOM_KEY.pack(first_lsn, Section.BLOOM, bloom_position[0]))
     # If the filter is missing, search the window.
     return value is None or bloom_admits(value, topic_id, partition, bloom_bytes)

@@ -24,7 +24,7 @@ class LogLookups:
         self._store = log.store
         self._windows = log.windows
         self._index_repair = log.index_repair
-        self._run = log.pool.run
+        self._run_in_pool = log.pool.run
         self._batch_repair = batch_repair
         self._fetch_pruned = fetch_pruned
 
@@ -58,7 +58,7 @@ class LogLookups:
         """
         found = await self._index_repair.run(partial(self._windows.find_key, key, below_lsn))
         # Continue with the windows that have moved to the cloud.
-        return found or await self._run(
+        return found or await self._run_in_pool(
             partial(find_publisher_id, self._store.state, key, below_lsn)
         )
 
@@ -69,4 +69,4 @@ class LogLookups:
 
         Records in the unsealed tail of the log are not included.
         """
-        return await self._run(partial(load_subscriptions, self._store.state, prefixes))
+        return await self._run_in_pool(partial(load_subscriptions, self._store.state, prefixes))

@@ -29,10 +29,10 @@ class OldestMessageTimes:
         self._windows = log.windows
         self._engine = log.engine
         self._clock = log.clock
-        self._run = log.pool.run
+        self._run_in_pool = log.pool.run
         self._repair_index = log.index_repair.rebuild
-        self._read = read
-        self._cloud_from_ns = 0
+        self._read_page = read
+        self._cloud_paused_until_ns = 0
 
     async def refresh(self) -> None:
         """Refresh the oldest append time of a bounded number of partitions. Call every second."""
@@ -44,14 +44,16 @@ class OldestMessageTimes:
             except IndexCorrupted as error:
                 self._engine.requeue_oldest_lookup(topic_id, partition, False)
                 await self._repair_index(error.window)
-        if self._clock.monotonic_ns() < self._cloud_from_ns:
+        if self._clock.monotonic_ns() < self._cloud_paused_until_ns:
             return
         for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
             True, OLDEST_IN_CLOUD_MAX
         ):
-            page = await self._read((topic_id, partition, offset, 0, end, 0))
+            page = await self._read_page((topic_id, partition, offset, 0, end, 0))
             if page is None:
-                self._cloud_from_ns = self._clock.monotonic_ns() + OLDEST_PAUSE_S * SECOND_NS
+                self._cloud_paused_until_ns = (
+                    self._clock.monotonic_ns() + OLDEST_PAUSE_S * SECOND_NS
+                )
             # The next call continues with the rest of the partition.
             if page is None or not self._engine.find_in_cloud(page):
                 self._engine.requeue_oldest_lookup(topic_id, partition, True)
@@ -59,7 +61,9 @@ class OldestMessageTimes:
     async def _refresh_from_disk(
         self, partition_id: tuple[int, int], offset: int, end: int
     ) -> None:
-        while found := await self._run(partial(self._next_batches, partition_id, offset, end)):
+        while found := await self._run_in_pool(
+            partial(self._next_batches, partition_id, offset, end)
+        ):
             batches, ttls = found
             if self._engine.find_on_disk(partition_id, batches, ttls):
                 return

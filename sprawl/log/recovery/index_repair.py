@@ -21,7 +21,7 @@ class IndexRepair:
 
     def __init__(self, scrubber: Scrubber, run: RunInPool) -> None:
         self._scrubber = scrubber
-        self._run = run
+        self._run_in_pool = run
 
     async def rebuild(self, window: Window) -> None:
         """Rebuild the index of ``window``. A failure or timeout is logged, not raised."""
@@ -34,10 +34,10 @@ class IndexRepair:
     async def run(self, lookup: Callable[[], T]) -> T:
         """Run ``lookup`` on a pool thread. If an index is corrupt, rebuild it and retry once."""
         try:
-            return await self._run(lookup)
+            return await self._run_in_pool(lookup)
         except IndexCorrupted as error:
             await self.rebuild(error.window)
-            return await self._run(lookup)
+            return await self._run_in_pool(lookup)
 
     @asynccontextmanager
     async def rebuilding(self) -> AsyncIterator[None]:

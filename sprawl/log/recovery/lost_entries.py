@@ -19,9 +19,9 @@ DELETED_CORRUPT_STATE: Final = b"flawed"
 CORRUPTION_STATE: Final = b"damaged"
 """State key: the end positions of known corrupt ranges, each with a count of 1."""
 
-_COUNTED: Final = struct.Struct("<QQ")
+_POSITION_AND_COUNT: Final = struct.Struct("<QQ")
 _LOST_STATE: Final = b"lost"
-_SEAL_STATE: Final = b"seal"
+_FORCED_SEAL_STATE: Final = b"seal"
 
 
 class Loss(Struct, array_like=True, frozen=True):
@@ -63,12 +63,12 @@ def loss_state(losses: Iterable[Loss]) -> dict[bytes, bytes]:
 
 def seal_state(end_lsn: int) -> dict[bytes, bytes]:
     """Make recovery seal a replica's log up to ``end_lsn``, because it cannot replay a loss."""
-    return {_SEAL_STATE: encode_counter(end_lsn)}
+    return {_FORCED_SEAL_STATE: encode_counter(end_lsn)}
 
 
 def forced_seal_lsn(store: StateStore) -> int:
     """Return the position that ``seal_state`` recorded, or 0."""
-    return store.get_counter(_SEAL_STATE)
+    return store.get_counter(_FORCED_SEAL_STATE)
 
 
 @contextmanager
@@ -105,11 +105,11 @@ def corruption_state(lsns: Iterable[int]) -> dict[bytes, bytes]:
 def load_position_counts(store: StateStore, name: bytes) -> Iterator[tuple[int, int]]:
     """Yield the (position, count) pairs in the state record ``name``. Raises LogDamaged."""
     value = store.get(name) or b""
-    if len(value) % _COUNTED.size:
+    if len(value) % _POSITION_AND_COUNT.size:
         raise LogDamaged(f"state {name.decode()} of the log is not a list of positions")
-    yield from _COUNTED.iter_unpack(value)
+    yield from _POSITION_AND_COUNT.iter_unpack(value)
 
 
 def encode_position_counts(counted: Iterable[tuple[int, int]]) -> bytes:
     """Encode (position, count) pairs as a state value."""
-    return b"".join(_COUNTED.pack(*one) for one in counted)
+    return b"".join(_POSITION_AND_COUNT.pack(*one) for one in counted)

@@ -202,7 +202,7 @@ def _restore_windows(
     subscriptions, settled_lsn = load_subscriptions(store.state), subscriptions_end(store.state)
     later: dict[bytes, bytes | None] = {}
     for window in found.windows:
-        values = list(_values(store.index, found, window, Section.STATE))
+        values = list(_index_section_values(store.index, found, window, Section.STATE))
         for value in values:
             engine.recovery.restore_topics(value)
         if window.first_lsn >= settled_lsn:
@@ -217,10 +217,12 @@ def _restore_windows(
         catalogue.count_segments(unapplied)
         _restore_cloud_ranges(engine, store.state, found, catalogue)
     for window in found.windows:
-        ttl_index = TtlIndex(list(_values(store.index, found, window, Section.EXPIRIES)))
-        for value in _values(store.index, found, window, Section.PARTITIONS):
+        ttl_index = TtlIndex(
+            list(_index_section_values(store.index, found, window, Section.EXPIRIES))
+        )
+        for value in _index_section_values(store.index, found, window, Section.PARTITIONS):
             engine.recovery.restore_batches(window.first_lsn, value, ttl_index)
-        for value in _values(store.index, found, window, Section.SLOTS):
+        for value in _index_section_values(store.index, found, window, Section.SLOTS):
             engine.recovery.restore_sequences(value)
     if (restored := store.state.get(RESTORED_STATE)) is not None:
         engine.recovery.exempt_from_restore_jump(decode_counter(RESTORED_STATE, restored))
@@ -300,12 +302,15 @@ def unapplied_manifest_states(
     """Return state records for manifests that were logged but not applied before a crash."""
     records: list[Record] = []
     for window in found.windows:
-        for value in _values(store.index, found, window, Section.STATE):
+        for value in _index_section_values(store.index, found, window, Section.STATE):
             records += manifest_records(value)
 
     def ends(sequences: Collection[SlotSequence]) -> dict[SlotSequence, int]:
         windows = (
-            (window.end_lsn, newest_in(_values(store.index, found, window, Section.SLOTS)))
+            (
+                window.end_lsn,
+                newest_in(_index_section_values(store.index, found, window, Section.SLOTS)),
+            )
             for window in found.windows
         )
         return window_ends(sequences, partial(last_deleted_sequence, store.state), windows)
@@ -313,7 +318,7 @@ def unapplied_manifest_states(
     return unapplied_states(records, catalogue, ends)
 
 
-def _values(
+def _index_section_values(
     store: IndexStore, found: ScannedLog, window: Window, section: Section
 ) -> Iterator[bytes]:
     """Yield the values of an index section, from the rebuilt index if the scan made one."""

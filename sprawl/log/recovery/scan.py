@@ -77,7 +77,7 @@ class ScannedLog(Struct, frozen=True):
         return self.windows[-1].end_lsn if self.windows else self.end_lsn
 
 
-class Layout(Struct, frozen=True):
+class LogLayout(Struct, frozen=True):
     """The ``windows`` with a valid index, and the ``unindexed`` ranges, which include the tail."""
 
     windows: Sequence[Window]
@@ -86,13 +86,13 @@ class Layout(Struct, frozen=True):
     end_lsn: int
 
 
-def read_layout(store: LogStore) -> Layout:
+def read_layout(store: LogStore) -> LogLayout:
     """Verify the indexes of a log, without reading its entries. Raises LogDamaged."""
     index = _read_index(store)
     end_lsn = max(store.payloads.bounds()[1], index.end_lsn)
     ranges = [(start, end) for start, end, _ in (*index.unindexed, (index.end_lsn, end_lsn, ""))]
     unindexed = [(start, end) for start, end in ranges if start < end]
-    return Layout(index.windows, unindexed, index.end_lsn, end_lsn)
+    return LogLayout(index.windows, unindexed, index.end_lsn, end_lsn)
 
 
 def scan_log(store: LogStore, boots: BootHistory) -> ScannedLog:
@@ -181,7 +181,7 @@ def _split_at_floors(
 
 
 @dataclass(slots=True)
-class _Index:
+class _IndexScanResult:
     """The result of verifying the index of the sealed log, which ends at ``end_lsn``.
 
     ``windows`` have a valid index. ``unindexed`` holds the start, end and fault of the other
@@ -195,13 +195,13 @@ class _Index:
     fault: str = ""
 
 
-def _read_index(store: LogStore) -> _Index:
+def _read_index(store: LogStore) -> _IndexScanResult:
     """Verify every index value. Raise LogDamaged if two windows overlap.
 
     A window without a header is assumed to end at the next window that has one.
     """
     start_lsn, cleaned = store.start_lsn(), cleaned_windows(store.state)
-    index = _Index(start_lsn)
+    index = _IndexScanResult(start_lsn)
     for prefix, values in groupby(store.index.items(), key=lambda item: item[0][:WINDOW_KEY_BYTES]):
         first_lsn = int.from_bytes(prefix.ljust(WINDOW_KEY_BYTES, b"\0"), "big")
         header, fault = verify_index(values)

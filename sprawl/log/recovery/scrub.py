@@ -47,13 +47,13 @@ class Scrubber:
         """Fetches a corrupt range of a window from peers, without using its index."""
         self._corruption = corruption
         # First positions of the windows whose index cannot be rebuilt.
-        self._unrepairable: set[int] = set()
+        self._unrepairable_window_lsns: set[int] = set()
         self._store = store
         self._windows = windows
         self._committer = committer
-        self._run = run
+        self._run_in_pool = run
         # The starts of the corrupt ranges at each window's last scan.
-        self._reported: dict[int, set[int]] = {}
+        self._reported_corrupt_lsns: dict[int, set[int]] = {}
         # Serializes repairs when many reads hit one corrupt window. A concurrent scrub may rebuild
         # it a second time, which is harmless.
         self._repair_lock = asyncio.Lock()
@@ -76,7 +76,7 @@ class Scrubber:
 
     def is_unrepairable(self, window: Window) -> bool:
         """Return True if a window's corrupt index cannot be rebuilt because it has been pruned."""
-        return window.first_lsn in self._unrepairable
+        return window.first_lsn in self._unrepairable_window_lsns
 
     async def repair_index(self, window: Window) -> None:
         """Rebuild a window's index immediately if it is still corrupt."""
@@ -84,7 +84,7 @@ class Scrubber:
             return
         async with self._repair_lock:
             async with self._windows.rewriting:
-                is_corrupt = window in self._windows.all and await self._run(
+                is_corrupt = window in self._windows.all and await self._run_in_pool(
                     lambda: self._has_corrupt_index(window)
                 )
             if is_corrupt:
@@ -92,7 +92,7 @@ class Scrubber:
 
     async def _verify(self, window: Window, bytes_per_s: float) -> None:
         ranges = await self._find_corruption(window, bytes_per_s)
-        has_corrupt_index = bool(ranges) and await self._run(
+        has_corrupt_index = bool(ranges) and await self._run_in_pool(
             lambda: self._has_corrupt_index(window)
         )
         if has_corrupt_index and (repair := self.repair_unindexed) is not None:
@@ -106,16 +106,16 @@ class Scrubber:
             if ranges and self._windows.has_in_place_rewrites:
                 # Rescan, because reclaiming, a refill or a repair may have changed it during the scan.
                 ranges = await self._find_corruption(window, math.inf)
-            reported = self._reported.pop(window.first_lsn, set())
+            reported = self._reported_corrupt_lsns.pop(window.first_lsn, set())
             if ranges:
-                self._reported[window.first_lsn] = {one.lsn for one in ranges}
+                self._reported_corrupt_lsns[window.first_lsn] = {one.lsn for one in ranges}
             if fresh := [one for one in ranges if one.lsn not in reported]:
-                await self._report(window, fresh)
-            if not await self._run(lambda: self._has_corrupt_index(window)):
+                await self._report_corruption(window, fresh)
+            if not await self._run_in_pool(lambda: self._has_corrupt_index(window)):
                 return
             if self.is_pruned(window):
                 why = "the index of a pruned window cannot be rebuilt"
-                self._unrepairable.add(window.first_lsn)
+                self._unrepairable_window_lsns.add(window.first_lsn)
                 self._corruption.record_unindexed(window.first_lsn, None, why)
                 raise LogDamaged(why)
             await self._persist_corrupt_ranges(ranges)
@@ -125,7 +125,7 @@ class Scrubber:
         """Scan a window's log bytes and return the corrupt ranges."""
         steps = self._store.payloads.scan(window.first_lsn, window.end_lsn)
         ranges: list[Corruption] = []
-        while step := await self._run(lambda: next(steps, None)):
+        while step := await self._run_in_pool(lambda: next(steps, None)):
             ranges += step.corrupt
             self.scanned_bytes += step.read_bytes
             await asyncio.sleep(step.read_bytes / bytes_per_s)
@@ -143,13 +143,13 @@ class Scrubber:
         """Persist corrupt ranges for recovery, because the rebuilt index will omit their batches."""
         if ranges:
             ends = [one.end_lsn for one in ranges]
-            known = await self._run(lambda: known_corruption(self._store.state, ends))
+            known = await self._run_in_pool(lambda: known_corruption(self._store.state, ends))
             await self._committer.put_states(corruption_state(known))
 
     async def _rebuild(self, window: Window, ranges: list[Corruption]) -> None:
         """Rebuild and store a window's index, skipping the corrupt ``ranges``."""
         skip = [(one.lsn, one.end_lsn) for one in ranges]
-        built, items, stale = await self._run(lambda: self._build_index(window, skip))
+        built, items, stale = await self._run_in_pool(lambda: self._build_index(window, skip))
         stored = asyncio.Event()
         self._committer.submit(items, stored.set, deletes=stale)
         await stored.wait()
@@ -164,7 +164,7 @@ class Scrubber:
         stale = stale_index_keys(self._store.index, window.first_lsn, index.items)
         return window_of(index.header, index.cleaned_bytes), index.items, stale
 
-    def _is_dead(self, window: Window, end_lsn: int) -> bool:
+    def _held_only_dropped_slots(self, window: Window, end_lsn: int) -> bool:
         """Return whether the unindexed corrupt range up to ``end_lsn`` held only dropped slots."""
         return (
             dead_slots(load_floors(self._store.state), window.first_lsn) != 0
@@ -175,10 +175,10 @@ class Scrubber:
     def _batches_at(self, window: Window, corrupt: Corruption) -> list[PartitionBatch]:
         return list(self._windows.batches_at(window, corrupt.lsn, corrupt.end_lsn))
 
-    async def _report(self, window: Window, ranges: list[Corruption]) -> None:
+    async def _report_corruption(self, window: Window, ranges: list[Corruption]) -> None:
         for one in ranges:
             start, end, why = one.lsn, one.end_lsn, one.why
-            hit = await self._run(partial(self._batches_at, window, one))
+            hit = await self._run_in_pool(partial(self._batches_at, window, one))
             for topic_id, partition, base, records, *_ in hit:
                 self._corruption.record(
                     CorruptRange(topic_id, partition, base, base + records, why)
@@ -191,7 +191,11 @@ class Scrubber:
                     base + records,
                     why,
                 )
-            if not hit and not await self._run(partial(self._is_dead, window, end)):
+            if not hit and not await self._run_in_pool(
+                partial(self._held_only_dropped_slots, window, end)
+            ):
                 # The index was rebuilt without this range, so it cannot name the batches.
-                await self._run(partial(self._corruption.record_unindexed, start, one.claim, why))
+                await self._run_in_pool(
+                    partial(self._corruption.record_unindexed, start, one.claim, why)
+                )
                 _log.error("corrupt log: positions %d to %d hold no batch: %s", start, end, why)

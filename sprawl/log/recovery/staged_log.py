@@ -22,11 +22,11 @@ from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 
-_COPY_NAME: Final = "copy"
-_COPIED_NAME: Final = "copied"
+_PARTIAL_COPY_NAME: Final = "copy"
+_COMPLETE_COPY_NAME: Final = "copied"
 _OLD_NAME: Final = "log.old"
 _QUARANTINE_NAME: Final = "log.damaged"
-_KEEPS_NAME: Final = "keeps"
+_KEEP_OLD_LOG_MARKER: Final = "keeps"
 
 
 def quarantine_log(
@@ -36,10 +36,10 @@ def quarantine_log(
 
     ``start`` is the last boot that opened it, and ``states`` are the records to carry over.
     """
-    folder, copied = directory / _COPY_NAME, directory / _COPIED_NAME
+    folder, copied = directory / _PARTIAL_COPY_NAME, directory / _COMPLETE_COPY_NAME
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(mode=0o700)
-    (folder / _KEEPS_NAME).touch()
+    (folder / _KEEP_OLD_LOG_MARKER).touch()
     with LogStore(folder, disk_bytes_max=0, is_new=True, clock=clock) as store:
         make_journal(store.path / JOURNAL_NAME, start)
         empty = subscriptions_state(0) | boot_state(start, 0) | {REPLICA_STATE: LOST_REPLICA}
@@ -61,7 +61,7 @@ def open_quarantined_log(directory: Path, clock: Clock) -> LogStore:
 
 def stage_quarantined_log(directory: Path) -> None:
     """Make the repaired, closed quarantined log replace the current one at the next startup."""
-    copied = directory / _COPIED_NAME
+    copied = directory / _COMPLETE_COPY_NAME
     copied.mkdir(mode=0o700, exist_ok=True)
     sync_folder(directory)
     (directory / _QUARANTINE_NAME).rename(copied / FOLDER_NAME)
@@ -87,15 +87,15 @@ def install_copy(directory: Path) -> None:
 
     Call before opening the log.
     """
-    copied, old, log = (directory / name for name in (_COPIED_NAME, _OLD_NAME, FOLDER_NAME))
+    copied, old, log = (directory / name for name in (_COMPLETE_COPY_NAME, _OLD_NAME, FOLDER_NAME))
     corrupt = directory / _QUARANTINE_NAME
     if (copied / FOLDER_NAME).exists():
-        if log.exists() and (copied / _KEEPS_NAME).exists() and not corrupt.exists():
+        if log.exists() and (copied / _KEEP_OLD_LOG_MARKER).exists() and not corrupt.exists():
             log.rename(corrupt)
         if log.exists():
             shutil.rmtree(old, ignore_errors=True)
             log.rename(old)
         (copied / FOLDER_NAME).rename(log)
         sync_folder(directory)
-    for rest in (copied, old, directory / _COPY_NAME):
+    for rest in (copied, old, directory / _PARTIAL_COPY_NAME):
         shutil.rmtree(rest, ignore_errors=True)

@@ -29,7 +29,7 @@ from sprawl.log.repair.entry_parser import (
     scan_entries,
     splice,
 )
-from sprawl.log.repair.messages import Copies, Peers, Wanted
+from sprawl.log.repair.messages import PeerCopies, Peers, Wanted
 from sprawl.log.store.payloads import is_corrupt
 from sprawl.model import short_id
 
@@ -41,7 +41,7 @@ _REQUEST_BYTES: Final = REMOTE_FETCH_BYTES_MAX // 8
 _LOST_RETRY_S: Final = 60
 
 
-class _Corrupt(NamedTuple):
+class _CorruptBatch(NamedTuple):
     """A corrupt batch. ``wanted`` is None for a local record, which no peer has."""
 
     batch: IndexedBatch
@@ -52,7 +52,7 @@ class _Corrupt(NamedTuple):
 
 
 @dataclass(slots=True)
-class Repairs:
+class RepairResult:
     """The outcome for a partition's batches, by log position.
 
     ``found`` has the intact entries, and no node has the ``lost`` ones. A retry may repair the
@@ -77,7 +77,7 @@ class BatchRepair:
         self._lock: Final = asyncio.Lock()
         self._retry_lost_at_s = 0.0
         # The ranges that await a snapshot. They are retried along with the lost ones.
-        self._deferred: Final[set[Offsets]] = set()
+        self._ranges_awaiting_snapshot: Final[set[Offsets]] = set()
         floors = load_floors(log.store.state)
         self._losses: Final = {loss.lsn: loss for loss in load_losses(log.store.state)}
         for loss in self._losses.values():
@@ -109,16 +109,16 @@ class BatchRepair:
             return True
         if includes_lost := now_s >= self._retry_lost_at_s:
             self._retry_lost_at_s = now_s + _LOST_RETRY_S
-            self._deferred.clear()
+            self._ranges_awaiting_snapshot.clear()
         is_settled = True
         for offsets in corruption.offset_ranges(includes_unrecoverable=includes_lost):
-            if offsets in self._deferred:
+            if offsets in self._ranges_awaiting_snapshot:
                 continue
             try:
                 is_settled &= await self._repair_range(offsets)
             except LogDamaged as error:
                 _log.debug("topic id %x needs a snapshot: %s", offsets[0], error.detail)
-                self._deferred.add(offsets)
+                self._ranges_awaiting_snapshot.add(offsets)
             except Unavailable:
                 return False
         return is_settled
@@ -136,7 +136,7 @@ class BatchRepair:
         is_indexed = sum(batch.records for batch in batches) >= end - first
         is_needed = self._engine.is_needed(topic_id, partition, end)
         if repairs.needs_snapshot or (is_needed and not is_indexed):
-            self._deferred.add(offsets)
+            self._ranges_awaiting_snapshot.add(offsets)
         elif not repairs.pending:
             lost = [(one.base, one.end) for one in batches if one.lsn in repairs.lost]
             if lost != [(first, end)]:
@@ -145,23 +145,23 @@ class BatchRepair:
 
     async def repair(
         self, topic_id: int, partition: int, batches: Sequence[IndexedBatch]
-    ) -> Repairs:
+    ) -> RepairResult:
         """Verify a partition's ``batches``, and replace the corrupt ones with copies from peers.
 
         Raises Unavailable until the members are known, and LogDamaged for an unusable index.
         """
         assert self.peers is not None, "the log has no peers"
-        log, result = self._log, Repairs()
+        log, result = self._log, RepairResult()
         async with self._lock:
             while batches:
-                inspect = partial(self._inspect, topic_id, partition, batches, result)
+                inspect = partial(self._find_corrupt_batches, topic_id, partition, batches, result)
                 count, corrupt = await log.index_repair.run(inspect)
                 if corrupt and await self._restore_framing(corrupt):
                     count, corrupt = await log.index_repair.run(inspect)
                 batches = batches[count:]
                 if corrupt:
                     copies = await self.peers.fetch([one.wanted for one in corrupt if one.wanted])
-                    await self._apply(topic_id, partition, corrupt, copies, result)
+                    await self._store_peer_copies(topic_id, partition, corrupt, copies, result)
         return result
 
     async def repair_entry(self, window: Window, lsn: int) -> None:
@@ -190,7 +190,7 @@ class BatchRepair:
             for at, data in fills.items():
                 await self._write(window, partial(store.payloads.overwrite, at, data))
 
-    async def _restore_framing(self, corrupt: Sequence[_Corrupt]) -> bool:
+    async def _restore_framing(self, corrupt: Sequence[_CorruptBatch]) -> bool:
         """Make the bytes of batches readable, which needs no peer. Return whether any were not."""
         unreadable = [one for one in corrupt if not one.is_readable]
         for batch, window, *_ in unreadable:
@@ -198,11 +198,11 @@ class BatchRepair:
             await self._write(window, partial(self._log.store.payloads.restore_framing, *bounds))
         return bool(unreadable)
 
-    def _inspect(
-        self, topic_id: int, partition: int, batches: Sequence[IndexedBatch], result: Repairs
-    ) -> tuple[int, list[_Corrupt]]:
+    def _find_corrupt_batches(
+        self, topic_id: int, partition: int, batches: Sequence[IndexedBatch], result: RepairResult
+    ) -> tuple[int, list[_CorruptBatch]]:
         """Verify batches until one request is full. Return their number, and the corrupt ones."""
-        store, corrupt, size = self._log.store, list[_Corrupt](), 0
+        store, corrupt, size = self._log.store, list[_CorruptBatch](), 0
         slot = (
             partition
             if topic_id <= INTERNAL_ID_MAX
@@ -228,18 +228,20 @@ class BatchRepair:
                     sequence = found[-1][0] + 1
             data = read_unverified(store.payloads, batch.lsn, batch.lsn + batch.length)
             corrupt.append(
-                _Corrupt(batch, window, wanted_at.get(batch.lsn), data, isinstance(stored, bytes))
+                _CorruptBatch(
+                    batch, window, wanted_at.get(batch.lsn), data, isinstance(stored, bytes)
+                )
             )
             size += batch.length
         return len(batches), corrupt
 
-    async def _apply(
+    async def _store_peer_copies(
         self,
         topic_id: int,
         partition: int,
-        corrupt: Sequence[_Corrupt],
-        copies: Copies,
-        result: Repairs,
+        corrupt: Sequence[_CorruptBatch],
+        copies: PeerCopies,
+        result: RepairResult,
     ) -> None:
         """Store the copies of ``corrupt`` batches, and classify the batches that have none."""
         log, before = self._log, dict(self._losses)

@@ -24,7 +24,7 @@ from sprawl.log.repair.entry_parser import (
 )
 from sprawl.log.repair.messages import Entries, Wanted
 
-_NUMBER_MAX: Final = 1 << 61
+_SEQUENCE_MAX: Final = 1 << 61
 # An envelope and a batch header.
 _ENTRY_BYTES_MIN: Final = 125
 
@@ -38,7 +38,7 @@ def wanted_by_header(corrupt: Iterable[ParsedEntry]) -> list[Wanted]:
     return [
         Wanted(header.slot, header.sequence, header.sequence + 1)
         for header in headers
-        if header.slot < SLOTS_COUNT and header.sequence < _NUMBER_MAX
+        if header.slot < SLOTS_COUNT and header.sequence < _SEQUENCE_MAX
     ]
 
 
@@ -72,7 +72,7 @@ def is_identified(corrupt: ParsedEntry, found: Entries) -> bool:
     return False
 
 
-class Candidates(NamedTuple):
+class CandidateEntries(NamedTuple):
     """The entries that a corrupt range ``must`` and ``may`` have held."""
 
     must: list[Wanted]
@@ -81,7 +81,7 @@ class Candidates(NamedTuple):
 
 def candidates_for(
     tail: Sequence[ParsedEntry], at: int, sealed: Mapping[int, Position]
-) -> Candidates | None:
+) -> CandidateEntries | None:
     """Derive from the slots' sequences which entries the corrupt range ``tail[at]`` held.
 
     ``sealed`` has each slot's last entry before the tail. Return None if the range held a
@@ -94,7 +94,7 @@ def candidates_for(
         elif one.header is not None and one.header.kind == KIND_TRUNCATION:
             # The epoch of the remaining entry is unknown, and no peer has this one.
             before[one.header.slot] = one.header.sequence - 1, (1 << 32) - 1
-    result, settled, is_only_range = Candidates([], []), set[int](), True
+    result, settled, is_only_range = CandidateEntries([], []), set[int](), True
     for one in tail[at + 1 :]:
         if (header := one.header) is None:
             is_only_range = False
@@ -103,7 +103,7 @@ def candidates_for(
             first = before.get(header.slot, (-1, 0))[0] + 1
             if header.sequence < first and not one.is_corrupt:
                 return None
-            if first < header.sequence < _NUMBER_MAX:
+            if first < header.sequence < _SEQUENCE_MAX:
                 gap = Wanted(header.slot, first, header.sequence, header.sequence, header.epoch)
                 (result.must if is_only_range else result.may).append(gap)
         elif header.kind == KIND_TRUNCATION:
@@ -117,7 +117,7 @@ def candidates_for(
 
 
 def fill_range(
-    corrupt: ParsedEntry, candidates: Candidates, found: Entries, *, may_infer: bool
+    corrupt: ParsedEntry, candidates: CandidateEntries, found: Entries, *, may_infer: bool
 ) -> bytes | None:
     """Return the entries of a corrupt range, or None if ``found`` does not account for it.
 
@@ -128,12 +128,12 @@ def fill_range(
     # Peers may have diverged after the local end of a slot. The newest epoch wins.
     for entry in sorted(filter(is_intact, found.intact), key=lambda one: header_of(one).epoch):
         known[header_of(entry).slot, header_of(entry).sequence] = entry
-    required = [_run(known, wanted) for wanted in candidates.must]
+    required = [_consecutive_entries(known, wanted) for wanted in candidates.must]
     if any(
         len(run) < one.end - one.first for run, one in zip(required, candidates.must, strict=True)
     ):
         return None
-    optional = [_run(known, wanted) for wanted in candidates.may]
+    optional = [_consecutive_entries(known, wanted) for wanted in candidates.may]
     if not required and (same := match_by_checksum([corrupt], found)):
         return same[corrupt.lsn]
     missing = len(corrupt.data) - sum(len(entry) for run in required for entry in run)
@@ -146,7 +146,7 @@ def fill_range(
     return None if missing else b"".join(entries)
 
 
-def _run(known: Mapping[tuple[int, int], bytes], wanted: Wanted) -> list[bytes]:
+def _consecutive_entries(known: Mapping[tuple[int, int], bytes], wanted: Wanted) -> list[bytes]:
     """Return the consecutive wanted entries from the first one."""
     run: list[bytes] = []
     for sequence in range(wanted.first, wanted.end):

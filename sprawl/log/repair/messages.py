@@ -44,7 +44,7 @@ class Entries(Struct, array_like=True):
 
 
 @dataclass(slots=True)
-class Copies:
+class PeerCopies:
     """The merged responses of the other storage nodes, and the nodes that did not respond.
 
     ``older`` nodes run a version that cannot be asked, and ``repairing`` ones have a quarantined
@@ -83,5 +83,5 @@ class Outcome(Enum):
 class Peers(Protocol):
     """The other storage nodes."""
 
-    async def fetch(self, wanted: Sequence[Wanted]) -> Copies:
+    async def fetch(self, wanted: Sequence[Wanted]) -> PeerCopies:
         """Ask all of them for entries. Raises Unavailable until the members are known."""

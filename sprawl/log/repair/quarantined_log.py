@@ -25,7 +25,7 @@ from sprawl.log.recovery.lost_entries import (
     seal_state,
 )
 from sprawl.log.recovery.replica_status import REPAIRABLE, REPAIRING_STATE, UNVERIFIED_STATE
-from sprawl.log.recovery.scan import Layout, read_layout, scan_log
+from sprawl.log.recovery.scan import LogLayout, read_layout, scan_log
 from sprawl.log.recovery.staged_log import (
     delete_quarantined_log,
     has_quarantined_log,
@@ -57,15 +57,15 @@ class QuarantinedLog:
     def __init__(self, log: OpenLog) -> None:
         self._log: Final = log
         self._directory: Final = log.store.path.parent
-        self._boot: Final = last_boot_number(log.store.state)
+        self._boot_number: Final = last_boot_number(log.store.state)
         self._lock: Final = asyncio.Lock()
-        self._layout: Layout | None = None
-        self._unindexed: list[ParsedEntry] | None = None
+        self._layout: LogLayout | None = None
+        self._unindexed_entries: list[ParsedEntry] | None = None
         state = log.store.state.get(REPAIRING_STATE)
         self.is_repairing = state is not None and has_quarantined_log(self._directory)
         """Whether the log may still be reinstated, so that the node must not replicate."""
         self._is_repairable = state == REPAIRABLE
-        self._is_staged = False
+        self._is_staged_for_restart = False
 
     async def read(self, wanted: Sequence[Wanted]) -> Entries:
         """Return the wanted entries for a peer, or none if the log is unreadable."""
@@ -75,12 +75,12 @@ class QuarantinedLog:
             return EntrySource(store, layout.windows, lambda: unindexed).read(wanted)
 
         found = Entries()
-        if self._log.replica.is_lost and not self._is_staged:
+        if self._log.replica.is_lost and not self._is_staged_for_restart:
             with suppress(LogDamaged, StartError):
-                found = await self._use(read)
+                found = await self._with_open_store(read)
         found.is_repairing = self.is_repairing
         # A staged log serves its entries again after the restart.
-        found.is_partial |= self._is_staged
+        found.is_partial |= self._is_staged_for_restart
         return found
 
     async def repair(self, peers: Peers, *, accepts_loss: bool) -> Outcome:
@@ -89,7 +89,7 @@ class QuarantinedLog:
         A client batch that is corrupt on all its replicas is recorded as lost. So is any other
         range, but only with ``accepts_loss``. Raises SprawlError if the attempt should be repeated.
         """
-        if self._is_staged:
+        if self._is_staged_for_restart:
             return Outcome.STAGED
         if not self._is_repairable:
             return Outcome.STALLED
@@ -101,7 +101,7 @@ class QuarantinedLog:
             return Outcome.STALLED
 
     async def _repair(self, peers: Peers, *, accepts_loss: bool) -> Outcome:
-        layout, unindexed = await self._use(self._scan)
+        layout, unindexed = await self._with_open_store(self._scan)
         if not (corrupt := [one for one in unindexed if one.is_corrupt]):
             await self._reinstate([], [])
             return Outcome.STAGED
@@ -113,20 +113,22 @@ class QuarantinedLog:
         tail = [one for one in unindexed if one.lsn >= layout.sealed_lsn]
         for one in unknown:
             if not fills and one.lsn >= layout.sealed_lsn:
-                fills = await self._fill(peers, tail, tail.index(one), may_infer=is_last_resort)
+                fills = await self._fetch_unidentified_range(
+                    peers, tail, tail.index(one), may_infer=is_last_resort
+                )
         if fills:
-            await self._use(lambda store: self._overwrite(store, fills))
+            await self._with_open_store(lambda store: self._overwrite(store, fills))
             return Outcome.PROGRESSED
         if not is_last_resort or (unknown and not accepts_loss):
             return Outcome.STALLED
         await self._reinstate(corrupt, unknown)
         return Outcome.STAGED
 
-    async def _fill(
+    async def _fetch_unidentified_range(
         self, peers: Peers, tail: Sequence[ParsedEntry], at: int, *, may_infer: bool
     ) -> dict[int, bytes]:
         """Fetch the entries of a range whose header did not identify it."""
-        sealed = await self._use(self._sealed_positions)
+        sealed = await self._with_open_store(self._sealed_positions)
         if (candidates := matching.candidates_for(tail, at, sealed)) is None:
             return {}
         found = (await peers.fetch([*candidates.must, *candidates.may])).entries
@@ -134,10 +136,12 @@ class QuarantinedLog:
         return {} if data is None else {tail[at].lsn: data}
 
     async def _reinstate(self, lost: Sequence[ParsedEntry], unknown: Sequence[ParsedEntry]) -> None:
-        await self._use(lambda store: self._finish(store, lost, unknown))
+        await self._with_open_store(
+            lambda store: self._record_losses_and_verify(store, lost, unknown)
+        )
         async with self._lock:
             stage_quarantined_log(self._directory)
-            self._is_staged = True
+            self._is_staged_for_restart = True
 
     async def abandon(self, *, keeps_log: bool) -> None:
         """Give up the repair. With ``keeps_log``, leave the log for the operator to delete."""
@@ -150,7 +154,7 @@ class QuarantinedLog:
         """Leave a log that is no longer being repaired for the operator to delete."""
         async with self._lock:
             if has_quarantined_log(self._directory):
-                path = keep_quarantined_log(self._directory, self._boot)
+                path = keep_quarantined_log(self._directory, self._boot_number)
                 _log.warning(
                     "The corrupt log may have the only copy of some messages, and is kept in %s "
                     "until you delete it",
@@ -160,10 +164,10 @@ class QuarantinedLog:
     async def delete(self) -> None:
         """Delete the log, because snapshots have replaced it."""
         async with self._lock:
-            self._layout = self._unindexed = None
+            self._layout = self._unindexed_entries = None
             await self._log.pool.run(lambda: delete_quarantined_log(self._directory))
 
-    async def _use(self, work: Callable[[LogStore], T]) -> T:
+    async def _with_open_store(self, work: Callable[[LogStore], T]) -> T:
         def run() -> T:
             with open_quarantined_log(self._directory, self._log.clock) as store:
                 return work(store)
@@ -177,18 +181,18 @@ class QuarantinedLog:
 
     # --- On a pool thread ---
 
-    def _scan(self, store: LogStore) -> tuple[Layout, list[ParsedEntry]]:
+    def _scan(self, store: LogStore) -> tuple[LogLayout, list[ParsedEntry]]:
         if self._layout is None:
             self._layout = read_layout(store)
-        if self._unindexed is None:
+        if self._unindexed_entries is None:
             for bounds in self._layout.unindexed:
                 store.payloads.restore_framing(*bounds)
-            self._unindexed = [
+            self._unindexed_entries = [
                 one
                 for bounds in self._layout.unindexed
                 for one in scan_entries(store.payloads, *bounds)
             ]
-        return self._layout, self._unindexed
+        return self._layout, self._unindexed_entries
 
     def _sealed_positions(self, store: LogStore) -> dict[int, matching.Position]:
         """Return the last entry of each slot in the sealed log."""
@@ -205,18 +209,18 @@ class QuarantinedLog:
         return {slot: (sequence, epoch) for slot, sequence, epoch in sorted(found)}
 
     def _overwrite(self, store: LogStore, fills: dict[int, bytes]) -> None:
-        self._unindexed = None
+        self._unindexed_entries = None
         for lsn, data in sorted(fills.items()):
             store.payloads.overwrite(lsn, data)
             _log.warning("Repaired log positions %d to %d from peers", lsn, lsn + len(data))
 
-    def _finish(
+    def _record_losses_and_verify(
         self, store: LogStore, lost: Sequence[ParsedEntry], unknown: Sequence[ParsedEntry]
     ) -> None:
         """Record the ``lost`` ranges, of which ``unknown`` have no header, and verify the log."""
         end_lsn = self._scan(store)[0].end_lsn
-        states = boot_state(self._boot, end_lsn)
-        if clean_shutdown_lsn(store, BootHistory(self._boot, 0, was_clean=False)) is None:
+        states = boot_state(self._boot_number, end_lsn)
+        if clean_shutdown_lsn(store, BootHistory(self._boot_number, 0, was_clean=False)) is None:
             states[UNVERIFIED_STATE] = b"1"
         if lost:
             losses = {one.lsn: one for one in load_losses(store.state)}
@@ -231,9 +235,9 @@ class QuarantinedLog:
             states |= corruption_state(
                 known_corruption(store.state, [one.end_lsn for one in unknown])
             )
-        make_journal(store.path / JOURNAL_NAME, self._boot)
+        make_journal(store.path / JOURNAL_NAME, self._boot_number)
         store.state.put(states)
-        scan_log(store, BootHistory(self._boot + 1, self._boot, was_clean=True))
+        scan_log(store, BootHistory(self._boot_number + 1, self._boot_number, was_clean=True))
         for one in lost:
             _log.error("No replica has log positions %d to %d intact", one.lsn, one.end_lsn)
 

@@ -20,7 +20,7 @@ from sprawl.log.repair.entry_parser import (
 from sprawl.log.repair.messages import Entries, Wanted
 from sprawl.log.store.log_store import LogStore
 
-_Copy = tuple[int, int, bytes]
+_StoredEntry = tuple[int, int, bytes]
 """Sequence, epoch and unverified bytes."""
 
 
@@ -32,18 +32,18 @@ class EntrySource:
     ) -> None:
         self._store: Final = store
         self._windows: Final = windows
-        self._scan: Final = scan
+        self._scan_unindexed: Final = scan
 
     @cached_property
-    def _unindexed(self) -> dict[int, list[_Copy]]:
+    def _unindexed_entries(self) -> dict[int, list[_StoredEntry]]:
         """The entries that no index lists and no truncation has voided, by slot."""
         lost = (
             ParsedEntry(one.lsn, one.header, header_of(one.header), is_corrupt=True)
             for one in load_losses(self._store.state)
             if one.header
         )
-        found: dict[int, list[_Copy]] = {}
-        for _, data, header, is_corrupt in (*lost, *self._scan()):
+        found: dict[int, list[_StoredEntry]] = {}
+        for _, data, header, is_corrupt in (*lost, *self._scan_unindexed()):
             if header is None:
                 continue
             copies = found.setdefault(header.slot, [])
@@ -57,9 +57,11 @@ class EntrySource:
         """Return the wanted entries, up to the size limit of a response. Raises IndexCorrupted."""
         result, size = Entries(), 0
         for one in wanted:
-            anchors = self._copies(one.slot, one.anchor, one.anchor + 1) if one.epoch else ()
+            anchors = (
+                self._stored_entries(one.slot, one.anchor, one.anchor + 1) if one.epoch else ()
+            )
             is_same_history = not one.epoch or any(epoch == one.epoch for _, epoch, _ in anchors)
-            for _, epoch, data in self._copies(one.slot, one.first, one.end):
+            for _, epoch, data in self._stored_entries(one.slot, one.first, one.end):
                 if not is_same_history and epoch != one.epoch:
                     continue
                 if (size := size + len(data)) > REMOTE_FETCH_BYTES_MAX:
@@ -68,7 +70,7 @@ class EntrySource:
                 (result.intact if is_intact(data) else result.corrupt).append(data)
         return result
 
-    def _copies(self, slot: int, first: int, end: int) -> Iterator[_Copy]:
+    def _stored_entries(self, slot: int, first: int, end: int) -> Iterator[_StoredEntry]:
         missing = end - first
         for window in self._windows:
             sequence = first
@@ -81,7 +83,7 @@ class EntrySource:
                 sequence = found[-1][0] + 1
             if not missing:
                 return
-        yield from (one for one in self._unindexed.get(slot, ()) if first <= one[0] < end)
+        yield from (one for one in self._unindexed_entries.get(slot, ()) if first <= one[0] < end)
 
     def _entry(self, lsn: int, limit_lsn: int) -> bytes:
         """Read an indexed entry, or only its header if the two length fields disagree."""

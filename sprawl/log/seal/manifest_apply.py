@@ -60,7 +60,7 @@ class ManifestApplier:
     def __init__(self, log: OpenLog, catalogue: Catalogue) -> None:
         self._log: Final = log
         self._catalogue: Final = catalogue
-        self._run: Final = log.pool.run
+        self._run_in_pool: Final = log.pool.run
 
     def plan(self, window: Window, items: Sequence[Item]) -> CatalogueUpdate | None:
         """Return the cloud catalogue changes in ``items``, a newly sealed log window's index.
@@ -77,7 +77,7 @@ class ManifestApplier:
         """Persist the catalogue changes, then apply them to the in-memory catalogue."""
         for manifest in update.removed.values():
             for topic_id, partition, slot, *_ in manifest.partitions:
-                if self._log.engine.may_have_compacted(topic_id) and await self._run(
+                if self._log.engine.may_have_compacted(topic_id) and await self._run_in_pool(
                     partial(self._has_other_segments, update, slot, topic_id, partition)
                 ):
                     # Compaction can empty a segment that follows live ones.
@@ -86,7 +86,7 @@ class ManifestApplier:
                 self._log.engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
             await asyncio.sleep(0)
         await self._log.checkpointer.save_start_offsets()
-        if revised := await self._run(partial(revision_states, update.states)):
+        if revised := await self._run_in_pool(partial(revision_states, update.states)):
             await self._log.committer.put_states(revised)
         # Manifest keys sort before coverage keys, so a stored coverage implies its manifests.
         names = sorted(update.states.keys() - revised.keys())
@@ -94,7 +94,7 @@ class ManifestApplier:
             batch = names[at : at + STATES_PUT_MAX]
             await self._log.committer.put_states({name: update.states[name] for name in batch})
         await self._log.committer.put_states({}, list(update.removed))
-        await self._run(partial(self._catalogue.apply_update, update))
+        await self._run_in_pool(partial(self._catalogue.apply_update, update))
 
     def _has_other_segments(
         self, update: CatalogueUpdate, slot: int, topic_id: int, partition: int

@@ -35,7 +35,7 @@ _BUILD_RETRY_S: Final = 1.0
 # Later than any append time.
 _END_OF_TIME_NS: Final = (1 << 63) - 1
 
-_Built = tuple[Window, Sequence[Item], Sequence[StateChanges], CatalogueUpdate | None]
+_IndexedWindow = tuple[Window, Sequence[Item], Sequence[StateChanges], CatalogueUpdate | None]
 """A window with its index entries, subscription changes and cloud catalogue changes."""
 
 
@@ -49,11 +49,11 @@ class WindowSealer:
         self._clock: Final = log.clock
         self._window_bytes: Final = window_bytes
         self._on_sealed: Final = on_sealed
-        self._manifests: Final = (
+        self._manifest_applier: Final = (
             None if log.catalogue is None else ManifestApplier(log, log.catalogue)
         )
         self._loop: Final = asyncio.get_running_loop()
-        self._started_at_ns = log.clock.monotonic_ns()
+        self._last_seal_started_ns = log.clock.monotonic_ns()
         self._is_sealing = False
         self._sealed_event = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -65,25 +65,25 @@ class WindowSealer:
 
     def seal_now(self) -> None:
         """Start sealing the synced, committed entries, however few they are."""
-        self._start(1)
+        self._start_sealing(1)
 
     def seal_if_full(self) -> None:
         """Start sealing if a full window of entries is synced and committed."""
-        self._start(self._window_bytes)
+        self._start_sealing(self._window_bytes)
 
     def seal_if_older(self, age_s: float) -> bool:
         """Start sealing if the last seal began at least ``age_s`` ago.
 
         Return True if a seal was due and one is now in progress.
         """
-        is_due = self._clock.monotonic_ns() - self._started_at_ns >= int(age_s * SECOND_NS)
-        return is_due and self._start(1)
+        is_due = self._clock.monotonic_ns() - self._last_seal_started_ns >= int(age_s * SECOND_NS)
+        return is_due and self._start_sealing(1)
 
     async def seal_synced(self) -> None:
         """Seal the entries that are already synced and committed, and wait for completion."""
         if self._is_sealing:
             await self._sealed_event.wait()
-        if self._start(1):
+        if self._start_sealing(1):
             await self._sealed_event.wait()
 
     async def seal_until_now(self, reappend: Callable[[], bool] = lambda: False) -> int:
@@ -124,7 +124,7 @@ class WindowSealer:
             # Let publishes run between steps.
             await asyncio.sleep(0)
 
-    def _start(self, bytes_min: int) -> bool:
+    def _start_sealing(self, bytes_min: int) -> bool:
         """Start sealing if ``bytes_min`` bytes are ready. Return True if a seal is in progress."""
         if self._is_sealing:
             return True
@@ -134,19 +134,19 @@ class WindowSealer:
         self._sealed_event.clear()
         first_lsn, parts, _, keyed = found
         self._is_sealing = True
-        self._started_at_ns = self._clock.monotonic_ns()
-        self._submit_build(partial(self._build, first_lsn, parts, keyed))
+        self._last_seal_started_ns = self._clock.monotonic_ns()
+        self._submit_build(partial(self._build_index, first_lsn, parts, keyed))
         return True
 
-    def _submit_build(self, build: Callable[[], _Built]) -> None:
-        def built(future: Future[_Built]) -> None:
+    def _submit_build(self, build: Callable[[], _IndexedWindow]) -> None:
+        def built(future: Future[_IndexedWindow]) -> None:
             self._loop.call_soon_threadsafe(self._on_built, build, future)
 
         # The callback must not capture its future. That reference cycle would keep the window's
         # bytes alive until the next garbage collection.
         self._log.pool.submit(build).add_done_callback(built)
 
-    def _build(self, first_lsn: int, parts: Sequence[Buffer], keyed: bytes) -> _Built:
+    def _build_index(self, first_lsn: int, parts: Sequence[Buffer], keyed: bytes) -> _IndexedWindow:
         """Index a range of the in-memory log. Runs on a pool thread.
 
         ``keyed`` encodes the positions of the batches that have idempotency keys. Return the
@@ -156,10 +156,14 @@ class WindowSealer:
         records = subscription_records(section_values(items, Section.STATE))
         changes = subscription_changes(records, header["end_lsn"])
         window = window_of(header)
-        update = None if self._manifests is None else self._manifests.plan(window, items)
+        update = (
+            None if self._manifest_applier is None else self._manifest_applier.plan(window, items)
+        )
         return window, items, changes, update
 
-    def _on_built(self, build: Callable[[], _Built], future: Future[_Built]) -> None:
+    def _on_built(
+        self, build: Callable[[], _IndexedWindow], future: Future[_IndexedWindow]
+    ) -> None:
         if future.cancelled():
             return
         if error := future.exception():
@@ -172,7 +176,7 @@ class WindowSealer:
             return
         self._store_window(*future.result())
 
-    async def _retry_build(self, build: Callable[[], _Built], corrupt: Window) -> None:
+    async def _retry_build(self, build: Callable[[], _IndexedWindow], corrupt: Window) -> None:
         """Repair the index of the older window that made ``build`` fail, then retry it."""
         await self._log.index_repair.rebuild(corrupt)
         await asyncio.sleep(_BUILD_RETRY_S)
@@ -214,9 +218,9 @@ class WindowSealer:
         The index is stored first, because recovery expects the entries that the catalogue covers
         to be in sealed windows.
         """
-        assert self._manifests is not None, "the cloud tier is off"
+        assert self._manifest_applier is not None, "the cloud tier is off"
         try:
-            await self._manifests.apply(update)
+            await self._manifest_applier.apply(update)
         except SprawlError as error:
             self._log.on_failed(error)
         else:

@@ -27,7 +27,7 @@ from sprawl.log.tier import DiskTier
 from sprawl.log.wire_types import Number
 from sprawl.model import ALL_SLOTS, Slots, slot_bits, slots_of
 
-_MANIFESTS_ID: Final = 2
+_MANIFEST_TOPIC_ID: Final = 2
 
 
 class _Phase(IntEnum):
@@ -69,12 +69,12 @@ class SnapshotExporter:
         self._engine = engine
         self._disk = disk
         self._replicas = Replicas(engine)
-        self._log = self._replicas.snapshots
-        self._batches = BatchReader(disk.store, disk.windows, self._is_sent_as_entry)
+        self._slot_snapshots = self._replicas.snapshots
+        self._batch_reader = BatchReader(disk.store, disk.windows, self._is_sent_as_entry)
 
     def _is_sent_as_entry(self, topic_id: int, partition: int, end: int) -> bool:
         """Select retained batches and manifest records. Other records are sent from checkpoints."""
-        return topic_id == _MANIFESTS_ID or self._engine.is_needed(topic_id, partition, end)
+        return topic_id == _MANIFEST_TOPIC_ID or self._engine.is_needed(topic_id, partition, end)
 
     def corrupt_slots(self) -> Slots:
         """Return the slots with known corruption, or all slots if it cannot be attributed."""
@@ -125,10 +125,10 @@ class SnapshotExporter:
         if request.cursor:
             cursor = decode(request.cursor, _Cursor)
         else:
-            cursor = self._begin(request, log_id, floor_lsn)
+            cursor = self._initial_cursor(request, log_id, floor_lsn)
         if cursor.log_id != log_id or cursor.floor_lsn < floor_lsn or cursor.phase == _Phase.DONE:
             return Page(unavailable=slots)
-        if unavailable := self._unavailable(slots, cursor):
+        if unavailable := self._unavailable_slots(slots, cursor):
             return Page(unavailable=unavailable)
         known = 0 if request.mode == "salvage" else self.corrupt_slots()
         if corrupt := [slot for slot in slots if known >> slot & 1]:
@@ -142,7 +142,12 @@ class SnapshotExporter:
         if request.mode == "salvage" and content.are_offsets_final:
             # The last batch may have been omitted, and its offsets must not be assigned again.
             content.starts = [
-                (topic_id, partition, start, self._log.committed_end(topic_id, partition))
+                (
+                    topic_id,
+                    partition,
+                    start,
+                    self._slot_snapshots.committed_end(topic_id, partition),
+                )
                 for topic_id, partition, start, _ in content.starts
             ]
         elif content.are_offsets_final and (lost := self._disk.corruption.unrecoverable_ranges()):
@@ -153,7 +158,7 @@ class SnapshotExporter:
             ]
         cursor.cleaned_bytes = self._cleaned_bytes(cursor.lsn)
         # A slot may have left this node during the read.
-        if unavailable := self._unavailable(slots, cursor):
+        if unavailable := self._unavailable_slots(slots, cursor):
             return Page(unavailable=unavailable)
         is_check = request.mode == "verify"
         is_last = cursor.phase == (_Phase.OFFSETS if is_check else _Phase.DONE)
@@ -164,13 +169,15 @@ class SnapshotExporter:
             throttled_bytes=len(content.entries) if is_backlog else 0,
         )
 
-    def _begin(self, request: Request, log_id: bytes, floor_lsn: int) -> _Cursor:
+    def _initial_cursor(self, request: Request, log_id: bytes, floor_lsn: int) -> _Cursor:
         has_cloud = self._disk.catalogue is not None and request.mode != "verify"
         return _Cursor(
             phase=_Phase.CLOUD if has_cloud else _Phase.ENTRIES,
             lsn=self._first_lsn(),
             head_lsn=self._engine.head_lsn(),
-            total_bytes=self._log.written_partitions(slot_bits(slots_of(request.slots)))[1],
+            total_bytes=self._slot_snapshots.written_partitions(slot_bits(slots_of(request.slots)))[
+                1
+            ],
             floor_lsn=floor_lsn,
             log_id=log_id,
             cleaned_bytes=self._cleaned_bytes(0),
@@ -183,7 +190,7 @@ class SnapshotExporter:
     def _cleaned_bytes(self, lsn: int) -> int:
         return sum(one.cleaned_bytes for one in self._disk.windows.all if one.end_lsn > lsn)
 
-    def _unavailable(self, slots: list[int], cursor: _Cursor) -> list[int]:
+    def _unavailable_slots(self, slots: list[int], cursor: _Cursor) -> list[int]:
         """Select the slots that this node lacks, or whose transfer must start again.
 
         Retention ahead of the pass is harmless, because pages carry the log start offsets.
@@ -202,7 +209,7 @@ class SnapshotExporter:
             for slot in slots
             if lacking >> slot & 1
             or not self._replicas.stores(slot)
-            or self._log.is_installing(slot)
+            or self._slot_snapshots.is_installing(slot)
         ]
 
     async def _read_entries(
@@ -212,7 +219,7 @@ class SnapshotExporter:
         disk = self._disk
         if windows := [one for one in disk.windows.all if one.end_lsn > cursor.lsn]:
             bits = slot_bits(slots_of(request.slots))
-            found = await disk.pool.run(partial(self._batches.read, windows, bits, cursor.lsn))
+            found = await disk.pool.run(partial(self._batch_reader.read, windows, bits, cursor.lsn))
             pruned = {one.batch.slot for one in found.unreadable if one.is_pruned}
             corrupt = {
                 (
@@ -232,9 +239,12 @@ class SnapshotExporter:
                 slots = {corrupt[offsets] for offsets in unrepaired}
                 return Page(unavailable=sorted(pruned), corrupt=sorted(slots))
             content.entries, cursor.lsn = b"".join(found.entries), found.next_lsn
-            self._describe(sorted(found.partitions), content)
+            self._add_partition_metadata(sorted(found.partitions), content)
         if not windows or cursor.lsn == disk.sealer.sealed_lsn:
-            content.ends, cursor.lsn = self._log.sealed_ends(request.slots), disk.sealer.sealed_lsn
+            content.ends, cursor.lsn = (
+                self._slot_snapshots.sealed_ends(request.slots),
+                disk.sealer.sealed_lsn,
+            )
             cursor.advance(None)
         return None
 
@@ -258,12 +268,12 @@ class SnapshotExporter:
                 items = states.cloud_items(store, disk.catalogue, remaining)
                 content.cloud, rest = await run(lambda: states.take_page(items, first))
                 partitions = await run(partial(states.cloud_partitions, content.cloud))
-                self._describe(sorted(partitions), content)
+                self._add_partition_metadata(sorted(partitions), content)
             case _Phase.OFFSETS:
-                written = self._log.written_partitions(bits)[0]
+                written = self._slot_snapshots.written_partitions(bits)[0]
                 start = bisect_left(written, (first[0], int.from_bytes(first[1])))
                 end = start + SNAPSHOT_PAGE_ENTRIES_MAX
-                self._describe(written[start:end], content)
+                self._add_partition_metadata(written[start:end], content)
                 content.are_offsets_final = True
                 if end < len(written):
                     rest = written[end][0], written[end][1].to_bytes(2)
@@ -273,7 +283,9 @@ class SnapshotExporter:
                 recent = partial(states.dedup_items, store, disk.windows.all, lsns, since_ns)
                 values, rest = await run(lambda: states.take_page(recent(), first))
                 content.dedup = [
-                    kept for value in values if (kept := self._log.filter_dedup(value, bits))
+                    kept
+                    for value in values
+                    if (kept := self._slot_snapshots.filter_dedup(value, bits))
                 ]
             case _Phase.RECORDS:
                 items = states.subscription_items(store, remaining)
@@ -291,11 +303,11 @@ class SnapshotExporter:
                 content.publisher_ids = [
                     (at_ns, kept)
                     for at_ns, value in dated
-                    if (kept := self._log.filter_dedup(value, bits))
+                    if (kept := self._slot_snapshots.filter_dedup(value, bits))
                 ]
         return rest
 
-    def _describe(self, partitions: list[tuple[int, int]], content: Content) -> None:
+    def _add_partition_metadata(self, partitions: list[tuple[int, int]], content: Content) -> None:
         """Add the topic records and the current log start offsets of a page's partitions."""
         content.topics = self._engine.topic_states(sorted({topic for topic, _ in partitions}))
-        content.starts = self._log.partition_offsets(partitions)
+        content.starts = self._slot_snapshots.partition_offsets(partitions)

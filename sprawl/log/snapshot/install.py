@@ -28,8 +28,8 @@ class SnapshotInstaller:
         self._engine = engine
         self._disk = disk
         self._replicas = Replicas(engine)
-        self._log = self._replicas.snapshots
-        self._flush = flush
+        self._slot_snapshots = self._replicas.snapshots
+        self._start_commit = flush
 
     async def install(self, page: Page) -> None:
         """Apply and sync a page. Raises SprawlError, after which the page can be retried."""
@@ -38,19 +38,19 @@ class SnapshotInstaller:
             raise Unavailable("the disk tier is at its size limit", retry_after_s=1)
         slots = {item[0] for item in content.cloud} | {item[0] for item in content.ends}
         for slot in slots | {item[0] for item in content.records}:
-            if not self._log.is_installing(slot):
+            if not self._slot_snapshots.is_installing(slot):
                 raise InvalidRequest(f"invalid snapshot page: slot {slot} was not requested")
-        self._log.install_downtime(content.downtime)
+        self._slot_snapshots.install_downtime(content.downtime)
         for _, end_ns in content.downtime:
             disk.copied_downtime_end_ns = max(disk.copied_downtime_end_ns, end_ns)
         for key, value in content.topics:
             self._replicas.learn_topic(key, value)
-        self._log.install_starts(content.starts)
+        self._slot_snapshots.install_starts(content.starts)
         # Recovery would report the offsets before the first batch as lost.
         await disk.checkpointer.save_start_offsets()
         if content.cloud:
             await self._install_cloud_index(content.cloud)
-        await self._append(partial(self._log.install_entries, content.entries))
+        await self._append(partial(self._slot_snapshots.install_entries, content.entries))
         states = await self._install_positions(content) | self._install_dedup(content.dedup)
         if states := states | imported_publisher_id_states(content.publisher_ids):
             await disk.committer.put_states(states)
@@ -58,7 +58,7 @@ class SnapshotInstaller:
             self._replicas.append_local_records(slot, records)
         for metadata in content.metadata:
             await self._append(partial(self._replicas.import_metadata, metadata))
-        self._flush()
+        self._start_commit()
         await disk.synced.wait(self._engine.head_lsn())
         if content.records or not page.cursor:
             await self._seal()
@@ -73,7 +73,7 @@ class SnapshotInstaller:
             await asyncio.sleep(0)
 
     async def _seal(self) -> None:
-        self._flush()
+        self._start_commit()
         await self._disk.sealer.seal_until_now(self._disk.slot_dropper.unblock_sealing)
 
     async def _install_cloud_index(self, page: list[tuple[int, Record]]) -> None:
@@ -95,10 +95,12 @@ class SnapshotInstaller:
         if content.ends:
             await self._seal()
         for end in content.ends:
-            self._log.install_end(end)
+            self._slot_snapshots.install_end(end)
         states = slot_end_states(content.ends)
         for topic_id, partition, _, offset in content.starts if content.are_offsets_final else ():
-            if (slot := self._log.resume_partition(topic_id, partition, offset)) is not None:
+            if (
+                slot := self._slot_snapshots.resume_partition(topic_id, partition, offset)
+            ) is not None:
                 states |= resume_state(slot, topic_id, partition, offset)
         return states
 

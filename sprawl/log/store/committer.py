@@ -36,11 +36,11 @@ from sprawl.limits import (
     READER_CHECK_INTERVAL_S,
 )
 from sprawl.log.store.index_store import Item
-from sprawl.log.store.log_store import Cleaning, LogStore
+from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import Buffer, Rewrite
 
-_BUCKETS: Final = 40
-_END: Final = object()
+_LATENCY_BUCKETS: Final = 40
+_NO_MORE_STEPS: Final = object()
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ class CommitStats:
     jobs: int = 0
     full: int = 0
     sum_ns: int = 0
-    seconds_log2: list[int] = field(default_factory=lambda: [0] * _BUCKETS)
+    seconds_log2: list[int] = field(default_factory=lambda: [0] * _LATENCY_BUCKETS)
 
 
 class _Job(Struct):
@@ -132,7 +132,7 @@ class Committer:
     ) -> None:
         self._stats: Final = CommitStats()
         self._store = store
-        self._log = log
+        self._log_writer = log
         self._source = source
         self._clock = clock
         self._on_durable = on_durable
@@ -142,10 +142,10 @@ class Committer:
         self._jobs: deque[_Job] = deque()
         self._signal: Final = CommitSignal()
         self._stop = threading.Event()
-        self._ended = asyncio.Event()
+        self._thread_ended = asyncio.Event()
         self._is_drained = False
         self._reported_tick = 0
-        self._check_at_ns = 0
+        self._next_reader_check_ns = 0
         self._thread = threading.Thread(target=self._run, name="sprawl-committer", daemon=True)
 
     def start(self) -> None:
@@ -189,7 +189,7 @@ class Committer:
         def put() -> Iterator[None]:
             if index:
                 # The index must refer only to positions that are in the store.
-                self._log.flush_journal()
+                self._log_writer.flush_journal()
             self._store.put_index(index, deletes=deletes, state=state, state_deletes=state_deletes)
             yield
 
@@ -215,13 +215,13 @@ class Committer:
 
     async def flush_journal(self) -> None:
         """Move the journal's commits to the store."""
-        await self.execute(self._log.flush_journal)
+        await self.execute(self._log_writer.flush_journal)
 
     async def drop_window(self, first_lsn: int, end_lsn: int) -> None:
         """Delete the oldest window, at positions ``[first_lsn, end_lsn)``."""
         await self._run_job(partial(self._store.drop_window, first_lsn, end_lsn))
 
-    async def clean_window(self, cleaning: Cleaning) -> bool:
+    async def clean_window(self, cleaning: CleaningWrites) -> bool:
         """Remove a window's obsolete batches. Return False if the disk is full."""
         return await self._run_unless_full(partial(self._store.clean_window, cleaning))
 
@@ -262,7 +262,7 @@ class Committer:
             self.start()
         self._stop.set()
         self._signal.call()
-        await self._ended.wait()
+        await self._thread_ended.wait()
         self._thread.join()
         self._loop.remove_reader(self._signal.fileno())
         return self._is_drained
@@ -273,13 +273,13 @@ class Committer:
         try:
             self._is_drained = self._work()
         except SprawlError as error:
-            self._call(self._on_failed, error)
+            self._call_on_loop(self._on_failed, error)
         except BaseException as error:  # noqa: BLE001 - whatever ends this thread ends the node
             failure = DiskFailed(f"the committer thread failed: {type(error).__name__}: {error}")
             failure.__cause__ = error
-            self._call(self._on_failed, failure)
+            self._call_on_loop(self._on_failed, failure)
         finally:
-            self._call(self._ended.set)
+            self._call_on_loop(self._thread_ended.set)
 
     def _work(self) -> bool:
         """Process commits and jobs until stopped. Return False if work was left undone."""
@@ -293,46 +293,46 @@ class Committer:
                 commit = self._source.wait_for_commit(
                     self._signal, COMMIT_BYTES_MAX, READER_CHECK_INTERVAL_S
                 )
-            if commit is not None and not self._until_written(partial(self._put, commit)):
+            if commit is not None and not self._retry_while_disk_full(partial(self._put, commit)):
                 return False
             # Larger commits create more work. With one step each, deletion would fall behind.
             written = 0 if commit is None else commit.end_lsn - commit.first_lsn
             for _ in range(1 + written // COMMIT_BYTES_PER_JOB_STEP):
-                if self._jobs and not self._until_written(self._step):
+                if self._jobs and not self._retry_while_disk_full(self._run_job_step):
                     return False
-            self._check_readers()
+            self._release_dead_readers_if_due()
             if is_stopping and commit is None and not self._jobs:
-                return self._until_written(self._log.flush_journal)
+                return self._retry_while_disk_full(self._log_writer.flush_journal)
 
     def _put(self, commit: Commit) -> None:
         began_ns = self._clock.monotonic_ns()
         if commit.end_lsn > commit.first_lsn:
-            self._log.put(commit.first_lsn, commit.parts)
+            self._log_writer.put(commit.first_lsn, commit.parts)
         took_ns = self._clock.monotonic_ns() - began_ns
-        self._call(self._report_durable, commit.end_lsn, commit.tick)
+        self._call_on_loop(self._report_durable, commit.end_lsn, commit.tick)
         stats = self._stats
         stats.commits += 1
         stats.log_bytes += commit.end_lsn - commit.first_lsn
         stats.records += commit.records
         stats.sum_ns += took_ns
-        stats.seconds_log2[min(took_ns.bit_length(), _BUCKETS - 1)] += 1
+        stats.seconds_log2[min(took_ns.bit_length(), _LATENCY_BUCKETS - 1)] += 1
 
-    def _step(self) -> None:
+    def _run_job_step(self) -> None:
         """Run one step of the oldest job. After an error the job restarts from the beginning."""
         job = self._jobs[0]
         if job.steps is None:
             job.steps = job.begin()
         try:
-            is_done = next(job.steps, _END) is _END
+            is_done = next(job.steps, _NO_MORE_STEPS) is _NO_MORE_STEPS
         except SprawlError:
             job.steps = None
             raise
         if is_done:
             self._jobs.popleft()
             self._stats.jobs += 1
-            self._call(job.then)
+            self._call_on_loop(job.then)
 
-    def _until_written(self, write: Callable[[], None]) -> bool:
+    def _retry_while_disk_full(self, write: Callable[[], None]) -> bool:
         """Retry ``write`` while the disk is full. Return False if stopped before it succeeds."""
         is_full = False
         while True:
@@ -341,19 +341,19 @@ class Committer:
             except DiskFull:
                 self._stats.full += 1
                 if not is_full:
-                    self._call(self._on_full, True)
+                    self._call_on_loop(self._on_full, True)
                 is_full = True
                 if self._stop.wait(DISK_FULL_RETRY_S):
                     return False
                 continue
             if is_full:
-                self._call(self._on_full, False)
+                self._call_on_loop(self._on_full, False)
             return True
 
-    def _check_readers(self) -> None:
+    def _release_dead_readers_if_due(self) -> None:
         now_ns = self._clock.monotonic_ns()
-        if now_ns >= self._check_at_ns:
-            self._check_at_ns = now_ns + int(READER_CHECK_INTERVAL_S * SECOND_NS)
+        if now_ns >= self._next_reader_check_ns:
+            self._next_reader_check_ns = now_ns + int(READER_CHECK_INTERVAL_S * SECOND_NS)
             self._store.environment.release_dead_readers()
 
     def _submit(self, job: _Job) -> None:
@@ -362,7 +362,7 @@ class Committer:
         self._jobs.append(job)
         self._signal.call()
 
-    def _call(self, callback: Callable[..., object], *arguments: object) -> None:
+    def _call_on_loop(self, callback: Callable[..., object], *arguments: object) -> None:
         self._loop.call_soon_threadsafe(self._call_in_order, callback, arguments)
 
     # --- Event loop ---
@@ -396,7 +396,7 @@ class SyncProgress:
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
         # The last time at which the disk completed a sync or had nothing to sync.
         self._healthy_at_s = 0.0
-        self._checked_at_s = 0.0
+        self._stall_checked_at_s = 0.0
 
     async def wait(self, end_lsn: int) -> None:
         """Wait until the log is synced up to ``end_lsn``."""
@@ -426,10 +426,10 @@ class SyncProgress:
         previous call.
         """
         now_s = self._loop.time()
-        if head_lsn <= self._synced_lsn or now_s - self._checked_at_s >= DISK_STUCK_S:
+        if head_lsn <= self._synced_lsn or now_s - self._stall_checked_at_s >= DISK_STUCK_S:
             # A long gap between checks, as when the process was paused, is not a disk stall.
             self._healthy_at_s = now_s
-        self._checked_at_s = now_s
+        self._stall_checked_at_s = now_s
         return now_s - self._healthy_at_s >= DISK_STUCK_S
 
 

@@ -26,20 +26,20 @@ DATA_FORMAT: Final = 1
 
 _PAGE: Final = struct.Struct("<Q2xHHH")
 _META: Final = struct.Struct("<IIQQ I2xH32xQ 48x QQ")
-_LONG_PAGES: Final = struct.Struct("<I")
+_OVERFLOW_PAGE_COUNT: Final = struct.Struct("<I")
 _NODE: Final = struct.Struct("<HHHH")
 _U64: Final = struct.Struct("<Q")
 _IS_BRANCH: Final = 0x01
 _IS_LEAF: Final = 0x02
-_IS_LONG: Final = 0x04
+_IS_OVERFLOW: Final = 0x04
 _IS_META: Final = 0x08
-_VALUE_IS_LONG: Final = 0x01
+_VALUE_IS_OVERFLOW: Final = 0x01
 _NO_PAGE: Final = 2**64 - 1
 # LMDB's limit on tree depth.
 _DEPTH_MAX: Final = 32
 _PAGE_BYTES_MIN, _PAGE_BYTES_MAX = 256, 65_536
 # Offset of the magic number in LMDB 1.0, whose page header is 8 bytes longer.
-_LATER_MAGIC_AT: Final = 24
+_LMDB_1_MAGIC_OFFSET: Final = 24
 
 
 class InvalidDataFile(Exception):
@@ -95,7 +95,7 @@ def _meta_at(handle: int, at: int) -> Meta:
         _META.unpack_from(data, 16)
     )
     if magic != MAGIC:
-        later = struct.unpack_from("<II", data, _LATER_MAGIC_AT)
+        later = struct.unpack_from("<II", data, _LMDB_1_MAGIC_OFFSET)
         if later[0] == MAGIC:
             raise InvalidDataFile(f"LMDB data format {later[1]}; this version reads {DATA_FORMAT}")
         raise InvalidDataFile("it is not an LMDB file, or its meta page is corrupt")
@@ -133,14 +133,14 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
             if not flags & _IS_LEAF:
                 raise InvalidDataFile("its free list is corrupt")
             start, length = at + _NODE.size + key_bytes, low | high << 16
-            if not node_flags & _VALUE_IS_LONG:
+            if not node_flags & _VALUE_IS_OVERFLOW:
                 yield page[start : start + length]
                 continue
             (first,) = _U64.unpack_from(page, start)
             head = read(first)
-            if not _PAGE.unpack_from(head)[1] & _IS_LONG:
+            if not _PAGE.unpack_from(head)[1] & _IS_OVERFLOW:
                 raise InvalidDataFile("its free list is corrupt")
-            (pages,) = _LONG_PAGES.unpack_from(head, 12)
+            (pages,) = _OVERFLOW_PAGE_COUNT.unpack_from(head, 12)
             yield read(first, pages)[16 : 16 + length]
 
     if meta.free_root is None:

@@ -61,13 +61,13 @@ Cursor: TypeAlias = "lmdb.Cursor[memoryview]"
 FOLDER_NAME: Final = "log"
 DATA_NAME: Final = "data.mdb"
 _META_PAGES: Final = 2
-_CORRUPT: Final = (
+_CORRUPTION_ERRORS: Final = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
     lmdb.InvalidError,
     lmdb.VersionMismatchError,
 )
-_PROBE_NAME: Final = "probe"
+_SPACE_PROBE_FILE_NAME: Final = "probe"
 
 _open_files: Final[set[tuple[int, int]]] = set()
 _open_files_lock: Final = threading.Lock()
@@ -96,29 +96,29 @@ class Environment:
         self.databases: dict[Database, lmdb._Database] = {}
         """The database handles. Look one up inside a transaction: reopening replaces them."""
         self._clock = clock
-        self._gate = threading.Condition()
+        self._reopen_condition = threading.Condition()
         self._reading_since_ns: dict[int, int] = {}
         # True while LMDB is closed, which includes the time of a reopen.
-        self._is_offline = True
+        self._is_lmdb_closed = True
         self._is_closed = False
         _check_directory(self.path, is_new=is_new)
         try:
             is_created = not self.path.exists()
             self.path.mkdir(exist_ok=True)
             folder = self.path.stat()
-            self._file = (folder.st_dev, folder.st_ino)
-            self._readers = ReaderTable(self.path)
+            self._folder_identity = (folder.st_dev, folder.st_ino)
+            self._reader_table = ReaderTable(self.path)
             with _open_files_lock:
-                if self._file in _open_files:
+                if self._folder_identity in _open_files:
                     raise unusable_path_error(self.path, "this process has it open already")
-                _open_files.add(self._file)
+                _open_files.add(self._folder_identity)
         except OSError as error:
             raise unusable_path_error(self.path, error.strerror or str(error)) from error
         try:
             # The log may have outgrown the initial map size, and crash recovery needs to write.
             while self._is_map_nearly_full():
                 self.map_bytes *= 2
-            self._readers.create()
+            self._reader_table.create()
             self._open()
             if is_created or is_new:
                 # LMDB syncs its data file but not the directory entries.
@@ -137,14 +137,14 @@ class Environment:
 
     def close(self) -> None:
         """Wait for active reads and close the files. Closing twice has no effect."""
-        with self._gate:
+        with self._reopen_condition:
             if self._is_closed:
                 return
             self._is_closed = True
-        self._go_offline()
-        self._readers.remove()
+        self._close_lmdb()
+        self._reader_table.remove()
         with _open_files_lock:
-            _open_files.discard(self._file)
+            _open_files.discard(self._folder_identity)
 
     def reopen(self) -> None:
         """Close and reopen the environment. A write that raises DiskFull does this itself.
@@ -152,7 +152,7 @@ class Environment:
         Waits for active reads and blocks new ones. Raises DiskFull if there is no space to reopen,
         and DiskFailed if the files are missing or invalid.
         """
-        self._go_offline()
+        self._close_lmdb()
         try:
             self._open()
         except (lmdb.Error, OSError, StartError) as error:
@@ -182,7 +182,7 @@ class Environment:
         ``action`` names the operation in errors, and ``size_bytes`` estimates the data written.
         Only one thread may write at a time.
         """
-        if self._is_offline and not self._is_closed:
+        if self._is_lmdb_closed and not self._is_closed:
             # An earlier attempt to reopen failed.
             self.reopen()
         try:
@@ -210,9 +210,9 @@ class Environment:
         except (lmdb.Error, OSError) as error:
             raise self._translate_error(error, "reading the log") from error
         finally:
-            with self._gate:
+            with self._reopen_condition:
                 self._reading_since_ns.pop(token, None)
-                self._gate.notify_all()
+                self._reopen_condition.notify_all()
 
     def items(self, database: Database, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the raw pairs whose keys start with ``prefix``, in key order.
@@ -240,7 +240,7 @@ class Environment:
     def used_bytes(self) -> int:
         """Return the size of the pages in use. LMDB reuses the file's other pages."""
         with self.reading() as txn:
-            stats = [txn.stat(db) for db in (self._main, *self.databases.values())]
+            stats = [txn.stat(db) for db in (self._main_database, *self.databases.values())]
         pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
         return (_META_PAGES + pages) * stats[0]["psize"]
 
@@ -258,7 +258,7 @@ class Environment:
 
     def oldest_reader_age_ns(self) -> int:
         """Return the age of the oldest active read transaction, or 0 if there is none."""
-        with self._gate:
+        with self._reopen_condition:
             if not self._reading_since_ns:
                 return 0
             return self._clock.monotonic_ns() - min(self._reading_since_ns.values())
@@ -292,32 +292,32 @@ class Environment:
             lib_version=0,
         )
         try:
-            self._main = environment.open_db(None)
+            self._main_database = environment.open_db(None)
             self.databases = {
                 name: environment.open_db(name.encode()) for name in get_args(Database)
             }
         except BaseException:
             environment.close()
             raise
-        with self._gate:
+        with self._reopen_condition:
             self._lmdb = environment
-            self._is_offline = False
-            self._gate.notify_all()
+            self._is_lmdb_closed = False
+            self._reopen_condition.notify_all()
 
-    def _go_offline(self) -> None:
-        with self._gate:
-            self._gate.notify_all()
-            if self._is_offline:
+    def _close_lmdb(self) -> None:
+        with self._reopen_condition:
+            self._reopen_condition.notify_all()
+            if self._is_lmdb_closed:
                 return
-            self._is_offline = True
+            self._is_lmdb_closed = True
             # Each read takes at most a second, and no new read can start.
-            self._gate.wait_for(lambda: not self._reading_since_ns)
+            self._reopen_condition.wait_for(lambda: not self._reading_since_ns)
             self._lmdb.close()
 
     def _begin_read(self, token: int) -> Transaction:
         failed: lmdb.Environment | None = None
         while True:
-            with self._gate:
+            with self._reopen_condition:
                 assert token not in self._reading_since_ns, "one read transaction per thread"
                 environment = self._wait_until_open(failed)
                 self._reading_since_ns[token] = self._clock.monotonic_ns()
@@ -326,18 +326,18 @@ class Environment:
             except lmdb.PanicError:
                 # A meta page write failed. The writer is about to reopen the store.
                 failed = environment
-                with self._gate:
+                with self._reopen_condition:
                     del self._reading_since_ns[token]
-                    self._gate.notify_all()
+                    self._reopen_condition.notify_all()
 
     def _wait_until_open(self, failed: lmdb.Environment | None) -> lmdb.Environment:
-        """Wait for an open environment other than ``failed``. The caller holds ``_gate``."""
+        """Wait for an open environment other than ``failed``. The caller holds ``_reopen_condition``."""
 
         def is_ready() -> bool:
-            return self._is_closed or not (self._is_offline or self._lmdb is failed)
+            return self._is_closed or not (self._is_lmdb_closed or self._lmdb is failed)
 
         # Reopening takes milliseconds. On a full disk it is retried every second.
-        if not self._gate.wait_for(is_ready, LOG_REOPEN_TIMEOUT_S):
+        if not self._reopen_condition.wait_for(is_ready, LOG_REOPEN_TIMEOUT_S):
             raise Unavailable(f"the log under {self.path} is being reopened")
         if self._is_closed:
             raise Closed(f"the log under {self.path} is closed")
@@ -355,13 +355,13 @@ class Environment:
         # LMDB reports a short write as EIO, and the write that fills a disk is short.
         if number in NO_SPACE_ERRNOS or (number == errno.EIO and self._is_out_of_space(written)):
             return DiskFull(f"{action}: no space left under {self.path}")
-        if isinstance(error, _CORRUPT):
+        if isinstance(error, _CORRUPTION_ERRORS):
             return LogDamaged(f"{action}: {error}")
         return DiskFailed(f"{action}: {error}")
 
     def _is_out_of_space(self, written: int) -> bool:
         """Return True if a probe shows that the data file cannot grow by ``written`` bytes."""
-        probe = self.path / _PROBE_NAME
+        probe = self.path / _SPACE_PROBE_FILE_NAME
         try:
             at = self.file_bytes()
             soft, _ = resource.getrlimit(resource.RLIMIT_FSIZE)

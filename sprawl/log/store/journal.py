@@ -38,7 +38,7 @@ JOURNAL_NAME: Final = "journal"
 _MAGIC: Final = 0x4A575053
 _VERSION: Final = 2
 _PAGE_BYTES: Final = 4_096
-_FILE: Final = struct.Struct("<IB3xQQQ")
+_FILE_HEADER: Final = struct.Struct("<IB3xQQQ")
 _CHECKSUM: Final = struct.Struct("<I")
 _RECORD_HEAD_BYTES: Final = 32
 _LSN_AND_LENGTH: Final = struct.Struct("<QI")
@@ -57,7 +57,7 @@ class Record(Struct, frozen=True):
         return self.lsn + len(self.data)
 
 
-Unwritten = tuple[int, Sequence[Buffer], int, int]
+UnwrittenCommit = tuple[int, Sequence[Buffer], int, int]
 """A commit that is not yet written: first position, buffers, end position and commit mark."""
 
 
@@ -70,7 +70,7 @@ class JournaledCommits(NamedTuple):
 
     lsn: int
     parts: Sequence[Slice]
-    unwritten: Unwritten | None
+    unwritten: UnwrittenCommit | None
 
 
 class Journal:
@@ -84,12 +84,12 @@ class Journal:
         self.path: Final = path
         try:
             self._file = JournalFile(path, is_volatile=is_volatile)
-            self.boot_number, self._salt, self._bytes = _read_head(path)
+            self.boot_number, self._salt, self._file_bytes = _read_file_header(path)
         except OSError as error:
             raise unusable_path_error(path, error.strerror or str(error)) from error
-        self._at = _PAGE_BYTES
+        self._write_offset = _PAGE_BYTES
         # The log bytes appended since the last rewind.
-        self._pending_bytes = 0
+        self._bytes_since_rewind = 0
 
     def records(self) -> Iterator[Record]:
         """Yield the latest boot's records in file order, including those from before a rewind.
@@ -103,7 +103,7 @@ class Journal:
             found = journal_read(self._salt, content, at)
             if found is not None:
                 yield Record(*found)
-            at += _PAGE_BYTES if found is None else _pages(len(found[1]))
+            at += _PAGE_BYTES if found is None else _padded_record_bytes(len(found[1]))
 
     def unverified_body(self, lsn: int, length: int) -> bytes | None:
         """Return the log bytes of a corrupt record whose head has this position and length."""
@@ -123,7 +123,7 @@ class Journal:
         """Durably reset the journal for boot ``boot_number``, invalidating all records."""
         salt = _new_salt()
         try:
-            self._file.write(0, _head(boot_number, salt, self._bytes))
+            self._file.write(0, _encode_file_header(boot_number, salt, self._file_bytes))
             # Creation and recovery cache the file in large folios. Linux would scan all blocks of
             # one for each small write and sync.
             portable.evict_from_cache(self.path)
@@ -134,12 +134,18 @@ class Journal:
 
     def has_space(self, size: int) -> bool:
         """Return True if ``append`` can accept ``size`` bytes now."""
-        with_mark = _pages(size) + _PAGE_BYTES
-        return size <= JOURNAL_RECORD_BYTES_MAX and self._at + with_mark <= self._end()
+        with_mark = _padded_record_bytes(size) + _PAGE_BYTES
+        return (
+            size <= JOURNAL_RECORD_BYTES_MAX
+            and self._write_offset + with_mark <= self._write_limit()
+        )
 
-    def _end(self) -> int:
+    def _write_limit(self) -> int:
         """Return the file offset that further records and their end marker must not pass."""
-        return min(self._bytes, self._at + JOURNAL_PENDING_BYTES_MAX - self._pending_bytes)
+        return min(
+            self._file_bytes,
+            self._write_offset + JOURNAL_PENDING_BYTES_MAX - self._bytes_since_rewind,
+        )
 
     def append(self, lsn: int, parts: Sequence[Buffer], size: int) -> None:
         """Write and sync ``parts``, which hold ``size`` log bytes that start at ``lsn``.
@@ -148,13 +154,13 @@ class Journal:
         failure. After DiskFull nothing was appended and the call can be retried.
         """
         assert size > 0, "an empty record is an end mark"
-        assert self.has_space(size), f"{size} bytes at {self._at}"
+        assert self.has_space(size), f"{size} bytes at {self._write_offset}"
         try:
-            self._file.append(self._at, self._salt, lsn, parts)
+            self._file.append(self._write_offset, self._salt, lsn, parts)
         except OSError as error:
             raise _translate_error(error, f"writing {self.path}") from error
-        self._at += _pages(size)
-        self._pending_bytes += size
+        self._write_offset += _padded_record_bytes(size)
+        self._bytes_since_rewind += size
 
     def append_engine_commits(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
@@ -164,10 +170,14 @@ class Journal:
         Each commit is reported through ``signal`` once synced. Returns on ``signal.call``, after
         ``timeout_s`` without a commit, or when a commit does not fit.
         """
-        self._at, lsn, parts, unwritten, error = engine.commit_into(
-            self._file, signal, (self._at, self._end(), self._salt), bytes_max, timeout_s
+        self._write_offset, lsn, parts, unwritten, error = engine.commit_into(
+            self._file,
+            signal,
+            (self._write_offset, self._write_limit(), self._salt),
+            bytes_max,
+            timeout_s,
         )
-        self._pending_bytes += sum(map(len, parts))
+        self._bytes_since_rewind += sum(map(len, parts))
         if error is not None:
             failure = _translate_error(OSError(*error), f"writing {self.path}")
             if not isinstance(failure, DiskFull):
@@ -176,7 +186,7 @@ class Journal:
 
     def rewind(self) -> None:
         """Reuse the file from the beginning. All its records must be synced in the store."""
-        self._at, self._pending_bytes = _PAGE_BYTES, 0
+        self._write_offset, self._bytes_since_rewind = _PAGE_BYTES, 0
 
 
 def make_journal(path: Path, boot_number: int) -> None:
@@ -188,7 +198,7 @@ def make_journal(path: Path, boot_number: int) -> None:
             # metadata.
             for at in range(0, JOURNAL_BYTES, MIB):
                 os.pwrite(handle, bytes(MIB), at)
-            os.pwrite(handle, _head(boot_number, _new_salt(), JOURNAL_BYTES), 0)
+            os.pwrite(handle, _encode_file_header(boot_number, _new_salt(), JOURNAL_BYTES), 0)
             portable.fsync(handle)
         finally:
             os.close(handle)
@@ -218,31 +228,31 @@ def _new_salt() -> int:
     return int.from_bytes(os.urandom(8), "little")
 
 
-def _read_head(path: Path) -> tuple[int, int, int]:
+def _read_file_header(path: Path) -> tuple[int, int, int]:
     """Return the journal's boot number, salt and size. Raise StartError if it is invalid."""
     with path.open("rb") as file:
-        head = file.read(_FILE.size + _CHECKSUM.size)
+        head = file.read(_FILE_HEADER.size + _CHECKSUM.size)
     size = path.stat().st_size
-    if len(head) != _FILE.size + _CHECKSUM.size:
+    if len(head) != _FILE_HEADER.size + _CHECKSUM.size:
         raise unusable_path_error(path, f"it has {size} bytes")
-    magic, version, boot_number, salt, own_bytes = _FILE.unpack_from(head)
+    magic, version, boot_number, salt, own_bytes = _FILE_HEADER.unpack_from(head)
     if magic != _MAGIC:
         raise unusable_path_error(path, "it is not a journal, or its header is corrupt")
     if version != _VERSION:
         raise unusable_path_error(path, f"journal version {version}; this version reads {_VERSION}")
-    if _CHECKSUM.unpack_from(head, _FILE.size)[0] != zlib.crc32(head[: _FILE.size]):
+    if _CHECKSUM.unpack_from(head, _FILE_HEADER.size)[0] != zlib.crc32(head[: _FILE_HEADER.size]):
         raise unusable_path_error(path, "its header is corrupt")
     if size != own_bytes:
         raise unusable_path_error(path, f"it has {size} bytes of {own_bytes}")
     return boot_number, salt, own_bytes
 
 
-def _head(boot_number: int, salt: int, size: int) -> bytes:
-    head = _FILE.pack(_MAGIC, _VERSION, boot_number, salt, size)
+def _encode_file_header(boot_number: int, salt: int, size: int) -> bytes:
+    head = _FILE_HEADER.pack(_MAGIC, _VERSION, boot_number, salt, size)
     return head + _CHECKSUM.pack(zlib.crc32(head))
 
 
-def _pages(size: int) -> int:
+def _padded_record_bytes(size: int) -> int:
     """Return the size of a record with ``size`` log bytes, rounded up to whole pages."""
     return -(-(_RECORD_HEAD_BYTES + size) // _PAGE_BYTES) * _PAGE_BYTES
 

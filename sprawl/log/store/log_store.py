@@ -44,7 +44,7 @@ _FORMAT_WITHOUT_JOURNAL: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Cleaning:
+class CleaningWrites:
     """The writes that remove the obsolete batches from one sealed window, in order.
 
     Attributes:
@@ -159,7 +159,7 @@ class LogStore:
             state = {}
             yield
 
-    def clean_window(self, cleaning: Cleaning) -> Iterator[None]:
+    def clean_window(self, cleaning: CleaningWrites) -> Iterator[None]:
         """Remove a window's obsolete batches, yielding after each transaction.
 
         A crash between transactions is safe: the old index then only lists some obsolete batches

@@ -31,14 +31,14 @@ class ReaderTable:
     def __init__(self, folder: Path, memory: Path = MEMORY) -> None:
         found = folder.stat()
         self._link = folder / TABLE_NAME
-        self._memory = memory
-        self._prefix = f"sprawl-{found.st_dev:x}-{found.st_ino:x}-"
+        self._tmpfs_folder = memory
+        self._file_name_prefix = f"sprawl-{found.st_dev:x}-{found.st_ino:x}-"
 
     def create(self) -> None:
         """Create a fresh table in memory if possible. Raise OSError if it cannot be linked."""
         self.remove()
         try:
-            handle, name = tempfile.mkstemp(prefix=self._prefix, dir=self._memory)
+            handle, name = tempfile.mkstemp(prefix=self._file_name_prefix, dir=self._tmpfs_folder)
             try:
                 # Allocate now: running out of memory in a later page fault would kill the process.
                 os.write(handle, bytes(_TABLE_BYTES))
@@ -53,7 +53,7 @@ class ReaderTable:
                 logging.DEBUG if sys.platform == "darwin" else logging.WARNING,
                 "%s is on disk instead of in memory, so a hung disk can freeze the node: %s: %s",
                 self._link,
-                self._memory,
+                self._tmpfs_folder,
                 error.strerror,
             )
             return
@@ -63,5 +63,5 @@ class ReaderTable:
         """Delete the table and any left by a killed process. This is idempotent."""
         self._link.unlink(missing_ok=True)
         # Match by name, because the symlink in a copied folder points to another log's table.
-        for table in self._memory.glob(f"{self._prefix}*"):
+        for table in self._tmpfs_folder.glob(f"{self._file_name_prefix}*"):
             table.unlink(missing_ok=True)

@@ -22,7 +22,7 @@ from sprawl.log.store.committer import Commit
 from sprawl.log.store.journal import (
     JOURNAL_NAME,
     Journal,
-    Unwritten,
+    UnwrittenCommit,
     make_journal,
     records_to_replay,
 )
@@ -39,8 +39,8 @@ class WriteAhead:
         self._store = store
         self._journal = journal
         # Data that is in the journal but not yet in the store. The views keep its memory alive.
-        self._first_lsn = 0
-        self._parts: list[Buffer] = []
+        self._journaled_from_lsn = 0
+        self._journaled_buffers: list[Buffer] = []
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
         """Make log bytes durable.
@@ -50,15 +50,18 @@ class WriteAhead:
         size = sum(len(part) for part in parts)
         if self._journal.has_space(size):
             self._journal.append(first_lsn, parts, size)
-            if not self._parts:
-                self._first_lsn = first_lsn
-            self._parts += parts
+            if not self._journaled_buffers:
+                self._journaled_from_lsn = first_lsn
+            self._journaled_buffers += parts
         else:
-            self._put_store(self._first_lsn if self._parts else first_lsn, [*self._parts, *parts])
+            self._append_to_store(
+                self._journaled_from_lsn if self._journaled_buffers else first_lsn,
+                [*self._journaled_buffers, *parts],
+            )
 
     def append_engine_commits(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
-    ) -> Unwritten | None:
+    ) -> UnwrittenCommit | None:
         """Journal small commits as they arrive; see ``Journal.append_engine_commits``.
 
         Return the commit that did not fit, if any. The caller must pass it to ``put`` next.
@@ -66,19 +69,19 @@ class WriteAhead:
         lsn, parts, unwritten = self._journal.append_engine_commits(
             engine, signal, bytes_max, timeout_s
         )
-        if parts and not self._parts:
-            self._first_lsn = lsn
-        self._parts += parts
+        if parts and not self._journaled_buffers:
+            self._journaled_from_lsn = lsn
+        self._journaled_buffers += parts
         return unwritten
 
     def flush_journal(self) -> None:
         """Copy the journaled data, if any, into the store."""
-        if self._parts:
-            self._put_store(self._first_lsn, self._parts)
+        if self._journaled_buffers:
+            self._append_to_store(self._journaled_from_lsn, self._journaled_buffers)
 
-    def _put_store(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
+    def _append_to_store(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
         self._store.payloads.append(first_lsn, parts)
-        self._parts = []
+        self._journaled_buffers = []
         self._journal.rewind()
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
-from sprawl.cloud.tools.restore import Fault, Restored, restore_states
+from sprawl.cloud.tools.restore import Fault, RestoreSummary, restore_states
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
@@ -35,7 +35,7 @@ def restore_directory(
     version: str,
     clock: Clock,
     fault: Fault,
-) -> Restored:
+) -> RestoreSummary:
     """Create a data directory at ``path`` from a bucket's contents, and return a summary.
 
     An empty ``node_id`` generates a new id. ``fault(key, reason)`` is called for each unusable

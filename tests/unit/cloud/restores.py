@@ -6,7 +6,7 @@ from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
-from sprawl.cloud.tools.restore import Restored
+from sprawl.cloud.tools.restore import RestoreSummary
 from sprawl.errors import ObjectDamaged
 from sprawl.log.store.boot_records import BootHistory, last_boot_number, was_clean_shutdown
 from sprawl.log.store.log_store import LogStore
@@ -16,7 +16,9 @@ from tests.models.bucket import CLUSTER, FolderBucket
 ORDERS, SIZES = 0x0123456789ABCDEF, 7
 
 
-def restored(made: FolderBucket, path: Path, *, skips: bool = False) -> tuple[Restored, list[str]]:
+def restored(
+    made: FolderBucket, path: Path, *, skips: bool = False
+) -> tuple[RestoreSummary, list[str]]:
     skipped: list[str] = []
 
     def fault(key: str, why: str) -> None:

@@ -20,6 +20,7 @@ from sprawl.cloud.plan.mover import (
     Deposed,
     Done,
     Drop,
+    DropsAllowed,
     Effect,
     Elected,
     Event,
@@ -28,15 +29,14 @@ from sprawl.cloud.plan.mover import (
     Listed,
     LocalWindow,
     Mismatch,
-    Mover,
     OrphansRemoved,
-    PartDone,
+    OwnSlotsCommitted,
     Put,
     Record,
-    Released,
     Requested,
     Sealed,
     Tick,
+    UploadPlanner,
 )
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.limits import CLOUD_TRANSIENT_S, JANITOR_LATE_S, UPLOADS_INTERVAL_S
@@ -98,7 +98,7 @@ class Node:
 
     def start(self, now_ns: int) -> None:
         self.epoch = 0
-        self.mover = Mover(age_s=3_600, local_bytes_max=1 << 30, leads=False)
+        self.mover = UploadPlanner(age_s=3_600, local_bytes_max=1 << 30, leads=False)
         for window in self.windows:
             self.mover.receive(Sealed(window), now_ns)
 
@@ -117,7 +117,9 @@ class Node:
                 break
             end_lsn = window.end_lsn
         # Some windows may be retained for an offline replica.
-        self.mover.receive(Released(dies.randrange(SLOTS * SEQUENCES) if dies else 1 << 40), now_ns)
+        self.mover.receive(
+            DropsAllowed(dies.randrange(SLOTS * SEQUENCES) if dies else 1 << 40), now_ns
+        )
         self.mover.receive(Covered(end_lsn), now_ns)
         self.mover.receive(Tick(), now_ns)
         effect = self.mover.take()
@@ -223,7 +225,7 @@ def test_every_message_ends_in_exactly_one_segment(seed: int) -> None:
 
 
 def test_follower_only_drops_covered_windows() -> None:
-    mover = Mover(age_s=0, local_bytes_max=0, leads=False)
+    mover = UploadPlanner(age_s=0, local_bytes_max=0, leads=False)
     windows = [LocalWindow(at, at + 10, START, START) for at in (0, 10)]
     for window in windows:
         mover.receive(Sealed(window), START)
@@ -238,7 +240,7 @@ def test_follower_only_drops_covered_windows() -> None:
 
 
 def test_partly_committed_window_is_never_rebuilt() -> None:
-    mover, window = Mover(age_s=0, local_bytes_max=0), LocalWindow(0, 10, START, START)
+    mover, window = UploadPlanner(age_s=0, local_bytes_max=0), LocalWindow(0, 10, START, START)
     mover.receive(Sealed(window), START)
     assert mover.take() == Build(window)
     mover.receive(Built(()), START)
@@ -251,7 +253,7 @@ def test_partly_committed_window_is_never_rebuilt() -> None:
 
 
 def test_deposed_mover_abandons_its_pending_effect() -> None:
-    mover = Mover(age_s=0, local_bytes_max=0)
+    mover = UploadPlanner(age_s=0, local_bytes_max=0)
     mover.receive(Sealed(LocalWindow(0, 10, START, START)), START)
     mover.receive(Deposed(), START)
     assert mover.take() is None
@@ -259,13 +261,16 @@ def test_deposed_mover_abandons_its_pending_effect() -> None:
     assert mover.take() == List()
 
 
-def assigned() -> tuple[Mover, list[LocalWindow]]:
+def assigned() -> tuple[UploadPlanner, list[LocalWindow]]:
     """Return a slot leader's mover that has uploaded its part of the first of two windows."""
-    mover = Mover(age_s=0, local_bytes_max=0, leads=False)
+    mover = UploadPlanner(age_s=0, local_bytes_max=0, leads=False)
     windows = [LocalWindow(at, at + 10, START, START) for at in (0, 10)]
     for event in (*map(Sealed, windows), Assigned()):
         mover.receive(event, START)
-    for effect, report in ((Build(windows[0]), Built(())), (Record(windows[0]), PartDone())):
+    for effect, report in (
+        (Build(windows[0]), Built(())),
+        (Record(windows[0]), OwnSlotsCommitted()),
+    ):
         assert mover.take() == effect
         mover.receive(report, START)
     return mover, windows
@@ -288,7 +293,7 @@ def test_new_assignment_restarts_from_the_oldest_window(*, is_built: bool) -> No
     mover.receive(Assigned(), START)
     if is_built:
         assert mover.take() == Record(windows[1])
-        mover.receive(PartDone(), START)
+        mover.receive(OwnSlotsCommitted(), START)
     assert mover.take() == Build(windows[0])
 
 
@@ -304,7 +309,7 @@ def test_transient_failure_becomes_an_error_only_if_it_persists() -> None:
 
 
 def test_coordinator_lists_again_for_late_uploads() -> None:
-    mover = Mover(age_s=0, local_bytes_max=0)
+    mover = UploadPlanner(age_s=0, local_bytes_max=0)
     mover.receive(OrphansRemoved(), START)
     assert mover.take() is None
     assert mover.wakes_ns(START) == START + JANITOR_LATE_S * SECOND

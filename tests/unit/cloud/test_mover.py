@@ -24,12 +24,12 @@ from sprawl.cloud.plan.mover import (
     ListUploads,
     LocalWindow,
     Mismatch,
-    Mover,
     Put,
     Record,
     Requested,
     Sealed,
     Tick,
+    UploadPlanner,
     UploadsListed,
     WindowsDeleted,
     orphans,
@@ -109,7 +109,7 @@ class Node:
 
     def __init__(self, world: World, faults: Iterator[str], now_ns: int) -> None:
         self.world, self.faults, self.now_ns = world, faults, now_ns
-        self.mover = Mover(age_s=AGE_S, local_bytes_max=10_000)
+        self.mover = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000)
         for known in world.local:
             self.mover.receive(Sealed(known, known in world.recorded), now_ns)
 
@@ -196,7 +196,7 @@ def assert_all_moved(world: World, count: int) -> None:
 
 
 def test_upload_steps_run_in_the_documented_order() -> None:
-    mover, seen = Mover(age_s=AGE_S, local_bytes_max=10_000), list[Effect]()
+    mover, seen = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000), list[Effect]()
     mover.receive(Sealed(window(0)), START)
     assert mover.take() is None
     mover.receive(Tick(), window(0).newest_ns + AGE_S * SECOND - 1)
@@ -237,26 +237,26 @@ def test_many_faults_lose_nothing(seed: int) -> None:
 
 
 def test_a_covered_window_is_dropped_and_never_built_again() -> None:
-    mover = Mover(age_s=AGE_S, local_bytes_max=10_000)
+    mover = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000)
     mover.receive(Sealed(window(0), is_covered=True), START)
     assert mover.take() == Drop(window(0))
 
 
 def test_full_disk_or_request_triggers_an_early_upload() -> None:
-    mover = Mover(age_s=10**6, local_bytes_max=250)
+    mover = UploadPlanner(age_s=10**6, local_bytes_max=250)
     mover.receive(Sealed(window(0)), START)
     mover.receive(Sealed(window(1)), START)
     assert mover.take() is None
     mover.receive(Sealed(window(2)), START)
     assert mover.take() == Build(window(0))
-    asked = Mover(age_s=10**6, local_bytes_max=10_000)
+    asked = UploadPlanner(age_s=10**6, local_bytes_max=10_000)
     asked.receive(Sealed(window(0)), START)
     asked.receive(Requested(100), START)
     assert asked.take() == Build(window(0))
 
 
 def test_cleaned_bytes_do_not_count_towards_the_backlog() -> None:
-    mover = Mover(age_s=10**6, local_bytes_max=250)
+    mover = UploadPlanner(age_s=10**6, local_bytes_max=250)
     for number in range(10):
         found = window(number)
         cleaned = Window(found.first_lsn, found.end_lsn, 1, 1, found.oldest_ns, found.newest_ns)
@@ -267,7 +267,11 @@ def test_cleaned_bytes_do_not_count_towards_the_backlog() -> None:
 
 
 def test_failed_step_is_retried_with_exponential_backoff() -> None:
-    mover, now_ns, waits = Mover(age_s=0, local_bytes_max=0), START + 10 * SECOND, list[int]()
+    mover, now_ns, waits = (
+        UploadPlanner(age_s=0, local_bytes_max=0),
+        START + 10 * SECOND,
+        list[int](),
+    )
     mover.receive(Sealed(window(0)), now_ns)
     for _ in range(9):
         assert mover.take() == Build(window(0))
@@ -283,7 +287,7 @@ def test_failed_step_is_retried_with_exponential_backoff() -> None:
 
 
 def test_mismatched_object_is_uploaded_again_and_then_reported() -> None:
-    mover, now_ns = Mover(age_s=0, local_bytes_max=0), START
+    mover, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), START
     mover.receive(Sealed(window(0)), now_ns)
     upload = BuiltObject("data/x", 1, b"")
     assert mover.take() == Build(window(0))
@@ -299,7 +303,7 @@ def test_mismatched_object_is_uploaded_again_and_then_reported() -> None:
 
 
 def test_upload_of_a_deleted_window_is_abandoned() -> None:
-    mover = Mover(age_s=0, local_bytes_max=0)
+    mover = UploadPlanner(age_s=0, local_bytes_max=0)
     mover.receive(Sealed(window(0)), START)
     mover.receive(Sealed(window(1)), START)
     assert mover.take() == Build(window(0))

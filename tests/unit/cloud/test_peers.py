@@ -48,7 +48,7 @@ async def test_records_from_a_non_coordinator_are_rejected(
     worker: Worker, place: StoreLocation, tmp_path: Path
 ) -> None:
     async with two(worker, place, tmp_path) as (one, other):
-        peers = other.cloud._coordinator._peers()
+        peers = other.cloud._coordinator_client._peers()
         assert peers is not None
         request = SlotRequest({0: 1}, Append(dict(slot_records([(0, 0, 0, 0)], []))))
         head_lsn = one.storage.engine.head_lsn()

@@ -13,7 +13,7 @@ import pytest
 from sprawl.clock import SystemClock
 from sprawl.cloud.store import s3
 from sprawl.cloud.store.location import StoreLocation
-from sprawl.cloud.store.s3 import Bandwidth, S3Store
+from sprawl.cloud.store.s3 import BandwidthLimiter, S3Store
 from sprawl.errors import (
     ObjectDamaged,
     ObjectExists,
@@ -422,10 +422,10 @@ def test_puts_of_all_threads_share_the_bandwidth() -> None:
         slept.append(seconds)
         clock.advance(int(seconds * 1e9))
 
-    bandwidth = Bandwidth(1000, clock, sleep)
+    bandwidth = BandwidthLimiter(1000, clock, sleep)
     for _ in range(5):
         bandwidth.take(500)
     assert sum(slept) == pytest.approx(2.0)
-    unbounded = Bandwidth(0, clock, sleep)
+    unbounded = BandwidthLimiter(0, clock, sleep)
     unbounded.take(10**9)
     assert len(slept) == 4

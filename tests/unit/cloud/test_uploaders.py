@@ -49,7 +49,7 @@ async def pair(worker: Worker, place: StoreLocation, tmp_path: Path) -> AsyncIte
     )
     async with two(worker, place, tmp_path) as sides, replicating(*sides):
         one, other = sides
-        other.cloud._builder._remote = RemoteStore(own, place, timeout_s=30)
+        other.cloud._builder._object_store = RemoteStore(own, place, timeout_s=30)
         await publish_all(one, other)
         await until(lambda: is_equal(one, other))
         await one.storage.tier.evict_memory()
@@ -212,8 +212,8 @@ async def test_only_a_disconnected_node_prefers_connected_peers(
 ) -> None:
     one, other = pair
     assert await other.cloud.outage._poll_peers() == []
-    other.cloud.session._remote = RemoteStore(
-        other.cloud.session._remote.worker,
+    other.cloud.session._object_store = RemoteStore(
+        other.cloud.session._object_store.worker,
         dataclasses.replace(place, bucket="another"),
         timeout_s=30,
     )
@@ -234,10 +234,12 @@ async def test_disconnected_coordinator_ignores_upload_errors_of_peers(
         requester.cloud.session, "_connect", AsyncMock(side_effect=StoreUnreachable("away"))
     )
     monkeypatch.setattr(
-        peer.cloud.expediter, "handle_request", AsyncMock(return_value="recording manifests: away")
+        peer.cloud.early_uploader,
+        "handle_request",
+        AsyncMock(return_value="recording manifests: away"),
     )
     await until_healthy_peers(requester, [TWO] if is_coordinator else [])
-    requester.cloud.outage._healthy.nodes = frozenset({peer.node.node_id})
+    requester.cloud.outage._healthy_peers.nodes = frozenset({peer.node.node_id})
     await until_healthy_peers(requester, [peer.node.node_id])
 
 
@@ -248,9 +250,9 @@ async def test_failed_commit_for_a_peer_reveals_the_coordinators_outage(
     has_put, resume = halt_after_puts(other)
     one.cloud.ask()
     await has_put.wait()
-    await until(lambda: has_uploaded(one, OURS)() and not one.cloud._mover.is_uploading)
+    await until(lambda: has_uploaded(one, OURS)() and not one.cloud._planner.is_uploading)
     monkeypatch.setattr(
-        one.cloud.session._remote, "get", AsyncMock(side_effect=StoreUnreachable("away"))
+        one.cloud.session._object_store, "get", AsyncMock(side_effect=StoreUnreachable("away"))
     )
     monkeypatch.setattr("sprawl.cloud.connection.outage.CLOUD_OUTAGE_POLL_S", 0.05)
     monkeypatch.setattr("sprawl.cloud.connection.outage.CLOUD_LOCAL_OUTAGE_S", 0)

@@ -11,7 +11,7 @@ from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline, ObjectInfo
 from sprawl.cloud.tools import verify as module
-from sprawl.cloud.tools.verify import Verified, verify
+from sprawl.cloud.tools.verify import VerificationSummary, verify
 from sprawl.errors import StoreRefused
 from tests.models import ids, segment
 from tests.models.bucket import (
@@ -34,7 +34,7 @@ def store_of(made: FolderBucket) -> FolderStore:
 
 def verified(
     made: FolderBucket, store: FolderStore | None = None
-) -> tuple[Verified, list[tuple[str, str]]]:
+) -> tuple[VerificationSummary, list[tuple[str, str]]]:
     faults: list[tuple[str, str]] = []
     bucket = Bucket(store or store_of(made), CLUSTER, SystemClock())
     found = verify(bucket, lambda key, why: faults.append((key, why)))

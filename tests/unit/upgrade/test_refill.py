@@ -232,14 +232,14 @@ async def test_reclaiming_during_a_scrub_is_not_reported_as_corruption(
     a = holders["a"]
     use_small_scan_steps(monkeypatch.setattr)
     await SurplusSlots(a.shares, a).round()
-    run = a.tier.scrubber._run
+    run = a.tier.scrubber._run_in_pool
 
     async def between(work: Any) -> Any:
         found = await run(work)
         await a.tier.reclaimer.round()
         return found
 
-    monkeypatch.setattr(a.tier.scrubber, "_run", between)
+    monkeypatch.setattr(a.tier.scrubber, "_run_in_pool", between)
     await a.assert_intact()
     assert pruned_ranges(a)
 

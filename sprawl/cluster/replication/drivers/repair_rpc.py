@@ -10,7 +10,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.errors import Conflict, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SNAPSHOT_TIMEOUT_S
-from sprawl.log.repair.messages import Copies, Entries, Wanted
+from sprawl.log.repair.messages import Entries, PeerCopies, Wanted
 from sprawl.log.snapshot.messages import SlotList, decode
 from sprawl.model import short_id
 
@@ -58,9 +58,9 @@ class RepairRpc:
             raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
         return sorted(self._replicator.storage_nodes - {context.me})
 
-    async def fetch(self, wanted: Sequence[Wanted]) -> Copies:
+    async def fetch(self, wanted: Sequence[Wanted]) -> PeerCopies:
         """Ask all peers for entries. Raises Unavailable until the members are known."""
-        copies, peers = Copies(), self._peers()
+        copies, peers = PeerCopies(), self._peers()
         copies.older = [name for name in peers if name in self.older]
         copies.entries.is_partial = len(wanted) > REMOTE_FETCH_BATCHES_MAX
         request = FetchEntries(list(wanted[:REMOTE_FETCH_BATCHES_MAX]))

@@ -36,13 +36,13 @@ lsn_key: Final = _KEY.pack
 class Fragment(Struct, frozen=True):
     """The log range of one fragment.
 
-    ``first_lsn`` is the position of the first entry that starts in it, or None. Cleaned markers and
+    ``first_entry_lsn`` is the position of the first entry that starts in it, or None. Cleaned markers and
     sparse fragments always start at an entry boundary.
     """
 
     lsn: int
     end_lsn: int
-    first_lsn: int | None
+    first_entry_lsn: int | None
 
 
 def key_lsn(key: bytes | memoryview) -> int:
@@ -53,12 +53,12 @@ def key_lsn(key: bytes | memoryview) -> int:
     return lsn
 
 
-def fragment_item(lsn: int, data: bytes, first_lsn: int | None) -> Item:
+def fragment_item(lsn: int, data: bytes, first_entry_lsn: int | None) -> Item:
     """Encode the log bytes ``data`` at position ``lsn`` as an LMDB key and value.
 
-    ``first_lsn`` is the position of the first entry that starts in ``data``, or None.
+    ``first_entry_lsn`` is the position of the first entry that starts in ``data``, or None.
     """
-    first = _NO_ENTRY if first_lsn is None else (first_lsn - lsn).to_bytes(3, "little")
+    first = _NO_ENTRY if first_entry_lsn is None else (first_entry_lsn - lsn).to_bytes(3, "little")
     return lsn_key(lsn), _FRAGMENT_HEADER.pack(_FRAGMENT_VERSION, first, len(data), lsn) + data
 
 

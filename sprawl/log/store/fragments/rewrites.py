@@ -54,7 +54,9 @@ def plan_cleaning(
     if replaced:
         remaining += [LogBytes(lsn, data) for lsn, data in replaced.items() if data]
         remaining.sort(key=_lsn)
-        groups = [group for group in groups if _shrinks(store, window, group, remaining)]
+        groups = [
+            group for group in groups if _has_bytes_to_remove(store, window, group, remaining)
+        ]
     return remaining, [_clean_group(store, window, group, remaining) for group in groups]
 
 
@@ -62,7 +64,7 @@ def _transaction_groups(fragments: Sequence[Fragment]) -> Iterator[Sequence[Frag
     """Group fragments into transactions. Every group but the first starts at an entry boundary."""
     begin = 0
     for at, fragment in enumerate(fragments):
-        if at - begin >= CLEANED_FRAGMENTS_COUNT and fragment.first_lsn == fragment.lsn:
+        if at - begin >= CLEANED_FRAGMENTS_COUNT and fragment.first_entry_lsn == fragment.lsn:
             yield fragments[begin:at]
             begin = at
     yield fragments[begin:]
@@ -100,7 +102,7 @@ def _overlap(
     return start, end, remaining[first:last]
 
 
-def _shrinks(
+def _has_bytes_to_remove(
     store: PayloadStore, window: Range, group: Sequence[Fragment], remaining: Sequence[LogBytes]
 ) -> bool:
     """Return whether ``group`` holds more of the window than its ``remaining`` bytes."""
@@ -121,7 +123,11 @@ def _clean_group(
     start, end, inside = _overlap(window, group, remaining)
     items: list[Item] = []
     if first.lsn < start:
-        entry = first.first_lsn if first.first_lsn is not None and first.first_lsn < start else None
+        entry = (
+            first.first_entry_lsn
+            if first.first_entry_lsn is not None and first.first_entry_lsn < start
+            else None
+        )
         items.append(fragment_item(first.lsn, store.read(first.lsn, start - first.lsn), entry))
     at = start
     for part in inside:
@@ -143,7 +149,7 @@ def split(store: Fragments, window: Range) -> list[Range]:
     """Implement ``PayloadStore.split``."""
     starts, end_lsn = [window[0]], window[1]
     for fragment in store.list_fragments(*window):
-        lsn = fragment.first_lsn
+        lsn = fragment.first_entry_lsn
         if lsn is not None and starts[-1] + SPARSE_STEP_BYTES <= lsn < end_lsn:
             starts.append(lsn)
     return list(pairwise((*starts, end_lsn)))
@@ -168,7 +174,7 @@ def plan_overwrite(store: Fragments, lsn: int, data: bytes) -> Rewrite:
     """Patch ``data`` into the valid fragments at ``lsn``, and create those that are not valid."""
     first_lsn, end_lsn = lsn, lsn + len(data)
     items: dict[bytes, Item] = {}
-    holes = _holes(store, lsn, end_lsn)
+    holes = _corrupt_ranges(store, lsn, end_lsn)
     for key, value in store.iter_fragments(lsn, end_lsn):
         start = int.from_bytes(key)
         at = max(start, lsn)
@@ -194,7 +200,7 @@ def plan_overwrite(store: Fragments, lsn: int, data: bytes) -> Rewrite:
 
 def plan_header_repairs(store: Fragments, lsn: int, end_lsn: int) -> Iterator[Rewrite]:
     """Yield a rewrite for each fragment in a range that has a corrupt header."""
-    for hole in _holes(store, lsn, end_lsn):
+    for hole in _corrupt_ranges(store, lsn, end_lsn):
         for key, value in list(store.iter_fragments(hole.lsn, hole.end_lsn)):
             start, data = int.from_bytes(key), value[FRAGMENT_HEADER_BYTES:]
             end = start + len(data)
@@ -207,5 +213,5 @@ def plan_header_repairs(store: Fragments, lsn: int, end_lsn: int) -> Iterator[Re
                 yield Rewrite(start, end, [fragment_item(start, data, None)])
 
 
-def _holes(store: PayloadStore, lsn: int, end_lsn: int) -> list[Corruption]:
+def _corrupt_ranges(store: PayloadStore, lsn: int, end_lsn: int) -> list[Corruption]:
     return [part for part in store.iter_range(lsn, end_lsn) if isinstance(part, Corruption)]

@@ -15,7 +15,7 @@ async def _die(*_: Any) -> None:
 
 
 # Unlike an assignment, this fails if the method is renamed.
-mock.patch.object(ManifestLog, "_apply", _die).start()
+mock.patch.object(ManifestLog, "_apply_to_catalogue", _die).start()
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.cloud.plan.window_queries import Indexes
+from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.errors import InvalidRequest
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import load_subscriptions
@@ -256,9 +256,9 @@ async def test_upload_that_ends_in_an_omitted_entry_is_not_ahead_of_the_log(node
     await source.tier.evict_memory()
     assert await copy(source, receiver) is None
     tier, end = receiver.tier, source.replicas.positions([SLOT])[0][3]
-    indexes = Indexes(tier.store, tier.windows, Catalogue(tier.store), receiver.tiering)
-    assert indexes.sealed_until({SLOT: end - 1}) == tier.sealer.sealed_lsn
-    assert indexes.sealed_until({SLOT: end}) is None
+    indexes = WindowQueries(tier.store, tier.windows, Catalogue(tier.store), receiver.tiering)
+    assert indexes.upload_end_lsn({SLOT: end - 1}) == tier.sealer.sealed_lsn
+    assert indexes.upload_end_lsn({SLOT: end}) is None
 
 
 async def test_corrupt_source_is_only_salvaged(nodes):

@@ -14,7 +14,7 @@ from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Sequences
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler, wait_and_clear
-from sprawl.cloud.plan.window_queries import Indexes
+from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.errors import Unavailable
 from sprawl.limits import CLOUD_EXPEDITED_WINDOWS_MAX, CLOUD_MANIFEST_APPLY_S
@@ -23,7 +23,7 @@ from sprawl.model import short_id
 _log: Final = logging.getLogger("sprawl.log")
 
 
-class Expediter:
+class EarlyUploader:
     """Sends and handles requests for an immediate upload."""
 
     def __init__(
@@ -33,7 +33,7 @@ class Expediter:
         scheduler: Scheduler,
         coordinator: CoordinatorClient,
         health: Health,
-        indexes: Indexes,
+        window_queries: WindowQueries,
         peers: Callable[[], Peers | None],
     ) -> None:
         self._scheduler: Final = scheduler
@@ -43,15 +43,15 @@ class Expediter:
         self._engine: Final = log.engine
         self._disk: Final = log.disk
         self._windows: Final = log.windows
-        self._indexes: Final = indexes
+        self._window_queries: Final = window_queries
         self._now_ns: Final = log.now_ns
         self._peers: Final = peers
         self._wakeup: Final = asyncio.Event()
         self._requested_lsn = 0
         self._failing_peers: Final[set[str]] = set()
         # The latest request from a peer, limited to the slots that this node leads.
-        self._peer_request: Sequences = {}
-        self._last_skip_ns = 0
+        self._peer_requested_sequences: Sequences = {}
+        self._deleted_skipped_at_ns = 0
 
     def request(self, end_lsn: int) -> None:
         """Upload the sealed log below ``end_lsn`` without delay, here and on the other leaders."""
@@ -75,37 +75,41 @@ class Expediter:
         assignment = self._coordinator.assignment
         slots = {} if assignment is None else assignment.slots
         ours = {slot: last for slot, last in lasts.items() if slot in slots}
-        self._peer_request = ours
-        end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
+        self._peer_requested_sequences = ours
+        end_lsn = await self._window_queries.query(self._window_queries.upload_end_lsn, ours)
         if end_lsn is None or end_lsn > self._engine.tail_lsn():
             await self._disk.evict_memory()
-            end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
+            end_lsn = await self._window_queries.query(self._window_queries.upload_end_lsn, ours)
         self._scheduler.notify(
             plan.Requested(self._engine.tail_lsn() if end_lsn is None else end_lsn)
         )
         return self._health.error or ""
 
-    async def skip_deleted(self) -> None:
+    async def mark_deleted_as_uploaded(self) -> None:
         """Record data that a peer awaits as uploaded, if it was deleted before tiering began.
 
         Runs between uploads. Data that still exists locally is uploaded first. Peers that retained
         more can then drop it, so this raises Unavailable if they may have the only intact copy.
         """
         assignment, now_ns = self._coordinator.assignment, self._now_ns()
-        is_due = now_ns - self._last_skip_ns >= CLOUD_MANIFEST_APPLY_S * SECOND_NS
-        is_uploading = self._scheduler.mover.is_uploading
-        if assignment is None or not self._peer_request or not is_due or is_uploading:
+        is_due = now_ns - self._deleted_skipped_at_ns >= CLOUD_MANIFEST_APPLY_S * SECOND_NS
+        is_uploading = self._scheduler.planner.is_uploading
+        if assignment is None or not self._peer_requested_sequences or not is_due or is_uploading:
             return
         lasts = {
-            slot: last for slot, last in self._peer_request.items() if slot in assignment.slots
+            slot: last
+            for slot, last in self._peer_requested_sequences.items()
+            if slot in assignment.slots
         }
-        self._peer_request = {}
-        if not await self._indexes.query(self._indexes.deleted_sequences, lasts):
+        self._peer_requested_sequences = {}
+        if not await self._window_queries.query(self._window_queries.deleted_sequences, lasts):
             return
-        self._last_skip_ns = now_ns
+        self._deleted_skipped_at_ns = now_ns
         # Sealing applies the manifest records of earlier leaders.
         await self._disk.seal_until_now()
-        deleted, end_lsn = await self._indexes.query(self._indexes.fully_deleted, lasts)
+        deleted, end_lsn = await self._window_queries.query(
+            self._window_queries.fully_deleted, lasts
+        )
         self._scheduler.notify(plan.Requested(end_lsn))
         if deleted:
             if await self._disk.has_corruption():
@@ -121,13 +125,13 @@ class Expediter:
 
     async def _send_requests(self) -> None:
         """Ask the other leaders to upload their part of the oldest expedited log windows."""
-        first_lsn, end_lsn = self._scheduler.mover.covered_lsn, self._requested_lsn
+        first_lsn, end_lsn = self._scheduler.planner.covered_lsn, self._requested_lsn
         windows = [one for one in self._windows.all if first_lsn < one.end_lsn <= end_lsn]
         if not windows or self._coordinator.assignment is None or (peers := self._peers()) is None:
             return
         lasts: dict[int, int] = {}
         for window in windows[:CLOUD_EXPEDITED_WINDOWS_MAX]:
-            lasts |= await self._indexes.query(self._indexes.lasts, window)
+            lasts |= await self._window_queries.query(self._window_queries.lasts, window)
         requests = (
             self._send_request(peers, node_id, theirs)
             for node_id in peers.uploaders()
