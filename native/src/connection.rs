@@ -6,7 +6,7 @@ use crate::state::EngineState;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyString, PyTuple};
 use sprawl_core::access::Denial;
-use sprawl_core::edge::admission::Address;
+use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::{self, Denied, Step, Verdict};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

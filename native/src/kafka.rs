@@ -7,8 +7,8 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use pyo3::IntoPyObjectExt;
 use sprawl_core::access::Denial;
-use sprawl_core::edge::admission::Address;
 use sprawl_core::edge::kafka::{self, ErrorCode, Step};
+use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::limits::KAFKA_TURN_BYTES_MAX;
 use std::sync::Arc;
 

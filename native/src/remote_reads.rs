@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use sprawl_core::edge::read::page::Want;
 use sprawl_core::log::Offsets;
-use sprawl_core::log::{Log, Place};
+use sprawl_core::log::{Log, SlotLeader};
 
 /// Topic id and partition number.
 type Key = (u64, u16);
@@ -132,7 +132,7 @@ impl RemoteReads {
         let it = match local(log, key) {
             Some(handle) => log.offsets(handle),
             // A leader that does not know the partition yet has no records in it.
-            None if log.leadership().leader_of(slot) == Place::Here => Offsets::default(),
+            None if log.leadership().leader_of(slot) == SlotLeader::Here => Offsets::default(),
             None => return None,
         };
         Some((

@@ -5,7 +5,7 @@ use crate::slice::View;
 use crate::snapshots::SlotSnapshots;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use sprawl_core::log::{Duty, StateRecord, Want};
+use sprawl_core::log::{AssignedRole, CatchUpRead, StateRecord};
 use sprawl_core::problem::Code;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,19 +39,19 @@ impl Replicas {
     }
 
     fn lead(&self, slots: Vec<(u16, u32)>, peers: Vec<(u16, bool)>, now_ns: i64) {
-        self.engine.get().lock().edge.log.replicate(&slots, &Duty::Lead(&peers), now_ns);
+        self.engine.get().lock().edge.log.replicate(&slots, &AssignedRole::Lead(&peers), now_ns);
     }
 
     fn follow(&self, slots: Vec<(u16, u32)>, leader: u16, now_ns: i64) {
-        self.engine.get().lock().edge.log.replicate(&slots, &Duty::Follow(leader), now_ns);
+        self.engine.get().lock().edge.log.replicate(&slots, &AssignedRole::Follow(leader), now_ns);
     }
 
     fn rest(&self, slots: Vec<(u16, u32)>, now_ns: i64) {
-        self.engine.get().lock().edge.log.replicate(&slots, &Duty::Rest, now_ns);
+        self.engine.get().lock().edge.log.replicate(&slots, &AssignedRole::Rest, now_ns);
     }
 
     fn unassign(&self, slots: Vec<(u16, u32)>, now_ns: i64) {
-        self.engine.get().lock().edge.log.replicate(&slots, &Duty::Unassigned, now_ns);
+        self.engine.get().lock().edge.log.replicate(&slots, &AssignedRole::Unassigned, now_ns);
     }
 
     fn isolate(&self, slots: Vec<u16>) {
@@ -63,7 +63,7 @@ impl Replicas {
     }
 
     fn caught_up(&self, peer: u16, slots: Vec<u16>, entries_max: u64) -> Vec<u16> {
-        self.engine.get().lock().edge.log.replication.caught_up(peer, &slots, entries_max)
+        self.engine.get().lock().edge.log.replication.caught_up_slots(peer, &slots, entries_max)
     }
 
     fn replay(&self, bytes: View, was_clean: bool) -> PyResult<()> {
@@ -99,7 +99,7 @@ impl Replicas {
     }
 
     fn take_wants(&self, peer: u16) -> Vec<PyWant> {
-        let wants = self.engine.get().lock().edge.log.replication.take_wants(peer);
+        let wants = self.engine.get().lock().edge.log.replication.take_disk_reads(peer);
         wants.into_iter().map(|want| (want.slot, want.from, want.until)).collect()
     }
 
@@ -111,7 +111,7 @@ impl Replicas {
         envelopes: View,
         next: u64,
     ) -> Option<Bound<'py, PyBytes>> {
-        let want = Want { slot: want.0, from: want.1, until: want.2 };
+        let want = CatchUpRead { slot: want.0, from: want.1, until: want.2 };
         to_bytes(py, self.engine.get().lock().edge.log.replication.feed_stored(peer, &want, &envelopes, next))
     }
 
@@ -159,11 +159,11 @@ impl Replicas {
 
     fn doubtful(&self) -> Vec<u16> {
         let log = &self.engine.get().lock().edge.log;
-        log.replication.doubtful(&log.storage.disk)
+        log.replication.slots_with_possible_loss(&log.storage.disk)
     }
 
     fn count_doubts(&self, count: u64) {
-        self.engine.get().lock().edge.log.storage.partitions.count_doubts(count);
+        self.engine.get().lock().edge.log.storage.partitions.count_possibly_lossy_elections(count);
     }
 
     fn pending(&self) -> Vec<(u16, bool, bool, bool)> {
@@ -180,11 +180,11 @@ impl Replicas {
     }
 
     fn behind(&self, peer: u16) -> u64 {
-        self.engine.get().lock().edge.log.replication.behind(peer)
+        self.engine.get().lock().edge.log.replication.lag_of_follower(peer)
     }
 
     fn lacks(&self, peer: u16, slots: Vec<u16>) -> bool {
-        self.engine.get().lock().edge.log.replication.lacks(peer, &slots)
+        self.engine.get().lock().edge.log.replication.peer_lacks_entries(peer, &slots)
     }
 
     fn unsettled(&self) -> Vec<u16> {
@@ -192,11 +192,11 @@ impl Replicas {
     }
 
     fn unconfirmed(&self) -> Vec<u16> {
-        self.engine.get().lock().edge.log.replication.unconfirmed()
+        self.engine.get().lock().edge.log.replication.slots_awaiting_majority_sync()
     }
 
     fn lacking(&self) -> Option<u64> {
-        self.engine.get().lock().edge.log.replication.lacking()
+        self.engine.get().lock().edge.log.replication.missing_entries_count()
     }
 
     #[getter]
@@ -221,7 +221,7 @@ impl Replicas {
 
     #[setter]
     fn set_takes_quorum(&self, is_taken: bool) {
-        self.engine.get().lock().edge.log.replication.features.takes_quorum = is_taken;
+        self.engine.get().lock().edge.log.replication.features.is_quorum_enabled = is_taken;
     }
 
     #[setter]

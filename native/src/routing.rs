@@ -8,8 +8,8 @@ use pyo3::pybacked::PyBackedStr;
 use pyo3::types::PyBytes;
 use sprawl_core::hashring;
 use sprawl_core::limits::{ROUTES_COUNT_MAX, SLOTS_COUNT};
-use sprawl_core::route::{self, Route};
-use sprawl_core::slots::{self, SlotEntry, NO_LEADER};
+use sprawl_core::route_cache::{self, Route};
+use sprawl_core::slot_table::{self, SlotEntry, NO_LEADER};
 use sprawl_core::trie;
 
 /// (leader or None, epoch, replicas, bits of the replicas in sync)
@@ -45,7 +45,7 @@ fn led_by(leader: u16) -> Option<u16> {
 }
 
 #[pyclass(frozen, module = "sprawl._native")]
-pub struct SlotTable(pub Arc<slots::SlotTable>);
+pub struct SlotTable(pub Arc<slot_table::SlotTable>);
 
 #[pymethods]
 impl SlotTable {
@@ -59,19 +59,19 @@ impl SlotTable {
             })
             .collect();
         let members = members.into_iter().map(Into::into).collect();
-        slots::SlotTable::new(members, &entries, table_epoch)
+        slot_table::SlotTable::new(members, &entries, table_epoch)
             .map(|table| Self(Arc::new(table)))
             .map_err(invalid)
     }
 
     #[staticmethod]
     fn single(member: &str, epoch: u32) -> PyResult<Self> {
-        slots::SlotTable::single(member, epoch).map(|table| Self(Arc::new(table))).map_err(invalid)
+        slot_table::SlotTable::single(member, epoch).map(|table| Self(Arc::new(table))).map_err(invalid)
     }
 
     #[staticmethod]
     fn decode(data: &[u8]) -> PyResult<Self> {
-        slots::SlotTable::decode(data).map(|table| Self(Arc::new(table))).map_err(invalid)
+        slot_table::SlotTable::decode(data).map(|table| Self(Arc::new(table))).map_err(invalid)
     }
 
     fn encode<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
@@ -131,7 +131,7 @@ impl SlotTable {
 }
 
 #[pyclass(frozen, module = "sprawl._native")]
-pub struct RouteCache(Mutex<route::RouteCache>);
+pub struct RouteCache(Mutex<route_cache::RouteCache>);
 
 #[pymethods]
 impl RouteCache {
@@ -142,7 +142,7 @@ impl RouteCache {
             let bound = format!("a cache of {routes} routes exceeds routes_count_max {ROUTES_COUNT_MAX}");
             return Err(PyValueError::new_err(bound));
         }
-        Ok(Self(Mutex::new(route::RouteCache::new(routes))))
+        Ok(Self(Mutex::new(route_cache::RouteCache::new(routes))))
     }
 
     fn get(&self, name: &[u8], name_hash: u64, table_epoch: u64) -> PyResult<Option<(u32, u16, u16)>> {

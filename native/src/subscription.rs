@@ -6,15 +6,15 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
 use pyo3::types::PyBytes;
+use sprawl_core::delivery::ack_body::ack_ids;
 use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
-use sprawl_core::delivery::acks::ack_ids;
 use sprawl_core::delivery::progress::{Cause, Policy, Progress};
 use sprawl_core::delivery::subscription::{
     self as core, AckAction, AckError, Counts, KeyReport, Place, PullRequest, Pulled, RecordKind, Unsaved,
 };
 use sprawl_core::disk::SlotBits;
 use sprawl_core::edge::read::encode::Form;
-use sprawl_core::edge::read::query::{self, From};
+use sprawl_core::edge::read::query_params::{self, From};
 use sprawl_core::edge::read::reader::Filter;
 use sprawl_core::edge::Edge;
 use sprawl_core::envelope::COORDINATOR_SLOT;
@@ -304,7 +304,7 @@ impl Subscription {
     }
 
     fn seek(&self, start: &str, now_ns: i64) -> PyResult<()> {
-        let start = query::from(start, now_ns).map_err(to_py)?;
+        let start = query_params::from(start, now_ns).map_err(to_py)?;
         let mut inner = self.engine.get().lock();
         let (log, subscription) = (&mut inner.edge.log, &mut self.lock().subscription);
         let done = match start {

@@ -29,7 +29,7 @@ RECIPIENTS_MAX: Final = 255
 DATA_KEY_MESSAGES_MAX: Final = 2**20
 DATA_KEY_AGE_S_MAX: Final = 300.0
 
-# native/core/src/batch/keyed.rs also depends on this layout.
+# native/core/src/batch/dedup_hashes.rs also depends on this layout.
 _PREFIX: Final = ENVELOPE_MAGIC + b"\x01"
 _ENTRIES_START: Final = len(_PREFIX) + 1
 _ENTRY: Final = struct.Struct(f"{KEY_ID_BYTES}s80s")

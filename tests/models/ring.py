@@ -1,4 +1,4 @@
-"""List-based reference model of the memory tier (``ring.rs``) and its index."""
+"""List-based reference model of the memory tier (``memory_ring.rs``) and its index."""
 
 from dataclasses import dataclass, field
 

@@ -6,7 +6,7 @@ mod common;
 use common::NOW;
 use criterion::{criterion_group, criterion_main, Criterion, Throughput};
 use sprawl_core::edge::read::encode::Form;
-use sprawl_core::edge::read::query::Fetch;
+use sprawl_core::edge::read::query_params::Fetch;
 use sprawl_core::edge::Connection;
 
 fn publishes(c: &mut Criterion) {

@@ -1,8 +1,8 @@
 //! Slots, routes, placement, patterns: `cargo bench -p sprawl-core --bench routing`.
 use criterion::{criterion_group, criterion_main, Criterion, Throughput};
 use sprawl_core::hashring::{HashRing, WEIGHT_ORDINARY};
-use sprawl_core::route::{Route, RouteCache};
-use sprawl_core::slots::SlotTable;
+use sprawl_core::route_cache::{Route, RouteCache};
+use sprawl_core::slot_table::SlotTable;
 use sprawl_core::trie::TopicTrie;
 use std::hint::black_box;
 use xxhash_rust::xxh3::xxh3_64;

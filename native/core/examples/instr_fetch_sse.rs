@@ -2,7 +2,7 @@
 mod common;
 
 use sprawl_core::edge::read::encode::Form;
-use sprawl_core::edge::read::query::Fetch;
+use sprawl_core::edge::read::query_params::Fetch;
 
 fn main() {
     let mut edge = common::edge();

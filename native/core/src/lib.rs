@@ -5,9 +5,9 @@
 //!
 //! Suggested reading order:
 //! 1. `ids`, `envelope`, `batch`: the record formats.
-//! 2. `ring`, `log`: the memory tier, topics, retention and replication.
+//! 2. `memory_ring`, `log`: the memory tier, topics, retention and replication.
 //! 3. `disk`, `segment`: the disk and cloud formats.
-//! 4. `slots`, `route`, `hashring`, `trie`: placement and routing.
+//! 4. `slot_table`, `route_cache`, `hashring`, `trie`: placement and routing.
 //! 5. `http`, `json`, `credit`, `edge`: client connections.
 //! 6. `delivery`: subscriptions.
 //!
@@ -38,10 +38,10 @@ pub mod ids;
 pub mod json;
 pub mod limits;
 pub mod log;
+pub mod memory_ring;
 pub mod partitioner;
 pub mod problem;
-pub mod ring;
-pub mod route;
+pub mod route_cache;
 pub mod segment;
-pub mod slots;
+pub mod slot_table;
 pub mod trie;

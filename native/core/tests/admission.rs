@@ -1,11 +1,11 @@
 //! Publish admission: rate limits and the budget for responses that wait for a commit.
 
 use serde_json::Value;
-use sprawl_core::edge::admission::{Address, Admission};
+use sprawl_core::edge::rate_limits::{Address, Admission};
 use sprawl_core::edge::{Connection, Edge, Step};
 use sprawl_core::limits::HELD_RESPONSES_BYTES_MAX;
 use sprawl_core::log::{Log, Setup};
-use sprawl_core::slots::SlotTable;
+use sprawl_core::slot_table::SlotTable;
 use std::sync::Arc;
 
 const NOW: i64 = 1_700_000_000_000_000_000;

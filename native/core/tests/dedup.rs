@@ -10,7 +10,7 @@ use sprawl_core::log::Config;
 use sprawl_core::log::Producer;
 use sprawl_core::log::{Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex};
 use sprawl_core::problem::Code;
-use sprawl_core::slots::SlotTable;
+use sprawl_core::slot_table::SlotTable;
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use sprawl_core::log::{
     CloudRange, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex, INTERNAL_ID_MAX,
 };
 use sprawl_core::segment::{self, Bounds, Manifest, PartitionRange, Seek, Topic};
-use sprawl_core::slots::SlotTable;
+use sprawl_core::slot_table::SlotTable;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -333,7 +333,7 @@ impl Node {
     /// Moves the oldest window to the cloud if it has been evicted.
     fn move_oldest(&mut self, until: Step) {
         let end_lsn = self.log.storage.memory.ring().head_lsn();
-        while self.log.storage.age_out(self.now_ns, end_lsn, &mut self.log.replication) {}
+        while self.log.storage.evict_by_age(self.now_ns, end_lsn, &mut self.log.replication) {}
         let Some((first, end, window)) = self.disk.windows.first() else { return };
         let (first, end) = (*first, *end);
         if end > self.log.storage.memory.ring().memory_tail() {
@@ -655,7 +655,7 @@ proptest! {
                 }
                 Op::Seal => node.seal(),
                 Op::AgeOut => {
-                    node.log.storage.age_out(node.now_ns, node.log.storage.memory.ring().head_lsn(), &mut node.log.replication);
+                    node.log.storage.evict_by_age(node.now_ns, node.log.storage.memory.ring().head_lsn(), &mut node.log.replication);
                 }
                 Op::Move { until } => node.move_oldest(until),
                 Op::Crash => node.restart(false),

@@ -8,7 +8,7 @@ use sprawl_core::http::chunked::Decoder;
 use sprawl_core::limits::{READ_SCAN_BYTES_MAX, READ_TOPICS_MAX, UNSENT_BYTES_MAX};
 use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};
-use sprawl_core::slots::SlotTable;
+use sprawl_core::slot_table::SlotTable;
 use std::fmt::Write as _;
 use std::sync::Arc;
 

@@ -9,10 +9,10 @@ use sprawl_core::limits::{
     FORWARDED_BYTES_MAX, FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS, SLOTS_COUNT,
     WRITE_BUFFER_BYTES_MAX,
 };
+use sprawl_core::log::AssignedRole;
 use sprawl_core::log::Config;
-use sprawl_core::log::Duty;
 use sprawl_core::log::{Log, Setup};
-use sprawl_core::slots::{SlotEntry, SlotTable, NO_LEADER};
+use sprawl_core::slot_table::{SlotEntry, SlotTable, NO_LEADER};
 use std::sync::Arc;
 
 const NOW: i64 = 1_700_000_000 * 1_000_000_000;
@@ -1192,7 +1192,7 @@ fn lagging_replica() -> (Edge, String, u16) {
     let mut edge = edge("a", 1, &Arc::new(SlotTable::single("a", 1).unwrap()));
     edge.log.put_topic(name.as_bytes(), &Config { partitions: 2, ..Config::default() }, NOW).unwrap();
     edge.log.set_slots(table(None), "a");
-    edge.log.replicate(&[(slot, 1)], &Duty::Follow(1), NOW);
+    edge.log.replicate(&[(slot, 1)], &AssignedRole::Follow(1), NOW);
     (edge, name, slot)
 }
 
@@ -1240,7 +1240,7 @@ fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
         assert_eq!(call(&mut edge, path), *expected, "{path}");
     }
     let mut leader = self::edge("b", 2, &table(None));
-    leader.log.replicate(&[(slot, 1)], &Duty::Lead(&[(0, true)]), NOW);
+    leader.log.replicate(&[(slot, 1)], &AssignedRole::Lead(&[(0, true)]), NOW);
     let have = edge.log.replication.build_position_report(1).unwrap();
     leader.log.handle_message(0, &have, NOW).unwrap();
     let run = leader.log.replication.feed(0, 1 << 16, &leader.log.storage.memory).unwrap();

@@ -7,7 +7,7 @@ use sprawl_core::limits::SLOTS_COUNT;
 use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::problem::Code;
-use sprawl_core::slots::{SlotEntry, SlotTable};
+use sprawl_core::slot_table::{SlotEntry, SlotTable};
 use std::sync::Arc;
 
 const NOW: i64 = 1_700_000_000 * 1_000_000_000;

@@ -16,7 +16,7 @@ use sprawl_core::disk;
 use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::encode_cache::EncodeCache;
 use sprawl_core::edge::read::reader::Filter;
-use sprawl_core::edge::time::Clock;
+use sprawl_core::edge::time_format::Clock;
 use sprawl_core::envelope::{
     Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION,
 };
@@ -24,13 +24,13 @@ use sprawl_core::ids::slot_of;
 use sprawl_core::log::Config;
 use sprawl_core::log::Level;
 use sprawl_core::log::Producer;
+use sprawl_core::log::{AssignedRole, CatchUpRead, ReplicaPosition};
 use sprawl_core::log::{
-    CloudRange, Log, NewRecord, Options, Place, Setup, Start, StoredBatch, TopicRecord, TtlIndex,
+    CloudRange, Log, NewRecord, Options, Setup, SlotLeader, Start, StoredBatch, TopicRecord, TtlIndex,
     LOST_TAIL_OFFSETS,
 };
-use sprawl_core::log::{Duty, ReplicaPosition, Want};
 use sprawl_core::problem::Code;
-use sprawl_core::slots::{SlotEntry, SlotTable, NO_LEADER};
+use sprawl_core::slot_table::{SlotEntry, SlotTable, NO_LEADER};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, LazyLock};
@@ -245,7 +245,7 @@ fn empty(disk_lsn: u64, memory: usize, seed: u64) -> Log {
     };
     let mut log = Log::new(setup, Arc::clone(&FIRST));
     log.replication.set_copies(NODES as u8);
-    log.replication.features.takes_quorum = true;
+    log.replication.features.is_quorum_enabled = true;
     log
 }
 
@@ -290,9 +290,9 @@ impl Node {
                 continue;
             }
             let duty = match leader {
-                Some(leader) if leader == me => Duty::Lead(&peers),
-                Some(leader) => Duty::Follow(leader as u16),
-                None => Duty::Rest,
+                Some(leader) if leader == me => AssignedRole::Lead(&peers),
+                Some(leader) => AssignedRole::Follow(leader as u16),
+                None => AssignedRole::Rest,
             };
             self.log.replicate(&[(slot, epoch)], &duty, now_ns);
         }
@@ -400,7 +400,7 @@ impl Node {
         // The node does not know any epoch yet.
         self.log.set_slots(Arc::clone(&FIRST), "");
         let slots: Vec<(u16, u32)> = slots().map(|slot| (slot, 0)).collect();
-        self.log.replicate(&slots, &Duty::Rest, now_ns);
+        self.log.replicate(&slots, &AssignedRole::Rest, now_ns);
         self.log.replay(&self.disk[sealed as usize..], was_clean).expect("what was synced is whole");
         self.known.clear();
     }
@@ -414,7 +414,7 @@ impl Node {
     }
 
     /// Returns evicted envelopes for a follower, and the sequence after them.
-    fn stored(&mut self, want: &Want, bytes_max: usize) -> (Vec<u8>, u64) {
+    fn stored(&mut self, want: &CatchUpRead, bytes_max: usize) -> (Vec<u8>, u64) {
         self.look();
         let (mut bytes, mut next) = (Vec::new(), want.until);
         for (sequence, envelope) in self.image.streams[&want.slot].range(want.from..want.until) {
@@ -537,7 +537,7 @@ impl World {
             None if topic == 2 => count % 2,
             None => 0,
         };
-        let is_here = |log: &Log, part| log.leadership().leader_of(slot_of(name, part)) == Place::Here;
+        let is_here = |log: &Log, part| log.leadership().leader_of(slot_of(name, part)) == SlotLeader::Here;
         // Use the first node from `at` that considers itself the leader.
         let mut leads = |at: &usize| {
             let Node { known, log, .. } = &mut self.nodes[*at];
@@ -598,7 +598,7 @@ impl World {
 
     fn configure(&mut self, at: usize, topic: usize, act: impl FnOnce(&mut Log, &[u8], i64)) {
         let (name, node) = (NAMES[topic].as_bytes(), &mut self.nodes[at]);
-        if !node.known.is_empty() && node.log.leadership().leader_of(slot_of(name, 0)) == Place::Here {
+        if !node.known.is_empty() && node.log.leadership().leader_of(slot_of(name, 0)) == SlotLeader::Here {
             act(&mut node.log, name, self.now_ns);
         }
     }
@@ -609,7 +609,7 @@ impl World {
         others.extend(log.replication.build_ack(to as u16));
         runs.extend(log.replication.feed(to as u16, bytes_max, &log.storage.memory));
         others.extend(is_idle.then(|| log.replication.committed(to as u16)).flatten());
-        for want in log.replication.take_wants(to as u16) {
+        for want in log.replication.take_disk_reads(to as u16) {
             let (envelopes, next) = self.nodes[from].stored(&want, bytes_max);
             runs.extend(self.nodes[from].log.replication.feed_stored(to as u16, &want, &envelopes, next));
         }
@@ -685,7 +685,7 @@ impl World {
                 !self.nodes[node]
                     .log
                     .replication
-                    .doubtful(&self.nodes[node].log.storage.disk)
+                    .slots_with_possible_loss(&self.nodes[node].log.storage.disk)
                     .contains(&slot),
             )
         };
@@ -1169,7 +1169,7 @@ fn deleted_topic_is_purged_only_after_catch_up() {
         world.ask(1, 0);
         while world.deliver(1, 0, 1) {}
     }
-    assert_eq!(world.nodes[0].log.replication.behind(1), 0);
+    assert_eq!(world.nodes[0].log.replication.lag_of_follower(1), 0);
     assert_eq!(world.nodes[1].log.topics().known(), 0);
 }
 
@@ -1196,14 +1196,18 @@ fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     world.crash(0);
     let slot = slot_of(b"one", 0);
     assert_eq!(
-        world.nodes[0].log.replication.doubtful(&world.nodes[0].log.storage.disk).len(),
+        world.nodes[0].log.replication.slots_with_possible_loss(&world.nodes[0].log.storage.disk).len(),
         slots().count()
     );
     world.elect(slot, 1);
     assert_eq!((world.table[&slot].1, world.doubts), (Some(1), 0));
     world.heal();
     world.check_equal();
-    assert!(world.nodes.iter().all(|node| node.log.replication.doubtful(&node.log.storage.disk).is_empty()));
+    assert!(world.nodes.iter().all(|node| node
+        .log
+        .replication
+        .slots_with_possible_loss(&node.log.storage.disk)
+        .is_empty()));
 
     // Two of three nodes crash before the next record is synced, which exceeds the guarantee.
     publish(&mut world, 1);

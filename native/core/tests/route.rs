@@ -3,7 +3,7 @@ use std::collections::HashMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use sprawl_core::route::{Route, RouteCache};
+use sprawl_core::route_cache::{Route, RouteCache};
 use xxhash_rust::xxh3::xxh3_64;
 
 fn route(topic: u32) -> Route {

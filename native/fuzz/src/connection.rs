@@ -2,7 +2,7 @@
 //! depend on how the input is split.
 use sprawl_core::edge::{Connection, Edge, Step};
 use sprawl_core::log::{Log, Setup};
-use sprawl_core::slots::SlotTable;
+use sprawl_core::slot_table::SlotTable;
 use std::sync::Arc;
 
 const NOW: i64 = 1_700_000_000_000_000_000;

@@ -1,12 +1,12 @@
 //! Fuzzes a Kafka connection: no panics, exact buffer accounting, and complete response frames that
 //! do not depend on how the input is split.
 use sprawl_core::access::Grant;
-use sprawl_core::edge::admission::Address;
 use sprawl_core::edge::kafka::{Connection, Step};
+use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::Edge;
 use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};
-use sprawl_core::slots::SlotTable;
+use sprawl_core::slot_table::SlotTable;
 use std::sync::Arc;
 
 const NOW: i64 = 1_700_000_000_000_000_000;

@@ -3,9 +3,9 @@
 use sprawl_core::disk;
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
 use sprawl_core::ids::slot_of;
-use sprawl_core::log::Duty;
+use sprawl_core::log::AssignedRole;
 use sprawl_core::log::{Log, NewRecord, Options, Setup, TopicRecord};
-use sprawl_core::slots::{SlotEntry, SlotTable};
+use sprawl_core::slot_table::{SlotEntry, SlotTable};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -55,7 +55,7 @@ pub fn run(data: &[u8]) {
             log.replication.build_ack(peer);
             log.replication.feed(peer, 4_096, &log.storage.memory);
             log.replication.committed(peer);
-            log.replication.take_wants(peer);
+            log.replication.take_disk_reads(peer);
         }
         for stand in log.replication.positions() {
             assert!(stand.committed <= stand.end && stand.synced <= stand.end, "{stand:?}");
@@ -95,14 +95,14 @@ fn empty() -> Log {
     let mut log = Log::new(setup, Arc::clone(&SLOTS));
     log.set_slots(Arc::clone(&SLOTS), "b");
     log.replication.set_copies(3);
-    log.replication.features.takes_quorum = true;
+    log.replication.features.is_quorum_enabled = true;
     log
 }
 
 fn start() -> Log {
     let mut log = empty();
-    log.replicate(&[(0, 3), (slot_of(b"one", 0), 3)], &Duty::Follow(0), NOW);
-    log.replicate(&[(slot_of(b"two", 0), 3)], &Duty::Lead(&[(0, true), (2, true)]), NOW);
+    log.replicate(&[(0, 3), (slot_of(b"one", 0), 3)], &AssignedRole::Follow(0), NOW);
+    log.replicate(&[(slot_of(b"two", 0), 3)], &AssignedRole::Lead(&[(0, true), (2, true)]), NOW);
     log.topic_to_publish(b"two", NOW).expect("this node leads its slot");
     log
 }
@@ -134,7 +134,7 @@ fn request_restart(disk: &[u8]) {
     let mut log = empty();
     log.storage.finish_restore(&[], &[], &log.replication);
     let slots = [0, slot_of(b"one", 0), slot_of(b"two", 0)].map(|slot| (slot, 0));
-    log.replicate(&slots, &Duty::Rest, NOW);
+    log.replicate(&slots, &AssignedRole::Rest, NOW);
     log.replay(disk, false).expect("what a node has stored, it can read");
 }
 

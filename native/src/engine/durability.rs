@@ -6,7 +6,7 @@ use crate::journal::JournalFile;
 use crate::slice::Slice;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use sprawl_core::log::Room;
+use sprawl_core::log::DiskLimits;
 
 /// First position, bytes, end position, where batches with idempotency keys begin.
 type PyWindow<'py> = (u64, Vec<Slice>, u64, Bound<'py, PyBytes>);
@@ -22,7 +22,7 @@ impl Engine {
 
     fn ask_quorum(&self) -> bool {
         let log = &mut self.lock().edge.log;
-        let is_taken = log.replication.features.takes_quorum || log.storage.disk.is_volatile;
+        let is_taken = log.replication.features.is_quorum_enabled || log.storage.disk.is_volatile;
         log.replication.features.misses_quorum |= !is_taken;
         is_taken
     }
@@ -76,7 +76,7 @@ impl Engine {
     }
 
     fn set_room(&self, new_lsn: u64, old_lsn: u64) {
-        self.lock().edge.log.storage.disk.set_room(Room { new_lsn, old_lsn });
+        self.lock().edge.log.storage.disk.set_limits(DiskLimits { new_lsn, old_lsn });
     }
 
     fn window<'py>(&self, py: Python<'py>, bytes_min: u64) -> Option<PyWindow<'py>> {
@@ -99,7 +99,7 @@ impl Engine {
 
     fn remembered_since(&self, now_ns: i64) -> i64 {
         let log = &self.lock().edge.log;
-        log.storage.dedup.remembered_since(now_ns, &log.storage.clock)
+        log.storage.dedup.dedup_window_start_ns(now_ns, &log.storage.clock)
     }
 
     fn window_sealed(&self, end_lsn: u64) {
@@ -113,7 +113,7 @@ impl Engine {
 
     fn age_out(&self, before_ns: i64, end_lsn: u64) -> bool {
         let log = &mut self.lock().edge.log;
-        log.storage.age_out(before_ns, end_lsn, &mut log.replication)
+        log.storage.evict_by_age(before_ns, end_lsn, &mut log.replication)
     }
 
     fn tail_lsn(&self) -> u64 {
@@ -131,7 +131,7 @@ impl Engine {
 
     fn shared_lsn(&self) -> u64 {
         let log = &self.lock().edge.log;
-        log.replication.shared_lsn(&log.storage.memory)
+        log.replication.fully_replicated_lsn(&log.storage.memory)
     }
 
     fn take_start_offsets(&self, count_max: usize) -> Vec<(u64, u16, u64)> {

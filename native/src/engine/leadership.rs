@@ -29,7 +29,7 @@ impl Engine {
     fn led_slots(&self) -> Vec<u16> {
         let log = &self.lock().edge.log;
         let slots = (0_u16..).take(sprawl_core::limits::SLOTS_COUNT);
-        slots.filter(|slot| log.leadership().leader_of(*slot) == sprawl_core::log::Place::Here).collect()
+        slots.filter(|slot| log.leadership().leader_of(*slot) == sprawl_core::log::SlotLeader::Here).collect()
     }
 
     fn leads_topic(&self, name: &str) -> bool {
@@ -43,7 +43,7 @@ impl Engine {
 
     #[getter]
     fn has_all(&self) -> bool {
-        self.lock().edge.log.replication.has_all()
+        self.lock().edge.log.replication.is_in_sync_with_metadata()
     }
 
     #[getter]

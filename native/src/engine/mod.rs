@@ -18,13 +18,13 @@ pub use recovery::LogRecovery;
 use crate::errors::to_py;
 use crate::state::{EngineState, Inner};
 use pyo3::prelude::*;
-use sprawl_core::edge::admission::Admission;
+use sprawl_core::edge::rate_limits::Admission;
 use sprawl_core::edge::Edge;
 use sprawl_core::ids;
 use sprawl_core::log::{CloudRange, Log, Setup};
 use sprawl_core::problem::{Code, Problem};
 use sprawl_core::segment::PartitionRange;
-use sprawl_core::slots::SlotTable;
+use sprawl_core::slot_table::SlotTable;
 use std::sync::{Arc, MutexGuard};
 
 #[pyclass(frozen, module = "sprawl._native")]

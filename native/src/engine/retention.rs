@@ -6,9 +6,9 @@ use crate::segment::{from_range, PyRange};
 use crate::slice::View;
 use crate::ttl_index::TtlIndex;
 use pyo3::prelude::*;
-use sprawl_core::log::{Overdue, StoredBatch, Tier};
+use sprawl_core::log::{OverLimitPartition, StoredBatch, Tier};
 
-/// The fields of [`Overdue`] in order, with topic id and partition as a pair.
+/// The fields of [`OverLimitPartition`] in order, with topic id and partition as a pair.
 type PyOverdue = ((u64, u16), u64, u64, i64, u64, u64, u64);
 
 /// Base offset, records, length, append time.
@@ -31,7 +31,7 @@ impl Engine {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
         let found = log.overdue(count_max, log.now_ns());
-        let describe = |o: Overdue| {
+        let describe = |o: OverLimitPartition| {
             let place = (o.topic_id, o.partition);
             (place, o.start_offset, o.end, o.before_ns, o.bytes, o.records, o.cloud_end)
         };

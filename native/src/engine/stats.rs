@@ -3,7 +3,7 @@ use super::Engine;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use sprawl_core::edge::stats::Publishes;
-use sprawl_core::log::Work;
+use sprawl_core::log::WriteCounts;
 
 /// Slot, records, bytes.
 type PyWork = (u16, u64, u64);
@@ -24,9 +24,9 @@ impl Engine {
             ("duplicates", counted.duplicates),
             ("evicted_messages", counted.evicted_records),
             ("retired_messages", counted.retired_records),
-            ("slots_in_doubt", counted.doubtful_slots),
-            ("disk_behind", counted.behind),
-            ("disk_without_room", counted.without_room),
+            ("slots_in_doubt", counted.possibly_lossy_elections),
+            ("disk_behind", counted.backlog_rejections),
+            ("disk_without_room", counted.disk_full_rejections),
             ("bytes_in", stats.bytes_in),
             ("bytes_out", stats.bytes_out),
             ("publish_requests", stats.publish_requests),
@@ -97,7 +97,7 @@ impl Engine {
     fn take_work(&self, count_max: usize, record_bytes: u64) -> (Vec<PyWork>, Vec<PyWork>, (u64, u64)) {
         let log = &mut self.lock().edge.log;
         let taken = log.activity.take_slot_load(count_max, record_bytes.max(1), &log.replication.leadership);
-        let plain = |slots: Vec<(u16, Work)>| {
+        let plain = |slots: Vec<(u16, WriteCounts)>| {
             slots.into_iter().map(|(slot, work)| (slot, work.records, work.bytes)).collect()
         };
         let total = taken.led_total;

@@ -3,7 +3,7 @@ use super::Engine;
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use sprawl_core::log::{CleanupPolicy, Config, Level, Log, Put};
+use sprawl_core::log::{CleanupPolicy, Config, Level, Log, PutOutcome};
 use sprawl_core::partitioner::Partitioner;
 use sprawl_core::problem::{Code, Problem};
 
@@ -66,9 +66,9 @@ impl Engine {
         new.kafka = super::kafka_config::updated(config, &old, &new)?;
         let now_ns = log.now_ns();
         match log.put_topic(name.as_bytes(), &new, now_ns).map_err(to_py)? {
-            Put::Created => Ok("created"),
-            Put::Updated => Ok("updated"),
-            Put::Same => Ok("same"),
+            PutOutcome::Created => Ok("created"),
+            PutOutcome::Updated => Ok("updated"),
+            PutOutcome::Same => Ok("same"),
         }
     }
 }

@@ -1,7 +1,7 @@
 """The headers that link a dead letter to its message, and a redriven copy to both.
 
 The broker replaces headers that have these exact names, and keeps all others. The limits of HTTP
-publishes do not apply to these copies; see ``native/core/src/batch/copies.rs``.
+publishes do not apply to these copies; see ``native/core/src/batch/dead_letters.rs``.
 """
 
 from typing import Final

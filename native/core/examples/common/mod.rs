@@ -4,7 +4,7 @@
 use sprawl_core::batch::{Builder, Record};
 use sprawl_core::edge::{Connection, Edge, Step};
 use sprawl_core::log::{Log, Setup};
-use sprawl_core::slots::SlotTable;
+use sprawl_core::slot_table::SlotTable;
 use std::sync::Arc;
 
 /// Node time of every program, ns.

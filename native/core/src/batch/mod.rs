@@ -10,11 +10,11 @@
 mod build;
 mod codec;
 mod compact;
-mod copies;
+mod dead_letters;
+mod dedup_hashes;
 mod error;
 mod header;
 mod http_limits;
-mod keyed;
 mod record;
 mod reserved;
 mod timestamps;
@@ -24,11 +24,11 @@ mod verify;
 pub use build::{Builder, Producer, Record};
 pub use codec::Codec;
 pub use compact::remove_records;
-pub use copies::{is_copy, BROKER_HEADERS_BYTES_MAX};
+pub use dead_letters::{is_copy, BROKER_HEADERS_BYTES_MAX};
+pub use dedup_hashes::{content_hash, key_hash, keyed, keyed_with, Keyed};
 pub use error::BatchError;
 pub use header::{stamp, Header, HEADER_LEN};
 pub use http_limits::is_extended;
-pub use keyed::{content_hash, key_hash, keyed, keyed_with, Keyed};
 pub use record::{least_ttl_s, records, Headers, RecordRef, Records};
 pub use reserved::{
     content_type_code, content_type_text, is_reserved, Reserved, CONTENT_TYPE, CONTENT_TYPES,

@@ -1,5 +1,5 @@
 //! Validates a producer's batch in one pass, without per-record allocation.
-use super::copies::is_dead_letter;
+use super::dead_letters::is_dead_letter;
 use super::header::LOG_APPEND_TIME;
 use super::http_limits::{check_count, check_key, HeaderUsage};
 use super::record::{parts, walk_headers, Parts};

@@ -11,20 +11,20 @@
 //! distance from the minimum in that many bits, least significant bit first.
 
 use super::Entry;
-use crate::delivery::leb;
+use crate::delivery::leb128;
 use crate::limits::READ_PARTITIONS_MAX;
 
 const BLOCK_LEN: usize = 32;
 
 /// Appends sorted entries.
 pub(super) fn write(entries: &[Entry], out: &mut Vec<u8>) {
-    leb::write(out, entries.len() as u64);
+    leb128::write(out, entries.len() as u64);
     let is_consecutive =
         |a: &Entry, b: &Entry| a.topic_id == b.topic_id && a.partition.checked_add(1) == Some(b.partition);
     for run in entries.chunk_by(is_consecutive) {
         out.extend_from_slice(&run[0].topic_id.to_le_bytes());
-        leb::write(out, run[0].partition.into());
-        leb::write(out, run.len() as u64);
+        leb128::write(out, run[0].partition.into());
+        leb128::write(out, run.len() as u64);
     }
     write_column(entries, |entry| entry.epoch.into(), out);
     write_column(entries, |entry| entry.next, out);
@@ -33,12 +33,13 @@ pub(super) fn write(entries: &[Entry], out: &mut Vec<u8>) {
 /// Parses a body. Returns `None` unless [`write`] produces exactly these bytes.
 pub(super) fn read(body: &[u8]) -> Option<Vec<Entry>> {
     let mut rest = body;
-    let count = usize::try_from(leb::read(&mut rest)?).ok().filter(|count| *count <= READ_PARTITIONS_MAX)?;
+    let count =
+        usize::try_from(leb128::read(&mut rest)?).ok().filter(|count| *count <= READ_PARTITIONS_MAX)?;
     let mut entries = Vec::with_capacity(count);
     while entries.len() < count {
         let (id, tail) = rest.split_first_chunk()?;
         rest = tail;
-        let (first, length) = (leb::read(&mut rest)?, leb::read(&mut rest)?);
+        let (first, length) = (leb128::read(&mut rest)?, leb128::read(&mut rest)?);
         if length > (count - entries.len()) as u64 {
             return None;
         }
@@ -61,7 +62,7 @@ fn write_column(entries: &[Entry], value_of: impl Fn(&Entry) -> u64, out: &mut V
         let values = || block.iter().map(&value_of);
         let (min, max) = values().fold((u64::MAX, 0), |(min, max), value| (min.min(value), value.max(max)));
         let width = u64::BITS - (max - min).leading_zeros();
-        leb::write(out, min);
+        leb128::write(out, min);
         out.push(width as u8);
         let (mut bits, mut filled) = (0u128, 0);
         for value in values() {
@@ -82,7 +83,7 @@ fn write_column(entries: &[Entry], value_of: impl Fn(&Entry) -> u64, out: &mut V
 fn read_column(rest: &mut &[u8], count: usize) -> Option<Vec<u64>> {
     let mut values = Vec::with_capacity(count);
     while values.len() < count {
-        let min = leb::read(rest)?;
+        let min = leb128::read(rest)?;
         let mut bytes = rest.iter();
         let width = bytes.next().map(|width| u32::from(*width)).filter(|width| *width <= u64::BITS)?;
         let (mut bits, mut filled) = (0u128, 0);

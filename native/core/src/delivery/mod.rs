@@ -4,13 +4,13 @@
 //! filtered out or lost. Start with `progress`, the state machine for one partition, then read
 //! `subscription`, which connects it to the log. See `docs/design/delivery.md`.
 
+pub mod ack_body;
 pub mod ack_id;
-pub mod acks;
+mod delay_schedule;
 mod due_index;
-mod leases;
-pub(crate) mod leb;
+mod lease_record;
+pub(crate) mod leb128;
 pub mod progress;
 mod ready_queue;
-mod schedule;
-mod scope;
+mod shard_scope;
 pub mod subscription;

@@ -14,22 +14,22 @@
 mod age;
 mod attempts;
 mod compression;
+mod cross_partition_waits;
 mod delayed;
 mod encoding;
-mod gates;
 mod inspect;
 mod key_order;
-mod record;
+mod open_record;
 mod replay;
 
-pub(crate) use gates::Timeout;
+pub(crate) use cross_partition_waits::Timeout;
 pub use inspect::RecordState;
-pub use record::{Attempts, Cause};
+pub use open_record::{Attempts, Cause};
 
-use super::schedule::Schedule;
+use super::delay_schedule::Schedule;
 use crate::limits::{SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_OPEN_MAX};
 use key_order::{Newest, Overflow};
-use record::{Open, Status};
+use open_record::{Open, Status};
 use replay::{Resumed, Saved};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::AddAssign;

@@ -8,41 +8,41 @@
 
 mod acknowledge;
 mod assignment;
-mod growth;
+mod crash_isolation;
 mod in_flight;
 mod inspect;
-mod isolation;
 mod lag;
+mod local_partition;
 mod page_reader;
+mod partition_growth;
 mod persistence;
 mod pull;
-mod reconcile;
 mod redrive;
-mod retention;
+mod removed_records;
+mod requests_and_stats;
+mod retention_hold;
 mod scan;
 mod seek;
-mod source;
-mod types;
 
-pub use super::scope::Place;
-pub use growth::KeyReport;
+pub use super::shard_scope::Place;
 pub use lag::Lag;
-pub use reconcile::Reconciled;
-pub use types::{
+pub use partition_growth::KeyReport;
+pub use removed_records::Reconciled;
+pub use requests_and_stats::{
     AckAction, AckError, Counts, Dead, PartitionStats, Position, PullRequest, Pulled, RecordKind, Unsaved,
 };
 
 use super::progress::{Policy, Progress, Totals};
 use super::ready_queue::ReadyQueue;
-use super::scope::Scope;
+use super::shard_scope::Scope;
 use crate::credit::Allowance;
 use crate::edge::read::reader::Filter;
 use crate::log::Log;
 use in_flight::InFlight;
+use local_partition::{Source, Unwritten};
 use page_reader::PageReader;
-use retention::RetentionHold;
+use retention_hold::RetentionHold;
 use scan::Gaps;
-use source::{Source, Unwritten};
 use std::collections::{BTreeSet, HashMap};
 
 /// Tracks which records of a set of topics have been delivered and acknowledged.
@@ -91,8 +91,8 @@ pub struct Subscription {
     holding: Option<RetentionHold>,
     /// Whether acknowledgements have unblocked records since [`Subscription::take_freed`].
     has_freed: bool,
-    fences: growth::Fences,
-    isolation: isolation::Isolation,
+    fences: partition_growth::Fences,
+    isolation: crash_isolation::Isolation,
 }
 
 impl Subscription {
@@ -128,8 +128,8 @@ impl Subscription {
             stalled: Vec::new(),
             holding: None,
             has_freed: false,
-            fences: growth::Fences::default(),
-            isolation: isolation::Isolation::default(),
+            fences: partition_growth::Fences::default(),
+            isolation: crash_isolation::Isolation::default(),
         }
     }
 

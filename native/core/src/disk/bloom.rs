@@ -2,7 +2,7 @@
 //!
 //! Each partition maps to one 64-byte block, so a lookup reads one index value. A value holds 63
 //! blocks: with its header it fits one page, and verifying it takes under a microsecond.
-use super::index::{open_sized, Section};
+use super::index_keys::{open_sized, Section};
 use super::Corruption;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -1,5 +1,5 @@
 //! Log fragments: the values of the `log` database, each keyed by its first LSN.
-use super::stream::Stream;
+use super::slice_stream::Stream;
 use super::{field, pairs, u32_at, u64_at, Corruption, Pair, VERSION};
 use crate::arena::Chunk;
 use crate::limits::DISK_VALUE_BYTES_MAX;

@@ -10,36 +10,38 @@
 //! little-endian.
 
 mod bloom;
-mod check;
 mod dedup_index;
-mod entries;
 mod fragment;
-mod header;
-mod index;
+mod index_check;
+mod index_entries;
+mod index_keys;
 mod journal;
-mod scan;
+mod recovery_scan;
+mod slice_stream;
 mod sparse;
-mod state;
-mod stream;
+mod state_section;
 mod truncations;
 mod window;
+mod window_header;
 
 pub use bloom::{place as bloom_place, Bloom, Place};
-pub use check::check_value;
 pub use dedup_index::{key_entries, producer_entries, KeyEntry, ProducerEntry, PRODUCER_BATCHES_COUNT};
-pub use entries::{expiry_entries, ExpiryEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry};
 pub use fragment::{cut, Fragment, FRAGMENT_BYTES_MAX, FRAGMENT_HEADER_LEN};
-pub use header::Header;
-pub use index::{Key, Section};
+pub use index_check::check_value;
+pub use index_entries::{
+    expiry_entries, ExpiryEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry,
+};
+pub use index_keys::{Key, Section};
 pub use journal::{begun as journal_begun, read as journal_read, record as journal_record};
 pub use journal::{PAGE_LEN as JOURNAL_PAGE_LEN, RECORD_HEADER_LEN as JOURNAL_RECORD_HEADER_LEN};
-pub use scan::{Claim, Event, Scan};
+pub use recovery_scan::{Claim, Event, Scan};
 pub use sparse::{has_slot, reshape, Reshaped, SlotBits, Sparse};
-pub use state::{entries as state_entries, pack as state_pack, State};
+pub use state_section::{entries as state_entries, pack as state_pack, State};
 pub(crate) use truncations::truncated_ranges;
 pub use window::filter::{dedup_without, filter_dedup, without_slots};
 pub(crate) use window::verify_all;
 pub use window::{build, find_key, seal, Window};
+pub use window_header::Header;
 
 use crate::arena::{Chunk, Slice};
 use crate::problem::{Code, Problem};

@@ -2,7 +2,7 @@
 //!
 //! The log is append-only, so truncation appends a marker. The marker invalidates the earlier
 //! envelopes of its slot whose sequence is at or above its own. See `docs/design/replication.md`.
-use super::stream::Stream;
+use super::slice_stream::Stream;
 use super::Corruption;
 use crate::envelope::{is_local, KIND_TRUNCATION};
 use std::collections::HashMap;

@@ -4,13 +4,13 @@ pub(super) mod filter;
 use super::dedup_index::{
     KeyEntry, ProducerEntry, KEY_ENTRIES_MAX, KEY_ENTRY_LEN, PRODUCER_ENTRIES_MAX, PRODUCER_ENTRY_LEN,
 };
-use super::entries::{ExpiryEntry, EXPIRY_ENTRIES_MAX, EXPIRY_ENTRY_LEN};
-use super::entries::{PartitionEntry, SlotEntry, PARTITION_ENTRIES_MAX, PARTITION_ENTRY_LEN};
-use super::entries::{SLOT_ENTRIES_MAX, SLOT_ENTRY_LEN};
-use super::header::Header;
-use super::index::{put, Key, Section, HEAD_LEN};
-use super::state::States;
-use super::stream::Stream;
+use super::index_entries::{ExpiryEntry, EXPIRY_ENTRIES_MAX, EXPIRY_ENTRY_LEN};
+use super::index_entries::{PartitionEntry, SlotEntry, PARTITION_ENTRIES_MAX, PARTITION_ENTRY_LEN};
+use super::index_entries::{SLOT_ENTRIES_MAX, SLOT_ENTRY_LEN};
+use super::index_keys::{put, Key, Section, HEAD_LEN};
+use super::slice_stream::Stream;
+use super::state_section::States;
+use super::window_header::Header;
 use super::{bloom, pairs, truncations, Corruption, Pair};
 use crate::arena::Tail;
 use crate::batch::{self, HEADER_LEN};

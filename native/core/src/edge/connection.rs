@@ -1,15 +1,15 @@
 //! The state of one connection, and the steps that it asks the driver to take.
 
-use super::admission::Address;
+use super::auth_state::{Credential, Denied, Session, Verdict};
 use super::proxy::resume::ResumableStream;
 use super::proxy::split::Split;
 use super::proxy::upstream::Upstream;
+use super::rate_limits::Address;
 use super::read::page::Want;
 use super::read::reader::Reader;
-use super::request::publish_options::PublishOptions;
+use super::request::publish_params::PublishOptions;
 use super::request::slow_path::Request;
 use super::request::warnings::Warnings;
-use super::session::{Credential, Denied, Session, Verdict};
 use super::stats::Publishes;
 use crate::http::chunked::Decoder;
 use crate::http::head;

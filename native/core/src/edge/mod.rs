@@ -10,7 +10,7 @@
 //! | `server` | Entry points for the driver: framing, limits and access checks |
 //! | `handlers` | Publishes and reads that this node serves |
 //! | `routing` | Which node serves a request, and when |
-//! | `state`, `connection`, `session` | Shared and per-connection state |
+//! | `state`, `connection`, `auth_state` | Shared and per-connection state |
 //! | `proxy` | Requests and streams that another node serves |
 //! | `request` | Routes, options and warnings of one request |
 //! | `read` | Reading and encoding messages |
@@ -18,28 +18,28 @@
 //!
 //! See `docs/design/http.md`.
 
-pub mod admission;
+mod auth_state;
 mod connection;
 pub mod cors;
 mod handlers;
 pub mod kafka;
 mod proxy;
+pub mod rate_limits;
 pub mod read;
 mod request;
 mod routing;
 mod server;
-mod session;
 mod state;
 pub mod stats;
-pub mod time;
+pub mod time_format;
 
+pub use auth_state::{Credential, Denied, Verdict};
 pub use connection::{Connection, PendingRead, RequestPhase, Step};
 pub use handlers::lookup::Lookup;
 pub use handlers::read::Progress;
 pub use proxy::split::{Split, SubRequest};
 pub use request::exchange::Exchange;
-pub use request::publish_options::{level, PublishOptions};
+pub use request::publish_params::{level, PublishOptions};
 pub use request::slow_path::Request;
 pub use request::warnings::Warnings;
-pub use session::{Credential, Denied, Verdict};
 pub use state::Edge;

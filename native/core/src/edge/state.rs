@@ -1,15 +1,15 @@
 //! State shared by all connections: the log, memory budgets, rate limits and scratch buffers.
 
-use super::admission::Admission;
 use super::connection::{Connection, State};
 use super::cors::Origins;
 use super::proxy::replica_selection::ReplicaSelector;
+use super::rate_limits::Admission;
 use super::read::encode_cache::EncodeCache;
 use super::request::exchange::Exchange;
 use super::request::warnings::Warnings;
 use super::stats::PublishLatency;
 use super::stats::Stats;
-use super::time::Clock;
+use super::time_format::Clock;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::{

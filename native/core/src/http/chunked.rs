@@ -5,7 +5,7 @@
 //! chunk that exceeds the caller's limit is rejected before any of it is stored. After an error the
 //! decoder and its connection must not be used.
 
-use super::known::Known;
+use super::known_headers::Known;
 use super::{hex_value, is_token_byte, HttpError};
 
 /// The size limit for one chunk's extensions.

@@ -1,6 +1,6 @@
 //! Errors for malformed or oversized requests. They allocate nothing until they are formatted.
 
-use super::known::Known;
+use super::known_headers::Known;
 use crate::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_LINE_BYTES_MAX};
 use crate::problem::{Code, Problem};
 

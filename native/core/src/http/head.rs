@@ -7,7 +7,7 @@
 
 use std::mem::MaybeUninit;
 
-use super::known::{
+use super::known_headers::{
     has_sprawl_prefix, is_cloud_event_attribute, is_underscore_alias, record_header_name, Known,
 };
 use super::response::Connection;

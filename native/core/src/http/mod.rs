@@ -7,14 +7,14 @@
 pub mod chunked;
 mod error;
 pub mod head;
-pub mod known;
+pub mod known_headers;
 pub mod query;
 pub mod response;
 pub(crate) mod response_parser;
 
 pub use error::HttpError;
 pub use head::{Framing, Head, Method};
-pub use known::Known;
+pub use known_headers::Known;
 
 /// Returns true if the byte is valid in a token (RFC 9110, section 5.6.2).
 pub(crate) const fn is_token_byte(byte: u8) -> bool {

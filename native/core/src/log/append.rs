@@ -3,7 +3,7 @@
 use super::clock::{millis, seconds};
 use super::dedup::keys::DedupEntry;
 use super::dedup::producers::{Producer, SequenceCheck};
-use super::disk::level::Level;
+use super::disk::durability_level::Level;
 use super::partitions::partition::{IndexEntry, NOT_PENDING};
 use super::partitions::visibility::VisibilityUpdate;
 use super::storage::admission::message_bytes;
@@ -351,7 +351,7 @@ impl Log {
             batch::stamp(out, i64::try_from(base).expect("offsets are below 2^63"), epoch);
         });
         if !keys.is_empty() {
-            self.storage.dedup.note_keyed(total, &self.storage.memory);
+            self.storage.dedup.track_keyed_batch(total, &self.storage.memory);
         }
         let append_ms = millis(now_ns);
         if let Some(producer) = producer {
@@ -457,7 +457,7 @@ impl Log {
             builder.finish_in_place(out, base, epoch, producer);
         });
         if done.has_keys {
-            self.storage.dedup.note_keyed(ENVELOPE_LEN + size, &self.storage.memory);
+            self.storage.dedup.track_keyed_batch(ENVELOPE_LEN + size, &self.storage.memory);
         }
         done.builder.clear();
         if self.spare.len() < 64 {

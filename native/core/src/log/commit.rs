@@ -51,7 +51,7 @@ impl Log {
         self.replication.sealed_replicas(end_lsn, &self.storage.memory);
         if self.storage.disk.has_disk() {
             self.storage.disk.record_seal(end_lsn);
-            self.storage.dedup.pass_keyed(end_lsn);
+            self.storage.dedup.untrack_keyed_batches_below(end_lsn);
         }
     }
 }

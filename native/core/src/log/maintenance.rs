@@ -5,7 +5,7 @@ use super::clock::seconds;
 use super::partitions::cloud_range::CloudRange;
 use super::partitions::partition::NOT_PENDING;
 use super::partitions::stored_batch::{StoredBatch, TtlIndex};
-use super::retention::limits::Overdue;
+use super::retention::limits::OverLimitPartition;
 use super::Log;
 use crate::limits::CLOCK_STEP_S_MAX;
 
@@ -137,7 +137,7 @@ impl Log {
     /// Returns up to `count_max` partitions whose evicted data exceeds retention. Each call resumes
     /// after the previous one, so a partition that cannot be trimmed yet does not starve the
     /// others.
-    pub fn overdue(&mut self, count_max: usize, now_ns: i64) -> Vec<Overdue> {
+    pub fn overdue(&mut self, count_max: usize, now_ns: i64) -> Vec<OverLimitPartition> {
         self.retention.clear_plans();
         self.expire(now_ns);
         if self.storage.partitions.has_expiry_backlog(&self.storage.clock) {

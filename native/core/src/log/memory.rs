@@ -1,13 +1,13 @@
 //! The memory tier: the ring of recent log entries and how far it has been evicted.
 
-use super::entries::parsed;
 use super::partitions::partition::IndexEntry;
 use super::setup::Setup;
 use super::topics::Topics;
+use super::verified_entries::parsed;
 use crate::arena::Slice;
 use crate::batch::{self, is_copy, BROKER_HEADERS_BYTES_MAX};
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_SUBSCRIPTIONS, KIND_TOPICS};
-use crate::ring::{Position, Ring};
+use crate::memory_ring::{Position, Ring};
 
 /// One stored batch.
 #[derive(Clone, Copy)]
@@ -123,7 +123,7 @@ impl MemoryTier {
         &mut self,
         size: usize,
         write: impl FnOnce(&mut [u8]),
-    ) -> crate::ring::Position {
+    ) -> crate::memory_ring::Position {
         self.ring.append(size, write)
     }
 

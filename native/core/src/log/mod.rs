@@ -29,7 +29,6 @@ mod clock;
 mod commit;
 mod dedup;
 mod disk;
-mod entries;
 mod maintenance;
 mod memory;
 mod partitions;
@@ -41,45 +40,46 @@ mod setup;
 mod storage;
 mod topic_admin;
 mod topics;
+mod verified_entries;
 
-pub use activity::{Activity, SlotLoad, Work};
+pub use activity::{Activity, SlotLoad, WriteCounts};
 pub use append::{BatchReceipt, Receipt};
 pub use clock::downtime::Downtime;
 pub use clock::LogClock;
 pub(crate) use clock::{seconds, whole_second};
 pub use dedup::keys::{DedupEntry, Keys};
 pub use dedup::producers::{Producer, Producers, SequenceCheck, PRODUCERS_MAX};
-pub use dedup::{Deduplicator, Unindexed};
-pub use disk::level::{stricter_mark, Level};
+pub use dedup::{Deduplicator, UnindexedKeyBatches};
+pub use disk::durability_level::{stricter_mark, Level};
 pub use disk::recovered_offsets::{RecoveredOffsets, LOST_TAIL_OFFSETS};
-pub use disk::{DiskTier, GroupCommit, Room, Window};
+pub use disk::{DiskLimits, DiskTier, GroupCommit, Window};
 pub use memory::{Batch, MemoryTier};
 pub use partitions::cloud_range::CloudRange;
 pub use partitions::counters::Counters;
 pub use partitions::oldest_record::OldestLookup;
 pub use partitions::partition::{CloudPrefix, Index, IndexEntry, Partition, Tier, TierTotals, NOT_PENDING};
-pub use partitions::read::Found;
+pub use partitions::read::OwnedRecord;
 pub use partitions::stored_batch::{StoredBatch, TtlIndex};
 pub use partitions::visibility::VisibilityFeed;
 pub use partitions::Partitions;
 pub use read::Start;
 pub use remote_reads::{Extent, Offsets, Refresh, RemotePartitions};
-pub use replication::features::Features;
+pub use replication::cluster_features::Features;
 pub use replication::follower::MessageOutcome;
-pub use replication::leadership::{Leadership, Place};
+pub use replication::leadership::{Leadership, SlotLeader};
 pub use replication::metadata::{is_metadata_key, Metadata};
-pub use replication::progress::{PendingMessages, ReplicaPosition};
-pub use replication::replicas::Want;
-pub use replication::roles::Duty;
+pub use replication::position_reports::{PendingMessages, ReplicaPosition};
+pub use replication::replicas::CatchUpRead;
+pub use replication::roles::AssignedRole;
 pub use replication::snapshot::{PartitionOffsets, SlotEnd};
-pub use replication::subscription_records::Written;
+pub use replication::subscription_records::WritePosition;
 pub use replication::Replication;
 pub use retention::compaction::CompactedPartition;
-pub use retention::limits::Overdue;
+pub use retention::limits::OverLimitPartition;
 pub use retention::Retention;
 pub use setup::Setup;
 pub use storage::Storage;
-pub use topic_admin::Put;
+pub use topic_admin::PutOutcome;
 pub use topics::config::{check_config, CleanupPolicy, Config};
 pub use topics::internal::{
     key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, LEASES, MANIFESTS_ID, PROGRESS, SHARD_PROGRESS,
@@ -93,10 +93,10 @@ pub use topics::{name_hash, Creation, PartitionHandles, Topic, Topics};
 
 use crate::batch::Builder;
 use crate::limits;
-use crate::route::{Route, RouteCache};
-use crate::slots::SlotTable;
+use crate::route_cache::{Route, RouteCache};
+use crate::slot_table::SlotTable;
 use append::OpenBatch;
-use disk::Commits;
+use disk::CommitProgress;
 use std::sync::Arc;
 
 /// The log of one node.
@@ -216,7 +216,7 @@ impl Log {
         !self.pending.is_empty()
             || self.storage.partitions.has_woken()
             || self.remote.has_requests()
-            || self.storage.disk.commits.as_ref().is_some_and(Commits::is_used)
+            || self.storage.disk.commits.as_ref().is_some_and(CommitProgress::is_used)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Resolves read positions, registers waiting readers and explains missing offsets.
 
-use super::disk::level::Level;
+use super::disk::durability_level::Level;
 use super::replication::Replication;
 use super::storage::Storage;
 use super::Log;

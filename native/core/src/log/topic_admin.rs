@@ -8,7 +8,7 @@
 
 use super::clock::seconds;
 use super::partitions::partition::NOT_PENDING;
-use super::replication::leadership::Place;
+use super::replication::leadership::SlotLeader;
 use super::topics::config::{check_config, Config};
 use super::topics::internal::INTERNAL_ID_MAX;
 use super::topics::{name_hash, PartitionHandles, Topic};
@@ -19,7 +19,7 @@ use crate::problem::{Code, Problem};
 
 /// The outcome of [`Log::put_topic`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Put {
+pub enum PutOutcome {
     /// The topic is new.
     Created,
     /// The topic existed with another configuration.
@@ -40,7 +40,7 @@ impl Log {
     /// `invalid_topic`, `topic_not_found` (auto-creation is off), `too_many_requests` (topic
     /// limit).
     pub fn topic_to_publish(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
-        match self.publishable(name)? {
+        match self.resolve_publish_topic(name)? {
             Some(topic) => Ok(topic),
             None => self.create(name, None, now_ns),
         }
@@ -50,7 +50,7 @@ impl Log {
     ///
     /// # Errors
     /// `invalid_topic`, `topic_not_found` (creation off).
-    pub fn publishable(&mut self, name: &[u8]) -> Result<Option<u32>, Problem> {
+    pub fn resolve_publish_topic(&mut self, name: &[u8]) -> Result<Option<u32>, Problem> {
         if let Some(topic) = self.topic(name) {
             return Ok(Some(topic));
         }
@@ -94,7 +94,7 @@ impl Log {
         let topic = Topic { name: name.into(), id, handles, config, created_ns, deleted_ns: 0 };
         let index = self.storage.topics.insert(topic);
         debug_assert_eq!(index, at);
-        self.storage.topics.announce(index);
+        self.storage.topics.queue_created_topic(index);
         self.storage.topics.set_unrecorded(index);
         Ok(index)
     }
@@ -104,23 +104,23 @@ impl Log {
     /// # Errors
     /// `invalid_topic`, `invalid_member`, or `topic_conflict` if the change cannot be applied
     /// (fewer partitions, too many TTL changes).
-    pub fn put_topic(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Result<Put, Problem> {
+    pub fn put_topic(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Result<PutOutcome, Problem> {
         ids::valid_topic(name)?;
         check_config(config)?;
         self.replication.check_topic_leader(name)?;
         if config.kafka.is_some() {
             self.storage.admit_extended("a topic's Kafka settings", &self.replication.features)?;
         }
-        self.storage.dedup.note_window(config.dedup_window_s);
+        self.storage.dedup.record_dedup_window(config.dedup_window_s);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
         let Some(index) = self.topic(name) else {
             let index = self.create(name, boxed, now_ns)?;
             self.storage.record_topic(index, now_ns, &mut self.replication);
-            return Ok(Put::Created);
+            return Ok(PutOutcome::Created);
         };
         let old = self.storage.topics.get(index).config();
         if old == *config {
-            return Ok(Put::Same);
+            return Ok(PutOutcome::Same);
         }
         if config.partitions < old.partitions {
             let detail =
@@ -165,7 +165,7 @@ impl Log {
             self.seal(now_ns);
             self.storage.topics.record_growth(index, config.ttl_s, now_ns, &mut self.storage.clock);
             self.storage.grow_partitions(index, config.partitions);
-            self.storage.topics.announce(index);
+            self.storage.topics.queue_created_topic(index);
         }
         if config.has_retention() {
             self.retention.add_topic(index);
@@ -173,7 +173,7 @@ impl Log {
         self.storage.topics.get_mut(index).config = boxed;
         self.storage.record_topic(index, now_ns, &mut self.replication);
         self.apply_retention(index, now_ns);
-        Ok(Put::Updated)
+        Ok(PutOutcome::Updated)
     }
 
     /// Checks that `config` may enable compaction on an existing topic. If a key's latest record
@@ -270,7 +270,7 @@ impl Log {
             self.retention.add_topic(index);
         }
         // Streams that were opened after the deletion do not have the topic yet.
-        self.storage.topics.announce(index);
+        self.storage.topics.queue_created_topic(index);
         self.storage.partitions.wake_topic(index, &self.storage.topics);
         Ok(index)
     }
@@ -368,7 +368,7 @@ impl Log {
                     .as_slice()
                     .iter()
                     .all(|handle| self.replication.leadership.leads(*handle, &self.storage.partitions)),
-                None => self.replication.leadership.leader_of(ids::slot_of(name, 0)) == Place::Here,
+                None => self.replication.leadership.leader_of(ids::slot_of(name, 0)) == SlotLeader::Here,
             }
     }
 }

@@ -9,18 +9,19 @@
 mod columns;
 mod expiry_runs;
 mod manifest;
+mod manifest_parts;
 mod read;
 mod schema;
-mod sift;
-mod slots;
+mod slot_filter;
 #[cfg(test)]
 mod tests;
 mod write;
+mod writer_properties;
 
 pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
+pub use manifest_parts::SlotParts;
 pub use read::{page, ColdPage};
-pub use sift::sift;
-pub use slots::SlotParts;
+pub use slot_filter::sift;
 pub use write::rewrite::{rewrite, ObsoleteOffsets};
 pub use write::{build, build_replicated, Bounds, Segment, Segments, Topic, UploadContext};
 

@@ -1,13 +1,8 @@
-//! The columns of a segment and how each is stored.
+//! The columns of a segment.
 use std::sync::{Arc, OnceLock};
 
-use parquet::basic::{Compression, Encoding, ZstdLevel};
-use parquet::file::metadata::{KeyValue, SortingColumn};
-use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesPtr, WriterVersion};
 use parquet::schema::parser::parse_message_type;
-use parquet::schema::types::{ColumnPath, TypePtr};
-
-use super::VERSION;
+use parquet::schema::types::TypePtr;
 
 /// The schema; `Index` names its leaves in this order.
 const MESSAGE: &str = "message sprawl {
@@ -71,27 +66,6 @@ pub(super) const LISTED_HEADERS_MAX: usize = 1_024;
 
 /// Leaves of the schema.
 pub(super) const COLUMNS_COUNT: usize = 19;
-/// Low-cardinality columns, which use dictionary encoding.
-const REPEATING: [&str; 3] = ["topic", "topic_id", "content_type"];
-const NUMBERS: [&str; 11] = [
-    "partition",
-    "offset",
-    "epoch",
-    "append_time",
-    "append_time_ns",
-    "create_time",
-    "expiry_time",
-    "ttl_s",
-    "producer_id",
-    "producer_epoch",
-    "producer_sequence",
-];
-/// The fastest regular zstd level. Higher levels save a few percent but reduce upload throughput.
-const ZSTD_LEVEL: i32 = 1;
-
-fn path(name: &str) -> ColumnPath {
-    ColumnPath::new(name.split('.').map(str::to_owned).collect())
-}
 
 /// The schema, parsed once.
 pub(super) fn schema() -> TypePtr {
@@ -99,36 +73,4 @@ pub(super) fn schema() -> TypePtr {
     Arc::clone(
         SCHEMA.get_or_init(|| Arc::new(parse_message_type(MESSAGE).expect("the schema is well-formed"))),
     )
-}
-
-/// Returns the Parquet writer settings, which are identical on every node.
-pub(super) fn properties() -> WriterPropertiesPtr {
-    static PROPERTIES: OnceLock<WriterPropertiesPtr> = OnceLock::new();
-    Arc::clone(PROPERTIES.get_or_init(|| {
-        let sorting = |column_idx| SortingColumn { column_idx, descending: false, nulls_first: false };
-        let level = ZstdLevel::try_new(ZSTD_LEVEL).expect("a level that exists");
-        let version = KeyValue::new("sprawl.version".into(), VERSION.to_string());
-        let mut builder = WriterProperties::builder()
-            .set_writer_version(WriterVersion::PARQUET_1_0)
-            .set_created_by(format!("sprawl segment version {VERSION}"))
-            .set_key_value_metadata(Some(vec![version]))
-            .set_compression(Compression::ZSTD(level))
-            .set_dictionary_enabled(false)
-            .set_statistics_enabled(EnabledStatistics::Chunk)
-            .set_offset_index_disabled(true)
-            .set_sorting_columns(Some([0, 1, 2, 3].map(sorting).to_vec()))
-            // Limit pages by size only. The caller ends row groups explicitly.
-            .set_data_page_row_count_limit(usize::MAX)
-            .set_max_row_group_row_count(None);
-        for name in REPEATING {
-            builder = builder.set_column_dictionary_enabled(path(name), true);
-        }
-        for name in NUMBERS {
-            builder = builder.set_column_encoding(path(name), Encoding::DELTA_BINARY_PACKED);
-        }
-        for name in ["value", "headers.list.element.name", "headers.list.element.value"] {
-            builder = builder.set_column_statistics_enabled(path(name), EnabledStatistics::None);
-        }
-        Arc::new(builder.build())
-    }))
 }

@@ -1,7 +1,7 @@
 //! Encodes and decodes progress records. See `docs/design/formats.md`.
 
 use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
-use crate::delivery::{leases, leb};
+use crate::delivery::{lease_record, leb128};
 use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ impl Progress {
         let listed = self.listed();
         let state = self.write(policy, &listed);
         let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
-        let leases = leases::encode(&state, self.last_lease_ns(&listed), ends);
+        let leases = lease_record::encode(&state, self.last_lease_ns(&listed), ends);
         (state, leases)
     }
 
@@ -110,10 +110,10 @@ impl Progress {
         out.extend_from_slice(&self.since_ns.to_le_bytes());
         out.extend_from_slice(&self.last_lease_ns(listed).to_le_bytes());
         for count in [self.totals.dead, self.totals.lost, self.totals.dropped] {
-            leb::write(&mut out, count);
+            leb128::write(&mut out, count);
         }
         if version == VERSION_WITH_DELAYS {
-            leb::write(&mut out, replay_from);
+            leb128::write(&mut out, replay_from);
             self.schedule.as_deref().unwrap_or(&Schedule::default()).encode(&mut out);
             write_listed_v3(&mut out, listed);
             return if listed.len() > PRECISE_COUNT_MAX { compression::compress(out) } else { out };
@@ -141,12 +141,12 @@ impl Progress {
         }
         let mut totals = Totals::default();
         for total in [&mut totals.dead, &mut totals.lost, &mut totals.dropped] {
-            *total = leb::read(&mut rest)?;
+            *total = leb128::read(&mut rest)?;
         }
         let (replay_from, schedule, listed) = match head & 0xff {
             VERSION => (0, Schedule::default(), read_listed_v2(rest, count as usize)?),
             VERSION_WITH_DELAYS => (
-                leb::read(&mut rest)?,
+                leb128::read(&mut rest)?,
                 Schedule::decode(&mut rest, end)?,
                 read_listed_v3(rest, count as usize)?,
             ),
@@ -174,7 +174,7 @@ impl Progress {
     #[must_use]
     pub fn inherit(bytes: &[u8], leases: &[u8]) -> Option<Self> {
         let mut progress = Self::decode(bytes)?;
-        let ends = leases::Ends::decode(bytes, progress.resumed.leased_until_ns, leases);
+        let ends = lease_record::Ends::decode(bytes, progress.resumed.leased_until_ns, leases);
         for (offset, known) in &mut progress.resumed.listed {
             if let Saved::Open { is_in_flight: true, until_ns, .. } = known {
                 *until_ns = ends.of(*offset);
@@ -218,37 +218,37 @@ fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)]) {
         }
     };
     let base_ms = listed.iter().map(|(_, known)| retry_ms(*known)).filter(|ms| *ms != 0).min().unwrap_or(0);
-    leb::write(out, base_ms);
+    leb128::write(out, base_ms);
     let state = |known: Saved| (known.code(), retry_ms(known));
     let mut next = 0;
     for run in listed.chunk_by(|one, other| other.0 == one.0 + 1 && state(other.1) == state(one.1)) {
         let (first, (code, until_ms)) = (run[0].0, state(run[0].1));
-        leb::write(out, (first - next) << 1 | u64::from(run.len() > 1));
+        leb128::write(out, (first - next) << 1 | u64::from(run.len() > 1));
         if run.len() > 1 {
-            leb::write(out, run.len() as u64);
+            leb128::write(out, run.len() as u64);
         }
-        leb::write(out, code << 1 | u64::from(until_ms != 0));
+        leb128::write(out, code << 1 | u64::from(until_ms != 0));
         if until_ms != 0 {
-            leb::write(out, until_ms - base_ms);
+            leb128::write(out, until_ms - base_ms);
         }
         next = first + run.len() as u64;
     }
 }
 
 fn read_listed_v3(mut rest: &[u8], count: usize) -> Option<BTreeMap<u64, Saved>> {
-    let base_ms = leb::read(&mut rest)?;
+    let base_ms = leb128::read(&mut rest)?;
     let (mut listed, mut next) = (BTreeMap::new(), 0_u64);
     while listed.len() < count {
-        let gap = leb::read(&mut rest)?;
-        let length = if gap & 1 == 1 { leb::read(&mut rest)? } else { 1 };
+        let gap = leb128::read(&mut rest)?;
+        let length = if gap & 1 == 1 { leb128::read(&mut rest)? } else { 1 };
         if length > (count - listed.len()) as u64 {
             return None;
         }
-        let code = leb::read(&mut rest)?;
+        let code = leb128::read(&mut rest)?;
         let mut known = Saved::of(code >> 1)?;
         if code & 1 == 1 {
             let Saved::Open { is_in_flight: false, until_ns, .. } = &mut known else { return None };
-            let until_ms = base_ms.checked_add(leb::read(&mut rest)?)?;
+            let until_ms = base_ms.checked_add(leb128::read(&mut rest)?)?;
             *until_ns = i64::try_from(until_ms.saturating_mul(MS_NS)).unwrap_or(i64::MAX);
         }
         let first = next.checked_add(gap >> 1)?;
@@ -265,9 +265,9 @@ fn write_runs(out: &mut Vec<u8>, numbers: impl Iterator<Item = (u64, u64)>) {
     let mut last = 0;
     for run in numbers.chunk_by(|one, next| next.0 == one.0 + 1 && next.1 == one.1) {
         let (first, number) = run[0];
-        leb::write(out, first - last);
-        leb::write(out, number);
-        leb::write(out, run.len() as u64 - 1);
+        leb128::write(out, first - last);
+        leb128::write(out, number);
+        leb128::write(out, run.len() as u64 - 1);
         last = first + run.len() as u64 - 1;
     }
 }
@@ -276,9 +276,9 @@ fn write_runs(out: &mut Vec<u8>, numbers: impl Iterator<Item = (u64, u64)>) {
 /// overlaps `known`, or would grow `known` beyond `count_max`.
 fn read_run<T>(rest: &mut &[u8], known: &BTreeMap<u64, T>, count_max: usize) -> Option<(u64, u64, u64)> {
     let before = known.last_key_value().map(|(before, _)| *before);
-    let first = before.unwrap_or(0).checked_add(leb::read(rest)?)?;
-    let number = leb::read(rest)?;
-    let more = leb::read(rest)?;
+    let first = before.unwrap_or(0).checked_add(leb128::read(rest)?)?;
+    let number = leb128::read(rest)?;
+    let more = leb128::read(rest)?;
     let last = first.checked_add(more)?;
     let is_new = before.is_none_or(|before| before < first);
     (is_new && known.len() as u64 + more < count_max as u64).then_some((first, last, number))

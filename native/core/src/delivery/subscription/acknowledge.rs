@@ -1,7 +1,7 @@
 //! Ends delivery attempts: acks, nacks, lease timeouts and dead letters.
 
-use super::source::Unwritten;
-use super::types::{AckAction, AckError, Dead, MS_NS};
+use super::local_partition::Unwritten;
+use super::requests_and_stats::{AckAction, AckError, Dead, MS_NS};
 use super::{Place, Subscription};
 use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
 use crate::delivery::progress::{Progress, Stale, Totals, SEEKS_MAX};

@@ -1,11 +1,11 @@
 //! Adds and removes partitions as topics and slot leadership change.
 
-use super::source::Source;
-use super::types::tombstones;
+use super::local_partition::Source;
+use super::requests_and_stats::tombstones;
 use super::{has_pattern, Subscription};
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Progress;
-use crate::delivery::scope::{PartitionRef, Place};
+use crate::delivery::shard_scope::{PartitionRef, Place};
 use crate::disk::{has_slot, SlotBits};
 use crate::log::name_hash;
 use crate::log::Log;

@@ -1,7 +1,7 @@
 //! Counts the messages and bytes leased to each consumer, for flow control.
 
 use crate::delivery::progress::Progress;
-use crate::delivery::scope::Place;
+use crate::delivery::shard_scope::Place;
 use std::collections::{BTreeSet, HashMap};
 
 /// The records leased to one consumer.

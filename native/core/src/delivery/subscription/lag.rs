@@ -2,7 +2,7 @@
 //!
 //! A delayed record ages from its due time, and any other record from its append time.
 
-use super::source::{Source, UnreadScan};
+use super::local_partition::{Source, UnreadScan};
 use super::Subscription;
 use crate::log::Log;
 use crate::{batch, delay};

@@ -1,8 +1,8 @@
 //! Schedules reads from disk or cloud storage, one page at a time, and caches the last page.
 
-use super::source::Source;
+use super::local_partition::Source;
 use crate::delivery::ready_queue::ReadyQueue;
-use crate::delivery::scope::Place;
+use crate::delivery::shard_scope::Place;
 use crate::edge::read::page::{Page, Want};
 use crate::log::Log;
 use std::collections::{HashMap, VecDeque};

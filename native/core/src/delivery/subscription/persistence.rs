@@ -1,11 +1,11 @@
 //! Saves and restores progress, and keeps the retention hold in step with it.
 
-use super::retention::RetentionHold;
-use super::source::Unwritten;
-use super::types::{tombstones, RecordKind, Unsaved};
+use super::local_partition::Unwritten;
+use super::requests_and_stats::{tombstones, RecordKind, Unsaved};
+use super::retention_hold::RetentionHold;
 use super::Subscription;
 use crate::delivery::progress::Progress;
-use crate::delivery::scope::Place;
+use crate::delivery::shard_scope::Place;
 use crate::envelope::COORDINATOR_SLOT;
 use crate::log::Log;
 

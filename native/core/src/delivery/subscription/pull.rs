@@ -1,15 +1,15 @@
 //! Serves pulls by visiting the partitions with deliverable records in round-robin order.
 
+use super::local_partition::Unwritten;
 use super::redrive::NO_FILTER;
+use super::requests_and_stats::{PullRequest, Pulled};
 use super::scan::Scan;
-use super::source::Unwritten;
-use super::types::{PullRequest, Pulled};
 use super::{has_pattern, Subscription};
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::edge::read::page::{Page, Want};
-use crate::edge::time::Clock;
+use crate::edge::time_format::Clock;
 use crate::limits::PULL_PARTITIONS_MAX;
 use crate::log::Log;
 use std::collections::BTreeSet;

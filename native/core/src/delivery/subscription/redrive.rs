@@ -3,7 +3,7 @@
 //! The copies bypass the subscription's filter and are delivered under their original topic name.
 //! `sprawl/broker/dead_letters/` writes them.
 
-use super::source::Source;
+use super::local_partition::Source;
 use super::Subscription;
 use crate::batch::RecordRef;
 use crate::edge::read::reader::Filter;

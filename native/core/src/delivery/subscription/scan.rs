@@ -3,8 +3,8 @@
 mod delayed;
 mod dry_run;
 
-use super::source::{Source, Unwritten};
-use super::types::{PullRequest, Pulled, MS_NS};
+use super::local_partition::{Source, Unwritten};
+use super::requests_and_stats::{PullRequest, Pulled, MS_NS};
 use crate::batch::{self, RecordRef};
 use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
@@ -13,7 +13,7 @@ use crate::edge::read::encode::{self, Form, Origin};
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::edge::read::page::{Page, Want};
 use crate::edge::read::reader::Filter;
-use crate::edge::time::Clock;
+use crate::edge::time_format::Clock;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::{expiry_ns, given_ttl_s};

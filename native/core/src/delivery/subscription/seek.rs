@@ -1,7 +1,7 @@
 //! Repositions a subscription by offset, time or cursor.
 
-use super::source::{Source, Unwritten};
-use super::types::Position;
+use super::local_partition::{Source, Unwritten};
+use super::requests_and_stats::Position;
 use super::{has_pattern, Subscription};
 use crate::cursor;
 use crate::edge::read::divergence;

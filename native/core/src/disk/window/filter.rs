@@ -1,8 +1,8 @@
 //! Removes dropped slots from a window's index, without reading the log.
 use super::super::dedup_index::{key_entries, producer_entries, KEY_ENTRY_LEN, PRODUCER_ENTRY_LEN};
-use super::super::entries::{expiry_entries, PartitionEntries, SlotEntries};
-use super::super::index::{put, Key, Section, HEAD_LEN};
-use super::super::{has_slot, state, Corruption, Header, SlotBits};
+use super::super::index_entries::{expiry_entries, PartitionEntries, SlotEntries};
+use super::super::index_keys::{put, Key, Section, HEAD_LEN};
+use super::super::{has_slot, state_section, Corruption, Header, SlotBits};
 use super::{Builder, Window};
 use crate::arena::Tail;
 use crate::ids::slot_of_topic_id;
@@ -46,7 +46,7 @@ pub fn without_slots(index: &[(&[u8], &[u8])], slots: &SlotBits) -> Result<Optio
             }
             Section::Bloom => {}
             Section::State => {
-                for (key, record) in state::entries(value)? {
+                for (key, record) in state_section::entries(value)? {
                     if slot_of_record(key).is_some_and(|slot| has_slot(slots, slot)) {
                         has_dropped_records = true;
                     } else {

@@ -2,13 +2,13 @@
 
 use crate::edge::read::page::{Page, Want};
 use crate::edge::state::Edge;
-use crate::log::Found;
+use crate::log::OwnedRecord;
 use crate::problem::{Code, Problem};
 
 /// The result of a lookup.
 pub enum Lookup {
     /// The record.
-    Found(Found),
+    Found(OwnedRecord),
     /// The record was evicted. Read this page and repeat the lookup with it.
     OnDisk(Want),
     /// The offset is not visible to readers yet.

@@ -1,12 +1,12 @@
 //! Streaming NDJSON publishes: each line is stored on arrival and gets one result line.
 
 use super::publish::draining;
-use crate::edge::admission::Address;
 use crate::edge::connection::{Connection, Lines, RemainingBody, Served, State, Step};
 use crate::edge::proxy::request::begin_request;
 use crate::edge::proxy::split::{BodyFormat, Ending, Split};
+use crate::edge::rate_limits::Address;
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::publish_options::PublishOptions;
+use crate::edge::request::publish_params::PublishOptions;
 use crate::edge::request::route::{check_origin, route, FastRoute, NDJSON};
 use crate::edge::routing::publish::slot_of_name;
 use crate::edge::state::Edge;

@@ -1,18 +1,18 @@
 //! Publish handlers for raw bodies, JSON batches, NDJSON, binary batches and the legacy `/publish`.
 
 use crate::batch::{self, BatchError, Verified};
-use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
-use crate::edge::admission::Address;
+use crate::edge::rate_limits::Address;
 use crate::edge::read::encode::write_id;
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::publish_options::{invalid, level, PublishOptions};
+use crate::edge::request::publish_params::{
+    check_record, delay_values, level, parse_ttl_header, PublishOptions,
+};
 use crate::edge::request::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
 use crate::edge::request::warnings::Warnings;
 use crate::edge::state::Edge;
-use crate::edge::time::parse_whole_seconds;
-use crate::http::known::{is_cloud_event_attribute, record_header_name};
+use crate::http::known_headers::{is_cloud_event_attribute, record_header_name};
 use crate::http::response::{self, write_number};
-use crate::http::{Head, Known};
+use crate::http::Known;
 use crate::json::publish::{for_each_message, parse_item, parse_legacy, Item, LegacyPublish};
 use crate::json::{trim_line, write_string};
 use crate::limits;
@@ -39,16 +39,6 @@ impl Durability {
             self.reached.name(self.copies, self.is_volatile).as_bytes(),
         );
     }
-}
-
-/// Parses `Sprawl-TTL` into seconds.
-fn parse_ttl_header(value: &[u8]) -> Result<u64, Problem> {
-    let max = limits::TTL_S_MAX;
-    let seconds = std::str::from_utf8(value).ok().and_then(parse_whole_seconds);
-    seconds.filter(|seconds| *seconds <= max).ok_or_else(|| {
-        let expected = format!("a whole number of seconds up to {max}, such as 90, 15m or 7d");
-        invalid("Sprawl-TTL", value, &expected)
-    })
 }
 
 /// Converts a TTL in seconds. 0 becomes `None`, the topic's default.
@@ -86,7 +76,7 @@ impl Edge {
     /// Returns the durability level of an NDJSON publish, or an error if the topic is not writable.
     pub(crate) fn lines_level(&mut self, topic: &str, requested: &PublishOptions) -> Result<Level, Problem> {
         self.check_accepting()?;
-        let index = self.log.publishable(topic.as_bytes())?;
+        let index = self.log.resolve_publish_topic(topic.as_bytes())?;
         let own = index.map_or_else(
             || self.log.storage.level_of_new(&self.log.replication),
             |index| self.log.storage.level_of(index, &self.log.replication),
@@ -105,7 +95,7 @@ impl Edge {
             );
             Err(Problem::of_bytes("answers", held_max, detail))
         } else if let Some(address) = self.rated(from) {
-            let index = self.log.publishable(topic.as_bytes())?;
+            let index = self.log.resolve_publish_topic(topic.as_bytes())?;
             self.admission.check(address, index, now_ns)
         } else {
             return Ok(());
@@ -689,50 +679,6 @@ fn item_record<'a>(item: &'a Item<'_>, headers: &'a [(&'a [u8], &'a [u8])]) -> N
         content_type: is_json.then_some(b"application/json"),
         idempotency_key: item.idempotency_key.as_ref().map(|k| k.as_bytes()),
     }
-}
-
-/// Converts `Sprawl-Delay` and `Sprawl-At` to values of the delay header.
-#[cold]
-fn delay_values(head: &Head<'_>) -> Vec<String> {
-    [(Known::SprawlDelay, DELAY_PREFIX), (Known::SprawlAt, AT_PREFIX)]
-        .into_iter()
-        .filter_map(|(known, prefix)| delay::header_value(prefix, &String::from_utf8_lossy(head.get(known)?)))
-        .collect()
-}
-
-/// Validates the headers that become record fields, so that errors can name the HTTP header.
-fn check_record(head: &Head<'_>, headers: &[(&[u8], &[u8])]) -> Result<(), Problem> {
-    let bounds = [
-        (Known::IdempotencyKey, "Idempotency-Key", 1, limits::IDEMPOTENCY_KEY_BYTES_MAX),
-        (Known::SprawlKey, "Sprawl-Key", 0, limits::KEY_BYTES_MAX),
-        (Known::ContentType, "Content-Type", 0, limits::CONTENT_TYPE_BYTES_MAX),
-    ];
-    for (known, name, bytes_min, bytes_max) in bounds {
-        let Some(value) = head.get(known) else { continue };
-        if !(bytes_min..=bytes_max).contains(&value.len()) {
-            return Err(invalid(
-                name,
-                value,
-                &format!("{bytes_min} to {bytes_max} bytes, not {}", value.len()),
-            ));
-        }
-    }
-    if head.get(Known::IdempotencyKey).is_some_and(|key| std::str::from_utf8(key).is_err()) {
-        return Err(Problem::new(Code::InvalidHeader, "header Idempotency-Key is not UTF-8"));
-    }
-    let (count, count_max) = (headers.len(), limits::RECORD_HEADERS_COUNT_MAX);
-    if count > count_max {
-        let detail = format!("{count} headers of the record exceed record_headers_count_max {count_max}");
-        return Err(Problem::new(Code::InvalidHeader, detail));
-    }
-    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let bytes_max = limits::RECORD_HEADERS_BYTES_MAX;
-    if bytes > bytes_max {
-        let detail =
-            format!("headers of the record of {bytes} bytes exceed record_headers_bytes_max {bytes_max}");
-        return Err(Problem::new(Code::InvalidHeader, detail));
-    }
-    Ok(())
 }
 
 /// Appends the `durability` field of a receipt for a replicated slot.

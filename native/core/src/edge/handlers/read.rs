@@ -3,7 +3,7 @@
 use crate::edge::connection::{PendingRead, Step};
 use crate::edge::read::divergence;
 use crate::edge::read::encode::Form;
-use crate::edge::read::query::{self, Fetch};
+use crate::edge::read::query_params::{self, Fetch};
 use crate::edge::read::reader::{Pulled, Reader};
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::route::{wanted_form, BATCH, NDJSON};
@@ -133,8 +133,8 @@ impl Edge {
     ) -> Progress {
         waiting.reader.catch_up(&self.log);
         let places = waiting.reader.places();
-        let in_range =
-            divergence::reject_diverged(places).and_then(|()| query::check_range(&self.log, places, false));
+        let in_range = divergence::reject_diverged(places)
+            .and_then(|()| query_params::check_range(&self.log, places, false));
         if let Err(problem) = in_range.and_then(|()| self.check_unsent()) {
             // The position may have expired during the wait. A page can only report that as an
             // error.

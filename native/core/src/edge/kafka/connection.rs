@@ -7,7 +7,7 @@ use super::fetch::{Consumer, Fetch};
 use super::produce::{self, Caller, Producer};
 use super::wire::{Decoder, Malformed};
 use crate::access::{Denial, Grant};
-use crate::edge::admission::Address;
+use crate::edge::rate_limits::Address;
 use crate::edge::stats::Publishes;
 use crate::edge::Edge;
 use crate::limits::{BODY_BYTES_MAX, COLD_BODY_BYTES_MAX, HEAD_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};

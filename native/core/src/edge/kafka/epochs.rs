@@ -7,8 +7,8 @@
 use super::error::ErrorCode;
 use super::partition::{batch_reader, led_partition, require_leader};
 use super::records::batches;
-use crate::edge::read::position::Place;
 use crate::edge::read::reader::Reader;
+use crate::edge::read::reader_partition::Place;
 use crate::edge::Edge;
 use crate::log::name_hash;
 use crate::log::{Log, Start};

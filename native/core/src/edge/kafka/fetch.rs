@@ -5,16 +5,16 @@
 
 use super::epochs::Epochs;
 use super::error::ErrorCode;
-use super::gaps::write_gap_marker;
+use super::fetch_positions::Positions;
+use super::fetch_session::{Requested, Selection, Session, FINAL_EPOCH};
+use super::gap_marker::write_gap_marker;
 use super::partition::{batch_reader, led_partition, require_leader, resolve_name, take_corruption};
-use super::positions::Positions;
 use super::produce::Caller;
 use super::records::{batches, mark_append_times, write_batch};
-use super::session::{Requested, Selection, Session, FINAL_EPOCH};
 use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
 use crate::access::Denial;
 use crate::edge::read::page::{Page, Want};
-use crate::edge::read::position::Place;
+use crate::edge::read::reader_partition::Place;
 use crate::edge::Edge;
 use crate::limits::{FETCH_WAIT_S_MAX, KAFKA_TURN_BYTES_MAX};
 use crate::log::Start;

@@ -3,8 +3,8 @@
 use super::error::ErrorCode;
 use super::wire::TopicRef;
 use crate::edge::read::encode::Form;
-use crate::edge::read::position::{place, Place};
 use crate::edge::read::reader::{Filter, Reader};
+use crate::edge::read::reader_partition::{place, Place};
 use crate::edge::Edge;
 use crate::{ids, log};
 
@@ -41,7 +41,7 @@ pub(super) fn led_partition(edge: &mut Edge, name: &str, number: i32) -> Result<
     match found {
         Some(place) if log.leadership().leads(place.handle, log.partitions()) => Ok(place),
         // Only the leader of partition 0 can be sure that a partition does not exist.
-        None if log.leadership().leader_of(ids::slot_of(name.as_bytes(), 0)) == log::Place::Here => {
+        None if log.leadership().leader_of(ids::slot_of(name.as_bytes(), 0)) == log::SlotLeader::Here => {
             Err(ErrorCode::UnknownTopicOrPartition)
         }
         _ => Err(ErrorCode::NotLeaderOrFollower),

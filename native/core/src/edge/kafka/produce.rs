@@ -6,7 +6,7 @@ use super::validation::validate;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic};
 use crate::access::{Denial, Grant};
 use crate::batch::{self, Header, Verified};
-use crate::edge::admission::Address;
+use crate::edge::rate_limits::Address;
 use crate::edge::Edge;
 use crate::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
 use crate::log::Level;

@@ -3,7 +3,7 @@
 //! Slow replicas get no reads and similar ones share the load. A node without a latency estimate is
 //! never selected. See Mitzenmacher, "The Power of Two Choices", 2001.
 
-use crate::edge::read::query::Fetch;
+use crate::edge::read::query_params::Fetch;
 use crate::http::Head;
 use std::sync::Arc;
 

@@ -2,12 +2,12 @@
 //!
 //! The client sees one response head, each message of a topic once, and no partial event or frame.
 
-use super::position::StreamPosition;
 use super::retry::{is_pull, resume_request};
 use super::sse::EventProxy;
+use super::stream_position::StreamPosition;
 use super::websocket::WebSocketProxy;
 use crate::cursor;
-use crate::edge::read::query::Fetch;
+use crate::edge::read::query_params::Fetch;
 use crate::edge::read::reader::is_pattern;
 use crate::edge::request::route::{route, FastRoute};
 use crate::http::head;

@@ -8,9 +8,9 @@ use crate::edge::stats::Stats;
 use crate::http::chunked::Decoder;
 use crate::http::response::{self, ErrorContext};
 use crate::http::response_parser::{read_head, ParseStatus, ResponseParser};
-use crate::log::{Log, Place};
+use crate::log::{Log, SlotLeader};
 use crate::problem::{Code, Outcome, Problem};
-use crate::slots::NO_LEADER;
+use crate::slot_table::NO_LEADER;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
@@ -141,7 +141,7 @@ impl Split {
                 continue;
             }
             let sub = split.sub_requests.iter().position(|sub| sub.member == member).unwrap_or_else(|| {
-                let is_remote = u64::from(log.leadership().leader_of(slot) != Place::Here);
+                let is_remote = u64::from(log.leadership().leader_of(slot) != SlotLeader::Here);
                 stats.forwarded_requests += is_remote;
                 stats.forwarded_publishes += is_remote;
                 bodies.push(Vec::new());

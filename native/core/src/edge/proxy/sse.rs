@@ -1,6 +1,6 @@
 //! Proxies an SSE or NDJSON stream. Only complete events are passed to the client.
 
-use super::position::{StreamPosition, PARTIAL_BYTES_MAX};
+use super::stream_position::{StreamPosition, PARTIAL_BYTES_MAX};
 use crate::http::chunked::{Decoder, Progress};
 use crate::http::response;
 use crate::limits::WRITE_BUFFER_BYTES_MAX;

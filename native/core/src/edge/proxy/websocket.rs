@@ -4,7 +4,7 @@
 //! upstream gets the remaining credit and any partial command. No command runs twice, and only the
 //! message that exhausts the credit may exceed it.
 
-use super::position::{StreamPosition, PARTIAL_BYTES_MAX};
+use super::stream_position::{StreamPosition, PARTIAL_BYTES_MAX};
 use crate::credit::{Allowance, CREDIT_MAX};
 use crate::edge::read::encode::{read_label, write_frame};
 use crate::http::response::{write_problem, ErrorContext};

@@ -9,7 +9,7 @@
 //! without the top bit are not checked. Append times are replicated, so every node reaches the same result.
 
 use super::page::{Page, Want};
-use super::position::{Check, Place};
+use super::reader_partition::{Check, Place};
 use crate::cursor::{self, Entry};
 use crate::log::Log;
 use crate::problem::{Code, Problem};

@@ -5,6 +5,6 @@ pub mod divergence;
 pub mod encode;
 pub mod encode_cache;
 pub mod page;
-pub mod position;
-pub mod query;
+pub mod query_params;
 pub mod reader;
+pub mod reader_partition;

@@ -1,6 +1,6 @@
 //! The per-request context passed to handlers.
 
-use crate::edge::admission::Address;
+use crate::edge::rate_limits::Address;
 use crate::http::Head;
 
 /// The context of the request being served.

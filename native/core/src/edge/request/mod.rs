@@ -1,7 +1,7 @@
 //! A parsed request: its route, its options, and the forms in which handlers receive it.
 
 pub(super) mod exchange;
-pub(super) mod publish_options;
+pub(super) mod publish_params;
 pub(super) mod route;
 pub(super) mod slow_path;
 pub(super) mod warnings;

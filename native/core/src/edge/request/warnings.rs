@@ -4,7 +4,7 @@
 //! never its value, which could be a secret. `sprawl/edge/request/ignored_input.py` covers the slow path.
 
 use super::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
-use crate::http::known::{has_sprawl_prefix, is_cloud_event_attribute, record_header_name};
+use crate::http::known_headers::{has_sprawl_prefix, is_cloud_event_attribute, record_header_name};
 use crate::http::{query, response, Head, Known};
 use crate::json::publish::IGNORED_FIELDS_MAX as WARNINGS_MAX;
 

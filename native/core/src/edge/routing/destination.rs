@@ -5,7 +5,7 @@ use super::subscription::slot_of_delivery;
 use crate::edge::connection::Connection;
 use crate::edge::proxy::split::{BodyFormat, RoutedMessage};
 use crate::edge::proxy::upstream::Upstream;
-use crate::edge::read::query::{partition_of, Fetch};
+use crate::edge::read::query_params::{partition_of, Fetch};
 use crate::edge::request::route::FastRoute;
 use crate::edge::state::Edge;
 use crate::envelope::COORDINATOR_SLOT;
@@ -13,7 +13,7 @@ use crate::http::{Head, Known, Method};
 use crate::ids;
 use crate::json::publish::parse_legacy;
 use crate::limits::{FORWARD_HOPS_MAX, SLOTS_COUNT};
-use crate::log::Place;
+use crate::log::SlotLeader;
 use crate::problem::{Code, Problem};
 
 /// Where a request is served.
@@ -88,7 +88,7 @@ impl Edge {
         let is_local = log.remote.is_enabled(log.leadership())
             && self.no_quorum.is_none()
             && match log.leadership().leader_of(COORDINATOR_SLOT) {
-                Place::NoLeader => log.leadership().is_storage_node(),
+                SlotLeader::NoLeader => log.leadership().is_storage_node(),
                 _ => head.path.starts_with("/v1/") && is_sharded() && log.replication.knows_topics(),
             };
         (!is_local).then_some(COORDINATOR_SLOT)
@@ -105,12 +105,12 @@ impl Edge {
     /// Returns true if a read for this node names a partition or offset that has not arrived yet.
     pub(crate) fn is_read_early(&mut self, connection: &Connection, head: &Head<'_>, topic: &str) -> bool {
         let (slot, known) = (self.slot_of_read(head, topic), self.log.topic(topic.as_bytes()));
-        if slot.is_none_or(|slot| self.log.leadership().leader_of(slot) == Place::Here) {
+        if slot.is_none_or(|slot| self.log.leadership().leader_of(slot) == SlotLeader::Here) {
             return self.is_ahead(head, known);
         }
         let named = partition_of(head.query).filter(|_| connection.hops > 0);
         named.is_some_and(|number| {
-            self.log.leadership().leader_of(ids::slot_of(topic.as_bytes(), number)) == Place::Here
+            self.log.leadership().leader_of(ids::slot_of(topic.as_bytes(), number)) == SlotLeader::Here
         })
     }
 
@@ -125,8 +125,8 @@ impl Edge {
         let slot = slot_of_name(&topic)?;
         let is_unknown = self.log.topic(topic.as_bytes()).is_none();
         let is_new = match self.log.leadership().leader_of(COORDINATOR_SLOT) {
-            Place::Here => is_unknown,
-            Place::NoLeader
+            SlotLeader::Here => is_unknown,
+            SlotLeader::NoLeader
                 if self.log.remote.is_enabled(self.log.leadership()) && self.no_quorum.is_none() =>
             {
                 true
@@ -134,7 +134,7 @@ impl Edge {
             // A relay has one hop left, so it assumes that the coordinator knows the same topics.
             _ => {
                 connection.hops > 0
-                    && (is_unknown || matches!(self.log.leadership().leader_of(slot), Place::Here))
+                    && (is_unknown || matches!(self.log.leadership().leader_of(slot), SlotLeader::Here))
             }
         };
         Some(if is_new { slot } else { COORDINATOR_SLOT })
@@ -195,25 +195,27 @@ impl Edge {
         let counts_subscribers =
             || slot == COORDINATOR_SLOT && fast_route.is_none() && head.path.starts_with("/topics");
         let place = self.log.leadership().leader_of(slot);
-        if let Some(problem) = self.fence(head, fast_route).filter(|_| matches!(place, Place::Here)) {
+        if let Some(problem) = self.fence(head, fast_route).filter(|_| matches!(place, SlotLeader::Here)) {
             return Err(problem);
         }
         match place {
-            Place::Here
+            SlotLeader::Here
                 if !self.log.leadership().delivers(slot) && (delivery.is_some() || counts_subscribers()) =>
             {
                 Err(no_leader(&format!("the subscriptions of slot {slot} are not loaded yet")))
             }
-            Place::Here => match self.missing_data(head, fast_route) {
+            SlotLeader::Here => match self.missing_data(head, fast_route) {
                 Some(topic) => {
                     Err(no_leader(&format!("topic {topic} is not fully replicated to this node yet")))
                 }
                 None => Ok(Destination::Here),
             },
-            Place::Member(_) if connection.hops >= FORWARD_HOPS_MAX => Err(self.misrouted()),
-            Place::Member(member) => Ok(Destination::Member(member)),
-            Place::NoLeader if self.serves_without_leader(head, fast_route, slot) => Ok(Destination::Here),
-            Place::NoLeader => Err(self
+            SlotLeader::Member(_) if connection.hops >= FORWARD_HOPS_MAX => Err(self.misrouted()),
+            SlotLeader::Member(member) => Ok(Destination::Member(member)),
+            SlotLeader::NoLeader if self.serves_without_leader(head, fast_route, slot) => {
+                Ok(Destination::Here)
+            }
+            SlotLeader::NoLeader => Err(self
                 .missing_quorum(self.shows_committed)
                 .unwrap_or_else(|| no_leader(&format!("slot {slot} has no leader at the moment")))),
         }

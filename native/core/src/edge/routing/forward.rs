@@ -5,14 +5,14 @@
 
 use super::destination::{is_follower_read, Destination};
 use super::publish::slot_of_name;
-use crate::edge::admission::Address;
 use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
 use crate::edge::proxy::request::{begin_request, ForwardedRequest};
 use crate::edge::proxy::retry;
 use crate::edge::proxy::split::{BodyFormat, Ending, RoutedMessage, Split};
 use crate::edge::proxy::upstream::Upstream;
+use crate::edge::rate_limits::Address;
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::publish_options::PublishOptions;
+use crate::edge::request::publish_params::PublishOptions;
 use crate::edge::request::route::{route, FastRoute, NDJSON};
 use crate::edge::state::Edge;
 use crate::http::chunked::Decoder;
@@ -23,7 +23,7 @@ use crate::json::publish::parse_legacy;
 use crate::limits::{
     FORWARDED_BYTES_MAX, FORWARDED_REQUESTS_MAX, FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS,
 };
-use crate::log::Place;
+use crate::log::SlotLeader;
 use crate::problem::{Code, Outcome, Problem};
 
 /// How long a request waits for topic metadata, which normally lags by milliseconds.
@@ -94,7 +94,7 @@ impl Edge {
             return self.log.replication.is_being_created(topic, self.log.topics());
         }
         let place = slot_of_name(topic).map(|slot| self.log.leadership().leader_of(slot));
-        connection.hops > 0 && matches!(place, Some(Place::Member(_)))
+        connection.hops > 0 && matches!(place, Some(SlotLeader::Member(_)))
     }
 
     /// Prepares to forward to `member`. Blocks the connection and returns false if earlier

@@ -3,10 +3,10 @@
 //! Nothing is stored or created here. An invalid request is rejected by the node that serves it.
 
 use crate::batch::Header;
-use crate::edge::admission::Address;
 use crate::edge::proxy::split::{BodyFormat, RoutedMessage};
+use crate::edge::rate_limits::Address;
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::publish_options::PublishOptions;
+use crate::edge::request::publish_params::PublishOptions;
 use crate::edge::request::route::{check_origin, is_media_type, BATCH, MESSAGES_JSON, NDJSON};
 use crate::edge::state::Edge;
 use crate::http::{Head, Known};
@@ -16,7 +16,7 @@ use crate::json::trim_line;
 use crate::log::Producer;
 use crate::log::{NewRecord, Options};
 use crate::problem::Problem;
-use crate::slots::NO_LEADER;
+use crate::slot_table::NO_LEADER;
 
 /// Where a publish must be served.
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 use super::destination::{is_follower_read, no_leader};
 use crate::edge::connection::Connection;
 use crate::edge::proxy::retry;
-use crate::edge::read::query::{self, Fetch};
+use crate::edge::read::query_params::{self, Fetch};
 use crate::edge::read::reader::is_pattern;
 use crate::edge::request::route::FastRoute;
 use crate::edge::state::Edge;
@@ -32,7 +32,7 @@ fn topic_of<'a>(head: &'a Head<'_>, fast_route: Option<&'a FastRoute<'_>>) -> Op
 /// Returns the partitions of a topic or pattern whose high watermark this node cannot be sure of.
 fn unconfirmed(log: &mut Log, topic: &str, number: Option<u32>) -> Vec<u32> {
     let matching =
-        if is_pattern(topic) { query::matching(log, topic).unwrap_or_default() } else { Vec::new() };
+        if is_pattern(topic) { query_params::matching(log, topic).unwrap_or_default() } else { Vec::new() };
     let topics = log.topic(topic.as_bytes()).into_iter().chain(matching);
     let handles = topics.flat_map(|topic| log.topics().get(topic).handles.as_slice()).copied();
     let handles = handles
@@ -70,7 +70,7 @@ impl Edge {
         else {
             return Ok(false);
         };
-        let handles = unconfirmed(log, &topic, query::partition_of(head.query));
+        let handles = unconfirmed(log, &topic, query_params::partition_of(head.query));
         let lacks_topics = is_pattern(&topic) && !log.replication.knows_topics();
         if handles.is_empty() && !lacks_topics {
             return Ok(false);

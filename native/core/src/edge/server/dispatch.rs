@@ -1,6 +1,6 @@
 //! Parses one request, enforces body limits, and passes it to its handler.
 
-use super::guard;
+use super::access_check;
 use crate::edge::connection::{Connection, Served, State, Step};
 use crate::edge::handlers::ndjson::{check_lines_count, streams_lines};
 use crate::edge::proxy::retry;
@@ -42,7 +42,7 @@ impl Edge {
         }
         if connection.session.is_some() {
             if let Some(served) =
-                guard::check(connection, &head, fast_route.as_ref(), &input[head.consumed..], now_ns)
+                access_check::check(connection, &head, fast_route.as_ref(), &input[head.consumed..], now_ns)
             {
                 return Ok(served);
             }
@@ -212,7 +212,7 @@ impl Edge {
         let head = head::parse(&head).map_err(HttpError::problem)?.expect("it was parsed before");
         let fast_route = route(&head).filter(|_| connection.is_hot);
         if matches!(fast_route, Some(FastRoute::LegacyPublish)) {
-            if let Some(denied) = guard::check_chunked(connection, &head, &body, progress.consumed) {
+            if let Some(denied) = access_check::check_chunked(connection, &head, &body, progress.consumed) {
                 return Ok(denied);
             }
         }

@@ -1,7 +1,7 @@
 //! Entry points for the driver: input from a client, release of held responses, and timeouts.
 
+use super::access_check;
 use super::dispatch::{body_budget_exceeded, SMALL_BODY_BYTES};
-use super::guard;
 use crate::edge::connection::{Connection, Served, State, Step};
 use crate::edge::proxy::upstream::Upstream;
 use crate::edge::state::Edge;
@@ -206,7 +206,7 @@ impl Edge {
                 State::Chunked { .. } => self.collect(connection, &input[at..], now_ns, out),
                 State::Lines(_) => Ok(self.lines(connection, &input[at..], now_ns, out)),
                 State::Relay(_) => Ok(Self::relay(connection, &input[at..])),
-                State::Discard(_) => Ok(guard::discard(connection, &input[at..])),
+                State::Discard(_) => Ok(access_check::discard(connection, &input[at..])),
                 State::Spliced => Ok(Self::splice(connection, &input[at..])),
                 State::Pending | State::Closed => break,
             };

@@ -18,14 +18,14 @@ use traffic::{Traffic, RANK_INTERVAL_S};
 
 /// A count of appended records and bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Work {
+pub struct WriteCounts {
     /// Records.
     pub records: u64,
     /// Bytes of their batches.
     pub bytes: u64,
 }
 
-impl Work {
+impl WriteCounts {
     /// Returns a single load score, in which `record_bytes` bytes weigh as much as one record.
     fn amount(self, record_bytes: u64) -> u64 {
         self.records + self.bytes / record_bytes
@@ -33,15 +33,15 @@ impl Work {
 }
 
 /// Appends per slot since the last [`Activity::take_slot_load`].
-pub(super) struct SlotWork(Box<[Work]>);
+pub(super) struct SlotWriteCounts(Box<[WriteCounts]>);
 
-impl Default for SlotWork {
+impl Default for SlotWriteCounts {
     fn default() -> Self {
-        Self(vec![Work::default(); SLOTS_COUNT].into_boxed_slice())
+        Self(vec![WriteCounts::default(); SLOTS_COUNT].into_boxed_slice())
     }
 }
 
-impl SlotWork {
+impl SlotWriteCounts {
     pub fn add(&mut self, slot: u16, records: u64, bytes: usize) {
         let work = &mut self.0[usize::from(slot)];
         work.records += records;
@@ -53,17 +53,17 @@ impl SlotWork {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SlotLoad {
     /// The busiest slots that this node leads, busiest first.
-    pub led: Vec<(u16, Work)>,
+    pub led: Vec<(u16, WriteCounts)>,
     /// The busiest slots that this node follows, busiest first.
-    pub followed: Vec<(u16, Work)>,
+    pub followed: Vec<(u16, WriteCounts)>,
     /// Total over all slots that this node leads.
-    pub led_total: Work,
+    pub led_total: WriteCounts,
 }
 
 /// The write counters of slots and topics.
 #[derive(Default)]
 pub struct Activity {
-    pub(super) slots: SlotWork,
+    pub(super) slots: SlotWriteCounts,
     pub(super) traffic: Traffic,
 }
 
@@ -79,7 +79,7 @@ impl Activity {
         let mut taken = SlotLoad::default();
         for (slot, work) in (0u16..).zip(&mut self.slots.0) {
             let work = std::mem::take(work);
-            if work == Work::default() {
+            if work == WriteCounts::default() {
                 continue;
             }
             if leadership.slots().leader(slot) == leadership.here() {
@@ -100,7 +100,11 @@ impl Activity {
     /// Returns the publish counters of the topics that have a series, and those of all other topics.
     ///
     /// Series are reassigned afterwards, so the caller sees the final value of one that ends.
-    pub fn topic_traffic(&mut self, now_ns: i64, topics: &Topics) -> (Vec<(String, Work)>, Work) {
+    pub fn topic_traffic(
+        &mut self,
+        now_ns: i64,
+        topics: &Topics,
+    ) -> (Vec<(String, WriteCounts)>, WriteCounts) {
         let traffic = &mut self.traffic;
         let named = traffic.series.iter().map(|series| (series.name.clone(), series.total)).collect();
         if now_ns - *traffic.ranked_ns.get_or_insert(now_ns) >= seconds(RANK_INTERVAL_S) {
@@ -170,10 +174,10 @@ impl Storage {
 
 #[cfg(test)]
 mod tests {
-    use super::{SlotLoad, Work};
+    use super::{SlotLoad, WriteCounts};
     use crate::ids::slot_of;
     use crate::log::tests::{log_of, put};
-    use crate::slots::SlotTable;
+    use crate::slot_table::SlotTable;
     use std::sync::Arc;
 
     #[test]
@@ -194,8 +198,8 @@ mod tests {
         log.end_tick(0);
         log.set_slots(Arc::new(SlotTable::single("other", 2).unwrap()), "n");
         let taken = log.activity.take_slot_load(2, 1024, &log.replication.leadership);
-        let [(slot, Work { records: 1, .. })] = taken.followed[..] else { panic!("{taken:?}") };
-        assert_eq!((slot, taken.led_total), (slot_of(b"a", 0), Work::default()));
+        let [(slot, WriteCounts { records: 1, .. })] = taken.followed[..] else { panic!("{taken:?}") };
+        assert_eq!((slot, taken.led_total), (slot_of(b"a", 0), WriteCounts::default()));
     }
 
     #[test]

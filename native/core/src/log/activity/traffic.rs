@@ -3,7 +3,7 @@
 //! Only the leader that appends a message counts it, and in exactly one series. Counts never move
 //! between series, so the rates of all series on all nodes add up to the rate of the cluster.
 
-use super::Work;
+use super::WriteCounts;
 use crate::ids::redrive_slot;
 use crate::log::topics::{name_hash, Topic, Topics};
 use std::cmp::Reverse;
@@ -20,14 +20,14 @@ const OTHER: u32 = u32::MAX;
 
 pub(super) struct Series {
     pub(super) name: String,
-    pub(super) total: Work,
+    pub(super) total: WriteCounts,
     /// `total.records` at the last ranking.
     ranked_records: u64,
 }
 
 impl Series {
     pub(crate) fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), total: Work::default(), ranked_records: 0 }
+        Self { name: name.to_owned(), total: WriteCounts::default(), ranked_records: 0 }
     }
 
     fn recent(&self) -> u64 {
@@ -37,7 +37,7 @@ impl Series {
 
 /// Caches the series of a topic until the next ranking.
 #[derive(Clone, Copy, Default)]
-struct Binding {
+struct CachedSeries {
     topic_id: u64,
     series: u32,
     /// Records that were counted in `other`.
@@ -47,10 +47,10 @@ struct Binding {
 #[derive(Default)]
 pub(crate) struct Traffic {
     /// Indexed like the topic table.
-    bindings: Vec<Binding>,
+    bindings: Vec<CachedSeries>,
     pub(super) series: Vec<Series>,
     by_name: HashMap<String, u32>,
-    pub(super) other: Work,
+    pub(super) other: WriteCounts,
     pub(super) ranked_ns: Option<i64>,
 }
 
@@ -80,10 +80,10 @@ impl Traffic {
             self.series.push(Series::new(name));
         }
         if index >= self.bindings.len() {
-            self.bindings.resize(index + 1, Binding::default());
+            self.bindings.resize(index + 1, CachedSeries::default());
         }
         let series = self.by_name.get(name).copied().unwrap_or(OTHER);
-        self.bindings[index] = Binding { topic_id: topic.id, series, overflow: 0 };
+        self.bindings[index] = CachedSeries { topic_id: topic.id, series, overflow: 0 };
     }
 
     fn needs_series(&self, topic: &Topic) -> bool {

@@ -27,7 +27,7 @@ const UNINDEXED_COUNT_MAX: usize = 4096;
 const KEYS_EXPIRED_MAX: usize = 4096;
 
 /// Log bytes containing batches whose idempotency keys are not yet in a window index.
-pub struct Unindexed {
+pub struct UnindexedKeyBatches {
     /// LSN of the first such batch.
     pub first_lsn: u64,
     /// The log bytes starting at `first_lsn`.
@@ -99,13 +99,13 @@ impl Deduplicator {
     }
 
     /// Records that the batch just appended, of `size` bytes, has idempotency keys.
-    pub(super) fn note_keyed(&mut self, size: usize, memory: &MemoryTier) {
-        self.pass_keyed(memory.evicted_lsn());
+    pub(super) fn track_keyed_batch(&mut self, size: usize, memory: &MemoryTier) {
+        self.untrack_keyed_batches_below(memory.evicted_lsn());
         self.keyed_lsns.push_back(memory.ring().head_lsn() - size as u64);
     }
 
     /// Stops tracking keyed batches below `lsn`, which are now indexed or evicted.
-    pub(super) fn pass_keyed(&mut self, lsn: u64) {
+    pub(super) fn untrack_keyed_batches_below(&mut self, lsn: u64) {
         while self.keyed_lsns.front().is_some_and(|&at| at < lsn) {
             self.keyed_lsns.pop_front();
         }
@@ -113,14 +113,14 @@ impl Deduplicator {
 
     /// Returns the positions, relative to `first_lsn`, of batches with idempotency keys in
     /// `[first_lsn, end_lsn)`.
-    pub(super) fn keyed_in(&self, first_lsn: u64, end_lsn: u64) -> Vec<u32> {
+    pub(super) fn keyed_batch_positions(&self, first_lsn: u64, end_lsn: u64) -> Vec<u32> {
         let place = |lsn| self.keyed_lsns.partition_point(|&at| at < lsn);
         let inside = self.keyed_lsns.range(place(first_lsn)..place(end_lsn));
         inside.map(|at| (at - first_lsn) as u32).collect()
     }
 
     /// Returns whether the oldest tracked batch with idempotency keys is at `lsn`.
-    pub(super) fn is_first_keyed(&self, lsn: u64) -> bool {
+    pub(super) fn is_oldest_keyed_batch(&self, lsn: u64) -> bool {
         self.keyed_lsns.front() == Some(&lsn)
     }
 
@@ -130,7 +130,7 @@ impl Deduplicator {
     }
 
     /// Tracks a re-appended batch at its new LSN.
-    pub(super) fn move_keyed(&mut self, from_lsn: u64, to_lsn: u64) {
+    pub(super) fn relocate_keyed_batch(&mut self, from_lsn: u64, to_lsn: u64) {
         if let Some(at) = self.keyed_lsns.iter().position(|at| *at == from_lsn) {
             self.keyed_lsns.remove(at);
             self.keyed_lsns.push_back(to_lsn);
@@ -139,8 +139,8 @@ impl Deduplicator {
 
     /// Returns the newest unindexed batches with idempotency keys below `below_lsn`, or `None` if
     /// there are none.
-    pub fn unindexed(&mut self, below_lsn: u64, memory: &MemoryTier) -> Option<Unindexed> {
-        self.pass_keyed(memory.evicted_lsn());
+    pub fn unindexed(&mut self, below_lsn: u64, memory: &MemoryTier) -> Option<UnindexedKeyBatches> {
+        self.untrack_keyed_batches_below(memory.evicted_lsn());
         let end = self.keyed_lsns.partition_point(|&at| at < below_lsn);
         let end_lsn = self.keyed_lsns.get(end).copied().unwrap_or_else(|| memory.ring().head_lsn());
         let last_lsn = *self.keyed_lsns.get(end.checked_sub(1)?)?;
@@ -150,16 +150,16 @@ impl Deduplicator {
         let found = self.keyed_lsns.range(start.max(end.saturating_sub(UNINDEXED_COUNT_MAX))..end);
         let first_lsn = *found.clone().next()?;
         let keyed = found.map(|at| (at - first_lsn) as u32).collect();
-        Some(Unindexed { first_lsn, slices: memory.ring().range(first_lsn, end_lsn), keyed })
+        Some(UnindexedKeyBatches { first_lsn, slices: memory.ring().range(first_lsn, end_lsn), keyed })
     }
 
     /// Records a topic's deduplication window.
-    pub(super) fn note_window(&mut self, window_s: u64) {
+    pub(super) fn record_dedup_window(&mut self, window_s: u64) {
         self.window_s_max = self.window_s_max.max(window_s);
     }
 
     /// Extends the keys of these partitions to a longer window at the next sweep.
-    pub(super) fn extend_windows(&mut self, handles: &[u32], window_s: u64) {
+    pub(super) fn extend_dedup_windows(&mut self, handles: &[u32], window_s: u64) {
         self.longer_windows.extend(handles.iter().map(|handle| (*handle, window_s)));
     }
 
@@ -178,7 +178,7 @@ impl Deduplicator {
 
     /// Returns the earliest append time that is still within any topic's deduplication window.
     #[must_use]
-    pub fn remembered_since(&self, now_ns: i64, clock: &LogClock) -> i64 {
+    pub fn dedup_window_start_ns(&self, now_ns: i64, clock: &LogClock) -> i64 {
         clock.downtime.kept_since(now_ns, seconds(self.window_s_max))
     }
 

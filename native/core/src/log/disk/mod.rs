@@ -4,7 +4,7 @@
 //! once `Log::synced` reports its mark. A response at `quorum` has `QUORUM_FLAG` set in its mark
 //! and waits for in-memory replication instead. See `docs/design/storage.md`.
 
-pub(super) mod level;
+pub(super) mod durability_level;
 pub(super) mod recovered_offsets;
 
 use super::memory::MemoryTier;
@@ -51,7 +51,7 @@ pub struct Window {
 
 /// LSN limits on log growth, valid until disk usage is next measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskLimits {
     /// Publishes to `discard=new` topics are rejected from this LSN.
     pub new_lsn: u64,
     /// All publishes are rejected from this LSN. It exceeds `new_lsn` while old data is being
@@ -59,9 +59,9 @@ pub struct Room {
     pub old_lsn: u64,
 }
 
-impl Room {
+impl DiskLimits {
     /// No limit.
-    pub const ENDLESS: Self = Self { new_lsn: u64::MAX, old_lsn: u64::MAX };
+    pub const UNLIMITED: Self = Self { new_lsn: u64::MAX, old_lsn: u64::MAX };
 }
 
 struct Unsynced {
@@ -70,7 +70,7 @@ struct Unsynced {
 }
 
 /// Progress of the disk tier relative to the ring.
-pub(super) struct Commits {
+pub(super) struct CommitProgress {
     /// Number of the tick that is open.
     tick: u64,
     /// Whether the open tick has an append or a waiting response.
@@ -88,7 +88,7 @@ pub(super) struct Commits {
     sealed_lsn: u64,
     is_full: bool,
     /// Current limits on log growth.
-    room: Room,
+    room: DiskLimits,
     /// Number and cumulative record count of each unsynced tick.
     counted: VecDeque<(u64, u64)>,
     synced_records: u64,
@@ -106,7 +106,7 @@ pub(super) struct Commits {
     internal_offsets: [Box<[u64]>; 3],
 }
 
-impl Commits {
+impl CommitProgress {
     pub(super) fn new(first_lsn: u64) -> Self {
         Self {
             tick: 1,
@@ -119,7 +119,7 @@ impl Commits {
             hidden: VecDeque::new(),
             sealed_lsn: first_lsn,
             is_full: false,
-            room: Room::ENDLESS,
+            room: DiskLimits::UNLIMITED,
             counted: VecDeque::new(),
             synced_records: 0,
             dirty_starts: HashSet::new(),
@@ -182,7 +182,7 @@ impl Commits {
         self.is_full
     }
 
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn room(&self) -> DiskLimits {
         self.room
     }
 
@@ -199,7 +199,7 @@ impl Commits {
 /// The disk tier, which may be absent.
 pub struct DiskTier {
     /// `None` if the node has no disk tier.
-    pub(super) commits: Option<Commits>,
+    pub(super) commits: Option<CommitProgress>,
     /// Whether the log is written without fsync. It then survives a process crash but not a machine
     /// failure.
     pub is_volatile: bool,
@@ -207,7 +207,7 @@ pub struct DiskTier {
 
 impl DiskTier {
     pub(super) fn new(first_lsn: Option<u64>) -> Self {
-        Self { commits: first_lsn.map(Commits::new), is_volatile: false }
+        Self { commits: first_lsn.map(CommitProgress::new), is_volatile: false }
     }
 
     /// Whether the node has a disk tier.
@@ -296,7 +296,7 @@ impl DiskTier {
     }
 
     /// Sets the LSN limits at which publishes are rejected for lack of disk space.
-    pub fn set_room(&mut self, room: Room) {
+    pub fn set_limits(&mut self, room: DiskLimits) {
         debug_assert!(room.new_lsn <= room.old_lsn, "{room:?}");
         if let Some(commits) = &mut self.commits {
             commits.room = room;

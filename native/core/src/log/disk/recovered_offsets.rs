@@ -3,7 +3,7 @@
 //! After a crash or corruption, a partition skips the offsets that it may have assigned before.
 //! Readers see them as a gap, and a follower still accepts them from its leader.
 
-use super::level::Level;
+use super::durability_level::Level;
 use super::DiskTier;
 use crate::envelope::ENVELOPE_LEN;
 use crate::log::clock::LogClock;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 pub const LOST_TAIL_OFFSETS: u64 = 1 << 24;
 
 /// Sets a partition's value in a table that was sized at startup.
-fn set_at(table: &mut Box<[u64]>, handle: u32, value: u64, default: u64) {
+fn set_partition_value(table: &mut Box<[u64]>, handle: u32, value: u64, default: u64) {
     let at = handle as usize;
     if table.len() <= at {
         let mut grown = std::mem::take(table).into_vec();
@@ -89,12 +89,12 @@ impl RecoveredOffsets {
 
     /// Sets the offset at which a partition resumes.
     pub(crate) fn set_restored_end(&mut self, handle: u32, end: u64) {
-        set_at(&mut self.restored_ends, handle, end, 0);
+        set_partition_value(&mut self.restored_ends, handle, end, 0);
     }
 
     /// Records that a partition skips the offsets from `from` to where it resumes.
     pub(crate) fn skip_offsets(&mut self, handle: u32, from: u64) {
-        set_at(&mut self.skipped_from, handle, from, u64::MAX);
+        set_partition_value(&mut self.skipped_from, handle, from, u64::MAX);
     }
 
     /// Records a start offset below which batches may still arrive.
@@ -106,14 +106,14 @@ impl RecoveredOffsets {
     /// Forgets a partition whose slot was dropped.
     pub(crate) fn reset(&mut self, handle: u32) {
         self.start_beyond_index.remove(&handle);
-        self.reuse_handle(handle);
+        self.clear_restored_end(handle);
         if let Some(from) = self.skipped_from.get_mut(handle as usize) {
             *from = 0;
         }
     }
 
     /// Clears the end offset that belonged to a handle's previous partition.
-    pub(crate) fn reuse_handle(&mut self, handle: u32) {
+    pub(crate) fn clear_restored_end(&mut self, handle: u32) {
         if let Some(end) = self.restored_ends.get_mut(handle as usize) {
             *end = 0;
         }

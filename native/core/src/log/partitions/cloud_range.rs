@@ -1,7 +1,7 @@
 //! A partition's records in one cloud segment, and estimates for a part of them.
 
-use super::excess::Excess;
 use super::expiry_schedule::Expiring;
+use super::retention_excess::Excess;
 use crate::log::clock::whole_second;
 
 /// A partition's records in one cloud segment that expire together, as listed in the manifest.

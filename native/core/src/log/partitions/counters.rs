@@ -22,9 +22,9 @@ pub struct Counters {
     /// Records truncated because the slot's leader does not have them.
     pub truncated_records: u64,
     /// Slots that elected a leader which may lack records acknowledged at `quorum`.
-    pub doubtful_slots: u64,
+    pub possibly_lossy_elections: u64,
     /// Publishes rejected because of a write backlog.
-    pub behind: u64,
+    pub backlog_rejections: u64,
     /// Publishes rejected because the disk is full.
-    pub without_room: u64,
+    pub disk_full_rejections: u64,
 }

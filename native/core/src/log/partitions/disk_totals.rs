@@ -10,10 +10,10 @@ use super::Partitions;
 use crate::disk::ExpiryEntry;
 use crate::envelope::Envelope;
 use crate::log::clock::{whole_second, LogClock};
-use crate::log::entries::base_offset;
 use crate::log::memory::MemoryTier;
 use crate::log::topics::ttl_history::expiry_ns;
 use crate::log::topics::Topics;
+use crate::log::verified_entries::base_offset;
 
 impl Partitions {
     /// Computes an evicted batch's contribution to the totals, starting at offset `from`.

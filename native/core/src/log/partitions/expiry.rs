@@ -9,13 +9,13 @@ use super::Partitions;
 use crate::batch;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::log::clock::{whole_second, LogClock, SECOND_NS};
-use crate::log::entries::{base_offset, is_compacted};
 use crate::log::memory::MemoryTier;
 use crate::log::topics::record::TopicRecord;
 use crate::log::topics::ttl_history::{effective_ttl_history, expiry_ns, given_ttl_s};
 use crate::log::topics::Topics;
+use crate::log::verified_entries::{base_offset, is_compacted};
+use crate::memory_ring::Position;
 use crate::problem::{Code, Problem};
-use crate::ring::Position;
 use hashbrown::{HashMap, HashSet};
 
 /// An in-memory expiry pass visits this many records, or the scheduled batches divided by
@@ -29,7 +29,7 @@ const PASS_DATES_MAX: usize = 4096;
 
 /// The unexpired part of a batch.
 #[derive(Clone, Copy)]
-pub(crate) struct Unexpired {
+pub(crate) struct UnexpiredRecords {
     /// Unexpired records within the requested offsets.
     pub live: u64,
     /// Next expiry time in the whole batch, or 0 for never.
@@ -53,7 +53,7 @@ impl Partitions {
         record: &TopicRecord,
         topics: &Topics,
         memory: &MemoryTier,
-    ) -> Vec<(u32, u64, Unexpired)> {
+    ) -> Vec<(u32, u64, UnexpiredRecords)> {
         let mut found = Vec::new();
         if topics.ttl_history(topic) == effective_ttl_history(&record.ttl_history, record.config.ttl_s) {
             return found;
@@ -77,7 +77,7 @@ impl Partitions {
     /// the topic record that sets their TTL.
     pub(crate) fn recount_expiry(
         &mut self,
-        batches: Vec<(u32, u64, Unexpired)>,
+        batches: Vec<(u32, u64, UnexpiredRecords)>,
         topics: &Topics,
         memory: &mut MemoryTier,
     ) {
@@ -113,7 +113,7 @@ impl Partitions {
         position: Position,
         topics: &Topics,
         memory: &MemoryTier,
-    ) -> Unexpired {
+    ) -> UnexpiredRecords {
         let (envelope, total, bytes) = memory.stored_at(position);
         self.unexpired(
             handle,
@@ -154,7 +154,7 @@ impl Partitions {
         batch: &[u8],
         offsets: &std::ops::Range<u64>,
         topics: &Topics,
-    ) -> Unexpired {
+    ) -> UnexpiredRecords {
         let base = base_offset(batch);
         let until_ns = self.expiry.until_ns;
         if envelope.expiry_ns == 0 || envelope.expiry_ns > until_ns {
@@ -172,9 +172,9 @@ impl Partitions {
                     topics,
                 );
             }
-            return Unexpired { live, next_ns: envelope.expiry_ns };
+            return UnexpiredRecords { live, next_ns: envelope.expiry_ns };
         }
-        let mut rest = Unexpired { live: 0, next_ns: 0 };
+        let mut rest = UnexpiredRecords { live: 0, next_ns: 0 };
         self.each_expiry(
             handle,
             envelope,
@@ -262,7 +262,7 @@ impl Partitions {
 
     /// Runs one bounded expiry pass over the in-memory batches, which must all be sealed.
     pub(crate) fn expire_in_memory(&mut self, now_ns: i64, topics: &Topics, memory: &mut MemoryTier) {
-        let until_ns = self.pass_until(now_ns, memory);
+        let until_ns = self.expiry_pass_end_ns(now_ns, memory);
         let later = self.expiry.due.split_off(&(until_ns + 1, 0, 0));
         let due = std::mem::replace(&mut self.expiry.due, later);
         self.expiry.until_ns = until_ns;
@@ -301,7 +301,7 @@ impl Partitions {
 
     /// Returns the time that one bounded in-memory pass can reach. Records with equal expiry stay
     /// in one pass.
-    fn pass_until(&self, now_ns: i64, memory: &MemoryTier) -> i64 {
+    fn expiry_pass_end_ns(&self, now_ns: i64, memory: &MemoryTier) -> i64 {
         let records_max = PASS_RECORDS_MIN.max(self.expiry.due.len() / PASS_SHARE);
         let (mut records, mut until_ns) = (0, 0);
         for &(at_ns, handle, base) in self.expiry.due.iter().take_while(|(at_ns, ..)| *at_ns <= now_ns) {

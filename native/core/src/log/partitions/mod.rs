@@ -8,12 +8,12 @@ pub(super) mod cloud_range;
 pub(super) mod cloud_totals;
 pub(super) mod counters;
 pub(super) mod disk_totals;
-pub(super) mod excess;
 pub(super) mod expiry;
 pub(super) mod expiry_schedule;
 pub(super) mod oldest_record;
 pub(super) mod partition;
 pub(super) mod read;
+pub(super) mod retention_excess;
 pub(super) mod stored_batch;
 pub(super) mod visibility;
 
@@ -227,8 +227,8 @@ impl Partitions {
     }
 
     /// Counts slots that elected a leader which may lack records acknowledged at `quorum`.
-    pub fn count_doubts(&mut self, count: u64) {
-        self.counters.doubtful_slots += count;
+    pub fn count_possibly_lossy_elections(&mut self, count: u64) {
+        self.counters.possibly_lossy_elections += count;
     }
 
     pub(super) fn producers(&mut self, handle: u32) -> &mut Producers {
@@ -316,7 +316,7 @@ impl Partitions {
     }
 
     /// Returns whether a topic has data in a slot other than the one that holds its record.
-    pub(super) fn is_used_elsewhere(&self, topic_id: u64, topics: &Topics) -> bool {
+    pub(super) fn has_data_in_other_slots(&self, topic_id: u64, topics: &Topics) -> bool {
         let Some(index) = topics.find_id(topic_id) else { return false };
         let mut own = topics.get(index).handles.as_slice().iter().map(|handle| &self[*handle]);
         let config_slot = own.next().map(|partition| partition.slot);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 /// The partitions of one tier whose oldest-record time is stale.
 #[derive(Default)]
-struct StaleTimes {
+struct StaleOldestTimes {
     /// Ordered by their reported time.
     by_time: BTreeSet<(i64, u32)>,
     handles: HashSet<u32>,
@@ -26,12 +26,12 @@ struct StaleTimes {
 /// The stale partitions of both tiers.
 #[derive(Default)]
 pub(super) struct OldestLookups {
-    disk: StaleTimes,
-    cloud: StaleTimes,
+    disk: StaleOldestTimes,
+    cloud: StaleOldestTimes,
 }
 
 impl OldestLookups {
-    fn of(&mut self, tier: Tier) -> &mut StaleTimes {
+    fn of(&mut self, tier: Tier) -> &mut StaleOldestTimes {
         match tier {
             Tier::Disk => &mut self.disk,
             Tier::Cloud => &mut self.cloud,

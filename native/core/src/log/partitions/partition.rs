@@ -1,7 +1,7 @@
 //! Per-partition state: offsets, tier totals and the index of in-memory batches.
 
 use crate::log::dedup::producers::Producers;
-use crate::ring::Position;
+use crate::memory_ring::Position;
 use std::collections::VecDeque;
 
 /// No pending batch in this tick.

@@ -7,7 +7,7 @@ use crate::log::topics::ttl_history::{expiry_ns, given_ttl_s};
 use crate::log::topics::Topics;
 
 /// An owned copy of a record.
-pub struct Found {
+pub struct OwnedRecord {
     /// Payload.
     pub value: Vec<u8>,
     /// Whether the value is null.
@@ -52,7 +52,7 @@ impl Partitions {
         now_ns: i64,
         topics: &Topics,
         memory: &MemoryTier,
-    ) -> Option<Found> {
+    ) -> Option<OwnedRecord> {
         if offset < self[handle].start_offset() {
             return None;
         }
@@ -119,7 +119,13 @@ impl Partitions {
 impl Topics {
     /// Returns the record at `offset` in `batch`, or `None` if it is absent or expired.
     #[must_use]
-    pub fn record_in_batch(&self, topic: u32, batch: &Batch<'_>, offset: u64, now_ns: i64) -> Option<Found> {
+    pub fn record_in_batch(
+        &self,
+        topic: u32,
+        batch: &Batch<'_>,
+        offset: u64,
+        now_ns: i64,
+    ) -> Option<OwnedRecord> {
         let mut scratch = Vec::new();
         let records = crate::batch::records(batch.bytes, &mut scratch).ok()?;
         let record = records.flatten().find(|r| u64::try_from(r.offset) == Ok(offset))?;
@@ -130,7 +136,7 @@ impl Topics {
         if expiry_ns != 0 && expiry_ns.max(batch.envelope.expiry_ns) <= now_ns {
             return None;
         }
-        Some(Found {
+        Some(OwnedRecord {
             value: record.value.unwrap_or_default().to_vec(),
             is_tombstone: record.value.is_none(),
             key: record.key.map(<[u8]>::to_vec),

@@ -2,7 +2,7 @@
 
 use crate::disk::{expiry_entries, Corruption, ExpiryEntry, PartitionEntry};
 use crate::envelope::Envelope;
-use crate::log::entries::is_compacted;
+use crate::log::verified_entries::is_compacted;
 use std::ops::Range;
 
 /// Maximum batches plus TTL runs per step, which blocks publishes. A step always handles at least

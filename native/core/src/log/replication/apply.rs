@@ -21,8 +21,7 @@ use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX};
 use crate::log::clock::{millis, seconds};
 use crate::log::dedup::keys::DedupEntry;
 use crate::log::dedup::producers::Producer;
-use crate::log::disk::level::Level;
-use crate::log::entries::base_offset;
+use crate::log::disk::durability_level::Level;
 use crate::log::partitions::partition::IndexEntry;
 use crate::log::partitions::visibility::VisibilityUpdate;
 use crate::log::storage::Storage;
@@ -30,9 +29,10 @@ use crate::log::topics::config::Config;
 use crate::log::topics::internal::{internal_id, state_bytes_max};
 use crate::log::topics::record::TopicRecord;
 use crate::log::topics::{PartitionHandles, Topic};
+use crate::log::verified_entries::base_offset;
 use crate::log::Log;
+use crate::memory_ring::Position;
 use crate::problem::{Code, Problem};
-use crate::ring::Position;
 
 fn producer_of(header: &Header) -> Producer {
     Producer { id: header.producer_id, epoch: header.producer_epoch, sequence: header.base_sequence }
@@ -62,7 +62,7 @@ impl Log {
             {
                 self.storage.append_unapplied(&envelope, whole, &mut self.replication);
             } else {
-                self.storage.widen_for(&envelope);
+                self.storage.add_missing_partitions(&envelope);
                 self.apply_envelope(&envelope, whole, false)?;
             }
             rest = &rest[length..];
@@ -151,7 +151,7 @@ impl Log {
         let topic = self.storage.partitions[handle].topic;
         // Sealing reads only these batches in full, and must index the gaps of a compacted one.
         if !keys.is_empty() || header.is_compacted() {
-            self.storage.dedup.note_keyed(bytes.len(), &self.storage.memory);
+            self.storage.dedup.track_keyed_batch(bytes.len(), &self.storage.memory);
         }
         let window_s = self.storage.topics.get(topic).config().dedup_window_s;
         let append_ms = millis(envelope.append_ns);
@@ -309,19 +309,21 @@ impl Log {
         {
             // Batches in other slots may have arrived before this record. Their leader used the new
             // window.
-            self.storage.dedup.extend_windows(self.storage.topics.get(index).handles.as_slice(), window_s);
+            self.storage
+                .dedup
+                .extend_dedup_windows(self.storage.topics.get(index).handles.as_slice(), window_s);
         }
         self.restore_topic(record);
         self.storage.partitions.recount_expiry(batches, &self.storage.topics, &mut self.storage.memory);
         let index = self.storage.topics.find_id(record.id).expect("the topic was just applied");
-        self.storage.topics.announce(index);
+        self.storage.topics.queue_created_topic(index);
         self.storage.partitions.wake_topic(index, &self.storage.topics);
     }
 
     /// Creates or updates a topic from a stored record. The last record applied for an id wins.
     pub fn restore_topic(&mut self, record: &TopicRecord) {
         self.storage.disk.require_format_of(record);
-        self.storage.dedup.note_window(record.config.dedup_window_s);
+        self.storage.dedup.record_dedup_window(record.config.dedup_window_s);
         if let Some(index) = self.storage.topics.find_id(record.id) {
             self.storage.topics.rename(index, &record.name);
             self.storage.grow_partitions(index, record.config.partitions);

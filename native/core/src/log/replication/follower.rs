@@ -6,8 +6,8 @@ use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS};
 use super::Replication;
 use crate::disk::verify_all;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TRUNCATION};
-use crate::log::entries::base_offset;
 use crate::log::partitions::visibility::VisibilityUpdate;
+use crate::log::verified_entries::base_offset;
 use crate::log::Log;
 use crate::problem::{Code, Problem};
 

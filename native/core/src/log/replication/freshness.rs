@@ -1,12 +1,12 @@
 //! Whether the local replica of a slot shows readers everything that is committed.
 
-use super::leadership::Place;
+use super::leadership::SlotLeader;
 use super::replicas::{Stream, Uncommitted, Undo};
 use super::Replication;
 use crate::limits::SLOTS_COUNT;
 use crate::log::partitions::Partitions;
 use crate::log::topics::Topics;
-use crate::slots::NO_LEADER;
+use crate::slot_table::NO_LEADER;
 
 impl Replication {
     /// Returns whether this node has the topic records of every slot.
@@ -17,7 +17,7 @@ impl Replication {
     pub fn knows_topics(&self) -> bool {
         let is_known = |slot| {
             self.has_metadata(slot)
-                || (self.leadership.leader_of(slot) == Place::NoLeader && self.had_metadata(slot))
+                || (self.leadership.leader_of(slot) == SlotLeader::NoLeader && self.had_metadata(slot))
         };
         self.leadership.leads_all()
             || (self.leadership.is_storage_node() && (0..).take(SLOTS_COUNT).all(is_known))
@@ -73,7 +73,7 @@ impl Replication {
     /// Like [`Replication::is_in_sync`], but also requires the metadata of the other slots. True without
     /// replication.
     #[must_use]
-    pub fn has_all(&self) -> bool {
+    pub fn is_in_sync_with_metadata(&self) -> bool {
         let is_known = |slot: u16| self.stores(slot) || self.has_metadata(slot);
         !self.has_replicas() || (self.is_in_sync() && (0_u16..).take(SLOTS_COUNT).all(is_known))
     }

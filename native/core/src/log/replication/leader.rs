@@ -1,7 +1,7 @@
 //! Leader side of replication: sends envelopes and tracks each follower's progress.
 
 use super::epochs::SlotEnds;
-use super::replicas::{queue_send, Follower, Role, Stream, Uncommitted, Undo, Want};
+use super::replicas::{queue_send, CatchUpRead, Follower, Role, Stream, Uncommitted, Undo};
 use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, RUN_LEN};
 use super::Replication;
 use crate::envelope::Envelope;
@@ -52,7 +52,7 @@ impl Replication {
             let first = stream.held.front().map_or(end, |held| held.sequence);
             if from < first {
                 follower.next = None;
-                state.wants.push(Want { slot, from, until: first });
+                state.wants.push(CatchUpRead { slot, from, until: first });
                 continue;
             }
             let head = out.len();
@@ -106,14 +106,20 @@ impl Replication {
     }
 
     /// Takes the ranges that must be read from disk for `peer`.
-    pub fn take_wants(&mut self, peer: u16) -> Vec<Want> {
+    pub fn take_disk_reads(&mut self, peer: u16) -> Vec<CatchUpRead> {
         let state = self.replicas.as_deref_mut().and_then(|replicas| replicas.peers.get_mut(&peer));
         state.map_or_else(Vec::new, |state| std::mem::take(&mut state.wants))
     }
 
-    /// Builds a message from the complete, ordered envelopes read for a [`Want`]. Streaming resumes
+    /// Builds a message from the complete, ordered envelopes read for a [`CatchUpRead`]. Streaming resumes
     /// at sequence `next`. Returns `None` if the follower no longer needs them.
-    pub fn feed_stored(&mut self, peer: u16, want: &Want, envelopes: &[u8], next: u64) -> Option<Vec<u8>> {
+    pub fn feed_stored(
+        &mut self,
+        peer: u16,
+        want: &CatchUpRead,
+        envelopes: &[u8],
+        next: u64,
+    ) -> Option<Vec<u8>> {
         let before = want.from.checked_sub(1).map_or(0, |before| self.ends.epoch_at(want.slot, before));
         let replicas = self.replicas.as_deref_mut()?;
         let stream = replicas.streams[usize::from(want.slot)].as_deref_mut()?;
@@ -189,7 +195,7 @@ impl Replication {
         let length = u32::try_from(length).expect("an envelope is bounded");
         let creates_topic = match &undo {
             Undo::States { topics: previous, .. } => {
-                previous.iter().find(|topic| topics.is_wider(topic)).map(|(id, _)| *id)
+                previous.iter().find(|topic| topics.has_gained_partitions(topic)).map(|(id, _)| *id)
             }
             Undo::Batch { .. } => None,
         };

@@ -6,7 +6,7 @@ use crate::log::partitions::Partitions;
 use crate::log::topics::new_record::{NewRecord, Options};
 use crate::log::topics::{Topic, Topics};
 use crate::problem::{Code, Problem};
-use crate::slots::{SlotTable, NO_LEADER};
+use crate::slot_table::{SlotTable, NO_LEADER};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -16,7 +16,7 @@ const NO_MEMBER: u16 = NO_LEADER - 1;
 
 /// The leader of a slot, relative to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum SlotLeader {
     /// This node.
     Here,
     /// Another node, by its index in the slot table.
@@ -154,18 +154,18 @@ impl Leadership {
 
     /// Returns which node leads a slot.
     #[must_use]
-    pub fn leader_of(&self, slot: u16) -> Place {
+    pub fn leader_of(&self, slot: u16) -> SlotLeader {
         match self.slots.leader(slot) {
-            NO_LEADER => Place::NoLeader,
-            leader if leader == self.here => Place::Here,
-            leader => Place::Member(leader),
+            NO_LEADER => SlotLeader::NoLeader,
+            leader if leader == self.here => SlotLeader::Here,
+            leader => SlotLeader::Member(leader),
         }
     }
 
     /// Whether this node leads a partition.
     #[must_use]
     pub fn leads(&self, handle: u32, partitions: &Partitions) -> bool {
-        self.leads_all || self.leader_of(partitions[handle].slot) == Place::Here
+        self.leads_all || self.leader_of(partitions[handle].slot) == SlotLeader::Here
     }
 
     /// Fails with `no_leader` unless this node leads the partition.
@@ -204,6 +204,6 @@ impl Leadership {
     }
 
     pub(crate) fn leads_live_topic(&self, topic: &Topic) -> bool {
-        topic.deleted_ns == 0 && self.leader_of(ids::slot_of(&topic.name, 0)) == Place::Here
+        topic.deleted_ns == 0 && self.leader_of(ids::slot_of(&topic.name, 0)) == SlotLeader::Here
     }
 }

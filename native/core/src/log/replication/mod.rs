@@ -10,29 +10,29 @@
 //! Start with `replicas` for the state of a slot, then read `leader`, `follower` and `apply`.
 
 pub(super) mod apply;
+pub(super) mod cluster_features;
 pub(super) mod epochs;
-pub(super) mod features;
 pub(super) mod follower;
 pub(super) mod freshness;
 pub(super) mod leader;
 pub(super) mod leadership;
 pub(super) mod metadata;
-pub(super) mod progress;
-pub(super) mod removal;
+pub(super) mod pending_ticks;
+pub(super) mod position_reports;
 pub(super) mod replicas;
 pub(super) mod roles;
+pub(super) mod slot_drop;
 pub(super) mod snapshot;
 pub(super) mod start_offsets;
 pub(super) mod subscription_records;
-pub(super) mod ticks;
 pub(super) mod truncation;
 pub(super) mod wire;
 
 use super::memory::MemoryTier;
 use super::partitions::visibility::VisibilityUpdate;
-use crate::slots::SlotTable;
+use crate::slot_table::SlotTable;
+use cluster_features::Features;
 use epochs::SlotEnds;
-use features::Features;
 use leadership::Leadership;
 use metadata::Metadata;
 use replicas::{Replicas, Stream};

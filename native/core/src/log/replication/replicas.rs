@@ -1,7 +1,7 @@
 //! The replication state of each slot, and the rules that commit its envelopes.
 
 use super::epochs::SlotEnds;
-use super::ticks::Ticks;
+use super::pending_ticks::Ticks;
 use crate::limits::{SLOTS_COUNT, WINDOW_BYTES_MAX};
 use crate::log::dedup::producers::ProducerSnapshot;
 use crate::log::memory::Location;
@@ -49,7 +49,7 @@ impl Stream {
 
 /// A range of evicted envelopes that must be read from disk for a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Want {
+pub struct CatchUpRead {
     /// The slot.
     pub slot: u16,
     /// The first sequence.
@@ -217,7 +217,7 @@ pub(super) struct Peer {
     pub(super) send_queue: VecDeque<u16>,
     /// Slots with a new high watermark to send to the peer.
     pub(super) watermark_queue: VecDeque<u16>,
-    pub(super) wants: Vec<Want>,
+    pub(super) wants: Vec<CatchUpRead>,
     /// Slots with an ack to send to the peer.
     pub(super) ack_queue: Vec<u16>,
     /// LSN up to which acks have been queued before fsync, for `quorum` publishes.

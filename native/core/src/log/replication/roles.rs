@@ -1,15 +1,15 @@
 //! Assigns this node's role in each slot.
 
-use super::leadership::Place;
+use super::leadership::SlotLeader;
 use super::replicas::{Follower, Following, Replicas, Role, Stream, Unsynced, OPEN_BYTES_MAX};
 use super::Replication;
 use crate::envelope::{is_local, KIND_TRUNCATION};
 use crate::ids;
-use crate::log::disk::{Commits, DiskTier};
-use crate::log::entries::parsed;
+use crate::log::disk::{CommitProgress, DiskTier};
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::storage::Storage;
 use crate::log::topics::Topics;
+use crate::log::verified_entries::parsed;
 use crate::log::Log;
 use crate::problem::{Code, Problem};
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ const AWAITED_SHARE: u64 = 8;
 
 /// The role assigned to this node for a set of slots. The caller chooses the peer numbers.
 #[derive(Clone, Copy, Debug)]
-pub enum Duty<'a> {
+pub enum AssignedRole<'a> {
     /// Lead these followers. The flag says whether each counts toward the quorum.
     Lead(&'a [(u16, bool)]),
     /// Follow this peer.
@@ -35,12 +35,12 @@ impl Replication {
     fn assign_roles(
         &mut self,
         slots: &[(u16, u32)],
-        duty: &Duty<'_>,
+        duty: &AssignedRole<'_>,
         memory: &MemoryTier,
         disk: &DiskTier,
     ) -> Vec<u16> {
         self.track_slots(slots, memory, disk);
-        let tick = disk.commits.as_ref().map_or(0, Commits::tick);
+        let tick = disk.commits.as_ref().map_or(0, CommitProgress::tick);
         let mut begun = Vec::new();
         let Some(replicas) = self.replicas.as_deref_mut() else { return begun };
         for &(slot, epoch) in slots {
@@ -48,15 +48,15 @@ impl Replication {
             let is_same = stream.epoch == epoch;
             replicas.awaited_bytes -= stream.awaited_bytes();
             stream.epoch = epoch;
-            stream.is_stored = !matches!(duty, Duty::Unassigned);
-            if matches!(duty, Duty::Lead(_)) {
+            stream.is_stored = !matches!(duty, AssignedRole::Unassigned);
+            if matches!(duty, AssignedRole::Lead(_)) {
                 replicas.led.insert(slot);
             } else {
                 replicas.led.remove(&slot);
             }
             let mut waits = 0;
             match (duty, &mut stream.role) {
-                (Duty::Lead(peers), Role::Leading(followers)) if is_same => {
+                (AssignedRole::Lead(peers), Role::Leading(followers)) if is_same => {
                     followers.retain(|follower| peers.iter().any(|(peer, _)| *peer == follower.peer));
                     for &(peer, counts) in *peers {
                         let known = followers.iter_mut().find(|follower| follower.peer == peer);
@@ -67,9 +67,9 @@ impl Replication {
                         }
                     }
                 }
-                (Duty::Follow(leader), Role::Following(following))
+                (AssignedRole::Follow(leader), Role::Following(following))
                     if is_same && following.leader == *leader => {}
-                (Duty::Lead(peers), role) => {
+                (AssignedRole::Lead(peers), role) => {
                     (stream.initial_end, stream.may_have_lost_acked) = (self.ends.next(slot), false);
                     stream.is_behind = false;
                     *role = Role::Leading(
@@ -84,7 +84,7 @@ impl Replication {
                         begun.push(slot);
                     }
                 }
-                (Duty::Follow(leader), role) => {
+                (AssignedRole::Follow(leader), role) => {
                     let leader = *leader;
                     stream.initial_end = self.ends.next(slot);
                     *role = Role::Following(Following {
@@ -97,8 +97,8 @@ impl Replication {
                         is_ack_queued: false,
                     });
                 }
-                (Duty::Rest, role) => *role = Role::Leaderless,
-                (Duty::Unassigned, role) => {
+                (AssignedRole::Rest, role) => *role = Role::Leaderless,
+                (AssignedRole::Unassigned, role) => {
                     *role = Role::Leaderless;
                     (stream.may_have_lost_acked, stream.is_behind) = (false, true);
                 }
@@ -269,7 +269,7 @@ impl Replication {
     /// `no_leader`.
     pub fn check_topic_leader(&self, name: &[u8]) -> Result<(), Problem> {
         let slot = ids::slot_of(name, 0);
-        if self.leadership.leader_of(slot) == Place::Here {
+        if self.leadership.leader_of(slot) == SlotLeader::Here {
             return self.check_leads(slot);
         }
         let name = String::from_utf8_lossy(name);
@@ -329,17 +329,17 @@ impl Log {
     ///
     /// The existing data of a newly tracked slot counts as committed, because it was written by
     /// this node alone or is sealed. A new leader appends a no-op if it has uncommitted envelopes.
-    pub fn replicate(&mut self, slots: &[(u16, u32)], duty: &Duty<'_>, now_ns: i64) {
+    pub fn replicate(&mut self, slots: &[(u16, u32)], duty: &AssignedRole<'_>, now_ns: i64) {
         let now_ns = self.storage.clock.advance(now_ns);
         self.seal(now_ns);
 
         for slot in self.replication.assign_roles(slots, duty, &self.storage.memory, &self.storage.disk) {
             self.storage.begin_epoch(slot, now_ns, &mut self.replication);
         }
-        if matches!(duty, Duty::Lead(_)) {
+        if matches!(duty, AssignedRole::Lead(_)) {
             self.storage.append_lost_metadata(slots, now_ns, &mut self.replication);
         }
-        if matches!(duty, Duty::Unassigned) {
+        if matches!(duty, AssignedRole::Unassigned) {
             self.discard_uncommitted(slots);
         }
     }

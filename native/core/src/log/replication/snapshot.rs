@@ -9,11 +9,11 @@ use super::Replication;
 use crate::disk::verify_all;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST};
 use crate::log::disk::DiskTier;
-use crate::log::entries::{base_offset, parsed};
 use crate::log::memory::MemoryTier;
 use crate::log::partitions::Partitions;
 use crate::log::storage::Storage;
 use crate::log::topics::internal::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
+use crate::log::verified_entries::{base_offset, parsed};
 use crate::log::Log;
 use crate::problem::{Code, Problem};
 use hashbrown::HashSet;
@@ -127,7 +127,7 @@ impl Storage {
             }
             if partition.retained_start < end {
                 self.partitions.counters.retired_records += self.trim_evicted(handle, replication);
-                self.retire_below(handle, end, replication);
+                self.remove_from_memory_below(handle, end, replication);
                 emptied.insert(handle);
             }
             let partition = &mut self.partitions[handle];
@@ -244,7 +244,7 @@ impl Log {
         if let Some((handle, start_offset)) = start
             .filter(|(handle, start_offset)| self.storage.partitions[*handle].retained_start < *start_offset)
         {
-            self.storage.retire_below(handle, start_offset, &mut self.replication);
+            self.storage.remove_from_memory_below(handle, start_offset, &mut self.replication);
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! the leader included, applies it once it commits. The record is in `$sys.subscriptions`, so
 //! checkpoints, snapshots and backups carry it. See `docs/design/replication.md`.
 
-use super::leadership::Place;
+use super::leadership::SlotLeader;
 use super::Replication;
 use crate::log::disk::DiskTier;
 use crate::log::partitions::Partitions;
@@ -85,7 +85,7 @@ impl Replication {
     pub(crate) fn decides_start(&self, handle: u32, partitions: &Partitions) -> bool {
         let slot = partitions[handle].slot;
         self.replicates_start(handle, partitions)
-            && self.leadership.leader_of(slot) == Place::Here
+            && self.leadership.leader_of(slot) == SlotLeader::Here
             && self.check_leads(slot).is_ok()
             && self.is_current(slot)
     }

@@ -8,17 +8,17 @@ use super::replicas::{Role, Stream};
 use super::Replication;
 use crate::envelope::{COORDINATOR_SLOT, KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::log::disk::DiskTier;
-use crate::log::entries::parsed;
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::topics::internal::{
     key_in_slot, kind_of, StateRecord, CONFIG, IN_SLOT, LEASES, PROGRESS, SHARD_PROGRESS, START_OFFSET,
 };
+use crate::log::verified_entries::parsed;
 use crate::log::Log;
 use std::collections::BTreeMap;
 
 /// A write position, as an LSN and a slot sequence, whose durability can be checked later.
 #[derive(Clone, Copy, Default)]
-pub struct Written {
+pub struct WritePosition {
     lsn: u64,
     slot: u16,
     sequence: u64,
@@ -40,14 +40,14 @@ impl Stream {
 impl Replication {
     /// Returns a slot's current write position.
     #[must_use]
-    pub fn written(&self, slot: u16, memory: &MemoryTier) -> Written {
-        Written { lsn: memory.ring().head_lsn(), slot, sequence: self.ends.next(slot) }
+    pub fn written(&self, slot: u16, memory: &MemoryTier) -> WritePosition {
+        WritePosition { lsn: memory.ring().head_lsn(), slot, sequence: self.ends.next(slot) }
     }
 
     /// Returns whether a write position is fsynced and committed, so that it survives crashes and
     /// failovers.
     #[must_use]
-    pub fn is_durable(&self, written: Written, disk: &DiskTier) -> bool {
+    pub fn is_durable(&self, written: WritePosition, disk: &DiskTier) -> bool {
         let stream = self.replicas.as_ref().and_then(|r| r.streams[usize::from(written.slot)].as_deref());
         disk.is_synced(written.lsn) && stream.is_none_or(|stream| stream.committed >= written.sequence)
     }

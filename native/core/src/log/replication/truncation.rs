@@ -6,9 +6,9 @@ use super::replicas::{finish_creation, Role, Uncommitted, Undo, OPEN_BYTES_MAX};
 use super::Replication;
 use crate::batch::{self, Keyed};
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
-use crate::log::entries::{base_offset, parsed};
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::storage::Storage;
+use crate::log::verified_entries::{base_offset, parsed};
 use crate::log::Log;
 
 /// Uncommitted envelopes block sealing and eviction. They may be re-appended once they block more
@@ -174,7 +174,11 @@ impl Storage {
         }
         open.sort_unstable_by_key(|(_, held)| held.lsn);
         let Some(&(_, oldest)) = open.first() else { return true };
-        if replicas.pending_creations.iter().any(|id| self.partitions.is_used_elsewhere(*id, &self.topics)) {
+        if replicas
+            .pending_creations
+            .iter()
+            .any(|id| self.partitions.has_data_in_other_slots(*id, &self.topics))
+        {
             return false; // a topic record would follow its batches; its commit notice is due
         }
         let mut cut = Vec::new();
@@ -204,7 +208,7 @@ impl Storage {
                 self.partitions[handle].index.relocate(base_offset(&bytes[ENVELOPE_LEN..]), position);
             }
         }
-        self.dedup.move_keyed(held.lsn, lsn);
+        self.dedup.relocate_keyed_batch(held.lsn, lsn);
         let stream = replication.replicas.as_deref_mut().and_then(|replicas| replicas.stream(slot));
         let stream = stream.expect("the slot has uncommitted envelopes");
         let at = stream.held.partition_point(|other| other.sequence < held.sequence);

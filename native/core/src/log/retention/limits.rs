@@ -3,7 +3,7 @@
 use super::plan::Plan;
 use super::Retention;
 use crate::log::clock::seconds;
-use crate::log::partitions::excess::Excess;
+use crate::log::partitions::retention_excess::Excess;
 use crate::log::replication::Replication;
 use crate::log::storage::Storage;
 use crate::log::topics::config::CleanupPolicy;
@@ -14,7 +14,7 @@ const MINIMUM_SLACK_SHARE: u64 = 16;
 
 /// A partition whose oldest data on disk or in the cloud exceeds its retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Overdue {
+pub struct OverLimitPartition {
     /// Id of the topic.
     pub topic_id: u64,
     /// Partition number.
@@ -46,7 +46,7 @@ impl Retention {
         now_ns: i64,
         storage: &Storage,
         replication: &Replication,
-    ) -> Vec<Overdue> {
+    ) -> Vec<OverLimitPartition> {
         let (mut found, count) = (Vec::new(), self.topics.len());
         let (first, first_partition) = self.overdue_from;
         for step in 0..=count {
@@ -80,7 +80,7 @@ impl Retention {
         now_ns: i64,
         storage: &Storage,
         replication: &Replication,
-    ) -> Option<Overdue> {
+    ) -> Option<OverLimitPartition> {
         let partition = &storage.partitions[handle];
         let oldest = [partition.in_cloud(), partition.on_disk].into_iter().find(|held| held.records > 0)?;
         let direct =
@@ -95,7 +95,7 @@ impl Retention {
             self.plans.insert(handle, Plan::new(partition.retained_start));
         }
         let partition = &storage.partitions[handle];
-        Some(Overdue {
+        Some(OverLimitPartition {
             topic_id: storage.topics.get(partition.topic).id,
             partition: partition.number,
             start_offset: partition.retained_start,

@@ -107,7 +107,7 @@ impl Retention {
             if start == partition.retained_start {
                 break;
             }
-            let removed_bytes = storage.retire_below(handle, start, replication);
+            let removed_bytes = storage.remove_from_memory_below(handle, start, replication);
             if storage.memory.is_pinned(storage.partitions[handle].topic, &storage.topics) {
                 storage.memory.unpin(removed_bytes);
             }

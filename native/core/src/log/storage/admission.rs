@@ -5,9 +5,9 @@ use crate::batch::{self, is_copy, Header, Verified, BROKER_HEADERS_BYTES_MAX};
 use crate::delay::{self, is_delay_header, AT_PREFIX};
 use crate::limits::DELAY_S_MAX;
 use crate::log::clock::seconds;
-use crate::log::disk::level::Level;
-use crate::log::disk::{Commits, Room};
-use crate::log::replication::features::Features;
+use crate::log::disk::durability_level::Level;
+use crate::log::disk::{CommitProgress, DiskLimits};
+use crate::log::replication::cluster_features::Features;
 use crate::log::replication::Replication;
 use crate::log::topics::config::check_compactable;
 use crate::log::topics::new_record::{Expect, NewRecord};
@@ -99,8 +99,8 @@ impl Storage {
     ) -> Result<(), Problem> {
         let rejection = self.fits_disk(topic, handle, size, replication);
         match rejection.as_ref().map_err(|problem| problem.code) {
-            Err(Code::DiskBehind) => self.partitions.counters.behind += 1,
-            Err(_) => self.partitions.counters.without_room += 1,
+            Err(Code::DiskBehind) => self.partitions.counters.backlog_rejections += 1,
+            Err(_) => self.partitions.counters.disk_full_rejections += 1,
             Ok(()) => {}
         }
         rejection
@@ -115,7 +115,7 @@ impl Storage {
     ) -> Result<(), Problem> {
         let Some(commits) = &self.disk.commits else { return Ok(()) };
         if self.memory.ring().head_lsn() >= commits.room().new_lsn {
-            self.fits_bound(topic, commits.room())?;
+            self.check_discard_policy(topic, commits.room())?;
         }
         if commits.is_full() && self.level_of(topic, replication) != Level::Memory {
             let detail = format!("the disk is full: publishes at level disk are rejected until space is freed; reads still work. {FREE_SPACE_ADVICE}");
@@ -129,7 +129,7 @@ impl Storage {
     }
 
     /// Rejects `size` more bytes if the memory tier has too many that it cannot evict yet.
-    fn fits_backlog(&self, commits: &Commits, size: usize) -> Result<(), Problem> {
+    fn fits_backlog(&self, commits: &CommitProgress, size: usize) -> Result<(), Problem> {
         let head = self.memory.ring().head_lsn() + size as u64;
         let bound = self.memory.bytes_max() as u64;
         let unsynced = head - commits.synced_lsn();
@@ -149,7 +149,7 @@ impl Storage {
 
     /// Applies a topic's discard policy once the log has reached the tier's size limit.
     #[cold]
-    fn fits_bound(&self, topic: u32, room: Room) -> Result<(), Problem> {
+    fn check_discard_policy(&self, topic: u32, room: DiskLimits) -> Result<(), Problem> {
         let discards_new = self.disk.discards_new(topic, &self.topics);
         let tier = if self.disk.is_volatile { "memory" } else { "disk" };
         let is_below = self.memory.ring().head_lsn() < room.old_lsn;
@@ -178,9 +178,10 @@ impl Storage {
             return Ok(());
         }
         let size = header.length;
-        let is_decisive = |commits: &&Commits| !commits.is_full() && size <= self.memory.bytes_max() / 4;
+        let is_decisive =
+            |commits: &&CommitProgress| !commits.is_full() && size <= self.memory.bytes_max() / 4;
         let Some(commits) = self.disk.commits.as_ref().filter(is_decisive) else { return Ok(()) };
-        self.fits_backlog(commits, size).inspect_err(|_| self.partitions.counters.behind += 1)
+        self.fits_backlog(commits, size).inspect_err(|_| self.partitions.counters.backlog_rejections += 1)
     }
 
     /// Rejects a batch that breaks the rules of a compacted topic.

@@ -1,9 +1,9 @@
 //! The durability level of a topic, and how far the log has reached each level.
 
 use super::Storage;
-use crate::log::disk::level::{Level, QUORUM_FLAG};
+use crate::log::disk::durability_level::{Level, QUORUM_FLAG};
 use crate::log::disk::recovered_offsets::LOST_TAIL_OFFSETS;
-use crate::log::disk::{Commits, Window};
+use crate::log::disk::{CommitProgress, Window};
 use crate::log::replication::Replication;
 
 impl Storage {
@@ -29,7 +29,7 @@ impl Storage {
             let is_memory = level == Level::Memory || replication.copies() == 1;
             return if is_memory { Level::Memory } else { Level::Disk };
         }
-        if level == Level::Quorum && (replication.copies() == 1 || !replication.features.takes_quorum) {
+        if level == Level::Quorum && (replication.copies() == 1 || !replication.features.is_quorum_enabled) {
             Level::Disk
         } else {
             level
@@ -63,7 +63,7 @@ impl Storage {
         match (level, &mut replication.replicas) {
             (Level::Memory, _) => 0,
             (Level::Quorum, Some(replicas)) => {
-                let tick = self.disk.commits.as_ref().map_or(0, Commits::tick);
+                let tick = self.disk.commits.as_ref().map_or(0, CommitProgress::tick);
                 replicas.await_replication(tick);
                 self.disk.mark() | QUORUM_FLAG
             }
@@ -74,7 +74,7 @@ impl Storage {
     /// Returns the latest tick that is fsynced locally and committed in all replicated slots.
     #[must_use]
     pub fn synced_mark(&self, replication: &Replication) -> u64 {
-        let synced = self.disk.commits.as_ref().map_or(u64::MAX, Commits::synced_mark);
+        let synced = self.disk.commits.as_ref().map_or(u64::MAX, CommitProgress::synced_mark);
         replication.replicas.as_ref().map_or(synced, |replicas| synced.min(replicas.committed_tick()))
     }
 
@@ -111,14 +111,14 @@ impl Storage {
             first_lsn,
             end_lsn,
             slices: self.memory.ring().range(first_lsn, end_lsn),
-            keyed: self.dedup.keyed_in(first_lsn, end_lsn),
+            keyed: self.dedup.keyed_batch_positions(first_lsn, end_lsn),
         })
     }
 
     /// Returns the LSN below which every envelope is fsynced and either committed or truncated.
     #[must_use]
     pub fn settled_lsn(&self, replication: &Replication) -> u64 {
-        let synced_lsn = self.disk.commits.as_ref().map_or(0, Commits::synced_lsn);
+        let synced_lsn = self.disk.commits.as_ref().map_or(0, CommitProgress::synced_lsn);
         replication.replicas.as_ref().map_or(synced_lsn, |replicas| replicas.settled_lsn(synced_lsn))
     }
 

@@ -2,12 +2,12 @@
 
 use super::Storage;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
-use crate::log::disk::Commits;
-use crate::log::entries::{base_offset, parsed};
-use crate::log::partitions::expiry::Unexpired;
+use crate::log::disk::CommitProgress;
+use crate::log::partitions::expiry::UnexpiredRecords;
 use crate::log::partitions::partition::IndexEntry;
 use crate::log::replication::Replication;
-use crate::ring::Position;
+use crate::log::verified_entries::{base_offset, parsed};
+use crate::memory_ring::Position;
 use std::sync::Arc;
 
 /// Maximum batches plus TTL records visited per eviction step, which blocks publishes. A step
@@ -39,7 +39,7 @@ impl Storage {
     /// Evicts at least one batch from the oldest chunk, stopping after `looks_max` batches plus TTL
     /// records. Frees the chunk after its last batch. Returns `false` if no chunk is evictable yet.
     pub(crate) fn evict_oldest(&mut self, looks_max: usize, replication: &mut Replication) -> bool {
-        let is_kept = |commits: &Commits| {
+        let is_kept = |commits: &CommitProgress| {
             self.memory.ring().oldest_end_lsn().is_none_or(|end| end > commits.evictable_lsn())
         };
         if self.disk.commits.as_ref().is_some_and(is_kept) {
@@ -95,11 +95,11 @@ impl Storage {
         }
         if self.memory.is_pinned(topic, &self.topics) {
             // Pinned batches are copied to the head of the ring.
-            self.dedup.pass_keyed(self.memory.evicted_lsn());
-            let has_keys = self.dedup.is_first_keyed(self.memory.evicted_lsn());
+            self.dedup.untrack_keyed_batches_below(self.memory.evicted_lsn());
+            let has_keys = self.dedup.is_oldest_keyed_batch(self.memory.evicted_lsn());
             let position = self.memory.append_entry(bytes.len(), |out| out.copy_from_slice(bytes));
             if has_keys {
-                self.dedup.note_keyed(bytes.len(), &self.memory);
+                self.dedup.track_keyed_batch(bytes.len(), &self.memory);
             }
             self.partitions[handle].index.relocate(base, position);
             return;
@@ -133,7 +133,7 @@ impl Storage {
         handle: u32,
         count: u32,
         total: usize,
-        rest: Unexpired,
+        rest: UnexpiredRecords,
         replication: &mut Replication,
     ) -> u64 {
         let partition = &mut self.partitions[handle];
@@ -166,7 +166,7 @@ impl Storage {
     ///
     /// Pass the same `end_lsn`, the log end at the first step, to every step, so that newer appends
     /// do not seal chunks early.
-    pub fn age_out(&mut self, before_ns: i64, end_lsn: u64, replication: &mut Replication) -> bool {
+    pub fn evict_by_age(&mut self, before_ns: i64, end_lsn: u64, replication: &mut Replication) -> bool {
         if !self.disk.has_disk() {
             return false;
         }

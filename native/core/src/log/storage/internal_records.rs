@@ -7,7 +7,7 @@ use crate::envelope::{
 };
 use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, SLOTS_COUNT};
 use crate::log::clock::millis;
-use crate::log::replication::leadership::Place;
+use crate::log::replication::leadership::SlotLeader;
 use crate::log::replication::replicas::Undo;
 use crate::log::replication::start_offsets::StartOffset;
 use crate::log::replication::Replication;
@@ -15,8 +15,8 @@ use crate::log::topics::internal::{
     internal_id, key_in_slot, state, state_bytes_max, START_OFFSET, STATES_BYTES_MAX, STATE_HEAD_MAX,
 };
 use crate::log::topics::record::TOPIC_KEY_LEN;
+use crate::memory_ring::Position;
 use crate::problem::{Code, Problem};
-use crate::ring::Position;
 
 /// Key of the no-op record that a leader appends to start its epoch.
 const BEGIN_KEY: &[u8] = b"e";
@@ -62,7 +62,7 @@ impl Storage {
         replication: &mut Replication,
     ) -> Result<u64, Problem> {
         // A slot whose leadership is being transferred must take no more writes.
-        if usize::from(slot) < SLOTS_COUNT && replication.leadership.leader_of(slot) != Place::Here {
+        if usize::from(slot) < SLOTS_COUNT && replication.leadership.leader_of(slot) != SlotLeader::Here {
             return Err(Problem::new(
                 Code::NoLeader,
                 "this node does not lead the slot at the moment; retry the request",

@@ -71,7 +71,7 @@ impl Storage {
                 let slot = ids::slot_of(name, number);
                 let number = u16::try_from(number).expect("partitions_max is below 2^16");
                 let handle = self.partitions.allocate(Partition::new(topic, number, slot));
-                self.recovered.reuse_handle(handle);
+                self.recovered.clear_restored_end(handle);
                 handle
             })
             .collect()
@@ -90,7 +90,7 @@ impl Storage {
 
     /// Adds missing partitions for a replayed batch. Older versions accepted writes to partitions
     /// whose creation was rolled back; those remain until the leader truncates them.
-    pub(super) fn widen_for(&mut self, envelope: &Envelope) {
+    pub(super) fn add_missing_partitions(&mut self, envelope: &Envelope) {
         let count = u32::from(envelope.partition) + 1;
         if envelope.kind == KIND_BATCH && count <= PARTITIONS_MAX {
             if let Some(index) = self.topics.find_id(envelope.topic_id) {

@@ -73,7 +73,7 @@ impl Storage {
     /// Reapplies the persisted start offsets after replay, capped at each partition's end.
     pub(crate) fn restore_start_offsets(&mut self, replication: &mut Replication) {
         for (handle, start_offset) in self.recovered.take_replayed_starts(&self.topics, &self.partitions) {
-            self.retire_below(handle, start_offset.min(self.partitions[handle].end), replication);
+            self.remove_from_memory_below(handle, start_offset.min(self.partitions[handle].end), replication);
             let partition = &mut self.partitions[handle];
             partition.visible = partition.visible.max(partition.retained_start);
         }

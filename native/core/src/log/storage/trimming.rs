@@ -10,7 +10,12 @@ use crate::log::replication::Replication;
 
 impl Storage {
     /// Removes the in-memory records below offset `to`, and returns the size of the dropped batches.
-    pub(crate) fn retire_below(&mut self, handle: u32, to: u64, replication: &mut Replication) -> u64 {
+    pub(crate) fn remove_from_memory_below(
+        &mut self,
+        handle: u32,
+        to: u64,
+        replication: &mut Replication,
+    ) -> u64 {
         let is_below = |entry: &IndexEntry| {
             entry.base + u64::from(self.memory.envelope_at(*entry).0.records_count) <= to
         };

@@ -3,9 +3,9 @@
 use super::*;
 use crate::disk::{self, ExpiryEntry};
 use crate::log::{name_hash, Config};
-use crate::log::{Level, Room};
+use crate::log::{DiskLimits, Level};
 use crate::log::{NewRecord, Options, Setup, TopicRecord, LOST_TAIL_OFFSETS};
-use crate::slots::SlotTable;
+use crate::slot_table::SlotTable;
 use proptest::prelude::*;
 use std::sync::Arc;
 
@@ -598,7 +598,7 @@ fn in_memory_retention_resumes_when_cloud_data_has_expired() {
 #[test]
 fn manifest_records_bypass_the_disk_limit() {
     let mut log = empty();
-    log.storage.disk.set_room(Room { new_lsn: 0, old_lsn: 0 });
+    log.storage.disk.set_limits(DiskLimits { new_lsn: 0, old_lsn: 0 });
     log.storage.disk.set_disk_full(true);
     let before = log.storage.memory.ring().head_lsn();
     let records: [(&[u8], Option<&[u8]>); 2] = [(b"window:1", None), (b"window:10", Some(b"piece"))];
@@ -892,7 +892,7 @@ impl World {
     fn evict(&mut self) {
         self.seal();
         let end_lsn = self.log.storage.memory.ring().head_lsn();
-        while self.log.storage.age_out(i64::MAX, end_lsn, &mut self.log.replication) {}
+        while self.log.storage.evict_by_age(i64::MAX, end_lsn, &mut self.log.replication) {}
         assert_eq!(self.log.storage.memory.ring().memory_tail(), self.log.storage.memory.ring().head_lsn());
         self.on_disk = self.stored.len();
     }
@@ -1091,7 +1091,7 @@ fn eviction_is_incremental_during_publishes() {
     world.seal();
     let (at, end_lsn) = (handle(&world.log), world.log.storage.memory.ring().head_lsn());
     let (mut on_disk, mut published) = (0, 0);
-    while world.log.storage.age_out(i64::MAX, end_lsn, &mut world.log.replication) {
+    while world.log.storage.evict_by_age(i64::MAX, end_lsn, &mut world.log.replication) {
         let partition = world.log.partition(at);
         // A second batch would exceed the limit of 512 TTL records per step.
         assert_eq!(partition.on_disk.records, on_disk + 300);

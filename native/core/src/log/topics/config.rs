@@ -2,7 +2,7 @@
 
 use super::kafka_config::KafkaConfig;
 use crate::limits::PARTITIONS_MAX;
-use crate::log::disk::level::Level;
+use crate::log::disk::durability_level::Level;
 use crate::partitioner::Partitioner;
 use crate::problem::{Code, Problem};
 use std::sync::Arc;

@@ -358,13 +358,13 @@ impl Topics {
     }
 
     /// Returns whether a topic record has fewer partitions than the known one, and is thus older.
-    pub(super) fn is_outgrown(&self, (key, value): &StateRecord) -> bool {
+    pub(super) fn has_fewer_partitions(&self, (key, value): &StateRecord) -> bool {
         let record = value.as_ref().and_then(|value| TopicRecord::decode(key, value));
         record.is_some_and(|record| record.config.partitions < self.partition_count(record.id))
     }
 
     /// Whether a topic has more partitions than it had.
-    pub(super) fn is_wider(&self, (id, before): &(u64, Option<TopicRecord>)) -> bool {
+    pub(super) fn has_gained_partitions(&self, (id, before): &(u64, Option<TopicRecord>)) -> bool {
         let now = self.find_id(*id).map_or(0, |index| self.get(index).handles.as_slice().len());
         before.as_ref().map_or(0, |before| before.config.partitions as usize) < now
     }
@@ -393,7 +393,7 @@ impl Topics {
     }
 
     /// Queues a created, grown or undeleted topic for [`Topics::take_created_topics`].
-    pub(super) fn announce(&mut self, index: u32) {
+    pub(super) fn queue_created_topic(&mut self, index: u32) {
         self.created.push(index);
     }
 

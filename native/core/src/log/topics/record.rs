@@ -3,7 +3,7 @@
 use super::config::{check_config, CleanupPolicy, Config};
 use super::kafka_config::KafkaConfig;
 use crate::limits::{TTL_HISTORY_MAX, TTL_S_MAX};
-use crate::log::disk::level::Level;
+use crate::log::disk::durability_level::Level;
 use crate::partitioner::Partitioner;
 
 /// Key length of a topic record. Other internal records must use different lengths.

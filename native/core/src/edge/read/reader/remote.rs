@@ -7,8 +7,8 @@
 use super::Reader;
 use crate::edge::read::divergence;
 use crate::edge::read::page::{Page, Want};
-use crate::edge::read::position::{Check, Place};
-use crate::log::{Log, Place as Leader};
+use crate::edge::read::reader_partition::{Check, Place};
+use crate::log::{Log, SlotLeader};
 use hashbrown::HashMap;
 use std::sync::Arc;
 
@@ -85,7 +85,7 @@ impl Reader {
         // If the first pages had nothing to return, a long run of expired records may follow.
         let is_exact = self.filter.is_empty() && !self.remote.has_fetched;
         let mut left = if is_exact { messages_max } else { u64::MAX };
-        let mut leaders: Vec<Leader> = Vec::new();
+        let mut leaders: Vec<SlotLeader> = Vec::new();
         for place in places.filter(|place| self.needs_remote_page(log, place)) {
             let want = place.want(log, 0);
             let records = left.min(want.end - want.offset);

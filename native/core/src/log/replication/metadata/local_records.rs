@@ -258,7 +258,9 @@ impl Log {
             for record in batch::records(&bytes[ENVELOPE_LEN..], &mut Vec::new())? {
                 let record = record?;
                 let record = (record.key.unwrap_or_default().to_vec(), record.value.map(<[u8]>::to_vec));
-                if belongs_to(slot, &record.0) && (is_covered || self.storage.topics.is_outgrown(&record)) {
+                if belongs_to(slot, &record.0)
+                    && (is_covered || self.storage.topics.has_fewer_partitions(&record))
+                {
                     stale_keys.push(record.0);
                 }
             }

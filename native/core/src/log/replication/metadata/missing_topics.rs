@@ -15,7 +15,7 @@ use crate::log::Log;
 use crate::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 
-struct Blocked {
+struct BlockedBatch {
     leader: u16,
     request: TopicRequest,
     /// Whether the record has had time to arrive by replication or broadcast.
@@ -25,7 +25,7 @@ struct Blocked {
 /// The slots whose next batch belongs to an unknown partition.
 #[derive(Default)]
 pub(super) struct MissingTopics {
-    blocked: BTreeMap<u16, Blocked>,
+    blocked: BTreeMap<u16, BlockedBatch>,
     /// For each slot, an epoch and the topics that its leader has purged.
     purged: BTreeMap<u16, (u32, BTreeSet<u64>)>,
 }
@@ -100,7 +100,7 @@ impl Replication {
             return true;
         }
         if missing.blocked.get(&slot).is_none_or(|blocked| blocked.request != request) {
-            missing.blocked.insert(slot, Blocked { leader, request, is_overdue: false });
+            missing.blocked.insert(slot, BlockedBatch { leader, request, is_overdue: false });
         }
         false
     }
@@ -109,7 +109,7 @@ impl Replication {
     pub fn take_unblocked_leaders(&mut self, topics: &Topics) -> BTreeSet<u16> {
         let (mut blocked, mut leaders) =
             (std::mem::take(&mut self.metadata.missing.blocked), BTreeSet::new());
-        blocked.retain(|slot, Blocked { leader, request, .. }| {
+        blocked.retain(|slot, BlockedBatch { leader, request, .. }| {
             if topics.find_partition(request.topic_id, request.partition).is_some()
                 || self.metadata.missing.is_purged(request)
             {

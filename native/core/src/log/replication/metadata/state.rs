@@ -149,7 +149,8 @@ impl Log {
             &self.storage.topics,
         );
         let current: BTreeSet<_> = current.into_iter().collect();
-        records.retain(|record| !current.contains(record) && !self.storage.topics.is_outgrown(record));
+        records
+            .retain(|record| !current.contains(record) && !self.storage.topics.has_fewer_partitions(record));
         // Delete first, because a new subscription may reuse the name of a deleted one.
         records.sort_by_key(|(_, value)| value.is_some());
         if !self.storage.disk.has_room_for(&records, &self.storage.memory) {

@@ -2,7 +2,9 @@
 
 use super::exchange::Exchange;
 use super::route::MESSAGES_JSON;
-use crate::http::known::record_header_name;
+use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
+use crate::edge::time_format::parse_whole_seconds;
+use crate::http::known_headers::record_header_name;
 use crate::http::{query, Head, Known};
 use crate::limits;
 use crate::log::Level;
@@ -216,4 +218,58 @@ fn producer(exchange: &Exchange<'_>) -> Result<Option<Producer>, Problem> {
         epoch: i16::try_from(epoch).unwrap_or_default(),
         sequence: i32::try_from(sequence).unwrap_or_default(),
     }))
+}
+
+/// Parses `Sprawl-TTL` into seconds.
+pub(crate) fn parse_ttl_header(value: &[u8]) -> Result<u64, Problem> {
+    let max = limits::TTL_S_MAX;
+    let seconds = std::str::from_utf8(value).ok().and_then(parse_whole_seconds);
+    seconds.filter(|seconds| *seconds <= max).ok_or_else(|| {
+        let expected = format!("a whole number of seconds up to {max}, such as 90, 15m or 7d");
+        invalid("Sprawl-TTL", value, &expected)
+    })
+}
+
+/// Converts `Sprawl-Delay` and `Sprawl-At` to values of the delay header.
+#[cold]
+pub(crate) fn delay_values(head: &Head<'_>) -> Vec<String> {
+    [(Known::SprawlDelay, DELAY_PREFIX), (Known::SprawlAt, AT_PREFIX)]
+        .into_iter()
+        .filter_map(|(known, prefix)| delay::header_value(prefix, &String::from_utf8_lossy(head.get(known)?)))
+        .collect()
+}
+
+/// Validates the headers that become record fields, so that errors can name the HTTP header.
+pub(crate) fn check_record(head: &Head<'_>, headers: &[(&[u8], &[u8])]) -> Result<(), Problem> {
+    let bounds = [
+        (Known::IdempotencyKey, "Idempotency-Key", 1, limits::IDEMPOTENCY_KEY_BYTES_MAX),
+        (Known::SprawlKey, "Sprawl-Key", 0, limits::KEY_BYTES_MAX),
+        (Known::ContentType, "Content-Type", 0, limits::CONTENT_TYPE_BYTES_MAX),
+    ];
+    for (known, name, bytes_min, bytes_max) in bounds {
+        let Some(value) = head.get(known) else { continue };
+        if !(bytes_min..=bytes_max).contains(&value.len()) {
+            return Err(invalid(
+                name,
+                value,
+                &format!("{bytes_min} to {bytes_max} bytes, not {}", value.len()),
+            ));
+        }
+    }
+    if head.get(Known::IdempotencyKey).is_some_and(|key| std::str::from_utf8(key).is_err()) {
+        return Err(Problem::new(Code::InvalidHeader, "header Idempotency-Key is not UTF-8"));
+    }
+    let (count, count_max) = (headers.len(), limits::RECORD_HEADERS_COUNT_MAX);
+    if count > count_max {
+        let detail = format!("{count} headers of the record exceed record_headers_count_max {count_max}");
+        return Err(Problem::new(Code::InvalidHeader, detail));
+    }
+    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let bytes_max = limits::RECORD_HEADERS_BYTES_MAX;
+    if bytes > bytes_max {
+        let detail =
+            format!("headers of the record of {bytes} bytes exceed record_headers_bytes_max {bytes_max}");
+        return Err(Problem::new(Code::InvalidHeader, detail));
+    }
+    Ok(())
 }

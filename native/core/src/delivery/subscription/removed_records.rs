@@ -2,16 +2,16 @@
 //!
 //! A pull does this as it goes. These operations keep the counts current without a consumer.
 
+use super::local_partition::{Source, Unwritten};
 use super::redrive::NO_FILTER;
+use super::requests_and_stats::{PullRequest, Pulled};
 use super::scan::{widen, Scan};
-use super::source::{Source, Unwritten};
-use super::types::{PullRequest, Pulled};
 use super::Subscription;
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode::Form;
 use crate::edge::read::encode_cache::EncodeCache;
-use crate::edge::time::Clock;
+use crate::edge::time_format::Clock;
 use crate::log::{Log, LOST_TAIL_OFFSETS};
 use std::ops::Range;
 

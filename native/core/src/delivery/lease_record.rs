@@ -3,7 +3,7 @@
 //! The record accompanies a progress record. Times are rounded up to the second, so a lease is
 //! never shortened, and repeated round trips do not extend it further.
 
-use super::leb;
+use super::leb128;
 use xxhash_rust::xxh3::xxh3_64;
 
 const VERSION: u8 = 1;
@@ -21,8 +21,8 @@ pub(super) fn encode(
     for (offset, until_ns) in ends {
         let earlier_s = seconds(last_ns) - seconds(until_ns);
         if earlier_s != before_s {
-            leb::write(&mut steps, offset - before);
-            leb::write(&mut steps, earlier_s);
+            leb128::write(&mut steps, offset - before);
+            leb128::write(&mut steps, earlier_s);
             (before, before_s) = (offset, earlier_s);
         }
     }
@@ -56,8 +56,8 @@ impl Ends {
 fn read_steps(mut rest: &[u8]) -> Option<Vec<(u64, u64)>> {
     let (mut steps, mut offset) = (Vec::new(), 0_u64);
     while !rest.is_empty() {
-        offset = offset.checked_add(leb::read(&mut rest)?)?;
-        steps.push((offset, leb::read(&mut rest)?));
+        offset = offset.checked_add(leb128::read(&mut rest)?)?;
+        steps.push((offset, leb128::read(&mut rest)?));
     }
     Some(steps)
 }

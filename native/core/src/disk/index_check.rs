@@ -1,24 +1,24 @@
 //! Integrity check for index values of any section.
-use super::header::Header;
-use super::index::Key;
-use super::{bloom, dedup_index, entries, state, Corruption};
+use super::index_keys::Key;
+use super::window_header::Header;
+use super::{bloom, dedup_index, index_entries, state_section, Corruption};
 
 /// Checks an index value's framing, checksum and counts, and that it matches its key.
 pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Corruption> {
     let belongs = match Key::parse(key)? {
         Key::Header { window } => Header::parse(value)?.first_lsn == window,
         Key::Partitions { topic_id, partition, base, .. } => {
-            let first = entries::PartitionEntries::open(value)?.get(0);
+            let first = index_entries::PartitionEntries::open(value)?.get(0);
             (first.topic_id, first.partition, first.base) == (topic_id, partition, base)
         }
         Key::Slots { slot, sequence, .. } => {
-            let first = entries::SlotEntries::open(value)?.get(0);
+            let first = index_entries::SlotEntries::open(value)?.get(0);
             (first.slot, first.sequence) == (slot, sequence)
         }
         Key::Bloom { .. } => bloom::Bloom::open(value).map(|_| true)?,
-        Key::State { .. } => state::entries(value).map(|_| true)?,
+        Key::State { .. } => state_section::entries(value).map(|_| true)?,
         Key::Expiries { topic_id, partition, first, .. } => {
-            let entry = entries::expiry_entries(value)?[0];
+            let entry = index_entries::expiry_entries(value)?[0];
             (entry.topic_id, entry.partition, entry.first) == (topic_id, partition, first)
         }
         Key::Keys { key, topic_id, partition, offset, .. } => {

@@ -4,7 +4,7 @@
 //! cannot be advanced past a gap.
 
 use super::error::ErrorCode;
-use crate::edge::read::position::Place;
+use crate::edge::read::reader_partition::Place;
 use crate::edge::Edge;
 use crate::limits::KAFKA_REQUEST_ITEMS_MAX;
 use crate::log::name_hash;

@@ -1,6 +1,6 @@
 //! The window header: section 0 of a window's index.
-use super::index::{open_sized, put, Section, HEAD_LEN};
-use super::{bloom, entries, i64_at, u32_at, u64_at, Corruption};
+use super::index_keys::{open_sized, put, Section, HEAD_LEN};
+use super::{bloom, i64_at, index_entries, u32_at, u64_at, Corruption};
 use crate::arena::Tail;
 use crate::limits::WINDOW_BYTES_MAX;
 use std::ops::Range;
@@ -83,9 +83,9 @@ impl Header {
         let [_, slots, _, rest @ ..] = self.value_counts;
         let [state, expiries, keys, producers] = rest;
         [
-            self.batches.div_ceil(entries::PARTITION_ENTRIES_MAX as u64) as u32,
+            self.batches.div_ceil(index_entries::PARTITION_ENTRIES_MAX as u64) as u32,
             // Local records have no slot entry.
-            slots.min(self.batches.div_ceil(entries::SLOT_ENTRIES_MAX as u64) as u32),
+            slots.min(self.batches.div_ceil(index_entries::SLOT_ENTRIES_MAX as u64) as u32),
             (self.bloom_bytes as usize).div_ceil(bloom::CHUNK_BYTES_MAX) as u32,
             state,
             expiries,

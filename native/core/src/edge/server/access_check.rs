@@ -5,10 +5,10 @@
 //! outstanding. The rights of slow-path requests are checked by their handlers.
 
 use crate::access::{Denial, Grant};
+use crate::edge::auth_state::{Credential, Denied, Session, Verdict};
 use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
 use crate::edge::request::route::FastRoute;
 use crate::edge::request::slow_path::Request;
-use crate::edge::session::{Credential, Denied, Session, Verdict};
 use crate::http::chunked::Decoder;
 use crate::http::{Framing, Head, Known, Method};
 use crate::json::publish::parse_legacy;

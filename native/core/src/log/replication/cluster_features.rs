@@ -5,7 +5,7 @@
 pub struct Features {
     /// Whether the `quorum` level is enabled: all members support it, and nodes that do not can no
     /// longer join.
-    pub takes_quorum: bool,
+    pub is_quorum_enabled: bool,
     /// Whether a client requested `quorum` before it was enabled.
     pub misses_quorum: bool,
     /// Whether a member of the cluster is below feature level 9. It cannot read extended batches

@@ -1,7 +1,7 @@
 //! Requests, results and counters of a subscription.
 
 use crate::delivery::progress::{Cause, Totals};
-use crate::delivery::scope::Place;
+use crate::delivery::shard_scope::Place;
 use crate::edge::read::encode::Form;
 
 pub(super) const MS_NS: i64 = 1_000_000;

@@ -1,8 +1,8 @@
 //! The state and statistics of one locally served partition.
 
-use super::types::PartitionStats;
+use super::requests_and_stats::PartitionStats;
 use crate::delivery::progress::Progress;
-use crate::delivery::scope::{PartitionRef, Place};
+use crate::delivery::shard_scope::{PartitionRef, Place};
 use crate::log::{seconds, Log, Start};
 use crate::problem::{Code, Problem};
 

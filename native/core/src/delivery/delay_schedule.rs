@@ -5,7 +5,7 @@
 //! ranges, however many records are pending. After a restore, those ranges are read again.
 
 use super::due_index::{Due, DueIndex};
-use super::leb;
+use super::leb128;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -170,7 +170,7 @@ impl Schedule {
             for number in
                 [self.count(), self.due_ns() as u64, self.watermark.ns as u64, self.watermark.offset]
             {
-                leb::write(out, number);
+                leb128::write(out, number);
             }
             write_offsets(out, self.acked.iter());
         }
@@ -182,9 +182,9 @@ impl Schedule {
         let bounds = read_offsets(rest)?;
         let Some(&last) = bounds.last() else { return Some(Self::default()) };
         let unloaded = bounds.chunks(2).map(|pair| Some(pair[0]..*pair.get(1)?)).collect::<Option<_>>()?;
-        let unloaded_count = leb::read(rest)?;
-        let unloaded_due_ns = leb::read(rest)?.try_into().ok()?;
-        let watermark = Due { ns: leb::read(rest)?.try_into().ok()?, offset: leb::read(rest)? };
+        let unloaded_count = leb128::read(rest)?;
+        let unloaded_due_ns = leb128::read(rest)?.try_into().ok()?;
+        let watermark = Due { ns: leb128::read(rest)?.try_into().ok()?, offset: leb128::read(rest)? };
         let acked = read_offsets(rest)?.into_iter().collect();
         (last <= end).then(|| Self {
             watermark,
@@ -211,17 +211,17 @@ fn merge(ranges: &mut Vec<Range<u64>>) {
 }
 
 fn write_offsets<'a>(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<Item = &'a u64>) {
-    leb::write(out, offsets.len() as u64);
+    leb128::write(out, offsets.len() as u64);
     let mut before = 0;
     for &offset in offsets {
-        leb::write(out, offset - std::mem::replace(&mut before, offset));
+        leb128::write(out, offset - std::mem::replace(&mut before, offset));
     }
 }
 
 fn read_offsets(rest: &mut &[u8]) -> Option<Vec<u64>> {
     let mut offsets: Vec<u64> = Vec::new();
-    for _ in 0..leb::read(rest)? {
-        offsets.push(offsets.last().unwrap_or(&0).checked_add(leb::read(rest)?)?);
+    for _ in 0..leb128::read(rest)? {
+        offsets.push(offsets.last().unwrap_or(&0).checked_add(leb128::read(rest)?)?);
     }
     Some(offsets)
 }

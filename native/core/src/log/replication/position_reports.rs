@@ -31,7 +31,7 @@ pub struct PendingMessages {
     pub peer: u16,
     /// Whether [`Replication::build_ack`] may return a message.
     pub acks: bool,
-    /// Whether [`Replication::feed`] or [`Replication::take_wants`] may return something.
+    /// Whether [`Replication::feed`] or [`Replication::take_disk_reads`] may return something.
     pub entries: bool,
     /// Whether [`Replication::committed`] may return a message.
     pub commits: bool,
@@ -93,7 +93,7 @@ impl Replication {
 
     /// Returns one follower's entry of [`Replication::follower_lag`].
     #[must_use]
-    pub fn behind(&self, peer: u16) -> u64 {
+    pub fn lag_of_follower(&self, peer: u16) -> u64 {
         self.follower_lag().get(&peer).copied().unwrap_or(0)
     }
 
@@ -121,9 +121,9 @@ impl Replication {
     /// Elections trust these replicas less. Empty unless `quorum` is enabled or the log is
     /// volatile.
     #[must_use]
-    pub fn doubtful(&self, disk: &DiskTier) -> Vec<u16> {
+    pub fn slots_with_possible_loss(&self, disk: &DiskTier) -> Vec<u16> {
         let Some(replicas) =
-            self.replicas.as_deref().filter(|_| self.features.takes_quorum || disk.is_volatile)
+            self.replicas.as_deref().filter(|_| self.features.is_quorum_enabled || disk.is_volatile)
         else {
             return Vec::new();
         };
@@ -137,7 +137,7 @@ impl Replication {
 
     /// Returns `true` unless this node leads all of `slots` and `peer` has fsynced them completely.
     #[must_use]
-    pub fn lacks(&self, peer: u16, slots: &[u16]) -> bool {
+    pub fn peer_lacks_entries(&self, peer: u16, slots: &[u16]) -> bool {
         let stream = |slot: u16| self.replicas.as_deref()?.streams[usize::from(slot)].as_deref();
         let has_all = |slot: u16| match stream(slot).map(|stream| &stream.role) {
             Some(Role::Leading(followers)) => followers
@@ -166,7 +166,7 @@ impl Replication {
     /// Returns the LSN below which every follower has fsynced all slots that this node leads, or 0
     /// if one lags beyond the memory tier.
     #[must_use]
-    pub fn shared_lsn(&self, memory: &MemoryTier) -> u64 {
+    pub fn fully_replicated_lsn(&self, memory: &MemoryTier) -> u64 {
         let head = memory.ring().head_lsn();
         let Some(replicas) = &self.replicas else { return head };
         let lacks = |(slot, stream): (u16, &Stream)| {
@@ -184,7 +184,7 @@ impl Replication {
     /// Returns the led slots whose replica set must not change yet. A majority must first fsync
     /// everything from before this epoch, which other replicas may have acknowledged.
     #[must_use]
-    pub fn unconfirmed(&self) -> Vec<u16> {
+    pub fn slots_awaiting_majority_sync(&self) -> Vec<u16> {
         let Some(replicas) = self.replicas.as_deref() else { return Vec::new() };
         let lacks = |stream: &Stream| stream.majority().is_some_and(|synced| synced < stream.initial_end);
         let streams = (0_u16..).zip(&replicas.streams);
@@ -194,7 +194,7 @@ impl Replication {
     /// Returns the number of committed envelopes that this node lacks as a follower, or `None` if a
     /// leader has not started streaming.
     #[must_use]
-    pub fn lacking(&self) -> Option<u64> {
+    pub fn missing_entries_count(&self) -> Option<u64> {
         let Some(replicas) = self.replicas.as_deref() else { return Some(0) };
         replicas.streams.iter().flatten().try_fold(0, |sum, stream| match &stream.role {
             Role::Following(following) if following.is_started => {
@@ -214,7 +214,7 @@ impl Replication {
     /// Returns those of the led `slots` in which `peer` is nearly level with this node. Together
     /// they lack at most `entries_max` envelopes.
     #[must_use]
-    pub fn caught_up(&self, peer: u16, slots: &[u16], entries_max: u64) -> Vec<u16> {
+    pub fn caught_up_slots(&self, peer: u16, slots: &[u16], entries_max: u64) -> Vec<u16> {
         let mut budget = entries_max;
         let mut admit = |slot: u16| {
             let lag = self.stream_of(slot)?.lag_of(peer, self.ends.next(slot))?;

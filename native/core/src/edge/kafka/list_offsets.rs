@@ -8,9 +8,9 @@
 use super::error::ErrorCode;
 use super::partition::{batch_reader, led_partition, require_leader, take_corruption};
 use super::records::{batches, records};
-use crate::edge::read::position::Place;
-use crate::edge::read::query::begin_at;
+use crate::edge::read::query_params::begin_at;
 use crate::edge::read::reader::Reader;
+use crate::edge::read::reader_partition::Place;
 use crate::edge::Edge;
 use crate::limits::{KAFKA_TURN_BYTES_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Start;

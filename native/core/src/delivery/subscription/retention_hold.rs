@@ -1,10 +1,10 @@
 //! Keeps retention from deleting records that a subscription has not durably settled.
 
-use super::source::Source;
-use crate::delivery::scope::Place;
+use super::local_partition::Source;
+use crate::delivery::shard_scope::Place;
 use crate::limits::PULL_PARTITIONS_MAX;
 use crate::log::Log;
-use crate::log::Written;
+use crate::log::WritePosition;
 use std::collections::{BTreeMap, HashMap};
 
 /// Retention floors that are not yet applied to the log, by topic id and partition.
@@ -16,7 +16,7 @@ pub(super) struct RetentionHold {
     written: BTreeMap<(u64, u16), u64>,
     /// Floors that can be applied once the log is durable up to `end`.
     unsynced: BTreeMap<(u64, u16), u64>,
-    end: Written,
+    end: WritePosition,
 }
 
 impl RetentionHold {
