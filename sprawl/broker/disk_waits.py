@@ -48,12 +48,12 @@ class DiskWaits:
     """Lets coroutines wait for syncs and reads of the disk tier."""
 
     def __init__(self, find_key: FindKey | None = None) -> None:
-        self._disk: DiskCallbacks | None = None
+        self._disk_callbacks: DiskCallbacks | None = None
         self._find_key = find_key
 
     def attach(self, disk: DiskCallbacks) -> None:
         """Set the source of callbacks. Must be called before the first wait."""
-        self._disk = disk
+        self._disk_callbacks = disk
 
     async def synced(self, mark: int, *, is_patient: bool = False) -> None:
         """Wait until all writes up to commit sequence ``mark`` are durable.
@@ -87,8 +87,8 @@ class DiskWaits:
         if mark == 0:
             callback(True)
             return
-        assert self._disk is not None, "attach must be called first"
-        self._disk.when_synced(mark, callback, is_patient)
+        assert self._disk_callbacks is not None, "attach must be called first"
+        self._disk_callbacks.when_synced(mark, callback, is_patient)
 
     async def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
         """Search the next part of the disk log below position ``below_lsn`` for an idempotency key.
@@ -100,24 +100,28 @@ class DiskWaits:
 
     async def page(self, want: ReadRequest) -> Page:
         """Read the log page described by ``want``. Raises Unavailable if the read fails."""
-        assert self._disk is not None, "attach must be called first"
+        assert self._disk_callbacks is not None, "attach must be called first"
         read: asyncio.Future[Page | None] = asyncio.get_running_loop().create_future()
-        self._disk.read_page(want, lambda page: None if read.done() else read.set_result(page))
+        self._disk_callbacks.read_page(
+            want, lambda page: None if read.done() else read.set_result(page)
+        )
         page = await read
         if page is None:
-            raise _unreadable()
+            raise _unreadable_error()
         return page
 
     async def fetch(self, reader: object) -> bool:
         """Load the page that a reader needs, or return False if it needs none. Raises Unavailable."""
-        assert self._disk is not None, "attach must be called first"
+        assert self._disk_callbacks is not None, "attach must be called first"
         read: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        if not self._disk.fetch(reader, lambda ok: None if read.done() else read.set_result(ok)):
+        if not self._disk_callbacks.fetch(
+            reader, lambda ok: None if read.done() else read.set_result(ok)
+        ):
             return False
         if not await read:
-            raise _unreadable()
+            raise _unreadable_error()
         return True
 
 
-def _unreadable() -> Unavailable:
+def _unreadable_error() -> Unavailable:
     return Unavailable("the disk tier cannot be read now", retry_after_s=1)

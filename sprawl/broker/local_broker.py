@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from sprawl.broker.dead_letters.redrive_manager import Redrives
+from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.disk_waits import DiskCallbacks, DiskWaits
 from sprawl.broker.engine import Engine
@@ -27,13 +27,13 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
-from sprawl.broker.subscriptions.legacy import Delivery, LoggedSubscriptions, log_delivery
+from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.broker.tiers import NO_TIERS, Tiers
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.groups.offsets import Groups, subscription_of
+from sprawl.delivery.groups.offsets import Groups, group_subscription_name
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.rpc.messages import CursorEntry, Inspect, MessageState, RejectedLetter
@@ -84,51 +84,56 @@ class LocalBroker:
         self.delivery: Final = delivery.subscriptions
         self.groups: Final = delivery.groups
         self.push: Final = delivery.push
-        self.tier = tiers.disk
+        self.disk_tier = tiers.disk
         self.cloud: Final = tiers.cloud
         self.backups: Final = tiers.backups
         self.peers = peers
         self.partitions: Final = partitions
         self.predictor: Final = predictor
         self.authenticator: Final = authenticator
-        self.disk: Final = DiskWaits(tiers.find_key)
+        self.disk_waits: Final = DiskWaits(tiers.find_key)
         router = OperationRouter(
-            engine, view, peers, self._execute, lambda: self.groups.is_routed_by_name
+            engine, view, peers, self._execute_operation, lambda: self.groups.is_routed_by_name
         )
         self.operations: Final = router
         self.topics: Final = TopicAdmin(
             engine, view, router, self.wait_propagated, partitions, tiers.disk
         )
-        self.pulls: Final = Pulls(self.delivery, self.disk, engine.mark)
-        self.acks: Final = Acks(self.delivery, self.disk, engine.mark)
-        self.redrives: Final = Redrives(self.delivery, engine, self.disk, router, spawn)
+        self.pulls: Final = Pulls(self.delivery, self.disk_waits, engine.mark)
+        self.acks: Final = Acks(self.delivery, self.disk_waits, engine.mark)
+        self.redrives: Final = RedriveManager(self.delivery, engine, self.disk_waits, router, spawn)
         self.group_lag: Final = GroupLag(engine, self.groups, partitions)
         self.group_listing: Final = GroupListing(
             engine, view, router, self.delivery, self.groups, partitions
         )
-        self.logged_subscriptions = LoggedSubscriptions(
-            engine, now_ns=view.now_ns, new_id=lambda: str(uuid.uuid4()), on_delivery=self._log
+        self.logged_subscriptions = LegacySubscriptionLogger(
+            engine,
+            now_ns=view.now_ns,
+            new_id=lambda: str(uuid.uuid4()),
+            on_delivery=self._log_legacy_delivery,
         )
-        self._dead_letters: Final = DeadLetterWriter(engine, self.disk, router, view.now_ns)
+        self._dead_letter_writer: Final = DeadLetterWriter(
+            engine, self.disk_waits, router, view.now_ns
+        )
         self._access: Final = OperationAccess(
             view.node_id, requires_credential=authenticator is not None
         )
         self._spawn: Final = spawn
         self._tasks: list[asyncio.Task[None]] = []
         if partitions is not None:
-            partitions.search_local = partial(serve_search, engine, self.disk)
+            partitions.search_local = partial(serve_search, engine, self.disk_waits)
 
     def start(self, notifications: Notifications) -> None:
         """Start delivering, and run the background tasks."""
         self.logged_subscriptions.attach(notifications)
-        self.disk.attach(notifications)
+        self.disk_waits.attach(notifications)
         self.delivery.table.attach(notifications)
         self.delivery.broker = self
         self.push.start()
         self.redrives.start()
         self._tasks = [
             self._spawn("broker.group-lag", self.group_lag.run()),
-            self._spawn("broker.dead-letters", self._dead_letters.run(self.delivery)),
+            self._spawn("broker.dead-letters", self._dead_letter_writer.run(self.delivery)),
         ]
 
     def drain(self) -> None:
@@ -139,7 +144,7 @@ class LocalBroker:
     async def wait_drained(self) -> None:
         """Wait until the push deliveries in progress have ended and their acks are durable."""
         await self.push.drain()
-        await self.disk.synced(self.engine.mark(), is_patient=True)
+        await self.disk_waits.synced(self.engine.mark(), is_patient=True)
 
     def stop(self) -> None:
         """Cancel the background tasks and save the open leases."""
@@ -149,7 +154,7 @@ class LocalBroker:
 
     async def wait_durable(self) -> None:
         """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""
-        await self.disk.synced(self.engine.mark())
+        await self.disk_waits.synced(self.engine.mark())
 
     async def wait_propagated(self) -> None:
         """Wait until a metadata change is durable and has reached the other nodes."""
@@ -161,7 +166,7 @@ class LocalBroker:
         """Explain a message of a subscription that this node owns. Raises NotFound or Unavailable."""
         live = self.delivery.table.get(subscription)
         explainer = DeliveryExplainer(
-            live, self.engine, self.disk, self.operations, self.redrives, self.partitions
+            live, self.engine, self.disk_waits, self.operations, self.redrives, self.partitions
         )
         return await explainer.explain(message_id)
 
@@ -173,19 +178,19 @@ class LocalBroker:
         Returns the rejected ones. Raises Unavailable or Timeout.
         """
         count_max = live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
-        return await self._dead_letters.store_pending(live, count_max)
+        return await self._dead_letter_writer.store_pending(live, count_max)
 
     async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
         """Return the delivery state of a message in a local partition. Raises Unavailable."""
-        return await inspect_message(self.engine, self.disk, live, request)
+        return await inspect_message(self.engine, self.disk_waits, live, request)
 
     async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
         """Return the diverged entries of local partitions, rewound. Raises Unavailable."""
-        return await rewind_cursor(self.engine, self.disk, entries, self.view.now_ns())
+        return await rewind_cursor(self.engine, self.disk_waits, entries, self.view.now_ns())
 
     # Operations whose slot this node leads
 
-    async def _execute(self, operation: AnyOperation, caller: Caller | None) -> object:
+    async def _execute_operation(self, operation: AnyOperation, caller: Caller | None) -> object:
         self._access.authorize(operation, caller)
         result: object = None
         match operation:
@@ -194,25 +199,25 @@ class LocalBroker:
             case requests.ListTopics(page_token):
                 result = list_topics(self.engine, page_token)
             case requests.PublishRecord():
-                await publish_local(self.engine, self.disk, operation, self.view.now_ns())
+                await publish_local(self.engine, self.disk_waits, operation, self.view.now_ns())
             case requests.ReadPartition():
-                result = await read_local(self.engine, self.disk, operation, self.view.now_ns)
+                result = await read_local(self.engine, self.disk_waits, operation, self.view.now_ns)
             case requests.ExplainDelivery(subscription, message_id):
-                self.delivery.check_here(subscription)
+                self.delivery.require_local_slot(subscription)
                 result = await self.explain_delivery(subscription, message_id)
             case requests.ListGroups():
                 principal = None if caller is None else caller.principal
                 result = await self.group_listing.local_page(principal, operation)
             case requests.DescribeGroupConfig(group):
-                self.delivery.check_here(subscription_of(group))
+                self.delivery.require_local_slot(group_subscription_name(group))
                 result = self.groups.configs.get(group)
             case _:
                 with self._access.audited(operation, caller) as record_success:
-                    result, status = await self._apply(operation)
+                    result, status = await self._apply_change(operation)
                     record_success(status)
         return result
 
-    async def _apply(self, change: Change) -> tuple[object, int]:
+    async def _apply_change(self, change: Change) -> tuple[object, int]:
         """Apply a change. Return its result, and the status for its audit record."""
         match change:
             case requests.PutTopic(name, config, mode):
@@ -223,13 +228,13 @@ class LocalBroker:
             case requests.PurgeTopic(name, topic_id, below):
                 return None, 200 if await self.topics.purge(name, below, topic_id) else 202
             case requests.ConfigureGroup(name, changes):
-                self.delivery.check_here(subscription_of(name))
+                self.delivery.require_local_slot(group_subscription_name(name))
                 updated = replace(self.groups.configs.get(name), **changes)
                 self.groups.configure(name, updated)
                 await self.wait_durable()
                 return updated, 200
 
-    def _log(self, delivery: Delivery) -> None:
+    def _log_legacy_delivery(self, delivery: Delivery) -> None:
         # The subscription may have moved to another node and been deleted there.
         if delivery.subscription_id in self.delivery:
             log_delivery(delivery, logs_payload=self.view.log_payloads)

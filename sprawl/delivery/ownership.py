@@ -56,42 +56,42 @@ class Ownership:
         self._delivery: Final = delivery
         self._groups: Final = groups
         self._migration: Final = migration
-        self._changed: Final = changed
-        self._needs_load: Final = asyncio.Event()
+        self._on_subscription_changed: Final = changed
+        self._load_requested: Final = asyncio.Event()
         self._reader: Final = RecordReader(self._replicas, read_sealed)
         self._holds: Final = RetentionHolds(engine)
-        self._gate: Final = RetentionGate(self._replicas, self._holds, delivery.now_ns)
-        self._feed: Final = RecordFeed(
+        self._retention_gate: Final = RetentionGate(self._replicas, self._holds, delivery.now_ns)
+        self._record_feed: Final = RecordFeed(
             self._replicas,
             self._reader,
             delivery,
             self._holds,
             migration,
             on_markers=self._markers_committed,
-            load_soon=self._needs_load.set,
+            load_soon=self._load_requested.set,
         )
         self._time_slice: Final = TimeSlice()
         self._shards: LocalShards | None = None
         # Retries the requests that are waiting for a slot.
-        self._wake: Callable[[], None] = lambda: None
-        self._led: frozenset[int] = frozenset()
+        self._retry_waiting_requests: Callable[[], None] = lambda: None
+        self._led_slots: frozenset[int] = frozenset()
         # Slots that this node has led continuously since it began to load them.
-        self._loading: frozenset[int] = frozenset()
+        self._loading_slots: frozenset[int] = frozenset()
         # Set on the coordinator once it has appended the layout markers.
         self._has_appended_markers = False
         # When to delete the records of unknown subscriptions and topics.
-        self._sweep_ns: int | None = None
-        self._route()
+        self._orphan_cleanup_due_ns: int | None = None
+        self._update_routing()
 
     @property
     def holds_retention(self) -> bool:
         """Whether any subscription on this node keeps unacked messages past topic retention."""
-        return self._delivery.table.holding_count > 0
+        return self._delivery.table.retention_holds_count > 0
 
     def attach(self, watcher: Watcher, wake: Callable[[], None]) -> None:
         """Set the topic watcher and the callback that retries requests waiting for a slot."""
         self._holds.attach(watcher)
-        self._wake = wake
+        self._retry_waiting_requests = wake
 
     def connect(self, leaders: Leaders) -> Callable[[bytes], Awaitable[bytes]]:
         """Connect to the other slot leaders, and return the handler for their subscription RPCs."""
@@ -102,9 +102,9 @@ class Ownership:
             self._holds,
             read=self._reader.read_progress,
             learn=self.apply_commits,
-            load_soon=self._needs_load.set,
+            load_soon=self._load_requested.set,
         )
-        self._feed.on_config = self._shards.lifecycle.config_changed
+        self._record_feed.on_config = self._shards.lifecycle.config_changed
         self._delivery.positions.router = self._shards
         return self._shards.handle
 
@@ -113,19 +113,19 @@ class Ownership:
 
         Call this while the log still accepts writes to the slots being released.
         """
-        self._led = slots
+        self._led_slots = slots
         self._records.is_replicated = True
         self._has_appended_markers &= COORDINATOR_SLOT in slots
         servable = self._servable_slots()
-        self._loading &= servable
+        self._loading_slots &= servable
         if lost := self._delivery.table.slots - servable:
             self._groups.give_up(lost)
             for name in self._delivery.loader.give_up(lost):
-                self._changed(name)
+                self._on_subscription_changed(name)
             if self._shards is not None:
                 self._shards.lifecycle.slots_removed()
-            self._route()
-        self._needs_load.set()
+            self._update_routing()
+        self._load_requested.set()
 
     def write_progress(self) -> None:
         """Persist in-flight state before slots lose their leader. Replicas reject later writes."""
@@ -136,11 +136,11 @@ class Ownership:
 
         It may have missed a new subscription with ``hold_retention``.
         """
-        self._gate.suspend()
+        self._retention_gate.suspend()
 
     def apply_commits(self) -> None:
         """Apply the subscription and group records committed since the last call."""
-        self._feed.apply_commits()
+        self._record_feed.apply_commits()
 
     def tick(self) -> None:
         """Apply commits and leader changes, and resume retention when safe.
@@ -151,17 +151,20 @@ class Ownership:
         self._holds.tick()
         if self._shards is not None:
             self._shards.tick()
-        if self._feed.is_scanned:
-            self._gate.tick(self._shards)
-        is_due = self._sweep_ns is not None and self._delivery.now_ns() >= self._sweep_ns
+        if self._record_feed.is_scanned:
+            self._retention_gate.tick(self._shards)
+        is_due = (
+            self._orphan_cleanup_due_ns is not None
+            and self._delivery.now_ns() >= self._orphan_cleanup_due_ns
+        )
         if (
             is_due
             and self._shards is not None
-            and self._gate.is_complete
+            and self._retention_gate.is_complete
             and self._replicas.has_all_metadata()
         ):
-            self._sweep_ns = None
-            self._shards.lifecycle.sweep(self._engine.is_known)
+            self._orphan_cleanup_due_ns = None
+            self._shards.lifecycle.delete_orphaned_progress(self._engine.is_known)
 
     async def run(self) -> None:
         """Scan all subscription records, then load newly led slots until cancelled.
@@ -172,14 +175,14 @@ class Ownership:
         if self._shards is not None:
             self._delivery.table.new_shard_client = self._shards.new_shard_client
         while True:
-            await self._needs_load.wait()
-            self._needs_load.clear()
+            await self._load_requested.wait()
+            self._load_requested.clear()
             await self.load()
 
     async def scan(self) -> None:
         """Apply every committed subscription record once, with retention suspended."""
         self.suspend_retention()
-        await self._feed.scan()
+        await self._record_feed.scan()
 
     async def load(self) -> None:
         """Load the subscriptions and shards of slots that are led but not yet served."""
@@ -188,35 +191,35 @@ class Ownership:
             self._append_markers()
         await self._load_slots()
         if self._shards is not None:
-            await self._shard_all()
+            await self._shard_owned_subscriptions()
             await self._shards.lifecycle.load()
-            await self._feed.read_hold_progress()
+            await self._record_feed.read_hold_progress()
 
     def _servable_slots(self) -> frozenset[int]:
-        return self._led if self._records.has_markers else frozenset()
+        return self._led_slots if self._records.has_markers else frozenset()
 
     def _append_markers(self) -> None:
         """On the coordinator, append the layout markers that all leaders wait for."""
-        if COORDINATOR_SLOT not in self._led or self._has_appended_markers:
+        if COORDINATOR_SLOT not in self._led_slots or self._has_appended_markers:
             return
         keyring = self._delivery.keyring
         try:
             # The keys go first, so that all leaders sign ack ids with the same key.
-            keyring.use_keys(self._feed.ack_keys)
+            keyring.use_keys(self._record_feed.ack_keys)
             keyring.write_keys_if_due()
             self._records.append_markers()
         except SprawlError as error:
             _log.debug("Will retry appending the subscription layout markers: %s", error.detail)
-            asyncio.get_running_loop().call_later(_MARKERS_RETRY_S, self._needs_load.set)
+            asyncio.get_running_loop().call_later(_MARKERS_RETRY_S, self._load_requested.set)
         else:
             self._has_appended_markers = True
 
     def _markers_committed(self) -> None:
         self._records.has_markers = True
-        self._route()
-        self._needs_load.set()
+        self._update_routing()
+        self._load_requested.set()
 
-    async def _shard_all(self) -> None:
+    async def _shard_owned_subscriptions(self) -> None:
         """Move owned subscriptions' progress tracking to the partition leaders."""
         delivery = self._delivery
         while (
@@ -235,40 +238,42 @@ class Ownership:
             await self._time_slice.yield_if_due()
 
     async def _load_slots(self) -> None:
-        slots = self._loading = self._servable_slots() - self._delivery.table.slots
+        slots = self._loading_slots = self._servable_slots() - self._delivery.table.slots
         if not slots:
             return
         unmigrated = await self._migration.read(self._reader)
-        if COORDINATOR_SLOT in self._loading:
-            self._delivery.keyring.use_keys(self._feed.ack_keys)
-        used = slots & (self._feed.used_slots | unmigrated)
-        self._delivery.loader.take_over(self._loading - used, {})
-        self._publish_slots()
+        if COORDINATOR_SLOT in self._loading_slots:
+            self._delivery.keyring.use_keys(self._record_feed.ack_keys)
+        used = slots & (self._record_feed.used_slots | unmigrated)
+        self._delivery.loader.take_over(self._loading_slots - used, {})
+        self._announce_served_slots()
         if used:
-            await self._reader.read_slots(sorted(used), self._serve)
+            await self._reader.read_slots(sorted(used), self._load_slot_records)
         if self._shards is not None:
             self._shards.lifecycle.slots_added()
-            self._sweep_ns = self._delivery.now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
+            self._orphan_cleanup_due_ns = (
+                self._delivery.now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
+            )
 
-    async def _serve(self, found: dict[int, SlotRecords]) -> None:
+    async def _load_slot_records(self, found: dict[int, SlotRecords]) -> None:
         """Load the subscriptions and groups of the slots in ``found`` that are still led."""
         loader = self._delivery.loader
         for slot, stored in found.items():
-            if slot in self._loading:
+            if slot in self._loading_slots:
                 records = self._migration.migrate(slot, stored)
                 self._groups.take_over(records)
                 loader.load_inactive(slot, records)
                 for name in loader.take_over([slot], records, keeps_leases=True):
-                    self._changed(name)
+                    self._on_subscription_changed(name)
                 await self._time_slice.yield_if_due()
-        self._publish_slots()
+        self._announce_served_slots()
 
-    def _publish_slots(self) -> None:
+    def _announce_served_slots(self) -> None:
         """Publish the served slots to the router and retry waiting requests."""
-        self._route()
-        self._wake()
+        self._update_routing()
+        self._retry_waiting_requests()
 
-    def _route(self) -> None:
+    def _update_routing(self) -> None:
         # Without the markers, requests go to the coordinator. One that runs version 0.2.0 appends
         # the markers only when it gets a request.
         self._engine.set_delivering(list(self._delivery.table.slots), self._records.has_markers)

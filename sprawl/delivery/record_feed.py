@@ -18,13 +18,13 @@ from sprawl.delivery.state.reader import RecordReader
 from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
     SlotRecords,
-    config_number,
+    config_subscription_id,
+    decode_config_record,
     is_config,
     progress_of,
     progress_prefixes,
     slot_of_subscription,
     split_key,
-    stored_of,
 )
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
@@ -35,7 +35,7 @@ _POLL_S: Final = 0.02
 _TIME_SLICE_S: Final = 0.005
 _RECORDS_PER_STEP: Final = 64
 # Key type of the log start offset records.
-_START_OFFSET: Final = b"t"
+_START_OFFSET_KEY_PREFIX: Final = b"t"
 
 CommittedRecords = Iterable[tuple[bytes, bytes | None]]
 """Committed keys and values in log order. None is a tombstone."""
@@ -104,14 +104,14 @@ class RecordFeed:
         self.used_slots: Final[set[int]] = set()
         """The slots that have had a subscription or group record."""
         # Buffers newly committed records during the initial scan; None afterwards.
-        self._buffered: dict[bytes, bytes | None] | None = {}
+        self._commits_during_scan: dict[bytes, bytes | None] | None = {}
         # Sharded subscriptions whose progress must be read to initialize their retention holds.
-        self._unread_holds: Final[dict[int, None]] = {}
+        self._holds_awaiting_progress: Final[dict[int, None]] = {}
 
     @property
     def is_scanned(self) -> bool:
         """Whether the initial scan has finished."""
-        return self._buffered is None
+        return self._commits_during_scan is None
 
     async def scan(self) -> None:
         """Apply every committed record once, before incremental updates begin."""
@@ -119,34 +119,34 @@ class RecordFeed:
             await asyncio.sleep(_POLL_S)
         # The pending commits are already included in ``found``.
         self._replicas.take_subscription_records()
-        self._buffered = dict(found)
+        self._commits_during_scan = dict(found)
         known: dict[bytes, bytes | None] = {**await self._reader.read_sealed([b""])}
         time_slice = TimeSlice()
-        while known or self._buffered:
+        while known or self._commits_during_scan:
             # Apply configurations before their progress.
-            committed = sorted((known | self._buffered).items(), key=_is_not_config)
-            known, self._buffered = {}, {}
+            committed = sorted((known | self._commits_during_scan).items(), key=_is_not_config)
+            known, self._commits_during_scan = {}, {}
             for first in range(0, len(committed), _RECORDS_PER_STEP):
                 self._apply(committed[first : first + _RECORDS_PER_STEP])
                 await time_slice.yield_if_due()
-        self._buffered = None
+        self._commits_during_scan = None
 
     def apply_commits(self) -> None:
         """Apply the records committed since the last call."""
         if not (committed := self._replicas.take_subscription_records()):
             return
-        if self._buffered is None:
+        if self._commits_during_scan is None:
             self._apply(committed)
         else:
-            self._buffered.update(committed)
+            self._commits_during_scan.update(committed)
 
     async def read_hold_progress(self) -> None:
         """Initialize new retention holds from progress committed before their configuration."""
-        while self._unread_holds:
-            number, _ = self._unread_holds.popitem()
+        while self._holds_awaiting_progress:
+            number, _ = self._holds_awaiting_progress.popitem()
             slots = self._holds.slots(number)
             for saved in await self._reader.read_progress(slots, progress_prefixes(number)):
-                self._holds.follow(saved, is_late=True)
+                self._holds.apply_progress(saved, is_late=True)
 
     def _apply(self, committed: CommittedRecords) -> None:
         for whole_key, value in committed:
@@ -154,7 +154,7 @@ class RecordFeed:
             if slot is None:
                 self._apply_unprefixed(key, value)
             # The engine writes start offsets, also to slots that have not been migrated yet.
-            elif not key.startswith(_START_OFFSET):
+            elif not key.startswith(_START_OFFSET_KEY_PREFIX):
                 if slot not in self.used_slots:
                     self.used_slots.add(slot)
                     for superseded in self._migration.supersede(slot):
@@ -180,11 +180,11 @@ class RecordFeed:
         registry = self._delivery.registry
         if value is not None and (found := progress_of(key, value)) is not None:
             if (of := registry.get(found[0])) is not None:
-                self._holds.follow(
+                self._holds.apply_progress(
                     SavedProgress(found[0], of.slot if slot is None else slot, *found[1:])
                 )
         elif is_config(key):
-            self._register_config(config_number(key), value)
+            self._register_config(config_subscription_id(key), value)
         elif is_group(key):
             registry.put_group(key, None if value is None else read_group(value))
 
@@ -192,14 +192,14 @@ class RecordFeed:
         registry = self._delivery.registry
         before, listed = registry.get(number), None
         if value is not None:
-            of = stored_of(value)
+            of = decode_config_record(value)
             listed = SubscriptionInfo(
                 of.name, of.config, slot_of_subscription(of.name), of.revision
             )
         registry.put(number, listed)
         # No extra read is needed during the initial scan, which applies progress afterwards.
         if self._holds.replace(number, listed) and self.is_scanned:
-            self._unread_holds[number] = None
+            self._holds_awaiting_progress[number] = None
             self._load_soon()
         self.on_config(number, before, listed)
 

@@ -30,7 +30,7 @@ class Registry:
         self._by_name: Final[dict[str, SubscriptionInfo]] = {}
         self._names: Final[list[str]] = []
         # For each topic or pattern, the owner slots of its subscriptions by id.
-        self._naming: Final[dict[str, dict[int, int]]] = {}
+        self._owner_slots_by_topic: Final[dict[str, dict[int, int]]] = {}
         self._groups: Final[dict[bytes, Group]] = {}
 
     def __len__(self) -> int:
@@ -56,15 +56,15 @@ class Registry:
                 del self._by_name[known.name]
                 del self._names[bisect_left(self._names, known.name)]
             for topic in known.config.topics:
-                del self._naming[topic][number]
-                if not self._naming[topic]:
-                    del self._naming[topic]
+                del self._owner_slots_by_topic[topic][number]
+                if not self._owner_slots_by_topic[topic]:
+                    del self._owner_slots_by_topic[topic]
         if listed is not None:
             if listed.name not in self._by_name:
                 insort(self._names, listed.name)
             self._by_number[number] = self._by_name[listed.name] = listed
             for topic in listed.config.topics:
-                self._naming.setdefault(topic, {})[number] = listed.slot
+                self._owner_slots_by_topic.setdefault(topic, {})[number] = listed.slot
 
     def put_group(self, key: bytes, group: Group | None) -> None:
         """Add or replace the group with this record key, or remove it if ``group`` is None."""
@@ -80,7 +80,10 @@ class Registry:
 
     def count(self, topic: str, excluded_slots: Container[int]) -> int:
         """Count the subscriptions that list exactly this topic, skipping slots in ``excluded_slots``."""
-        return sum(slot not in excluded_slots for slot in self._naming.get(topic, {}).values())
+        return sum(
+            slot not in excluded_slots
+            for slot in self._owner_slots_by_topic.get(topic, {}).values()
+        )
 
     def groups(self, excluded_slots: Container[int]) -> Iterator[Group]:
         """Iterate over groups in arbitrary order, skipping slots in ``excluded_slots``."""

@@ -41,7 +41,7 @@ from sprawl.limits import COLD_BODY_BYTES_MAX, KNOWN_PATHS_MAX
 from sprawl.security.audit import record_denial
 
 _log: Final = logging.getLogger("sprawl.edge")
-_KNOWN_PATH_LENGTH_MAX: Final = 256
+_CACHED_PATH_LENGTH_MAX: Final = 256
 _JSON_TYPES: Final = ("application/json",)
 
 
@@ -62,7 +62,7 @@ class Application:
 
     def __init__(self, context: Context, endpoints: Iterable[Endpoint]) -> None:
         self._context = context
-        self._ids = request_ids(context.broker.view.node_id)
+        self._request_ids = request_ids(context.broker.view.node_id)
         by_path: dict[str, dict[str, Endpoint]] = {}
         for endpoint in endpoints:
             methods = by_path.setdefault(endpoint.path, {})
@@ -72,7 +72,7 @@ class Application:
             Route(path, _PathEndpoint(self, methods))
             for path, methods in _most_specific_first(by_path)
         ]
-        self._router = Router(routes, redirect_slashes=False, default=self._unknown)
+        self._router = Router(routes, redirect_slashes=False, default=self._handle_unmatched_path)
         # Routes by exact path. This avoids the router's linear search over templates.
         self._route_cache: dict[str, tuple[_PathEndpoint, dict[str, str]]] = {}
 
@@ -94,19 +94,19 @@ class Application:
 
     def remember(self, path: str, endpoint: "_PathEndpoint", values: dict[str, str]) -> None:
         """Cache a short path's endpoint and path parameter ``values``. A full cache is cleared."""
-        if len(path) <= _KNOWN_PATH_LENGTH_MAX:
+        if len(path) <= _CACHED_PATH_LENGTH_MAX:
             if len(self._route_cache) >= KNOWN_PATHS_MAX:
                 self._route_cache.clear()
             self._route_cache[path] = endpoint, values
 
     async def respond(self, methods: dict[str, Endpoint], request: Request) -> Response:
         """Call the handler for the request's method and return its response or error response."""
-        request_id = next(self._ids)
+        request_id = next(self._request_ids)
         error_format: ErrorFormat = next(iter(methods.values())).error_format
         try:
             endpoint = _endpoint_for(methods, request.method)
             error_format = endpoint.error_format
-            call = await _read(endpoint, request, self._context, request_id)
+            call = await _authorize_and_read_call(endpoint, request, self._context, request_id)
             if is_audited(endpoint):
                 return _with_warnings(await run_audited(endpoint, call), endpoint, call)
             assert endpoint.handler is not None
@@ -127,7 +127,7 @@ class Application:
             internal = InternalError("internal error; see the node's log for details")
             return self._reject(internal, error_format, request, request_id)
 
-    async def _unknown(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _handle_unmatched_path(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         if not self._context.is_health_port and (static := await console_response(request)):
             await static(scope, receive, send)
@@ -135,7 +135,7 @@ class Application:
         path: str = scope["path"]
         error_format: ErrorFormat = "problem" if path.startswith("/v1") else "legacy"
         error = _login_error(request) or NotFound(f"no endpoint matches {path[:256]!r}")
-        response = self._reject(error, error_format, request, next(self._ids))
+        response = self._reject(error, error_format, request, next(self._request_ids))
         await response(scope, receive, send)
 
     def _reject(
@@ -205,7 +205,9 @@ def _login_error(request: Request) -> SprawlError | None:
     return None if guard is None else guard.error
 
 
-async def _read(endpoint: Endpoint, request: Request, context: Context, request_id: str) -> Call:
+async def _authorize_and_read_call(
+    endpoint: Endpoint, request: Request, context: Context, request_id: str
+) -> Call:
     peer = request.client.host if request.client is not None else ""
     parameters = decode_parameters(request.path_params)
     if request.method not in SAFE_METHODS:
@@ -220,7 +222,7 @@ async def _read(endpoint: Endpoint, request: Request, context: Context, request_
     if len(body) > COLD_BODY_BYTES_MAX:
         raise TooLarge(f"body of {len(body)} bytes exceeds {COLD_BODY_BYTES_MAX}")
     if endpoint.error_format == "problem" and endpoint.implementation == "python":
-        _check_strict(endpoint, request, body)
+        _reject_unexpected_input(endpoint, request, body)
     return Call(
         context=context,
         method=request.method,
@@ -250,7 +252,7 @@ def _with_warnings(response: Response, endpoint: Endpoint, call: Call) -> Respon
     return response
 
 
-def _check_strict(endpoint: Endpoint, request: Request, body: bytes) -> None:
+def _reject_unexpected_input(endpoint: Endpoint, request: Request, body: bytes) -> None:
     known = {p.name for p in endpoint.parameters if p.where == "query"}
     is_open = endpoint.name == "check_read"  # header.<name>= filters are open-ended
     for name in request.query_params:

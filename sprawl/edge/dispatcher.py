@@ -36,8 +36,8 @@ from sprawl.security.rights import require_read
 SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
 """Message formats for clients that cannot set ``Accept``. The default is JSON."""
 
-_STREAM: Final = re.compile(r"/v1/topics/([^/]+)/messages")
-_PULL: Final = re.compile(r"/v1/subscriptions/([^/:]+):pull")
+_TOPIC_MESSAGES_PATH: Final = re.compile(r"/v1/topics/([^/]+)/messages")
+_PULL_PATH: Final = re.compile(r"/v1/subscriptions/([^/:]+):pull")
 _BINARY_TYPE: Final = "application/x-sprawl-batch"
 _GOING_AWAY: Final = 1001
 
@@ -52,7 +52,7 @@ class Dispatcher:
         self._asgi = asgi
         self._cors_origins = context.cors_origins
         self._is_health_port = context.is_health_port
-        self._connect = context.connect
+        self._connect_loopback = context.connect
         self._engine = broker.engine
         self._subscriptions = broker.delivery
         self._pulls = broker.pulls
@@ -60,10 +60,10 @@ class Dispatcher:
         self._spawn = spawn
         self._now_ns = broker.view.now_ns
         self._loop = loop
-        self._dates = DateCache()
-        self._ids = request_ids(broker.view.node_id)
+        self._date_header_cache = DateCache()
+        self._request_ids = request_ids(broker.view.node_id)
         self._watcher: Watcher | None = None
-        self._sockets: set[WebSocket] = set()
+        self._websockets: set[WebSocket] = set()
         self._input_budget = InputBudget()
         self._is_draining = False
         self._fast_path = PullFastPath(
@@ -99,17 +99,21 @@ class Dispatcher:
     def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:
         """Open a WebSocket on a topic or subscription, or send an error response."""
         path = request.path.partition("?")[0]
-        topic, subscription = _STREAM.fullmatch(path), _PULL.fullmatch(path)
+        topic, subscription = _TOPIC_MESSAGES_PATH.fullmatch(path), _PULL_PATH.fullmatch(path)
         try:
             if self._is_health_port:
                 self._asgi.request(protocol, request)
             elif topic is not None:
-                self._open(protocol, request, partial(self._reader, unquote(topic[1]), protocol))
+                self._open_websocket(
+                    protocol, request, partial(self._new_topic_socket, unquote(topic[1]), protocol)
+                )
             elif subscription is not None:
                 name = unquote(subscription[1])
                 if protocol.guard is not None:
                     require_consume(protocol.guard.principal, self._subscriptions, name)
-                self._open(protocol, request, partial(self._consumer, name))
+                self._open_websocket(
+                    protocol, request, partial(self._new_subscription_socket, name)
+                )
             else:
                 self._asgi.request(protocol, request)
         except SprawlError as error:
@@ -119,16 +123,16 @@ class Dispatcher:
 
     def keep_alive(self) -> None:
         """Ping idle WebSocket clients and disconnect unresponsive ones."""
-        for socket in list(self._sockets):
+        for socket in list(self._websockets):
             socket.keep_alive()
 
     def drain(self) -> None:
         """Close all WebSockets and reject new ones."""
         self._is_draining = True
-        for socket in list(self._sockets):
+        for socket in list(self._websockets):
             socket.leave(_GOING_AWAY, "the node is stopping")
 
-    def _open(
+    def _open_websocket(
         self,
         protocol: Connection,
         request: ParsedRequest,
@@ -143,7 +147,7 @@ class Dispatcher:
             protocol,
             handler,
             subprotocols=SUBPROTOCOLS,
-            on_closed=self._sockets.discard,
+            on_closed=self._websockets.discard,
             budget=self._input_budget,
         )
         response = socket.handshake(request)
@@ -154,10 +158,10 @@ class Dispatcher:
             response.headers["Sprawl-Cursor"] = handler.cursor
         if warnings := _handshake_warnings(request, handler):
             response.headers[WARNING_HEADER] = encode_warnings(warnings)
-        self._sockets.add(socket)
+        self._websockets.add(socket)
         socket.open(response)
 
-    def _reader(
+    def _new_topic_socket(
         self,
         topic: str,
         protocol: Connection,
@@ -182,12 +186,12 @@ class Dispatcher:
             protocol.peer,
             guard=protocol.guard,
             watcher=self._watcher,
-            connect=self._connect,
+            connect=self._connect_loopback,
             call_soon=self._loop.call_soon,
             now_ns=self._now_ns,
         )
 
-    def _consumer(
+    def _new_subscription_socket(
         self,
         subscription: str,
         request: ParsedRequest,  # noqa: ARG002 # limits arrive as credit commands
@@ -204,13 +208,15 @@ class Dispatcher:
         closes: bool = True,
     ) -> None:
         path = request.path[:1024]
-        response = error_response(error, "problem", instance=path, request_id=next(self._ids))
-        headers = [*_titled(response)]
+        response = error_response(
+            error, "problem", instance=path, request_id=next(self._request_ids)
+        )
+        headers = [*_title_case_headers(response)]
         if closes:
             headers.append((b"Connection", b"close"))
         if "sec_websocket_version" in error.members:
             headers.append((b"Sec-WebSocket-Version", b"13"))
-        date = self._dates.at(self._now_ns())
+        date = self._date_header_cache.at(self._now_ns())
         protocol.write(head(response.status_code, headers, date) + bytes(response.body))
         protocol.finish(closes)
 
@@ -235,5 +241,5 @@ def _wants_binary(headers: dict[str, str]) -> bool:
     return _BINARY_TYPE in headers.get("accept", "")
 
 
-def _titled(response: Response) -> Iterator[tuple[bytes, bytes]]:
+def _title_case_headers(response: Response) -> Iterator[tuple[bytes, bytes]]:
     return ((name.title(), value) for name, value in response.raw_headers)

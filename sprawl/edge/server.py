@@ -57,28 +57,28 @@ class EdgeServer:
         cors_origins: tuple[str, ...] = (),
     ) -> None:
         self._broker = broker
-        self._view = view = broker.view
+        self._node_view = view = broker.view
         self._spawn = spawn
         self._new_listener = new_listener
         self._loop = asyncio.get_running_loop()
-        self._caps = caps or ConnectionCaps()
-        self._connected = connected
+        self._connection_limits = caps or ConnectionCaps()
+        self._on_listener_ready = connected
         self._certificate = certificate
         self._cors_origins = cors_origins
-        self._acceptor: TlsAcceptor | None = None
-        self._addresses = LocalAddresses()
-        self._guards = GuardFactory(broker.authenticator, view.node_id, view.now_ns)
-        self._health_caps = ConnectionCaps(
+        self._tls_acceptor: TlsAcceptor | None = None
+        self._local_addresses = LocalAddresses()
+        self._guard_factory = GuardFactory(broker.authenticator, view.node_id, view.now_ns)
+        self._health_connection_limits = ConnectionCaps(
             HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX, evictable_s=0
         )
-        self._reserve = ProbeReserve(lambda: bytes(status_of(view).body), view.now_ns)
+        self._probe_reserve = ProbeReserve(lambda: bytes(status_of(view).body), view.now_ns)
         self._ports: list[_Port] = []
-        self._timers: list[asyncio.Task[None]] = []
+        self._periodic_tasks: list[asyncio.Task[None]] = []
 
     @property
     def connections_count(self) -> int:
         """Open client connections of all ports."""
-        return self._caps.count + self._health_caps.count
+        return self._connection_limits.count + self._health_connection_limits.count
 
     def stats(self) -> ListenerStats:
         """Return the latency histograms and connection count, summed over all ports."""
@@ -94,23 +94,25 @@ class EdgeServer:
         self, http_sockets: Sequence[socket], health_sockets: Sequence[socket] = ()
     ) -> None:
         """Start serving on sockets that are already bound."""
-        main = self._port(is_health_port=False)
-        main.listener.use_reserve(self._reserve.take)
-        main.listener.use_client_address(self._addresses.client_address)
+        main = self._create_port(is_health_port=False)
+        main.listener.use_reserve(self._probe_reserve.take)
+        main.listener.use_client_address(self._local_addresses.client_address)
         self._broker.start(main.listener)
-        self._connected(main.listener)
+        self._on_listener_ready(main.listener)
         await main.listen(self._loop, http_sockets, self._client_factory(main.listener))
         if health_sockets:
-            health = self._port(is_health_port=True)
+            health = self._create_port(is_health_port=True)
             await health.listen(self._loop, health_sockets, health.listener.factory)
-        self._timers = [
+        self._periodic_tasks = [
             self._spawn("edge.tick", self._tick()),
             self._spawn("edge.keep-alive", self._keep_alive()),
         ]
-        if self._guards.sessions is not None:
-            self._timers.append(self._spawn("edge.sessions", self._guards.sessions.run()))
+        if self._guard_factory.sessions is not None:
+            self._periodic_tasks.append(
+                self._spawn("edge.sessions", self._guard_factory.sessions.run())
+            )
         if self._certificate is not None:
-            self._timers.append(self._spawn("edge.certificate", self._certificate.watch()))
+            self._periodic_tasks.append(self._spawn("edge.certificate", self._certificate.watch()))
 
     def services(self) -> Services:
         """Return the parts that the Kafka listener shares. Call this after ``start``."""
@@ -118,10 +120,10 @@ class EdgeServer:
         return Services(
             self._broker,
             main.listener,
-            self._caps,
-            self._guards.sessions,
+            self._connection_limits,
+            self._guard_factory.sessions,
             self._certificate,
-            self._addresses.client_address,
+            self._local_addresses.client_address,
         )
 
     def _client_factory(self, listener: Listener) -> Callable[[], asyncio.Protocol]:
@@ -131,8 +133,11 @@ class EdgeServer:
             self._broker.engine.set_cors_origins(self._cors_origins)
             factory = partial(CorsConnection, factory, self._cors_origins)
         if self._certificate is not None:
-            factory = self._acceptor = TlsAcceptor(
-                self._certificate, factory, self._caps, self._addresses.client_address
+            factory = self._tls_acceptor = TlsAcceptor(
+                self._certificate,
+                factory,
+                self._connection_limits,
+                self._local_addresses.client_address,
             )
         return factory
 
@@ -143,17 +148,17 @@ class EdgeServer:
         main, *health = self._ports
         self._broker.drain()
         main.stop_accepting()
-        self._reserve.clear()
-        if self._acceptor is not None:
-            self._acceptor.abort()
+        self._probe_reserve.clear()
+        if self._tls_acceptor is not None:
+            self._tls_acceptor.abort()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._broker.wait_drained()
-                await self._caps.until_empty()
+                await self._connection_limits.until_empty()
         except TimeoutError:
             _log.warning(
                 "shutdown timed out; aborting %d connections and pushes to %d endpoints",
-                self._caps.count,
+                self._connection_limits.count,
                 self._broker.push.gauges()["push_endpoints"],
             )
             main.listener.abort()
@@ -161,7 +166,7 @@ class EdgeServer:
             # Health responses never block, so any remaining client is not reading.
             port.stop_accepting()
             port.listener.abort()
-        for timer in self._timers:
+        for timer in self._periodic_tasks:
             timer.cancel()
         self._broker.stop()
         for port in self._ports:
@@ -169,35 +174,37 @@ class EdgeServer:
 
     def connect(self, client: tuple[str, int], principal: Principal | None = None) -> Connection:
         """Open a loopback connection to the HTTP port. Call this after ``start``."""
-        return loopback_connector(self._ports[0].listener, self._view.node_id)(client, principal)
+        return loopback_connector(self._ports[0].listener, self._node_view.node_id)(
+            client, principal
+        )
 
-    def _port(self, *, is_health_port: bool) -> "_Port":
+    def _create_port(self, *, is_health_port: bool) -> "_Port":
         context = Context(
             broker=self._broker,
             connect=self.connect,
-            openapi=partial(openapi_bytes, self._view.version),
+            openapi=partial(openapi_bytes, self._node_view.version),
             listener_stats=self.stats,
             is_health_port=is_health_port,
             scheme="http" if self._certificate is None else "https",
             cors_origins=() if is_health_port else self._cors_origins,
         )
-        number = self._view.health_port if is_health_port else self._view.http_port
+        number = self._node_view.health_port if is_health_port else self._node_view.http_port
         asgi = AsgiServer(
             with_preflights(build_app(context), context.cors_origins),
             spawn=self._spawn,
-            now_ns=self._view.now_ns,
-            host=self._view.address,
+            now_ns=self._node_view.now_ns,
+            host=self._node_view.address,
             port=number or 0,
         )
         dispatcher = Dispatcher(asgi, context, spawn=self._spawn, loop=self._loop)
-        caps = self._health_caps if is_health_port else self._caps
+        caps = self._health_connection_limits if is_health_port else self._connection_limits
         listener = self._new_listener(
             self._broker.engine, dispatcher, self._loop, caps=caps, is_hot=not is_health_port
         )
-        guards: GuardFactory | HealthPortGuards = self._guards
+        guards: GuardFactory | HealthPortGuards = self._guard_factory
         if is_health_port and self._certificate is not None:
             guards = HealthPortGuards(
-                self._guards, requires_client=self._certificate.requires_client
+                self._guard_factory, requires_client=self._certificate.requires_client
             )
         listener.use_guards(guards.new_guard)
         dispatcher.attach(listener)

@@ -29,7 +29,7 @@ class KafkaServer:
     def __init__(self, services: Services, address: str, spawn: Spawn) -> None:
         node = services.broker
         dispatcher = Dispatcher(build_apis(node, spawn), node, Brokers(node, address))
-        pages = ReadAhead(node.disk.page)
+        pages = ReadAhead(node.disk_waits.page)
         self._spawn: Final = spawn
         self._connections: Final[set[Connection]] = set()
         services.caps.idle.add_source(self._connections)

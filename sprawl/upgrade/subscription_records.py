@@ -8,18 +8,23 @@ They are ignored once the slot has the marker, because a replica may receive the
 from collections.abc import Mapping
 from typing import Final
 
-from sprawl.delivery.groups.offsets import group_slots, is_group, read_group, subscription_of
+from sprawl.delivery.groups.offsets import (
+    group_slots,
+    group_subscription_name,
+    is_group,
+    read_group,
+)
 from sprawl.delivery.state.reader import RecordReader
 from sprawl.delivery.state.records import (
     Records,
     SlotRecords,
     by_slot,
     config_key,
+    decode_config_record,
     is_config,
     key_in_slot,
-    progress_place,
+    parse_unsharded_progress_key,
     slot_of_subscription,
-    stored_of,
 )
 from sprawl.model import SHARDED_MARKER_KEY
 
@@ -59,7 +64,7 @@ class UnprefixedRecords:
     def track(self, key: bytes, value: bytes | None) -> bool:
         """Index a committed unprefixed record. Return True if it is still in effect."""
         self._has_any = True
-        if (place := progress_place(key)) is not None:
+        if (place := parse_unsharded_progress_key(key)) is not None:
             return config_key(place[0]) in self._slots
         if value is None:
             if (slot := self._slots.pop(key, None)) is not None:
@@ -67,7 +72,11 @@ class UnprefixedRecords:
             return slot is not None
         if not is_config(key) and not is_group(key):
             return False
-        name = stored_of(value).name if is_config(key) else subscription_of(read_group(value).name)
+        name = (
+            decode_config_record(value).name
+            if is_config(key)
+            else group_subscription_name(read_group(value).name)
+        )
         if (slot := slot_of_subscription(name)) in self._superseded:
             return False
         self._slots[key] = slot
@@ -104,10 +113,10 @@ def by_owner_slot(unprefixed: Mapping[bytes, bytes]) -> dict[int, SlotRecords]:
     slots = group_slots(unprefixed)
     for key, value in unprefixed.items():
         if is_config(key):
-            slots[key] = slot_of_subscription(stored_of(value).name)
+            slots[key] = slot_of_subscription(decode_config_record(value).name)
     found: dict[int, SlotRecords] = {}
     for key, value in unprefixed.items():
-        place = progress_place(key)
+        place = parse_unsharded_progress_key(key)
         slot = slots.get(key if place is None else config_key(place[0]))
         if slot is not None:
             found.setdefault(slot, {})[key] = value

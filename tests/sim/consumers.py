@@ -148,7 +148,7 @@ class Consumers:
         self, at: Delivery, account: Account, *, is_stream: bool
     ) -> tuple[LiveSubscription, PullOptions]:
         try:
-            live, ask = at.all.ask(
+            live, ask = at.all.open_consumer(
                 account.name,
                 "json",
                 messages_max=self._rng.choice((3, 20)),
@@ -172,7 +172,7 @@ class Consumers:
             return leases
         for lease in leases:
             self.ledger.accounts[live.name].ack(lease.run, lease.message, lease.given_ns)
-        at.all.acks.sent(live, ask)
+        at.all.acks.auto_ack_sent(live, ask)
         return []
 
     def _pull(self, account: Account, wait_s: float) -> None:

@@ -112,7 +112,7 @@ class Delivery:
 
     def holder(self, number: int) -> Subscription | None:
         """Return this node's retention hold for a subscription id, if any."""
-        held = self.ownership._holds._by_number.get(number)
+        held = self.ownership._holds._by_subscription_id.get(number)
         return None if held is None else held.native
 
     def records(self) -> dict[bytes, bytes | None]:
@@ -127,7 +127,7 @@ class Delivery:
 
     def enable_sharding(self) -> None:
         """Make the node shard its subscriptions, after a run has delayed that."""
-        self._loop.within(self.ownership._needs_load.set)
+        self._loop.within(self.ownership._load_requested.set)
 
     # --- Requests. ---
 

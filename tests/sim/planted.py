@@ -397,7 +397,11 @@ def _progress_not_restored() -> None:
     def buggy(
         self: SubscriptionLoader, slots: Iterable[int], found: Mapping[bytes, bytes], **named: bool
     ) -> list[str]:
-        rest = {key: value for key, value in found.items() if not records.progress_place(key)}
+        rest = {
+            key: value
+            for key, value in found.items()
+            if not records.parse_unsharded_progress_key(key)
+        }
         return take_over(self, slots, rest, **named)
 
     SubscriptionLoader.take_over = buggy  # type: ignore[method-assign]
@@ -501,7 +505,7 @@ def _leases_not_inherited() -> None:
 def _part_not_asked_again() -> None:
     """The owner does not poll a shard again when a lease expires there."""
     consumers.every = 1
-    RemoteShards._note_due = lambda *_: None  # type: ignore[method-assign]
+    RemoteShards._schedule_poll = lambda *_: None  # type: ignore[method-assign]
 
 
 def _shares_ignored() -> None:
@@ -513,13 +517,13 @@ def _shares_ignored() -> None:
 def _holders_left_behind() -> None:
     """Retention holds do not follow the progress of shards."""
     consumers.every = 1
-    follow = RetentionHolds.follow
+    follow = RetentionHolds.apply_progress
 
     def buggy(self: RetentionHolds, kept: SavedProgress, **named: bool) -> None:
         if not kept.revision:
             follow(self, kept, **named)
 
-    RetentionHolds.follow = buggy  # type: ignore[method-assign]
+    RetentionHolds.apply_progress = buggy  # type: ignore[method-assign]
 
 
 BUGS: Final[dict[str, Callable[[], None]]] = {

@@ -68,7 +68,7 @@ class Waits:
         parts = [(at, at.all.table.find(head.number)) for at in nodes] if head.revision else []
         lives = [live for _, live in parts if live and live.revision == head.revision] or [head]
         for turn in head._awaiting_credit:
-            if _has_credit(turn.ask, lives):
+            if _has_credit(turn.pull_options, lives):
                 yield turn, "credit that it has"
         if not head._waiting:
             return

@@ -42,9 +42,9 @@ class _WatchedLive(LiveSubscription):
             self.at.ledger.given(self.at, self, message)
         return given
 
-    def settled(self, *, has_freed: bool = True) -> None:
+    def wake_unblocked_consumers(self, *, has_freed: bool = True) -> None:
         if not self.is_judged:
-            super().settled(has_freed=has_freed)
+            super().wake_unblocked_consumers(has_freed=has_freed)
 
 
 def watched_subscriptions(at: "Delivery", *args: Any, **kwargs: Any) -> Subscriptions:
@@ -60,7 +60,14 @@ def watched_subscriptions(at: "Delivery", *args: Any, **kwargs: Any) -> Subscrip
             revision: int,
         ) -> LiveSubscription:
             live = _WatchedLive(
-                number, name, config, native, self._busy, self._counters, self._now_ns, revision
+                number,
+                name,
+                config,
+                native,
+                self._due_for_maintenance,
+                self._counters,
+                self._now_ns,
+                revision,
             )
             live.at = at
             return live
@@ -79,7 +86,7 @@ def watched_subscriptions(at: "Delivery", *args: Any, **kwargs: Any) -> Subscrip
             outcome, written = super().apply_local(live, verb, ack_ids, seconds, reason)
             live.is_judged = False
             at.ledger.judged(at, live, verb, ack_ids, outcome)
-            live.settled()
+            live.wake_unblocked_consumers()
             return outcome, written
 
     class Loader(SubscriptionLoader):

@@ -13,12 +13,12 @@ from sprawl.client.message import Message
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_BYTES_MAX
 
-LETTER: Final = "redrive-letter"
-_ORIGIN: Final = "redrive-origin"
-_TOPIC: Final = "redrive-topic"
-_COUNT: Final = "redrive-count"
+DEAD_LETTER_ID_HEADER: Final = "redrive-letter"
+_ORIGIN_HEADER: Final = "redrive-origin"
+_TOPIC_HEADER: Final = "redrive-topic"
+_REDRIVE_COUNT_HEADER: Final = "redrive-count"
 _COUNT_DIGITS_MAX: Final = 9
-_LETTER_NAMES: Final = frozenset(
+_DEAD_LETTER_HEADER_NAMES: Final = frozenset(
     b"dead-letter-" + name
     for name in b"cause reason attempts origin topic subscription path root".split()
 )
@@ -41,7 +41,7 @@ def letter_headers(
         for at, (name, value) in enumerate(found.stored["headers"])
     ]
     return [
-        *(header for header in stored if header[0] not in _LETTER_NAMES),
+        *(header for header in stored if header[0] not in _DEAD_LETTER_HEADER_NAMES),
         (b"dead-letter-cause", cause.encode()),
         *([(b"dead-letter-reason", reason.encode())] if reason else []),
         (b"dead-letter-attempts", b"%d" % attempts),
@@ -55,16 +55,16 @@ def letter_headers(
 def copy_headers(letter: Message) -> list[Header]:
     """Return a dead letter's headers, with ``redrive-*`` in place of ``dead-letter-*``."""
     headers = letter.headers
-    count = headers.get(_COUNT, "")[:_COUNT_DIGITS_MAX]
+    count = headers.get(_REDRIVE_COUNT_HEADER, "")[:_COUNT_DIGITS_MAX]
     # Any publisher to the dead-letter topic can set these headers, so their length is capped.
     added = {
-        LETTER: letter.id,
-        _ORIGIN: headers.get("dead-letter-origin", letter.id)[:TOPIC_BYTES_MAX],
-        _TOPIC: headers.get("dead-letter-topic", letter.topic)[:TOPIC_BYTES_MAX],
-        _COUNT: str(int(count) + 1 if count.isdecimal() else 1),
+        DEAD_LETTER_ID_HEADER: letter.id,
+        _ORIGIN_HEADER: headers.get("dead-letter-origin", letter.id)[:TOPIC_BYTES_MAX],
+        _TOPIC_HEADER: headers.get("dead-letter-topic", letter.topic)[:TOPIC_BYTES_MAX],
+        _REDRIVE_COUNT_HEADER: str(int(count) + 1 if count.isdecimal() else 1),
     }
     encoded = {name.encode(): value.encode(errors="replace") for name, value in added.items()}
-    replaced = _LETTER_NAMES | encoded.keys()
+    replaced = _DEAD_LETTER_HEADER_NAMES | encoded.keys()
     return [*(one for one in letter.header_list if one[0] not in replaced), *encoded.items()]
 
 
@@ -73,7 +73,9 @@ def origin_of(found: FoundMessage) -> tuple[str, str]:
     if not is_redrive_topic(found.stored["topic"]):
         return found.message_id, found.stored["topic"]
     headers = {name: str(value) for name, value in found.stored["headers"]}
-    return headers.get(_ORIGIN, found.message_id), headers.get(_TOPIC, found.stored["topic"])
+    return headers.get(_ORIGIN_HEADER, found.message_id), headers.get(
+        _TOPIC_HEADER, found.stored["topic"]
+    )
 
 
 def as_bytes(value: str | bytes) -> bytes:

@@ -63,7 +63,7 @@ class JobSpec(Struct, frozen=True):
     rate: float | None = None
 
 
-class Span(Struct, array_like=True):
+class ScanRange(Struct, array_like=True):
     """The offsets that a job scans in one partition. ``next`` moves from ``start`` to ``end``."""
 
     partition: int
@@ -77,7 +77,7 @@ class TopicScan(Struct):
 
     topic: str
     topic_id: str
-    spans: list[Span]
+    spans: list[ScanRange]
 
 
 class Job(TopicScan):
@@ -100,7 +100,7 @@ class Job(TopicScan):
         """All topics, in the order in which they are scanned."""
         return [*self.former, self]
 
-    def next_span(self) -> tuple[TopicScan, Span] | None:
+    def next_span(self) -> tuple[TopicScan, ScanRange] | None:
         """Return the partition to scan next, or None if the job has nothing left to do."""
         if self.messages == self.spec.limit:
             return None
@@ -108,7 +108,7 @@ class Job(TopicScan):
         return next(((scan, span) for scan, span in spans if span.next < span.end), None)
 
 
-class Marks(Struct, array_like=True):
+class HandledOffsets(Struct, array_like=True):
     """The offsets of a partition that no job needs to read again, and the purged ones among them.
 
     Both sets also absorb removed offsets and other subscriptions' messages, so that ranges merge.
@@ -128,7 +128,7 @@ class Ledger(Struct):
     """The state of a checkpoint. It accounts for the redriven copies below ``copies_end``."""
 
     job: Job | None = None
-    partitions: dict[str, Marks] = {}
+    partitions: dict[str, HandledOffsets] = {}
     copies_end: int = 0
 
     @property
@@ -142,9 +142,9 @@ class Ledger(Struct):
         marks = self.partitions.values()
         return sum(len(one.handled.bounds) + len(one.purged.bounds) for one in marks) // 2
 
-    def marks(self, topic_id: str, partition: int) -> Marks:
+    def marks(self, topic_id: str, partition: int) -> HandledOffsets:
         """Return the marks of a dead-letter partition, creating them if needed."""
-        empty = Marks(OffsetSet(), OffsetSet())
+        empty = HandledOffsets(OffsetSet(), OffsetSet())
         return self.partitions.setdefault(f"{topic_id}-{partition}", empty)
 
     def action_on(self, letter_id: str) -> Action | None:

@@ -17,7 +17,7 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
 
 
-class Redrives:
+class RedriveManager:
     """Starts a subscription's runner on first use, and when this node becomes its owner."""
 
     def __init__(
@@ -30,16 +30,16 @@ class Redrives:
     ) -> None:
         self._delivery: Final = delivery
         self._engine: Final = engine
-        self._disk: Final = disk
+        self._disk_waits: Final = disk
         self._router: Final = router
         self._spawn: Final = spawn
         self._runners: Final[dict[LiveSubscription, tuple[JobRunner, asyncio.Task[None]]]] = {}
 
     def start(self) -> None:
         """Resume the jobs of the current subscriptions and of those that this node takes over."""
-        self._delivery.table.on_owned = self._resume
+        self._delivery.table.on_owned = self._resume_jobs
         for live in self._delivery:
-            self._resume(live)
+            self._resume_jobs(live)
 
     def stop(self) -> None:
         """Interrupt all jobs. The next owner resumes them."""
@@ -49,7 +49,7 @@ class Redrives:
     def runner(self, live: LiveSubscription) -> JobRunner:
         """Return the runner of an owned subscription, starting it if needed."""
         if live not in self._runners:
-            store = RedriveStore(live, self._delivery, self._engine, self._disk, self._router)
+            store = RedriveStore(live, self._delivery, self._engine, self._disk_waits, self._router)
             runner = JobRunner(live, store, self._router, self._delivery.now_ns)
             self._runners[live] = runner, self._spawn("delivery.redrive", self._run(live, runner))
         return self._runners[live][0]
@@ -62,7 +62,7 @@ class Redrives:
         topic = redrive_topics(live.slot, live.number).checkpoints
         return self._engine.topic_get(topic) is not None
 
-    def _resume(self, live: LiveSubscription) -> None:
+    def _resume_jobs(self, live: LiveSubscription) -> None:
         if not self._delivery.table.is_draining and self._has_ledger(live):
             self.runner(live)
 
@@ -72,7 +72,7 @@ class Redrives:
             async with asyncio.TaskGroup() as tasks:
                 running = tasks.create_task(runner.run())
                 with suppress(SprawlError):
-                    await live.over()
+                    await live.raise_when_closed()
                 running.cancel()
         finally:
             del self._runners[live]

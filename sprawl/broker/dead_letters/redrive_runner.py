@@ -11,12 +11,12 @@ from typing import Final
 
 from sprawl._native import pattern_covers
 from sprawl.broker.dead_letters.redrive_ledger import (
+    HandledOffsets,
     Job,
     JobSpec,
     Ledger,
-    Marks,
+    ScanRange,
     Selection,
-    Span,
     State,
     TopicScan,
 )
@@ -32,11 +32,11 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge
 from sprawl.limits import REDRIVE_RANGES_MAX
 
-_CHECKPOINT_NS: Final = 5 * SECOND_NS
+_CHECKPOINT_INTERVAL_NS: Final = 5 * SECOND_NS
 _STEP_S: Final = 0.1
 _RETRY_S: Final = 1.0
 # Errors that clients do not retry, but that pass: a lagging replica and a full disk.
-_TEMPORARY: Final = frozenset({"offset_out_of_range", "storage_full"})
+_TEMPORARY_ERROR_CODES: Final = frozenset({"offset_out_of_range", "storage_full"})
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -56,14 +56,14 @@ class JobRunner:
         self._router: Final = router
         self._now_ns: Final = now_ns
         self._lock: Final = asyncio.Lock()
-        self._started: Final = asyncio.Event()
-        self._finished: Final = asyncio.Event()
+        self._job_started: Final = asyncio.Event()
+        self._job_finished: Final = asyncio.Event()
         self._ledger: Ledger | None = None
-        self._saved_ns = now_ns()
+        self._last_checkpoint_ns = now_ns()
 
     async def ledger(self) -> Ledger:
         """Return the current ledger, which the caller must not change."""
-        async with self._locked() as ledger:
+        async with self._locked_ledger() as ledger:
             return ledger
 
     async def start(self, spec: JobSpec, job_id: str | None, topics: Sequence[str]) -> None:
@@ -71,7 +71,7 @@ class JobRunner:
 
         Raises Conflict if a different job is running or has this id.
         """
-        async with self._locked() as ledger:
+        async with self._locked_ledger() as ledger:
             if (last := ledger.job) is not None and (ledger.running or last.id == job_id):
                 if last.spec == spec:
                     return
@@ -81,7 +81,7 @@ class JobRunner:
                     f"{last.state} and has other parameters; {advice}",
                     code="subscription_conflict",
                 )
-            *former, current = [await self._plan(ledger, topic) for topic in topics]
+            *former, current = [await self._plan_topic_scan(ledger, topic) for topic in topics]
             ledger.job = Job(
                 current.topic,
                 current.topic_id,
@@ -91,41 +91,41 @@ class JobRunner:
                 self._now_ns(),
                 former,
             )
-            self._finished.clear()
-            self._started.set()
-            await self._save(ledger)
+            self._job_finished.clear()
+            self._job_started.set()
+            await self._save_checkpoint(ledger)
 
     async def cancel(self) -> None:
         """Stop the running job, if any. Messages that it has handled stay handled."""
-        async with self._locked() as ledger:
+        async with self._locked_ledger() as ledger:
             if (job := ledger.running) is not None:
                 await self._finish(ledger, job, "cancelled")
 
     async def wait(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` for the running job to end."""
         if (await self.ledger()).running:
-            await _wait(self._finished, timeout_s)
+            await _wait(self._job_finished, timeout_s)
 
     async def run(self) -> None:
         """Run jobs and remove settled copies, until the task is cancelled."""
         while True:
             try:
-                async with self._locked() as ledger:
+                async with self._locked_ledger() as ledger:
                     pause_s = await self._step(ledger)
             except SprawlError as error:
                 _log.debug("will retry the redrive of %s: %s", self._live.name, error.detail)
                 pause_s = _RETRY_S
-            self._started.clear()
-            await _wait(self._started, pause_s)
+            self._job_started.clear()
+            await _wait(self._job_started, pause_s)
 
     @asynccontextmanager
-    async def _locked(self) -> AsyncIterator[Ledger]:
+    async def _locked_ledger(self) -> AsyncIterator[Ledger]:
         async with self._lock:
             if self._ledger is None:
                 self._ledger = await self._store.load()
             yield self._ledger
 
-    async def _plan(self, ledger: Ledger, topic: str) -> TopicScan:
+    async def _plan_topic_scan(self, ledger: Ledger, topic: str) -> TopicScan:
         """Fix the offsets to scan, so that a message that fails again is left for the next job."""
         try:
             found = await leader_offsets(self._router, topic)
@@ -134,7 +134,9 @@ class JobRunner:
         spans = []
         for one in found.partitions:
             ledger.marks(found.topic_id, one.partition).add("purge", 0, one.start_offset)
-            spans.append(Span(one.partition, one.start_offset, one.start_offset, one.end_offset))
+            spans.append(
+                ScanRange(one.partition, one.start_offset, one.start_offset, one.end_offset)
+            )
         return TopicScan(topic, found.topic_id, spans)
 
     async def _step(self, ledger: Ledger) -> float | None:
@@ -144,19 +146,19 @@ class JobRunner:
         job.error = None
         try:
             if (found := job.next_span()) is not None:
-                return await self._scan(ledger, job, *found)
+                return await self._scan_page(ledger, job, *found)
             if job.spec.action == "purge":
-                await self._save(ledger)
+                await self._save_checkpoint(ledger)
                 for scan in job.scans:
-                    await _remove_handled(self._router, self._live.name, ledger, scan)
+                    await _purge_handled_letters(self._router, self._live.name, ledger, scan)
         except SprawlError as error:
             job.error = error.detail
-            if error.retryable or error.code in _TEMPORARY or self._ledger is None:
+            if error.retryable or error.code in _TEMPORARY_ERROR_CODES or self._ledger is None:
                 raise
         await self._finish(ledger, job, "failed" if job.error else "done")
         return 0
 
-    async def _scan(self, ledger: Ledger, job: Job, scan: TopicScan, span: Span) -> float:
+    async def _scan_page(self, ledger: Ledger, job: Job, scan: TopicScan, span: ScanRange) -> float:
         """Handle one page of the dead-letter topic, and return the pause that the rate needs."""
         began_ns, messages, position = self._now_ns(), job.messages, span.next
         marks = ledger.marks(scan.topic_id, span.partition)
@@ -165,7 +167,7 @@ class JobRunner:
         if page.topic_id != scan.topic_id:
             raise Conflict(f"dead-letter topic {scan.topic} was deleted and recreated")
         try:
-            self._handle(job, span, marks, page)
+            self._handle_page(job, span, marks, page)
         finally:
             # If the sync fails, only the log knows which copies exist.
             self._ledger = None
@@ -176,15 +178,17 @@ class JobRunner:
                 f"filters have split the dead letters into more than {REDRIVE_RANGES_MAX} ranges; "
                 "redrive or purge the rest without a filter"
             )
-        if began_ns - self._saved_ns >= _CHECKPOINT_NS:
-            await self._save(ledger)
+        if began_ns - self._last_checkpoint_ns >= _CHECKPOINT_INTERVAL_NS:
+            await self._save_checkpoint(ledger)
         if span.next == position:
             return _STEP_S
         spent_s = (self._now_ns() - began_ns) / SECOND_NS
         return max(0, (job.messages - messages) / (job.spec.rate or math.inf) - spent_s)
 
-    def _handle(self, job: Job, span: Span, marks: Marks, page: PartitionPage) -> None:
-        action, stop_at = job.spec.action, job.messages + self._budget(job)
+    def _handle_page(
+        self, job: Job, span: ScanRange, marks: HandledOffsets, page: PartitionPage
+    ) -> None:
+        action, stop_at = job.spec.action, job.messages + self._step_message_limit(job)
         for message in page.messages:
             if message.offset >= span.end:
                 break
@@ -196,14 +200,14 @@ class JobRunner:
             )
             if is_new and (not is_own or job.spec.filter.matches(message)):
                 if is_own and action == "redrive":
-                    _check_source(message, self._live)
+                    _check_source_topic(message, self._live)
                     self._store.copy(message)
                 job.messages += is_own
                 marks.add(action, span.next, message.offset + 1)
             span.next = message.offset + 1
         span.next = min(span.end, page.next_offset)
 
-    def _budget(self, job: Job) -> float:
+    def _step_message_limit(self, job: Job) -> float:
         """Return the number of dead letters that the next step may handle."""
         spec, config = job.spec, self._live.config
         budget = min((spec.limit or math.inf) - job.messages, (spec.rate or math.inf) * _STEP_S)
@@ -214,8 +218,8 @@ class JobRunner:
 
     async def _finish(self, ledger: Ledger, job: Job, state: State) -> None:
         job.state, job.finished_ns = state, self._now_ns()
-        await self._save(ledger)
-        self._finished.set()
+        await self._save_checkpoint(ledger)
+        self._job_finished.set()
         _log.info(
             "%s of subscription %s: %s after %d dead letters",
             job.spec.action,
@@ -224,11 +228,11 @@ class JobRunner:
             job.messages,
         )
 
-    async def _save(self, ledger: Ledger) -> None:
+    async def _save_checkpoint(self, ledger: Ledger) -> None:
         """Write a checkpoint. If that fails, the ledger is reloaded before its next use."""
         self._ledger = None
         await self._store.save(ledger)
-        self._ledger, self._saved_ns = ledger, self._now_ns()
+        self._ledger, self._last_checkpoint_ns = ledger, self._now_ns()
 
 
 async def _wait(event: asyncio.Event, timeout_s: float | None) -> None:
@@ -242,7 +246,7 @@ def _belongs_to(message: Message, subscription: str) -> bool:
     return (b"dead-letter-subscription", subscription.encode()) in message.raw_headers
 
 
-def _check_source(letter: Message, live: LiveSubscription) -> None:
+def _check_source_topic(letter: Message, live: LiveSubscription) -> None:
     """Raise Conflict unless the subscription still reads the topic that a dead letter came from.
 
     Consumers need rights only on the current topics, so they must not receive any other.
@@ -257,12 +261,12 @@ def _check_source(letter: Message, live: LiveSubscription) -> None:
         )
 
 
-async def _remove_handled(
+async def _purge_handled_letters(
     router: OperationRouter, subscription: str, ledger: Ledger, scan: TopicScan
 ) -> None:
     """Purge each partition up to its first message that is unhandled or not the subscription's."""
 
-    async def first_kept(span: Span) -> int:
+    async def first_kept(span: ScanRange) -> int:
         offset = span.start
         end = ledger.marks(scan.topic_id, span.partition).handled.next_missing(offset)
         while offset < end:

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 import orjson
 
-from sprawl.broker.dead_letters.headers import LETTER, copy_headers
+from sprawl.broker.dead_letters.headers import DEAD_LETTER_ID_HEADER, copy_headers
 from sprawl.broker.dead_letters.redrive_ledger import Ledger
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
@@ -42,59 +42,61 @@ class RedriveStore:
         self._live: Final = live
         self._delivery: Final = delivery
         self._engine: Final = engine
-        self._disk: Final = disk
+        self._disk_waits: Final = disk
         self._router: Final = router
-        self._topics: Final = redrive_topics(live.slot, live.number)
+        self._redrive_topics: Final = redrive_topics(live.slot, live.number)
 
     @property
     def backlog(self) -> int:
         """The number of copies from the oldest unsettled one on."""
-        cursor = self._live.native.cursor(self._topics.copies, 0)
-        offsets = self._offsets(self._topics.copies)
+        cursor = self._live.native.cursor(self._redrive_topics.copies, 0)
+        offsets = self._offset_range(self._redrive_topics.copies)
         return len(offsets if cursor is None else range(cursor, offsets.stop))
 
     async def load(self) -> Ledger:
         """Read the ledger, including the effect of writes whose outcome was unknown."""
         await self.sync()
-        saved = [one.data async for one in self._read(self._topics.checkpoints, 0)]
+        saved = [one.data async for one in self._read(self._redrive_topics.checkpoints, 0)]
         try:
             ledger = msgspec.msgpack.decode(saved[-1], type=Ledger) if saved else Ledger()
         except msgspec.DecodeError as error:
             raise InternalError(f"cannot decode the redrive checkpoint: {error}") from error
-        async for copy in self._read(self._topics.copies, ledger.copies_end):
-            ledger.replay(copy.headers[LETTER])
+        async for copy in self._read(self._redrive_topics.copies, ledger.copies_end):
+            ledger.replay(copy.headers[DEAD_LETTER_ID_HEADER])
         return ledger
 
     async def save(self, ledger: Ledger) -> None:
         """Write a checkpoint and wait until it is durable. Earlier copies must be synced."""
         self._check_owner()
-        self._engine.topic_put(self._topics.copies, _COPIES_CONFIG)
-        self._engine.topic_put(self._topics.checkpoints, _CHECKPOINTS_CONFIG)
-        ledger.copies_end = self._offsets(self._topics.copies).stop
+        self._engine.topic_put(self._redrive_topics.copies, _COPIES_CONFIG)
+        self._engine.topic_put(self._redrive_topics.checkpoints, _CHECKPOINTS_CONFIG)
+        ledger.copies_end = self._offset_range(self._redrive_topics.copies).stop
         value = msgspec.msgpack.encode(ledger)
-        self._append(Record(self._topics.checkpoints, None, value, []), "the job's progress")
+        self._append(
+            Record(self._redrive_topics.checkpoints, None, value, []), "the job's progress"
+        )
         await self.sync()
 
     def copy(self, letter: Message) -> None:
         """Append a copy of a dead letter for delivery. Raises SprawlError if it is rejected."""
         self._check_owner()
-        topic, headers = self._topics.copies, copy_headers(letter)
+        topic, headers = self._redrive_topics.copies, copy_headers(letter)
         value = None if letter.is_tombstone else letter.data
         record = Record(topic, letter.key, value, headers, letter.content_type)
         self._append(record, f"a copy of dead letter {letter.id}")
 
     async def sync(self) -> None:
         """Wait until all writes so far are durable. Raises Timeout."""
-        await self._disk.synced(self._engine.mark())
+        await self._disk_waits.synced(self._engine.mark())
 
     async def trim(self) -> bool:
         """Remove the copies if all are settled, else return False. They must be checkpointed."""
         if self.backlog:
             return False
-        if offsets := self._offsets(self._topics.copies):
+        if offsets := self._offset_range(self._redrive_topics.copies):
             await self.sync()
             self._check_owner()
-            self._engine.topic_purge(self._topics.copies, [offsets.stop])
+            self._engine.topic_purge(self._redrive_topics.copies, [offsets.stop])
         return True
 
     def _append(self, record: Record, what: str) -> None:
@@ -105,7 +107,7 @@ class RedriveStore:
             raise error_for(receipt["code"], f"cannot store {what}: {receipt['detail']}")
 
     async def _read(self, topic: str, start: int) -> AsyncIterator[Message]:
-        offsets = self._offsets(topic)
+        offsets = self._offset_range(topic)
         offset = max(start, offsets.start)
         while offset < offsets.stop:
             page = await read_partition(self._router, topic, 0, offset)
@@ -115,7 +117,7 @@ class RedriveStore:
             for message in page.messages:
                 yield message
 
-    def _offsets(self, topic: str) -> range:
+    def _offset_range(self, topic: str) -> range:
         found = self._engine.topic_get(topic)
         if found is None:
             return range(0)

@@ -42,7 +42,7 @@ _SCAN_INTERVAL_S: Final = 1.0
 _SCAN_BATCH: Final = 100
 
 
-Dead = tuple[int, int, int, int, bool]
+PendingDeadLetter = tuple[int, int, int, int, bool]
 """A pending dead letter: topic id, partition, offset, attempts, and whether it was terminated."""
 
 
@@ -53,7 +53,7 @@ class DeadLetterWriter:
         self, engine: Engine, disk: DiskWaits, router: OperationRouter, now_ns: Callable[[], int]
     ) -> None:
         self._engine: Final = engine
-        self._disk: Final = disk
+        self._disk_waits: Final = disk
         self._router: Final = router
         self._now_ns: Final = now_ns
 
@@ -82,13 +82,15 @@ class DeadLetterWriter:
         """
         rejected = []
         for number, dead in enumerate(live.native.dead(count_max), 1):
-            if (letter := await self._store(live, dead)) is not None:
+            if (letter := await self._store_dead_letter(live, dead)) is not None:
                 rejected.append(letter)
             if number % DEAD_LETTERS_AT_ONCE == 0:
                 await asyncio.sleep(0)
         return rejected
 
-    async def _store(self, live: LiveSubscription, dead: Dead) -> RejectedLetter | None:
+    async def _store_dead_letter(
+        self, live: LiveSubscription, dead: PendingDeadLetter
+    ) -> RejectedLetter | None:
         """Store one dead letter and settle its message, or return why it was rejected."""
         topic_id, partition, offset, attempts, is_terminated = dead
         place, target = (topic_id, partition, offset), live.config.dead_letter
@@ -100,7 +102,7 @@ class DeadLetterWriter:
         origin = f"{topic_id_text(topic_id)}-{partition}-{offset}"
         try:
             found = await read_at(
-                self._engine, self._disk, origin, (topic_id_text(topic_id), partition, offset)
+                self._engine, self._disk_waits, origin, (topic_id_text(topic_id), partition, offset)
             )
         except Expired:
             settle(live.native.lose_dead)
@@ -131,7 +133,7 @@ class DeadLetterWriter:
                 found,
                 path,
                 cause="terminated" if is_terminated else "max_attempts",
-                reason=live.reasons.get(place, ""),
+                reason=live.failure_reasons.get(place, ""),
                 attempts=attempts,
                 subscription=live.name,
             ),
@@ -205,6 +207,6 @@ def _settle(
     """
     if live.native.dead_generation(*place) == generation:
         outcome(*place)
-        live.reasons.pop(place, None)
+        live.failure_reasons.pop(place, None)
         live.mark_busy()
-        live.settled()
+        live.wake_unblocked_consumers()

@@ -15,8 +15,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from sprawl._native import slot_of
-from sprawl.broker.dead_letters.headers import LETTER
-from sprawl.broker.dead_letters.redrive_manager import Redrives
+from sprawl.broker.dead_letters.headers import DEAD_LETTER_ID_HEADER
+from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.explain.message_state import inspect_message
@@ -29,7 +29,7 @@ from sprawl.client.message import Message
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.rpc.messages import Inspect, MessageState
-from sprawl.delivery.state.records import Positioned
+from sprawl.delivery.state.records import LastSeek
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
@@ -40,7 +40,7 @@ _MS_NS: Final = 1_000_000
 # The number of one message's dead letters, and of its copies, that an explanation considers.
 _MATCHES_MAX: Final = 16
 _LAG_POLL_S: Final = 0.05
-_STATES: Final[dict[str, tuple[DeliveryState, str]]] = {
+_STATE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     "unread": ("waiting", "no consumer has pulled it yet"),
     "full": ("waiting", "earlier messages of its partition have reached max_in_flight"),
     "retry_limit": ("waiting", "its partition is at the limit of leased and retrying messages"),
@@ -65,7 +65,7 @@ class DeliveryExplainer(Struct, frozen=True):
     engine: Engine
     disk: DiskWaits
     router: OperationRouter
-    redrives: Redrives
+    redrives: RedriveManager
     partitions: Partitions | None
 
     async def explain(self, message_id: str) -> DeliveryStatus:
@@ -99,9 +99,9 @@ class DeliveryExplainer(Struct, frozen=True):
 
     def _describe(self, state: MessageState) -> DeliveryStatus:
         # Subscriptions from older versions have no record of their position.
-        positioned = self.live.positioned or Positioned(NEVER_NS)
+        positioned = self.live.positioned or LastSeek(NEVER_NS)
         may_be_skipped = state.name == "settled" and state.append_ns < positioned.at_ns
-        name, reason = _STATES[
+        name, reason = _STATE_EXPLANATIONS[
             "skipped" if may_be_skipped and positioned.skipped_all else state.name
         ]
         reason = reason.format(blocker=state.blocker)
@@ -130,7 +130,7 @@ class DeliveryExplainer(Struct, frozen=True):
             return pending
         if not letters:
             found = self._describe(state)
-            if found.state == "skipped" or await self._has_all_letters():
+            if found.state == "skipped" or await self._has_all_dead_letters():
                 return found
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
         if ledger.action_on(letters[0].id) == "purge":
@@ -143,8 +143,8 @@ class DeliveryExplainer(Struct, frozen=True):
         headers = {"redrive-origin": original.origin}
         for copy in await self._find_newest([topic], original.append_ns, headers):
             state = await self._inspect(copy.id)
-            if state.name in _STATES and state.name != "settled":
-                return self._describe_copy(state, copy.headers[LETTER])
+            if state.name in _STATE_EXPLANATIONS and state.name != "settled":
+                return self._describe_copy(state, copy.headers[DEAD_LETTER_ID_HEADER])
         return None
 
     def _describe_copy(self, state: MessageState, letter_id: str) -> DeliveryStatus:
@@ -152,7 +152,7 @@ class DeliveryExplainer(Struct, frozen=True):
         reason = f"after a redrive, {found.reason}"
         return replace(found, reason=reason, dead_letter=letter_id, redriven=True)
 
-    async def _has_all_letters(self) -> bool:
+    async def _has_all_dead_letters(self) -> bool:
         for name in self.live.dead_letter_topics:
             topic = await current_topic(self.engine, self.partitions, name)
             if not topic or any(one["records"] < one["high_offset"] for one in topic["partitions"]):

@@ -51,14 +51,14 @@ async def subscribers_of(
         names += [
             one.name
             for one in page
-            if _reads(one.config, aliases)
+            if _reads_topic(one.config, aliases)
             and may_describe_subscription(principal, one.name, one.config.topics)
         ]
         await asyncio.sleep(0)
     return names
 
 
-def _reads(config: SubscriptionConfig, aliases: set[str]) -> bool:
+def _reads_topic(config: SubscriptionConfig, aliases: set[str]) -> bool:
     if config.dead_letter in aliases:
         # Wildcards do not match a subscription's own dead-letter topic.
         return not aliases.isdisjoint(config.topics)

@@ -23,8 +23,8 @@ async def inspect_message(
         found = await find_message(engine, disk, f"{prefix}-{request.offset}")
     except (Expired, NotFound) as error:
         return MessageState("expired" if isinstance(error, Expired) else "missing")
-    key = _key(found)
-    live.expire()
+    key = _ordering_key(found)
+    live.expire_leases()
     if (native := live.native.message_state(place, request.offset, key)) is None:
         return MessageState("missing")
     name, attempts, until_ns, blocker, unreplayed = native
@@ -47,7 +47,7 @@ async def inspect_message(
         attempts=attempts,
         until_ns=until_ns,
         blocker=None if blocker is None else f"{prefix}-{blocker}",
-        detail=live.reasons.get((*place, request.offset), ""),
+        detail=live.failure_reasons.get((*place, request.offset), ""),
         origin=origin_of(found)[0],
         append_ns=found.stored["append_ns"],
         has_dead_letters=live.native.dead_count > 0,
@@ -64,12 +64,12 @@ async def _has_key(engine: Engine, disk: DiskWaits, message_id: str, key: bytes 
     # The caller may check thousands of messages, so let other tasks run.
     await asyncio.sleep(0)
     try:
-        return _key(await find_message(engine, disk, message_id)) == key
+        return _ordering_key(await find_message(engine, disk, message_id)) == key
     except (Expired, NotFound):
         return False
 
 
-def _key(found: FoundMessage) -> bytes | None:
+def _ordering_key(found: FoundMessage) -> bytes | None:
     """Return the key that orders a message. A delayed message has none."""
     key = found.stored["key"] if found.stored["due_ns"] is None else None
     return key.encode() if isinstance(key, str) else key

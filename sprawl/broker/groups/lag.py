@@ -26,14 +26,16 @@ class GroupLag:
     def __init__(self, engine: Engine, groups: Groups, partitions: Partitions | None) -> None:
         self._engine: Final = engine
         self._groups: Final = groups
-        self._partitions: Final = partitions
-        self._named: dict[str, GroupValues] = {}
-        self._other = GroupValues(0, 0)
+        self._remote_partitions: Final = partitions
+        self._values_by_group: dict[str, GroupValues] = {}
+        self._other_groups_total = GroupValues(0, 0)
 
     def values(self, is_visible: Callable[[str], bool]) -> dict[str, GroupValues]:
         """Return the latest sample by label, without the groups that have since moved."""
-        names = filter(is_visible, filter(self._groups.exists, self._named))
-        return {name: self._named[name] for name in names} | {OTHER: self._other}
+        names = filter(is_visible, filter(self._groups.exists, self._values_by_group))
+        return {name: self._values_by_group[name] for name in names} | {
+            OTHER: self._other_groups_total
+        }
 
     async def run(self) -> None:
         """Sample until cancelled."""
@@ -54,17 +56,19 @@ class GroupLag:
         ranked = sorted(
             (name for name in found if name != OTHER), key=found.__getitem__, reverse=True
         )
-        self._named = {name: found.pop(name) for name in ranked[:SUBSCRIPTION_SERIES_MAX]}
+        self._values_by_group = {name: found.pop(name) for name in ranked[:SUBSCRIPTION_SERIES_MAX]}
         rest = found.values()
-        self._other = GroupValues(sum(one.lag for one in rest), sum(one.members for one in rest))
+        self._other_groups_total = GroupValues(
+            sum(one.lag for one in rest), sum(one.members for one in rest)
+        )
 
     async def _measure(self, reports: Sequence[GroupReport]) -> dict[str, GroupValues]:
-        bounds = await fetch_bounds(self._engine, self._partitions, reports)
+        bounds = await fetch_bounds(self._engine, self._remote_partitions, reports)
         found = {}
         for report in reports:
             if all(one.topic in bounds for one in report.partitions):
                 found[report.name] = GroupValues(report.lag(bounds) or 0, len(report.members))
-            elif (previous := self._named.get(report.name)) is not None:
+            elif (previous := self._values_by_group.get(report.name)) is not None:
                 # An unreachable leader must not look like a group that has caught up.
                 found[report.name] = previous._replace(members=len(report.members))
         return found

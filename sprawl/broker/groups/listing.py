@@ -32,11 +32,11 @@ class GroupListing:
         partitions: Partitions | None,
     ) -> None:
         self._engine: Final = engine
-        self._view: Final = view
+        self._node_view: Final = view
         self._router: Final = router
         self._delivery: Final = delivery
         self._groups: Final = groups
-        self._partitions: Final = partitions
+        self._remote_partitions: Final = partitions
 
     async def cluster_page(
         self, caller: Caller, prefix: str, page_token: str, limit: int
@@ -44,7 +44,7 @@ class GroupListing:
         """Return the groups that the caller may see, merged from the pages of all coordinators."""
         served = frozenset(self._delivery.table.slots)
         pages = [await self._page(caller.principal, prefix, page_token, limit)]
-        slots = enumerate(self._view.cluster.slots())
+        slots = enumerate(self._node_view.cluster.slots())
         by_leader = {slot.leader: number for number, slot in slots if number not in served}
         requests = (ListGroups(slot, prefix, page_token, limit) for slot in by_leader.values())
         pages += await asyncio.gather(*(self._router.run(one, caller) for one in requests))
@@ -52,7 +52,7 @@ class GroupListing:
         by_name = {group.name: group for page in pages for group in page.groups}
         has_more = len(by_name) > limit or any(page.has_more for page in pages)
         found = [by_name[name] for name in sorted(by_name)[:limit]]
-        return GroupList(found, has_more, self._view.node_id)
+        return GroupList(found, has_more, self._node_view.node_id)
 
     async def local_page(self, principal: Principal | None, request: ListGroups) -> GroupList:
         """Return this node's groups. Raises Unavailable unless it serves the requested slot."""
@@ -66,7 +66,7 @@ class GroupListing:
         return GroupEntry(
             report.name,
             report.state,
-            self._view.node_id,
+            self._node_view.node_id,
             list(report.topics),
             len(report.members),
             report.lag(bounds),
@@ -83,9 +83,9 @@ class GroupListing:
                 reports.append(report_group(groups, name))
                 if len(reports) > limit:
                     break
-        bounds = await fetch_bounds(self._engine, self._partitions, reports[:limit])
+        bounds = await fetch_bounds(self._engine, self._remote_partitions, reports[:limit])
         found = [self.entry(report, bounds) async for report in paced(reports[:limit])]
-        return GroupList(found, len(reports) > limit, self._view.node_id)
+        return GroupList(found, len(reports) > limit, self._node_view.node_id)
 
 
 def next_page_token(page: GroupList) -> str | None:

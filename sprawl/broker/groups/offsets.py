@@ -4,7 +4,7 @@ These functions append to the log. Wait for ``DiskWaits.synced`` before reportin
 """
 
 from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
-from sprawl.delivery.groups.offsets import Committed, Groups, Place, subscription_of
+from sprawl.delivery.groups.offsets import Committed, Groups, Place, group_subscription_name
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.positions import Offsets
 
@@ -23,9 +23,9 @@ async def commit_offset(
     group's slot or the partition's leader is unreachable.
     """
     group, topic, partition = place
-    delivery.check_here(subscription_of(group))
+    delivery.require_local_slot(group_subscription_name(group))
     ((*_, reachable),) = await delivery.positions.clamp([(topic, partition, offset)])
-    delivery.check_here(subscription_of(group))
+    delivery.require_local_slot(group_subscription_name(group))
     return groups.commit(place, offset, generation, reachable)
 
 
@@ -38,12 +38,12 @@ async def reset_offset(
     and at most to the partition's end.
     """
     group, topic, partition = place
-    name = subscription_of(group)
+    name = group_subscription_name(group)
     offsets: Offsets = [(topic, partition, offset)]
     if name in delivery:
         offsets = await delivery.positions.clamp(offsets)
         await flush_dead_letters(delivery, name, offsets)
-    delivery.check_here(name)
+    delivery.require_local_slot(name)
     committed = groups.reset(place, offset)
     if name in delivery and delivery.table.get(name).native.reads(topic, partition):
         await seek_subscription(delivery, name, offsets)

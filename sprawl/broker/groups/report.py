@@ -19,7 +19,7 @@ from sprawl.errors import SprawlError
 _LOOKUPS_AT_ONCE: Final = 8
 _LOOKUPS_TIMEOUT_S: Final = 3
 # A restore or a crash skips a multiple of this many offsets (``LOST_TAIL_OFFSETS`` in the engine).
-_JUMP_OFFSETS: Final = 1 << 24
+_LOST_TAIL_OFFSETS: Final = 1 << 24
 
 State = Literal["empty", "rebalancing", "stable"]
 
@@ -56,8 +56,8 @@ class PartitionReport(Struct, frozen=True):
             return None
         start, end, records = bounds[self.topic][self.partition]
         offsets = max(0, end - max(start, self.committed.offset))
-        if offsets > records and end - start - records >= _JUMP_OFFSETS:
-            offsets %= _JUMP_OFFSETS
+        if offsets > records and end - start - records >= _LOST_TAIL_OFFSETS:
+            offsets %= _LOST_TAIL_OFFSETS
         return min(offsets, records)
 
 
@@ -113,7 +113,9 @@ async def report_with_assignments(engine: Engine, groups: Groups, name: str) -> 
     """Like ``report_group``, with each member's partitions and each partition's member."""
     report = report_group(groups, name)
     membership, legacy = groups.memberships.current(name), groups.definition(name)
-    counts = {one: len(_bounds_of(engine.topic_get(one))) async for one in paced(report.topics)}
+    counts = {
+        one: len(_partition_bounds(engine.topic_get(one))) async for one in paced(report.topics)
+    }
     assigned: dict[str, list[tuple[str, int]]] = {}
     if legacy is not None and not membership.members:
         assigned = legacy.partitions_by_member(lambda topic: counts[topic] or 1)
@@ -148,7 +150,7 @@ async def fetch_bounds(
     async def look_up() -> None:
         for topic in topics:
             with suppress(SprawlError):
-                bounds[topic] = _bounds_of(await current_topic(engine, partitions, topic))
+                bounds[topic] = _partition_bounds(await current_topic(engine, partitions, topic))
             await asyncio.sleep(0)
 
     with suppress(TimeoutError):
@@ -157,6 +159,6 @@ async def fetch_bounds(
     return bounds
 
 
-def _bounds_of(topic: TopicInfo | None) -> list[tuple[int, int, int]]:
+def _partition_bounds(topic: TopicInfo | None) -> list[tuple[int, int, int]]:
     partitions = topic["partitions"] if topic else []
     return [(one["low_offset"], one["high_offset"], one["records"]) for one in partitions]

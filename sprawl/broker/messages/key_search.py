@@ -30,7 +30,9 @@ class _Match(Struct, frozen=True):
     stored: dict[str, object]
 
 
-_RESPONSE: Final[msgspec.msgpack.Decoder[_Match | None]] = msgspec.msgpack.Decoder(_Match | None)
+_RESPONSE_DECODER: Final[msgspec.msgpack.Decoder[_Match | None]] = msgspec.msgpack.Decoder(
+    _Match | None
+)
 
 
 async def serve_search(engine: Engine, disk: DiskWaits, request: Search) -> bytes:
@@ -87,7 +89,9 @@ async def _search_node(
 ) -> FoundMessage | None:
     """Repeat the search without each forbidden topic, so that access rules are applied here."""
     excluded: frozenset[str] = frozenset()
-    while match := decode(_RESPONSE, await partitions.search(node_id, Search(key, excluded))):
+    while match := decode(
+        _RESPONSE_DECODER, await partitions.search(node_id, Search(key, excluded))
+    ):
         stored = cast("StoredMessage", match.stored)
         if may_read(stored["topic"]):
             return FoundMessage(match.message_id, match.partition, match.offset, match.tier, stored)

@@ -22,10 +22,12 @@ from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, OFFSET_MAX
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
-_NEWEST: Final = (1 << 63) - 1
+_LSN_MAX: Final = (1 << 63) - 1
 """A log position greater than any real one."""
 
-_BROKER_ID: Final = re.compile(r"([a-z2-7]{13})-(0|[1-9][0-9]{0,3})-(0|[1-9][0-9]{0,18})", re.ASCII)
+_MESSAGE_ID_PATTERN: Final = re.compile(
+    r"([a-z2-7]{13})-(0|[1-9][0-9]{0,3})-(0|[1-9][0-9]{0,18})", re.ASCII
+)
 
 # Retry only a few times, because each attempt may scan all log windows.
 _RETRY_DELAYS_S: Final = (0.02, 0.08, 0.4)
@@ -48,7 +50,7 @@ KeySearch = Callable[[str, TopicFilter], Awaitable[FoundMessage | None]]
 
 def parse_message_id(message_id: str) -> tuple[int, int, int] | None:
     """Return the topic id, partition and offset in a broker-assigned id, or None."""
-    parsed = _BROKER_ID.fullmatch(message_id)
+    parsed = _MESSAGE_ID_PATTERN.fullmatch(message_id)
     if parsed is None or (topic_id := topic_id_parse(parsed[1])) is None:
         return None
     return (topic_id, int(parsed[2]), int(parsed[3])) if int(parsed[3]) <= OFFSET_MAX else None
@@ -94,7 +96,7 @@ async def find_message(
     NotAllowed for a broker id in a topic that ``principal`` may not read.
     """
     found = None
-    if (parsed := _BROKER_ID.fullmatch(message_id)) is not None:
+    if (parsed := _MESSAGE_ID_PATTERN.fullmatch(message_id)) is not None:
         position = (parsed[1], int(parsed[2]), int(parsed[3]))
         found = await read_at(engine, disk, message_id, position)
         if found is not None and not rights.may_read(principal, found.stored["topic"]):
@@ -145,14 +147,14 @@ async def _positions_of_key(
 ) -> AsyncGenerator[tuple[str, int, int]]:
     if (known := engine.message_by_key(key)) is not None:
         yield known
-    below_lsn = _NEWEST
+    below_lsn = _LSN_MAX
     while (unindexed := engine.unindexed(below_lsn)) is not None:
         below_lsn, parts, keyed = unindexed
         positions = await asyncio.to_thread(find_key, parts, keyed, key)
         for topic_id, partition, offset in reversed(positions):
             yield topic_id_text(topic_id), partition, offset
     # Start from the top again, to cover batches that were indexed during the scan above.
-    below_lsn = _NEWEST
+    below_lsn = _LSN_MAX
     while (found := await disk.find_key(key, below_lsn)) is not None:
         newest, below_lsn = found
         for topic_id, partition, offset in newest:

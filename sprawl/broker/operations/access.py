@@ -27,7 +27,7 @@ from sprawl.security import audit, rights
 Change = PutTopic | DeleteTopic | PurgeTopic | ConfigureGroup
 
 
-class _Route(NamedTuple):
+class _AuditRoute(NamedTuple):
     """How an operation appears in the audit log."""
 
     action: str
@@ -48,7 +48,7 @@ class OperationAccess:
         if caller is None:
             return
         try:
-            self._check(operation, caller)
+            self._check_rights(operation, caller)
         except NotAllowed as error:
             route = _route_of(operation)
             audit.record_denial(
@@ -64,11 +64,11 @@ class OperationAccess:
     @contextmanager
     def audited(self, change: Change, caller: Caller | None) -> Iterator[Callable[[int], None]]:
         """Record the failure of a change, and yield a function that records a success status."""
-        record = partial(self._record, change, caller)
+        record = partial(self._write_audit_record, change, caller)
         with audit.recording_failures(record):
             yield lambda status: record("ok", status=status)
 
-    def _check(self, operation: AnyOperation, caller: Caller) -> None:
+    def _check_rights(self, operation: AnyOperation, caller: Caller) -> None:
         principal = caller.principal
         if principal is None:
             # The client's node has authentication off, which this node may not have.
@@ -85,7 +85,7 @@ class OperationAccess:
         elif not principal.admin and not isinstance(operation, ListGroups):
             raise rights.forbidden(principal, "use this route without the admin right")
 
-    def _record(
+    def _write_audit_record(
         self, change: Change, caller: Caller | None, outcome: str, **result: object
     ) -> None:
         if caller is None:
@@ -109,21 +109,21 @@ class OperationAccess:
         audit.record(route.action, outcome, fields)
 
 
-def _route_of(operation: AnyOperation) -> _Route:
+def _route_of(operation: AnyOperation) -> _AuditRoute:
     match operation:
         case PutTopic(topic):
-            return _Route("put_topic", "PUT", f"/v1/topics/{topic}")
+            return _AuditRoute("put_topic", "PUT", f"/v1/topics/{topic}")
         case DeleteTopic(topic):
-            return _Route("delete_topic", "DELETE", f"/v1/topics/{topic}")
+            return _AuditRoute("delete_topic", "DELETE", f"/v1/topics/{topic}")
         case PurgeTopic(topic):
-            return _Route("purge_topic", "POST", f"/v1/topics/{topic}:purge")
+            return _AuditRoute("purge_topic", "POST", f"/v1/topics/{topic}:purge")
         case DescribeTopic(topic):
-            return _Route("get_topic", "GET", f"/v1/topics/{topic}")
+            return _AuditRoute("get_topic", "GET", f"/v1/topics/{topic}")
         case ListGroups():
-            return _Route("list_groups", "GET", "/v1/consumer-groups")
+            return _AuditRoute("list_groups", "GET", "/v1/consumer-groups")
         case DescribeGroupConfig():
-            return _Route("get_group_config", "KAFKA", "DescribeConfigs")
+            return _AuditRoute("get_group_config", "KAFKA", "DescribeConfigs")
         case ConfigureGroup():
-            return _Route("configure_group", "KAFKA", "AlterConfigs")
+            return _AuditRoute("configure_group", "KAFKA", "AlterConfigs")
         case _:
-            return _Route("", type(operation).__name__, "-")
+            return _AuditRoute("", type(operation).__name__, "-")

@@ -40,7 +40,7 @@ _RETRY_INTERVAL_S: Final = 0.05
 _WRITE_TIMEOUT_S: Final = PUBLISH_TIMEOUT_S + FORWARD_SLACK_S
 # A read may need the cloud tier.
 _READ_TIMEOUT_S: Final = 30 + FORWARD_SLACK_S
-_PAIR: Final = 2
+_VOTERS_WITHOUT_FAILOVER_MAX: Final = 2
 
 
 class _Request(msgspec.Struct, array_like=True):
@@ -68,7 +68,7 @@ class OperationRouter:
         is_delivery_sharded: Callable[[], bool] = lambda: True,
     ) -> None:
         self._engine: Final = engine
-        self._view: Final = view
+        self._node_view: Final = view
         self._peers: Final = peers
         self._execute: Final = execute
         self._is_delivery_sharded: Final = is_delivery_sharded
@@ -102,7 +102,7 @@ class OperationRouter:
         return msgspec.msgpack.encode(await self._route(request))
 
     async def _route(self, request: _Request) -> object:
-        operation, cluster = request.operation, self._view.cluster
+        operation, cluster = request.operation, self._node_view.cluster
         slot = slot_of_operation(operation, self._engine)
         if operation.is_delivery and not self._is_delivery_sharded():
             slot = COORDINATOR_SLOT
@@ -113,7 +113,7 @@ class OperationRouter:
         node_id = self._next_hop(slot, request.hops)
         if node_id is None or request.hops >= FORWARD_HOPS_MAX:
             self._require_quorum()
-            raise _no_leader(f"slot {slot} has no reachable leader at the moment")
+            raise _no_leader_error(f"slot {slot} has no reachable leader at the moment")
         return await self._forward(node_id, request)
 
     def _may_execute(self, operation: Operation[Any], slot: int) -> bool:
@@ -121,10 +121,13 @@ class OperationRouter:
         is_leader = self._engine.leads_all or slot in self._engine.led_slots()
         if self._peers is None or self._peers.missing_quorum is None:
             return is_leader
-        cluster = self._view.cluster
+        cluster = self._node_view.cluster
         # Neither of two voters can replace the other, and both have every committed write.
-        if not operation.is_write and sum(one.is_voter for one in cluster.members) <= _PAIR:
-            is_replica = self._view.node_id in cluster.slots([slot])[0].replicas
+        if (
+            not operation.is_write
+            and sum(one.is_voter for one in cluster.members) <= _VOTERS_WITHOUT_FAILOVER_MAX
+        ):
+            is_replica = self._node_view.node_id in cluster.slots([slot])[0].replicas
             return is_leader or (is_replica and self._next_hop(slot, hops=1) is None)
         if is_leader:
             self._require_quorum()
@@ -141,7 +144,7 @@ class OperationRouter:
         """
         if self.rpc is None:
             return None
-        (placement,) = self._view.cluster.slots([slot])
+        (placement,) = self._node_view.cluster.slots([slot])
         candidates = [placement.leader, *(placement.replicas if hops == 0 else ())]
         return next((one for one in candidates if one and self.rpc.is_linked(one)), None)
 
@@ -153,7 +156,7 @@ class OperationRouter:
         try:
             pending = self.rpc.call(node_id, body, timeout_s)
         except (ConnectionFailed, Unavailable) as error:
-            raise _no_leader(_describe_failure(node_id, error)) from error
+            raise _no_leader_error(_describe_failure(node_id, error)) from error
         try:
             return msgspec.msgpack.decode(await pending, type=operation.result_type())
         except (Closed, ConnectionFailed, Timeout) as error:
@@ -161,7 +164,7 @@ class OperationRouter:
                 # The leader reported this error; the link did not fail.
                 raise
             if not operation.is_write:
-                raise _no_leader(_describe_failure(node_id, error)) from error
+                raise _no_leader_error(_describe_failure(node_id, error)) from error
             detail = f"{_describe_failure(node_id, error)}; the outcome is unknown"
             raise Timeout(detail, code="leader_lost") from error
         except msgspec.MsgspecError as error:
@@ -173,6 +176,6 @@ def _describe_failure(node_id: str, error: SprawlError) -> str:
     return f"the request to node {short_id(node_id)} failed: {error.detail}"
 
 
-def _no_leader(detail: str) -> Unavailable:
+def _no_leader_error(detail: str) -> Unavailable:
     """Return the error for an operation that has had no effect and may be routed again."""
     return Unavailable(detail, code="no_leader", retry_after_s=1)

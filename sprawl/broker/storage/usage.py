@@ -100,7 +100,9 @@ def store_report(
         capacity_bytes=gauge(stats, "memory_bytes_max"),
         # Empty topics are listed under the memory tier.
         topics=tuple(t["name"] for t in public if _in_memory(t)),
-        **_times([t["tiers"]["memory"] for t in topics], in_memory, in_ring, is_whole=is_whole),
+        **_tier_time_range(
+            [t["tiers"]["memory"] for t in topics], in_memory, in_ring, is_whole=is_whole
+        ),
     )
     on_disk = in_cloud = None
     if disk is not None:
@@ -115,7 +117,7 @@ def store_report(
             stored_bytes=disk_stats.used_bytes,
             capacity_bytes=disk_bytes_max,
             topics=tuple(t["name"] for t in public if _has_messages(t, "disk")),
-            **_times(
+            **_tier_time_range(
                 [t["tiers"]["disk"] for t in topics if "disk" in t["tiers"]],
                 moved,
                 (disk_stats.oldest_ns, newest_ns),
@@ -131,7 +133,7 @@ def store_report(
             stored_bytes=segments.stored_bytes,
             capacity_bytes=0,
             topics=tuple(t["name"] for t in public if _has_messages(t, "cloud")),
-            **_times(
+            **_tier_time_range(
                 [t["tiers"]["cloud"] for t in topics if "cloud" in t["tiers"]],
                 cloud_only,
                 (segments.oldest_ns, segments.newest_ns),
@@ -147,7 +149,7 @@ def store_report(
     )
 
 
-class _Times(TypedDict):
+class _TimeRange(TypedDict):
     oldest_ns: int | None
     newest_ns: int | None
 
@@ -161,9 +163,9 @@ def _has_messages(topic: TopicSummary, tier: Literal["disk", "cloud"]) -> bool:
     return tier in topic["tiers"] and topic["tiers"][tier]["records"] > 0
 
 
-def _times(
+def _tier_time_range(
     usage: Sequence[TierUsage], count: int, written: tuple[int, int] | None, *, is_whole: bool
-) -> _Times:
+) -> _TimeRange:
     """Return the append times of a tier's oldest and newest message.
 
     Uses the per-topic ``usage`` if it covers every topic (``is_whole``), otherwise ``written``, the
@@ -177,16 +179,20 @@ def _times(
     return {"oldest_ns": min(oldest, default=None), "newest_ns": max(newest, default=None)}
 
 
-def user_records(engine: Engine, subscriptions: Sized, groups: Groups) -> str:
+def describe_user_data(engine: Engine, subscriptions: Sized, groups: Groups) -> str:
     """Return a phrase such as ``3 messages in 1 topic and 2 subscriptions``, empty if no data."""
     topics = [topic for topic in all_topics(engine) if not topic["name"].startswith(_SYSTEM_PREFIX)]
     messages = sum(topic["records"] for topic in topics)
-    parts = [f"{_count(messages, 'message')} in {_count(len(topics), 'topic')}"] if topics else []
+    parts = (
+        [f"{_pluralize(messages, 'message')} in {_pluralize(len(topics), 'topic')}"]
+        if topics
+        else []
+    )
     for noun, count in (("subscription", len(subscriptions)), ("group", len(groups.names()))):
         if count:
-            parts.append(_count(count, noun))
+            parts.append(_pluralize(count, noun))
     return " and ".join(parts)
 
 
-def _count(count: int, noun: str) -> str:
+def _pluralize(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

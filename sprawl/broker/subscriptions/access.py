@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from sprawl._native import pattern_covers
 from sprawl.broker.engine import Engine
-from sprawl.delivery.groups.offsets import is_shared
+from sprawl.delivery.groups.offsets import is_group_subscription
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
 from sprawl.delivery.state.redrive_topics import is_redrive_topic, redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -47,11 +47,11 @@ def require_manage(principal: Principal | None, delivery: Subscriptions, name: s
     live = delivery.table.by_name.get(name)
     if principal is None or live is None:
         return
-    _require_ordinary(principal, live.config)
+    _require_admin_for_push_or_hold(principal, live.config)
     # A consumer group's subscription belongs to all members, like the group's offsets.
     if not (
         live.creator == principal.name
-        or is_shared(name)
+        or is_group_subscription(name)
         or rights.owns_subscription(principal, name)
     ):
         action = (
@@ -90,7 +90,7 @@ def require_put(
         return
     require_manage(principal, delivery, name)
     rights.require_read(principal, *config.topics)
-    _require_ordinary(principal, config)
+    _require_admin_for_push_or_hold(principal, config)
     adds_topics = current is None or not set(current.topics).issuperset(config.topics)
     if principal is not None and adds_topics and not is_generated_name:
         _require_unreserved_name(principal, rules, name)
@@ -136,7 +136,7 @@ def _require_unreserved_name(
     """Raise NotAllowed if the caller's topics could lock the name's rightful user out."""
     if principal.admin:
         return
-    if is_shared(name) or is_redrive_topic(name):
+    if is_group_subscription(name) or is_redrive_topic(name):
         reason = "the broker uses such names internally; choose another name"
     elif rules is not None and rules.is_granted_to_others(principal, name):
         reason = "the name was granted to another credential; choose another or get the same grant"
@@ -162,7 +162,9 @@ def _require_unclaimed_dead_letter(
         raise rights.forbidden(principal, action)
 
 
-def _require_ordinary(principal: Principal | None, config: SubscriptionConfig) -> None:
+def _require_admin_for_push_or_hold(
+    principal: Principal | None, config: SubscriptionConfig
+) -> None:
     # A webhook uses the node's network and signing secrets, and a hold overrides retention.
     if (config.push is not None or config.hold_retention) and not rights.is_admin(principal):
         action = "manage a subscription with push or hold_retention; that needs the admin right"

@@ -36,8 +36,8 @@ class Acks:
     ) -> None:
         """``mark`` returns the commit sequence that covers all writes so far."""
         self._subscriptions = subscriptions
-        self._disk = disk
-        self._mark = mark
+        self._disk_waits = disk
+        self._commit_sequence = mark
 
     async def execute(self, name: str, command: AckCommand) -> list[str]:
         """Apply a command to the subscription ``name`` and wait until it is durable.
@@ -48,14 +48,14 @@ class Acks:
         results, written = self.apply(name, command)
         if written is not None:
             await asyncio.shield(written)
-        await self._disk.synced(self._mark())
+        await self._disk_waits.synced(self._commit_sequence())
         return results
 
     def apply(self, name: str, command: AckCommand) -> Applied:
-        """Apply a command without waiting for durability. Pass the result to ``commit``."""
+        """Apply a command without waiting for durability. Pass the result to ``wait_until_durable``."""
         return self._subscriptions.acks.apply_nowait(name, *command)
 
-    async def commit(self, applied: Sequence[Applied]) -> list[list[str] | SprawlError]:
+    async def wait_until_durable(self, applied: Sequence[Applied]) -> list[list[str] | SprawlError]:
         """Wait for several applied commands with one sync. Return each one's results or error."""
         # Local commands of one loop iteration share a write. Each remote command has its own.
         errors: dict[asyncio.Future[None] | None, SprawlError] = {}
@@ -65,7 +65,7 @@ class Acks:
             except SprawlError as error:
                 errors[written] = error
         try:
-            await self._disk.synced(self._mark() if applied else 0)
+            await self._disk_waits.synced(self._commit_sequence() if applied else 0)
         except SprawlError as error:
             return [error] * len(applied)
         return [errors.get(written, results) for results, written in applied]
@@ -82,7 +82,7 @@ class Acks:
         if acked is None:
             return False
         results, written = acked
-        if written is None and not self._mark():
+        if written is None and not self._commit_sequence():
             done(results)
             return True
 
@@ -94,10 +94,10 @@ class Acks:
             if isinstance(error, SprawlError):
                 done(error)
             else:
-                self._disk.when_synced(self._mark(), on_synced)
+                self._disk_waits.when_synced(self._commit_sequence(), on_synced)
 
         if written is None:
-            self._disk.when_synced(self._mark(), on_synced)
+            self._disk_waits.when_synced(self._commit_sequence(), on_synced)
         else:
             written.add_done_callback(on_written)
         return True

@@ -35,18 +35,18 @@ async def put_subscription(
         with suppress(SprawlError):
             await flush_dead_letters(delivery, name)
     positions = None
-    if delivery.applies_start(name, config, replaces=replaces):
+    if delivery.adds_topics_at_start(name, config, replaces=replaces):
         positions = await delivery.positions.resolve(name, config, config.start)
     authorize()
     outcome = delivery.put(name, config, replaces=replaces, positions=positions, creator=creator)
-    pushing.follow(name)
+    pushing.sync_subscription(name)
     return outcome == "created"
 
 
 def delete_subscription(delivery: Subscriptions, pushing: PushManager, name: str) -> None:
     """Delete a subscription and stop its push delivery. Raises NotFound."""
     delivery.delete(name)
-    pushing.follow(name)
+    pushing.sync_subscription(name)
 
 
 async def flush_dead_letters(

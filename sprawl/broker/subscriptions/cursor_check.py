@@ -29,7 +29,7 @@ async def reject_diverged_cursor(
     if positions.is_local:
         found = await rewind_cursor(engine, disk, entries, now_ns)
     else:
-        found = await positions.check_cursor(_with_topics(engine, entries))
+        found = await positions.check_cursor(_with_topic_names(engine, entries))
     if rewound := {entry[:2]: entry for entry in sorted(found)}:
         _, partition, _, offset = next(iter(rewound.values()))
         cursor = cursor_encode([rewound.get(entry[:2], entry) for entry in entries])
@@ -47,14 +47,19 @@ async def rewind_cursor(
 ) -> list[CursorEntry]:
     """Return the diverged entries of local partitions, rewound to their first unseen message."""
     rewound = []
-    for topic, entry in _with_topics(engine, entries):
+    for topic, entry in _with_topic_names(engine, entries):
         reader = _open_reader(engine, topic, entry, now_ns)
-        if reader is not None and (offset := await _first_unseen(reader, disk, now_ns)) is not None:
+        if (
+            reader is not None
+            and (offset := await _rewind_offset(reader, disk, now_ns)) is not None
+        ):
             rewound.append((*entry[:3], offset))
     return rewound
 
 
-def _with_topics(engine: Engine, entries: Sequence[CursorEntry]) -> list[tuple[str, CursorEntry]]:
+def _with_topic_names(
+    engine: Engine, entries: Sequence[CursorEntry]
+) -> list[tuple[str, CursorEntry]]:
     """Pair each entry with its topic's name, omitting unknown topics."""
     topics = engine.topics_for_segment(sorted({entry[0] for entry in entries}))
     names = {topic_id: name for topic_id, name, _ in topics if name is not None}
@@ -78,7 +83,7 @@ def _open_reader(engine: Engine, topic: str, entry: CursorEntry, now_ns: int) ->
     return open_at(f"cursor:{cursor_encode([(*entry[:3], end)])}")
 
 
-async def _first_unseen(reader: Reader, disk: DiskWaits, now_ns: int) -> int | None:
+async def _rewind_offset(reader: Reader, disk: DiskWaits, now_ns: int) -> int | None:
     """Return the offset that ``reader`` rewinds to because the log was restored, or None."""
     if (want := reader.want) is not None:
         _, _, _, since_ns, *_ = want

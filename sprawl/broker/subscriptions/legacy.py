@@ -24,7 +24,7 @@ IDLE_EXPIRY_S: Final = 3_600
 
 _log: Final = logging.getLogger("sprawl.subscribe")
 _SECOND_NS: Final = 1_000_000_000
-_SWEEP_NS: Final = 60 * _SECOND_NS
+_IDLE_SWEEP_INTERVAL_NS: Final = 60 * _SECOND_NS
 _PULL_BYTES_MAX: Final = 256 * 1024
 
 
@@ -77,7 +77,7 @@ class Delivery(Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class _Feed:
+class _SharedTopicReader:
     """A topic's reader and the ids of the subscriptions that share it."""
 
     reader: Reader
@@ -87,7 +87,7 @@ class _Feed:
     lines_left: int = LOG_LINES_PER_EVENT_S_MAX
 
 
-class LoggedSubscriptions:
+class LegacySubscriptionLogger:
     """Follows the topics of the legacy HTTP API's ``/subscribe`` calls, to log their messages.
 
     Calls ``on_delivery`` for each message that a subscription receives.
@@ -108,15 +108,15 @@ class LoggedSubscriptions:
         self._on_delivery = on_delivery
         self._wakeups: Wakeups = wakeups or NoWakeups()
         self._by_id: dict[str, Subscription] = {}
-        self._feeds: dict[str, _Feed] = {}
-        self._swept_ns = 0
+        self._readers_by_topic: dict[str, _SharedTopicReader] = {}
+        self._last_idle_sweep_ns = 0
 
     def __len__(self) -> int:
         return len(self._by_id)
 
     def attach(self, wakeups: Wakeups) -> None:
         """Switch existing and future readers to notifications from ``wakeups``."""
-        for topic, feed in self._feeds.items():
+        for topic, feed in self._readers_by_topic.items():
             self._wakeups.unwatch(feed.reader)
             wakeups.watch(feed.reader, partial(self.deliver, topic))
         self._wakeups = wakeups
@@ -132,7 +132,7 @@ class LoggedSubscriptions:
             if not is_pattern(topic):
                 check_topic_name(topic)
         now_ns = self._now_ns()
-        self._expire(now_ns)
+        self._remove_idle_subscriptions(now_ns)
         subscription = self._by_id.get(subscription_id) if subscription_id else None
         if subscription is None:
             if len(self._by_id) >= SUBSCRIPTIONS_MAX:
@@ -140,10 +140,10 @@ class LoggedSubscriptions:
             subscription = Subscription(subscription_id or self.new_id(), (), now_ns)
         for number, topic in enumerate(wanted):
             try:
-                self._join(topic, subscription.subscription_id, now_ns)
+                self._add_to_topic(topic, subscription.subscription_id, now_ns)
             except BaseException:
                 for joined in set(wanted[:number]).difference(subscription.topics):
-                    self._leave(joined, subscription.subscription_id)
+                    self._remove_from_topic(joined, subscription.subscription_id)
                 raise
         subscription.topics = tuple(dict.fromkeys(subscription.topics + wanted))
         subscription.touched_ns = now_ns
@@ -159,15 +159,15 @@ class LoggedSubscriptions:
                 code="subscription_not_found",
             )
         for topic in subscription.topics:
-            self._leave(topic, subscription_id)
+            self._remove_from_topic(topic, subscription_id)
 
     def deliver(self, topic: str) -> None:
         """Report a topic's new messages to its subscriptions, up to the per-second limit."""
-        feed = self._feeds.get(topic)
+        feed = self._readers_by_topic.get(topic)
         if feed is None or feed.is_fetching:
             return
         now_ns = self._now_ns()
-        self._touch(feed, now_ns)
+        self._reset_idle_timers(feed, now_ns)
         second = now_ns // _SECOND_NS
         if second != feed.second:
             feed.second, feed.lines_left = second, LOG_LINES_PER_EVENT_S_MAX
@@ -183,16 +183,18 @@ class LoggedSubscriptions:
             if not feed.reader.more:
                 return
             if document is None:
-                fetched = partial(self._fetched, topic, feed, feed.reader)
+                fetched = partial(self._on_disk_read, topic, feed, feed.reader)
                 feed.is_fetching = self._wakeups.fetch(feed.reader, fetched)
                 if feed.is_fetching:
                     return
         # Skip to the end of the topic instead of reading messages that will not be logged.
         self._wakeups.unwatch(feed.reader)
-        self._open(topic, feed, now_ns)
+        self._reopen_at_latest(topic, feed, now_ns)
 
-    def _fetched(self, topic: str, feed: _Feed, reader: Reader, succeeded: bool) -> None:
-        if self._feeds.get(topic) is not feed or feed.reader is not reader:
+    def _on_disk_read(
+        self, topic: str, feed: _SharedTopicReader, reader: Reader, succeeded: bool
+    ) -> None:
+        if self._readers_by_topic.get(topic) is not feed or feed.reader is not reader:
             return
         feed.is_fetching = False
         if succeeded:
@@ -200,38 +202,38 @@ class LoggedSubscriptions:
         else:
             # Skip unreadable messages, since these deliveries are only logged.
             self._wakeups.unwatch(reader)
-            self._open(topic, feed, self._now_ns())
+            self._reopen_at_latest(topic, feed, self._now_ns())
 
-    def _touch(self, feed: _Feed, now_ns: int) -> None:
+    def _reset_idle_timers(self, feed: _SharedTopicReader, now_ns: int) -> None:
         for member in feed.members:
             self._by_id[member].touched_ns = now_ns
 
-    def _join(self, topic: str, subscription_id: str, now_ns: int) -> None:
-        feed = self._feeds.get(topic)
+    def _add_to_topic(self, topic: str, subscription_id: str, now_ns: int) -> None:
+        feed = self._readers_by_topic.get(topic)
         if feed is None:
             if not is_pattern(topic) and self._engine.topic_get(topic) is None:
                 put_topic(self._engine, topic, {})
             reader = self._engine.reader(topic, b"from=latest", "ndjson", None, now_ns)
-            feed = self._feeds[topic] = _Feed(reader)
+            feed = self._readers_by_topic[topic] = _SharedTopicReader(reader)
             self._wakeups.watch(reader, partial(self.deliver, topic))
         feed.members.add(subscription_id)
 
-    def _open(self, topic: str, feed: _Feed, now_ns: int) -> None:
+    def _reopen_at_latest(self, topic: str, feed: _SharedTopicReader, now_ns: int) -> None:
         feed.reader = self._engine.reader(topic, b"from=latest", "ndjson", None, now_ns)
         self._wakeups.watch(feed.reader, partial(self.deliver, topic))
 
-    def _leave(self, topic: str, subscription_id: str) -> None:
-        feed = self._feeds[topic]
+    def _remove_from_topic(self, topic: str, subscription_id: str) -> None:
+        feed = self._readers_by_topic[topic]
         feed.members.discard(subscription_id)
         if not feed.members:
             self._wakeups.unwatch(feed.reader)
-            del self._feeds[topic]
+            del self._readers_by_topic[topic]
 
-    def _expire(self, now_ns: int) -> None:
+    def _remove_idle_subscriptions(self, now_ns: int) -> None:
         """Remove idle subscriptions. This is a full scan, so it runs at most once a minute."""
-        if now_ns - self._swept_ns < _SWEEP_NS:
+        if now_ns - self._last_idle_sweep_ns < _IDLE_SWEEP_INTERVAL_NS:
             return
-        self._swept_ns = now_ns
+        self._last_idle_sweep_ns = now_ns
         kept_ns = IDLE_EXPIRY_S * _SECOND_NS
         for subscription in list(self._by_id.values()):
             # Clock jumps do not count as idle time.

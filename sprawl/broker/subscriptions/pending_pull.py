@@ -39,19 +39,19 @@ class PullScheduler:
         self.pulls: Final = pulls
         self.loop: Final = loop
         self.spawn: Final = spawn
-        self._buckets: dict[int, set[PendingPull]] = {}
+        self._timeout_buckets: dict[int, set[PendingPull]] = {}
 
     def timeout_bucket(self, deadline: float) -> "set[PendingPull]":
         """Return the set of pulls that time out together, just after ``deadline`` (loop time)."""
         index = int(deadline * _TIMEOUT_BUCKETS_PER_S) + 1
-        bucket = self._buckets.get(index)
+        bucket = self._timeout_buckets.get(index)
         if bucket is None:
-            bucket = self._buckets[index] = set()
-            self.loop.call_at(index / _TIMEOUT_BUCKETS_PER_S, self._expire, index)
+            bucket = self._timeout_buckets[index] = set()
+            self.loop.call_at(index / _TIMEOUT_BUCKETS_PER_S, self._time_out_bucket, index)
         return bucket
 
-    def _expire(self, index: int) -> None:
-        for pull in tuple(self._buckets.pop(index)):
+    def _time_out_bucket(self, index: int) -> None:
+        for pull in tuple(self._timeout_buckets.pop(index)):
             pull.time_out()
 
 
@@ -63,7 +63,6 @@ class PendingPull(ABC):
     """
 
     __slots__ = (
-        "_bucket",
         "_client",
         "_deadline",
         "_has_acked",
@@ -72,15 +71,16 @@ class PendingPull(ABC):
         "_live",
         "_scheduler",
         "_task",
+        "_timeout_bucket",
         "_wait_s",
-        "ask",
+        "pull_options",
     )
 
     def __init__(
         self,
         scheduler: PullScheduler,
         live: LiveSubscription,
-        ask: PullOptions,
+        pull_options: PullOptions,
         wait_s: float,
         client: Client,
     ) -> None:
@@ -89,12 +89,12 @@ class PendingPull(ABC):
         self._wait_s = wait_s
         self._client = client
         self._deadline = 0.0
-        self._bucket: set[PendingPull] | None = None
+        self._timeout_bucket: set[PendingPull] | None = None
         self._has_acked = False
         self._is_queued = False
         self._is_done = False
         self._task: asyncio.Task[None] | None = None
-        self.ask: Final = ask
+        self.pull_options: Final = pull_options
 
     @abstractmethod
     def send(self, batch: PulledBatch | None) -> None:
@@ -123,8 +123,8 @@ class PendingPull(ABC):
             self.deliver(None)
             return False
         self._deadline = self._scheduler.loop.time() + self._wait_s
-        self._bucket = self._scheduler.timeout_bucket(self._deadline)
-        self._bucket.add(self)
+        self._timeout_bucket = self._scheduler.timeout_bucket(self._deadline)
+        self._timeout_bucket.add(self)
         return True
 
     def cancel(self) -> None:
@@ -185,8 +185,8 @@ class PendingPull(ABC):
 
     def _finish(self) -> None:
         self._is_done = True
-        if self._bucket is not None:
-            self._bucket.discard(self)
+        if self._timeout_bucket is not None:
+            self._timeout_bucket.discard(self)
 
     def _resume(self, has_turn: bool) -> None:
         if self._is_done:
@@ -199,7 +199,7 @@ class PendingPull(ABC):
     async def _pull(self) -> None:
         remaining_s = self._deadline - self._scheduler.loop.time()
         try:
-            batch = await self._scheduler.pulls.pull(self._live, self.ask, remaining_s)
+            batch = await self._scheduler.pulls.pull(self._live, self.pull_options, remaining_s)
         except SprawlError as error:
             self.fail(error)
         else:

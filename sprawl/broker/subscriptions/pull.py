@@ -21,8 +21,8 @@ class Pulls:
     ) -> None:
         """``mark`` returns the commit sequence that covers all writes so far."""
         self._subscriptions = subscriptions
-        self._disk = disk
-        self._mark = mark
+        self._disk_waits = disk
+        self._commit_sequence = mark
 
     @property
     def is_draining(self) -> bool:
@@ -44,7 +44,7 @@ class Pulls:
         The limits apply to each batch or, for a stream, to all its unacknowledged messages.
         Raises NotFound, or Conflict for a push subscription.
         """
-        return self._subscriptions.ask(
+        return self._subscriptions.open_consumer(
             name,
             form,
             messages_max=messages_max,
@@ -56,7 +56,7 @@ class Pulls:
     async def pull(
         self,
         live: LiveSubscription,
-        ask: PullOptions,
+        pull_options: PullOptions,
         wait_s: float,
         *,
         outlet: Outlet | None = None,
@@ -64,7 +64,7 @@ class Pulls:
     ) -> PulledBatch | None:
         """Lease the next batch, or return None if no message arrives within ``wait_s``.
 
-        ``ask`` holds the consumer's format and limits. With explicit acks, messages that arrive
+        ``pull_options`` holds the consumer's format and limits. With explicit acks, messages that arrive
         during the wait may go straight to ``outlet``.
 
         Raises NotFound if the subscription is deleted, and Unavailable if it changes, moves or
@@ -74,7 +74,7 @@ class Pulls:
         if live.config.ack != "explicit":
             outlet = None
         try:
-            batch = await live.pull(ask, 0 if self.is_draining else wait_s, outlet)
+            batch = await live.pull(pull_options, 0 if self.is_draining else wait_s, outlet)
         except SprawlError:
             if has_acked:
                 return None
@@ -82,10 +82,10 @@ class Pulls:
         if batch and live.config.ack == "none":
             # At-most-once delivery: persist the progress before sending. There is no timeout,
             # because a batch that is dropped here would never be redelivered.
-            await self._subscriptions.writer.written(live)
-            await self._disk.synced(self._mark(), is_patient=True)
+            await self._subscriptions.writer.wait_until_appended(live)
+            await self._disk_waits.synced(self._commit_sequence(), is_patient=True)
         return batch
 
-    def confirm_sent(self, live: LiveSubscription, ask: PullOptions) -> None:
+    def confirm_sent(self, live: LiveSubscription, pull_options: PullOptions) -> None:
         """Record that the consumer's batch was sent. With ``ack: auto`` this acknowledges it."""
-        self._subscriptions.acks.sent(live, ask)
+        self._subscriptions.acks.auto_ack_sent(live, pull_options)

@@ -7,8 +7,8 @@ from typing import Final
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.subscriptions import access
-from sprawl.broker.subscriptions.legacy import IDLE_EXPIRY_S, LoggedSubscriptions
-from sprawl.delivery.groups.offsets import Groups, is_shared
+from sprawl.broker.subscriptions.legacy import IDLE_EXPIRY_S, LegacySubscriptionLogger
+from sprawl.delivery.groups.offsets import Groups, is_group_subscription
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -27,7 +27,7 @@ class TemporarySubscriptions:
 
     engine: Engine
     delivery: Subscriptions
-    logged: LoggedSubscriptions
+    logged: LegacySubscriptionLogger
     groups: Groups
     pushing: PushManager
     principal: Principal | None
@@ -42,7 +42,7 @@ class TemporarySubscriptions:
         consumer group's committed offsets.
         """
         if name:
-            self.delivery.check_here(name)
+            self.delivery.require_local_slot(name)
         is_generated_name = not name or group is not None
         name = name or self._new_name()
         authorized_config = partial(self._authorized_config, name, topics, is_generated_name)
@@ -67,17 +67,17 @@ class TemporarySubscriptions:
             positions=positions,
             creator=self.principal.name if self.principal else "",
         )
-        self.pushing.follow(name)
+        self.pushing.sync_subscription(name)
         return name, config.topics
 
     def unsubscribe(self, name: str) -> None:
         """Delete a temporary subscription. One shared by a consumer group is left to expire."""
-        self.delivery.check_here(name)
+        self.delivery.require_local_slot(name)
         access.require_manage(self.principal, self.delivery, name)
         if name not in self.delivery:
             self.logged.unsubscribe(name)
             return
-        if is_shared(name):
+        if is_group_subscription(name):
             return
         if not self.delivery.table.get(name).config.idle_expiry_s:
             raise NotAllowed(

@@ -54,11 +54,11 @@ class TopicAdmin:
         disk: Disk | None,
     ) -> None:
         self._engine: Final = engine
-        self._view: Final = view
+        self._node_view: Final = view
         self._router: Final = router
         self._wait_propagated: Final = wait_propagated
-        self._partitions: Final = partitions
-        self._disk: Final = disk
+        self._remote_partitions: Final = partitions
+        self._disk_tier: Final = disk
 
     async def put(
         self, name: str, config: Mapping[str, object], mode: PutMode
@@ -68,7 +68,7 @@ class TopicAdmin:
         Raises like ``put_topic``, and NotFound or PreconditionFailed if ``mode`` does not apply.
         """
         if requests_compaction(config) and mode != "create":
-            await check_remote_ttls(self._engine, self._partitions, name)
+            await check_remote_ttls(self._engine, self._remote_partitions, name)
         if mode == "update":
             find_topic(self._engine, name)
         elif mode == "create" and self._engine.topic_get(name) is not None:
@@ -76,9 +76,9 @@ class TopicAdmin:
         is_created = put_topic(self._engine, name, config) == "created"
         topic = find_topic(self._engine, name)
         await self._wait_propagated()
-        if not is_created and self._disk is not None:
+        if not is_created and self._disk_tier is not None:
             # After a crash, the new settings may not remove what the old ones did.
-            await self._disk.save_start_offsets()
+            await self._disk_tier.save_start_offsets()
         return topic, is_created
 
     async def delete(self, name: str, topic_id: str | None = None) -> str:
@@ -90,8 +90,8 @@ class TopicAdmin:
         reject_redrive_topic(check_topic_name(name))
         current_id = find_topic(self._engine, name)["topic_id"]
         if topic_id not in (None, current_id):
-            raise NotFound(_other_id(name, topic_id), code="topic_not_found")
-        if not self._engine.topic_delete(name, self._view.now_ns()):
+            raise NotFound(_id_mismatch_message(name, topic_id), code="topic_not_found")
+        if not self._engine.topic_delete(name, self._node_view.now_ns()):
             raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
         await self._wait_propagated()
         return current_id
@@ -118,7 +118,7 @@ class TopicAdmin:
         topic_id = topic_id or known_id
         current = await leader_offsets(self._router, name)
         if {current.topic_id, find_topic(self._engine, name)["topic_id"]} != {topic_id}:
-            raise Conflict(_other_id(name, topic_id))
+            raise Conflict(_id_mismatch_message(name, topic_id))
         ends = [one.end_offset for one in current.partitions]
         offsets = ends if below is None else below
         _check_purge_offsets(name, offsets, ends)
@@ -148,7 +148,7 @@ class TopicAdmin:
         return all(
             (leader.start_offset >= offset or leader.is_empty)
             and (
-                self._view.node_id not in leader.replicas
+                self._node_view.node_id not in leader.replicas
                 or own["low_offset"] >= offset
                 or (own["high_offset"] >= offset and not own["records"])
             )
@@ -191,5 +191,5 @@ def _check_purge_offsets(name: str, offsets: Sequence[int], ends: Sequence[int])
             raise InvalidRequest(detail, code="offset_out_of_range", location=f"/below/{partition}")
 
 
-def _other_id(name: str, topic_id: str | None) -> str:
+def _id_mismatch_message(name: str, topic_id: str | None) -> str:
     return f"the id of topic {name} is not {topic_id!r}; it may have been recreated"

@@ -29,7 +29,7 @@ from sprawl.metrics.registry import gauge
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
-_TOKEN: Final = Struct("<qQ")
+_PAGE_TOKEN_FORMAT: Final = Struct("<qQ")
 _PAGES_SCANNED_MAX: Final = 20
 
 
@@ -138,7 +138,7 @@ def listed_topics(engine: Engine) -> tuple[int, list[str]]:
 
 
 def _encode_token(after: tuple[int, int]) -> str:
-    raw = _TOKEN.pack(*after)
+    raw = _PAGE_TOKEN_FORMAT.pack(*after)
     return urlsafe_b64encode(raw).rstrip(b"=").decode("ascii")
 
 
@@ -149,9 +149,9 @@ def _decode_token(token: str) -> tuple[int, int] | None:
         raw = urlsafe_b64decode(token + "=" * (-len(token) % 4))
     except (Base64Error, ValueError) as error:
         raise _bad_token() from error
-    if len(raw) != _TOKEN.size:
+    if len(raw) != _PAGE_TOKEN_FORMAT.size:
         raise _bad_token()
-    created_ns, topic_id = _TOKEN.unpack(raw)
+    created_ns, topic_id = _PAGE_TOKEN_FORMAT.unpack(raw)
     return created_ns, topic_id
 
 

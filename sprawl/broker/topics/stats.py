@@ -42,14 +42,14 @@ async def leader_offsets(router: OperationRouter, name: str) -> TopicDescription
     others = {one.leader: one.partition for one in first.partitions if one.leader not in by_leader}
     found = await asyncio.gather(*(router.run(DescribeTopic(name, at)) for at in others.values()))
     by_leader.update(zip(others, found, strict=True))
-    if any(_layout(other) != _layout(first) for other in by_leader.values()):
+    if any(_id_and_leaders(other) != _id_and_leaders(first) for other in by_leader.values()):
         detail = f"topic {name} or its leaders are changing; retry the request"
         raise Unavailable(detail, retry_after_s=1)
     partitions = [by_leader[one.leader].partitions[one.partition] for one in first.partitions]
     return structs.replace(first, partitions=partitions)
 
 
-def _layout(topic: TopicDescription) -> tuple[str, list[str | None]]:
+def _id_and_leaders(topic: TopicDescription) -> tuple[str, list[str | None]]:
     return topic.topic_id, [one.leader for one in topic.partitions]
 
 

@@ -9,7 +9,7 @@ from msgspec import Struct, json
 from sprawl.errors import InvalidRequest
 from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_HEARTBEAT_S
 
-_PREFIX: Final = b"f"
+_RECORD_KEY_PREFIX: Final = b"f"
 
 
 class GroupConfig(Struct, frozen=True, omit_defaults=True):
@@ -64,7 +64,7 @@ class GroupConfigs:
         config.validate()
         if config == self.get(name):
             return
-        key = _PREFIX + xxhash.xxh3_128_digest(name.encode())
+        key = _RECORD_KEY_PREFIX + xxhash.xxh3_128_digest(name.encode())
         if config == DEFAULT_CONFIG:
             self._write(name, [(key, None)])
             self.unload(name)
@@ -83,7 +83,7 @@ class GroupConfigs:
 
 def is_group_config(key: bytes) -> bool:
     """Return True if ``key`` belongs to a config record."""
-    return key[:1] == _PREFIX
+    return key[:1] == _RECORD_KEY_PREFIX
 
 
 def read_group_config(value: bytes) -> tuple[str, GroupConfig]:

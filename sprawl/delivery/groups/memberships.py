@@ -16,9 +16,9 @@ from sprawl.limits import TOPIC_STATE_BYTES_MAX
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
-_PREFIX: Final = b"e"
+_RECORD_KEY_PREFIX: Final = b"e"
 # Prefix, slot, hash of the group name, chunk number.
-_KEY: Final = struct.Struct(">cH13sB")
+_CHUNK_KEY_FORMAT: Final = struct.Struct(">cH13sB")
 # The log appends up to 1 MiB of records atomically.
 _CHUNKS_MAX: Final = 16
 
@@ -132,24 +132,24 @@ class Memberships:
     ) -> None:
         self._slot_of: Final = slot_of
         self._write: Final = write
-        self._stored: Final[dict[str, Membership]] = {}
+        self._stored_by_group: Final[dict[str, Membership]] = {}
         self._chunk_counts: Final[dict[str, int]] = {}
         self._coordinator: Coordinator | None = None
 
     @property
     def names(self) -> Collection[str]:
         """The names of the groups that have a snapshot."""
-        return self._stored.keys()
+        return self._stored_by_group.keys()
 
     def attach(self, coordinator: Coordinator) -> None:
         """Pass all current and future groups to ``coordinator``."""
         self._coordinator = coordinator
-        for stored in tuple(self._stored.values()):
+        for stored in tuple(self._stored_by_group.values()):
             coordinator.load(stored)
 
     def stored(self, name: str) -> Membership:
         """Return a group's latest snapshot, or that of a new group."""
-        return self._stored.get(name) or Membership(name)
+        return self._stored_by_group.get(name) or Membership(name)
 
     def current(self, name: str) -> Membership:
         """Return a group's live state. Without a coordinator, no member can be connected."""
@@ -171,13 +171,16 @@ class Memberships:
             except (zlib.error, DecodeError) as error:
                 _log.warning("Ignoring a corrupt group snapshot; members will rejoin: %s", error)
                 continue
-            self._stored[stored.name], self._chunk_counts[stored.name] = stored, len(chunks)
+            self._stored_by_group[stored.name], self._chunk_counts[stored.name] = (
+                stored,
+                len(chunks),
+            )
             if self._coordinator is not None:
                 self._coordinator.load(stored)
 
     def unload(self, name: str) -> None:
         """Drop a group from memory."""
-        self._stored.pop(name, None)
+        self._stored_by_group.pop(name, None)
         self._chunk_counts.pop(name, None)
         if self._coordinator is not None:
             self._coordinator.unload(name)
@@ -188,11 +191,11 @@ class Memberships:
         if len(chunks) > _CHUNKS_MAX:
             chunks = _encode(membership.without_members())
         self._replace_chunks(membership.name, chunks)
-        self._stored[membership.name] = membership
+        self._stored_by_group[membership.name] = membership
 
     def delete(self, name: str) -> None:
         """Delete a group's snapshot, if it has one."""
-        if name in self._stored:
+        if name in self._stored_by_group:
             self._replace_chunks(name, [])
         self.unload(name)
 
@@ -200,18 +203,24 @@ class Memberships:
         slot, digest = self._slot_of(name), xxhash.xxh3_128_digest(name.encode())
         tombstones = [None] * (self._chunk_counts.get(name, 0) - len(chunks))
         values = enumerate([*chunks, *tombstones])
-        self._write(name, [(_KEY.pack(_PREFIX, slot, digest, at), value) for at, value in values])
+        self._write(
+            name,
+            [
+                (_CHUNK_KEY_FORMAT.pack(_RECORD_KEY_PREFIX, slot, digest, at), value)
+                for at, value in values
+            ],
+        )
         self._chunk_counts[name] = len(chunks)
 
 
 def is_membership(key: bytes) -> bool:
     """Return True if ``key`` belongs to a chunk of a snapshot."""
-    return key[:1] == _PREFIX
+    return key[:1] == _RECORD_KEY_PREFIX
 
 
 def slot_of_membership(key: bytes) -> int:
     """Return the slot of the group that a chunk belongs to."""
-    slot: int = _KEY.unpack(key)[1]
+    slot: int = _CHUNK_KEY_FORMAT.unpack(key)[1]
     return slot
 
 

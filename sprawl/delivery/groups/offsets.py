@@ -40,36 +40,42 @@ from sprawl.limits import (
     SUBSCRIPTION_TOPICS_MAX,
 )
 
-_GROUP: Final = b"g"
-_OFFSET: Final = b"o"
+_GROUP_KEY_PREFIX: Final = b"g"
+_OFFSET_KEY_PREFIX: Final = b"o"
 # The following are separate records, which older versions ignore.
-_COUNTS: Final = b"c"
-_NEGATIVE_OFFSET: Final = b"n"
-_LEADER_EPOCH: Final = b"x"
-_TOPIC: Final = b"i"
-_METADATA: Final = b"d"
-_OFFSET_KINDS: Final = (_METADATA, _LEADER_EPOCH, _TOPIC, _NEGATIVE_OFFSET, _OFFSET)
-_OF_TOPIC: Final = struct.Struct(">Qq")
-_NO_TOPIC: Final = _OF_TOPIC.pack(0, -1)
-_OF_EPOCH: Final = struct.Struct(">iq")
-_NO_EPOCH: Final = _OF_EPOCH.pack(-1, -1)
-_TIDIED_COUNT: Final = 8
+_COUNTS_KEY_PREFIX: Final = b"c"
+_NEGATIVE_OFFSET_KEY_PREFIX: Final = b"n"
+_LEADER_EPOCH_KEY_PREFIX: Final = b"x"
+_TOPIC_ID_KEY_PREFIX: Final = b"i"
+_METADATA_KEY_PREFIX: Final = b"d"
+_COMMIT_KEY_PREFIXES: Final = (
+    _METADATA_KEY_PREFIX,
+    _LEADER_EPOCH_KEY_PREFIX,
+    _TOPIC_ID_KEY_PREFIX,
+    _NEGATIVE_OFFSET_KEY_PREFIX,
+    _OFFSET_KEY_PREFIX,
+)
+_TOPIC_ID_VALUE_FORMAT: Final = struct.Struct(">Qq")
+_NO_TOPIC_ID_VALUE: Final = _TOPIC_ID_VALUE_FORMAT.pack(0, -1)
+_EPOCH_VALUE_FORMAT: Final = struct.Struct(">iq")
+_NO_EPOCH_VALUE: Final = _EPOCH_VALUE_FORMAT.pack(-1, -1)
+_OFFSETS_CHECKED_PER_CLEANUP: Final = 8
 
 Place = tuple[str, str, int]
 """Group, topic, partition."""
 
 
-_SHARED: Final = re.compile("group-[0-9a-f]{32}")
+_GROUP_SUBSCRIPTION_PATTERN: Final = re.compile("group-[0-9a-f]{32}")
 
 
-def subscription_of(group: str) -> str:
+def group_subscription_name(group: str) -> str:
     """Return the deterministic name of the subscription that a group's consumers share."""
     return f"group-{xxhash.xxh3_128_hexdigest(group.encode())}"
 
 
 def slot_of_group(group: str) -> int:
     """Return the slot that stores a group, its offsets and its subscription."""
-    return slot_of_subscription(subscription_of(group))
+    return slot_of_subscription(group_subscription_name(group))
 
 
 def is_name_too_long(group: str) -> bool:
@@ -77,9 +83,9 @@ def is_name_too_long(group: str) -> bool:
     return len(group.encode()) > GROUP_NAME_LENGTH_MAX
 
 
-def is_shared(subscription_id: str) -> bool:
+def is_group_subscription(subscription_id: str) -> bool:
     """Return True if the id has the format of a group's shared subscription."""
-    return _SHARED.fullmatch(subscription_id) is not None
+    return _GROUP_SUBSCRIPTION_PATTERN.fullmatch(subscription_id) is not None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,7 +143,7 @@ class Committed(Struct, frozen=True):
     """The Kafka leader epoch of the last consumed record, or -1."""
 
 
-class Topics(Protocol):
+class TopicLookup(Protocol):
     """The topic lookups that groups need from the engine."""
 
     has_all_metadata: bool
@@ -156,25 +162,25 @@ class Groups:
         self,
         found: Mapping[bytes, bytes],
         records: Records,
-        topics: Topics,
+        topics: TopicLookup,
         *,
         now_ns: Callable[[], int],
     ) -> None:
         """Load groups and offsets from the records ``found`` at startup."""
         self._records = records
-        self._topics = topics
+        self._topic_lookup = topics
         self._now_ns = now_ns
         self._groups: dict[str, Group] = {}
         # Partition counts of each group's topics as of its current generation.
-        self._counts: dict[str, tuple[int, ...]] = {}
+        self._partition_counts: dict[str, tuple[int, ...]] = {}
         self._offsets: dict[Place, Committed] = {}
         # The partitions that have an offset, by group and topic.
-        self._partitions: dict[str, dict[str, set[int]]] = {}
+        self._committed_partitions: dict[str, dict[str, set[int]]] = {}
         self._metadata_bytes = 0
         self.memberships: Final = Memberships(slot_of_group, self._write)
         self.configs: Final = GroupConfigs(self._write)
         # Slots that have contained a group or an offset.
-        self._slots: set[int] = set()
+        self._slots_with_groups: set[int] = set()
         self.take_over(found)
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
@@ -183,35 +189,35 @@ class Groups:
             if is_group(key):
                 group = read_group(value)
                 self._groups[group.name] = group
-                self._slots.add(slot_of_group(group.name))
-                counts = tuple(orjson.loads(found.get(_COUNTS + key[1:], b"[]")))
+                self._slots_with_groups.add(slot_of_group(group.name))
+                counts = tuple(orjson.loads(found.get(_COUNTS_KEY_PREFIX + key[1:], b"[]")))
                 if len(counts) == len(group.topics):
-                    self._counts[group.name] = counts
-            elif key[:1] in (_OFFSET, _NEGATIVE_OFFSET):
+                    self._partition_counts[group.name] = counts
+            elif key[:1] in (_OFFSET_KEY_PREFIX, _NEGATIVE_OFFSET_KEY_PREFIX):
                 # Both exist if an older version committed last.
                 place, committed = _read_offset(found, key[1:])
-                self._index(place, committed)
-                self._slots.add(slot_of_group(place[0]))
+                self._cache_offset(place, committed)
+                self._slots_with_groups.add(slot_of_group(place[0]))
             elif is_membership(key):
-                self._slots.add(slot_of_membership(key))
+                self._slots_with_groups.add(slot_of_membership(key))
             elif is_group_config(key):
-                self._slots.add(slot_of_group(read_group_config(value)[0]))
+                self._slots_with_groups.add(slot_of_group(read_group_config(value)[0]))
         self.configs.load(found)
         self.memberships.load(found)
 
     def give_up(self, slots: Collection[int]) -> None:
         """Unload the groups and offsets of slots that moved to another node."""
-        if self._slots.isdisjoint(slots):
+        if self._slots_with_groups.isdisjoint(slots):
             return
-        self._slots.difference_update(slots)
+        self._slots_with_groups.difference_update(slots)
         for name in self.names():
             if slot_of_group(name) in slots:
                 self._groups.pop(name, None)
-                self._counts.pop(name, None)
+                self._partition_counts.pop(name, None)
                 self.memberships.unload(name)
                 self.configs.unload(name)
-                for place in self._places(name):
-                    self._unindex(place)
+                for place in self._offset_keys(name):
+                    self._uncache_offset(place)
 
     @property
     def is_routed_by_name(self) -> bool:
@@ -223,11 +229,21 @@ class Groups:
 
     def names(self) -> set[str]:
         """Return the names that have a legacy definition, an offset, a membership or a config."""
-        return {*self._groups, *self._partitions, *self.memberships.names, *self.configs.names}
+        return {
+            *self._groups,
+            *self._committed_partitions,
+            *self.memberships.names,
+            *self.configs.names,
+        }
 
     def exists(self, name: str) -> bool:
         """Return True if ``name`` is among ``names``."""
-        stores = self._groups, self._partitions, self.memberships.names, self.configs.names
+        stores = (
+            self._groups,
+            self._committed_partitions,
+            self.memberships.names,
+            self.configs.names,
+        )
         return any(name in names for names in stores)
 
     def definition(self, name: str) -> Group | None:
@@ -261,16 +277,16 @@ class Groups:
         group = self._groups.get(name)
         if group is None:
             raise group_not_found(name)
-        counts, known = self._counted(group.topics), self._counts.get(name)
+        counts, known = self._count_partitions(group.topics), self._partition_counts.get(name)
         if known is None or any(map(gt, counts, known)):
             # The assignment has changed. Members learn this from the generation.
             generation = group.generation + (known is not None)
             group = replace(group, generation=generation)
-            self._keep(group, tuple(map(max, counts, known or counts)))
+            self._save_group(group, tuple(map(max, counts, known or counts)))
         return group
 
-    def _counted(self, topics: Sequence[str]) -> tuple[int, ...]:
-        found = map(self._topics.topic_get, topics)
+    def _count_partitions(self, topics: Sequence[str]) -> tuple[int, ...]:
+        found = map(self._topic_lookup.topic_get, topics)
         # A topic that does not exist yet will start with one partition.
         return tuple(1 if topic is None else len(topic["partitions"]) for topic in found)
 
@@ -278,13 +294,13 @@ class Groups:
         """Atomically append records to a group's slot."""
         slot = slot_of_group(name)
         self._records.write_all(slot, records)
-        self._slots.add(slot)
+        self._slots_with_groups.add(slot)
 
-    def _keep(self, group: Group, counts: tuple[int, ...]) -> None:
+    def _save_group(self, group: Group, counts: tuple[int, ...]) -> None:
         key = _group_key(group.name)
-        records = [(key, orjson.dumps(group)), (_COUNTS + key[1:], orjson.dumps(counts))]
+        records = [(key, orjson.dumps(group)), (_COUNTS_KEY_PREFIX + key[1:], orjson.dumps(counts))]
         self._write(group.name, records)
-        self._groups[group.name], self._counts[group.name] = group, counts
+        self._groups[group.name], self._partition_counts[group.name] = group, counts
 
     def put(
         self,
@@ -311,7 +327,7 @@ class Groups:
                 metadata=metadata,
                 generation=1 if known is None else known.generation + 1,
             )
-            self._keep(group, self._counted(topics))
+            self._save_group(group, self._count_partitions(topics))
         return "created" if known is None else "replaced"
 
     def delete(self, name: str, *, force: bool = False) -> None:
@@ -323,50 +339,50 @@ class Groups:
             raise group_not_found(name)
         if not force:
             self.require_no_members(name)
-        for place in self._places(name):
+        for place in self._offset_keys(name):
             self.delete_offset(place)
         self.memberships.delete(name)
         self.configs.put(name, DEFAULT_CONFIG)
         # Delete the group last, so that a retry after a crash still finds it.
         if self._groups.pop(name, None) is not None:
             key = _group_key(name)
-            self._counts.pop(name, None)
-            self._write(name, [(_COUNTS + key[1:], None), (key, None)])
+            self._partition_counts.pop(name, None)
+            self._write(name, [(_COUNTS_KEY_PREFIX + key[1:], None), (key, None)])
 
     def delete_offset(self, place: Place) -> None:
         """Delete the offset of a (group, topic, partition), if there is one."""
         if place in self._offsets:
             digest = _offset_digest(place)
-            self._write(place[0], [(kind + digest, None) for kind in _OFFSET_KINDS])
-            self._unindex(place)
+            self._write(place[0], [(kind + digest, None) for kind in _COMMIT_KEY_PREFIXES])
+            self._uncache_offset(place)
 
-    def _places(self, name: str) -> list[Place]:
-        by_topic = self._partitions.get(name, {})
+    def _offset_keys(self, name: str) -> list[Place]:
+        by_topic = self._committed_partitions.get(name, {})
         return [(name, topic, number) for topic, numbers in by_topic.items() for number in numbers]
 
-    def _index(self, place: Place, committed: Committed) -> None:
+    def _cache_offset(self, place: Place, committed: Committed) -> None:
         name, topic, partition = place
         self._metadata_bytes += len(committed.metadata.encode()) - self._metadata_size(place)
         self._offsets[place] = committed
-        self._partitions.setdefault(name, {}).setdefault(topic, set()).add(partition)
+        self._committed_partitions.setdefault(name, {}).setdefault(topic, set()).add(partition)
 
-    def _unindex(self, place: Place) -> None:
+    def _uncache_offset(self, place: Place) -> None:
         name, topic, partition = place
         self._metadata_bytes -= self._metadata_size(place)
         del self._offsets[place]
-        by_topic = self._partitions[name]
+        by_topic = self._committed_partitions[name]
         by_topic[topic].remove(partition)
         if not by_topic[topic]:
             del by_topic[topic]
         if not by_topic:
-            del self._partitions[name]
+            del self._committed_partitions[name]
 
     def _metadata_size(self, place: Place) -> int:
         return len(self._offsets[place].metadata.encode()) if place in self._offsets else 0
 
     def committed(self, place: Place) -> Committed:
         """Return the committed offset of a (group, topic, partition). Raises NotFound if none."""
-        found = self._find(place)
+        found = self._find_valid_offset(place)
         if found is None:
             name, topic, partition = place
             raise NotFound(
@@ -381,7 +397,7 @@ class Groups:
 
     def committed_topics(self, group: str) -> set[str]:
         """Return the topics in which a group has an offset."""
-        return set(self._partitions.get(group, ()))
+        return set(self._committed_partitions.get(group, ()))
 
     def listed_topics(self, name: str) -> set[str]:
         """Return the topics that a group's definition lists or its Kafka members subscribe to."""
@@ -393,16 +409,16 @@ class Groups:
 
     def offsets_of(self, name: str) -> dict[str, dict[int, Committed]]:
         """Return a group's offsets by topic and partition, without those of deleted topics."""
-        topics = sorted(self._partitions.get(name, ()))
+        topics = sorted(self._committed_partitions.get(name, ()))
         return {topic: found for topic in topics if (found := self.offsets_in(name, topic))}
 
     def offsets_in(self, name: str, topic: str) -> dict[int, Committed]:
         """Return a group's offsets in one topic by partition, or none if the topic was deleted."""
-        if not (numbers := self._partitions.get(name, {}).get(topic)):
+        if not (numbers := self._committed_partitions.get(name, {}).get(topic)):
             return {}
         topic_id = self._topic_id(topic)
         # A node that is catching up cannot tell a deleted topic from one that it lacks.
-        is_unsure = not topic_id and not self._topics.has_all_metadata
+        is_unsure = not topic_id and not self._topic_lookup.has_all_metadata
         offsets = ((number, self._offsets[name, topic, number]) for number in sorted(numbers))
         return {at: one for at, one in offsets if is_unsure or one.topic_id in (0, topic_id)}
 
@@ -410,12 +426,12 @@ class Groups:
         """Return (topic, partition, offset) for each of a group's commits in ``topics``."""
         return [
             (topic, partition, committed.offset)
-            for name, topic, partition in self._places(group)
+            for name, topic, partition in self._offset_keys(group)
             if topic in topics
-            if (committed := self._find((name, topic, partition))) is not None
+            if (committed := self._find_valid_offset((name, topic, partition))) is not None
         ]
 
-    def _find(self, place: Place) -> Committed | None:
+    def _find_valid_offset(self, place: Place) -> Committed | None:
         """Return the committed offset, unless it is negative or from an earlier topic."""
         found = self._offsets.get(place)
         if found is None or found.offset < 0:
@@ -425,14 +441,14 @@ class Groups:
         return found if self._topic_id(place[1]) in (0, found.topic_id) else None
 
     def _topic_id(self, name: str) -> int:
-        known = self._topics.topic_get(name)
+        known = self._topic_lookup.topic_get(name)
         return 0 if known is None else topic_id_parse(known["topic_id"]) or 0
 
-    def _tidy(self) -> None:
+    def _delete_offsets_of_purged_topics(self) -> None:
         """Check a few offsets in round-robin order and delete those of purged topics."""
-        for place in tuple(islice(self._offsets, _TIDIED_COUNT)):
+        for place in tuple(islice(self._offsets, _OFFSETS_CHECKED_PER_CLEANUP)):
             committed = self._offsets[place]
-            if committed.topic_id and not self._topics.is_known(committed.topic_id):
+            if committed.topic_id and not self._topic_lookup.is_known(committed.topic_id):
                 self.delete_offset(place)
             else:
                 # Move to the end.
@@ -467,14 +483,14 @@ class Groups:
             records += ((kind + digest, None) for kind in stale if kind not in values)
         self._write(name, records)
         for place, committed in commits.items():
-            self._index(place, committed)
+            self._cache_offset(place, committed)
 
     def check_new_topics(self, name: str, topics: Collection[str]) -> None:
         """Raise RateLimited if offsets in ``topics`` would make too many groups or group topics."""
-        known = self._partitions.get(name, {})
+        known = self._committed_partitions.get(name, {})
         if not (added_count := sum(topic not in known for topic in topics)):
             return
-        if not known and len(self._partitions) >= GROUPS_MAX:
+        if not known and len(self._committed_partitions) >= GROUPS_MAX:
             raise _too_many_groups()
         if len(known) + added_count > SUBSCRIPTION_TOPICS_MAX:
             for topic in [topic for topic in known if not self.offsets_in(name, topic)]:
@@ -488,8 +504,8 @@ class Groups:
 
     def _check_offset_limits(self, commits: Mapping[Place, Committed]) -> None:
         if new_count := sum(place not in self._offsets for place in commits):
-            for _ in range(new_count if self._topics.has_all_metadata else 0):
-                self._tidy()
+            for _ in range(new_count if self._topic_lookup.has_all_metadata else 0):
+                self._delete_offsets_of_purged_topics()
             if len(self._offsets) + new_count > GROUP_OFFSETS_MAX:
                 raise RateLimited(
                     f"{GROUP_OFFSETS_MAX} offsets are committed; delete a group first"
@@ -520,7 +536,7 @@ class Groups:
                 code="offset_out_of_range",
                 location="/offset",
             )
-        known = self._find(place)
+        known = self._find_valid_offset(place)
         return known if known is not None and known.offset >= offset else self.reset(place, offset)
 
 
@@ -535,7 +551,7 @@ def _too_many_groups() -> RateLimited:
 
 def is_group(key: bytes) -> bool:
     """Return True if ``key`` belongs to a group record."""
-    return key[:1] == _GROUP
+    return key[:1] == _GROUP_KEY_PREFIX
 
 
 def read_group(value: bytes) -> Group:
@@ -550,17 +566,17 @@ def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
     slots: dict[bytes, int] = {}
     for key, value in records.items():
         if is_group(key):
-            slots[key] = slots[_COUNTS + key[1:]] = slot_of_group(read_group(value).name)
-        elif key[:1] in (_OFFSET, _NEGATIVE_OFFSET):
+            slots[key] = slots[_COUNTS_KEY_PREFIX + key[1:]] = slot_of_group(read_group(value).name)
+        elif key[:1] in (_OFFSET_KEY_PREFIX, _NEGATIVE_OFFSET_KEY_PREFIX):
             slot = slot_of_group(orjson.loads(value)[0])
-            slots |= {kind + key[1:]: slot for kind in _OFFSET_KINDS}
+            slots |= {kind + key[1:]: slot for kind in _COMMIT_KEY_PREFIXES}
         elif is_membership(key):
             slots[key] = slot_of_membership(key)
     return slots
 
 
 def _group_key(name: str) -> bytes:
-    return _GROUP + xxhash.xxh3_64_digest(name.encode())
+    return _GROUP_KEY_PREFIX + xxhash.xxh3_64_digest(name.encode())
 
 
 def _offset_digest(place: Place) -> bytes:
@@ -571,20 +587,24 @@ def _offset_values(place: Place, committed: Committed) -> dict[bytes, bytes]:
     """Encode a commit as record values by kind. The offset comes last."""
     at_ns, values = committed.at_ns, {}
     if committed.metadata:
-        values[_METADATA] = orjson.dumps([at_ns, committed.metadata])
+        values[_METADATA_KEY_PREFIX] = orjson.dumps([at_ns, committed.metadata])
     if committed.leader_epoch != -1:
-        values[_LEADER_EPOCH] = _OF_EPOCH.pack(committed.leader_epoch, at_ns)
-    values[_TOPIC] = _OF_TOPIC.pack(committed.topic_id, at_ns)
-    kind = _NEGATIVE_OFFSET if committed.offset < 0 else _OFFSET
+        values[_LEADER_EPOCH_KEY_PREFIX] = _EPOCH_VALUE_FORMAT.pack(committed.leader_epoch, at_ns)
+    values[_TOPIC_ID_KEY_PREFIX] = _TOPIC_ID_VALUE_FORMAT.pack(committed.topic_id, at_ns)
+    kind = _NEGATIVE_OFFSET_KEY_PREFIX if committed.offset < 0 else _OFFSET_KEY_PREFIX
     return values | {kind: orjson.dumps([*place, committed.offset, at_ns])}
 
 
 def _read_offset(found: Mapping[bytes, bytes], digest: bytes) -> tuple[Place, Committed]:
-    value = found.get(_OFFSET + digest) or found[_NEGATIVE_OFFSET + digest]
+    value = found.get(_OFFSET_KEY_PREFIX + digest) or found[_NEGATIVE_OFFSET_KEY_PREFIX + digest]
     name, topic, partition, offset, at_ns = orjson.loads(value)
-    topic_id, topic_ns = _OF_TOPIC.unpack(found.get(_TOPIC + digest, _NO_TOPIC))
-    metadata_ns, metadata = orjson.loads(found.get(_METADATA + digest, b'[-1,""]'))
-    leader_epoch, epoch_ns = _OF_EPOCH.unpack(found.get(_LEADER_EPOCH + digest, _NO_EPOCH))
+    topic_id, topic_ns = _TOPIC_ID_VALUE_FORMAT.unpack(
+        found.get(_TOPIC_ID_KEY_PREFIX + digest, _NO_TOPIC_ID_VALUE)
+    )
+    metadata_ns, metadata = orjson.loads(found.get(_METADATA_KEY_PREFIX + digest, b'[-1,""]'))
+    leader_epoch, epoch_ns = _EPOCH_VALUE_FORMAT.unpack(
+        found.get(_LEADER_EPOCH_KEY_PREFIX + digest, _NO_EPOCH_VALUE)
+    )
     # Older versions rewrite only some of the records, so the others may be stale.
     return (name, topic, partition), Committed(
         offset,

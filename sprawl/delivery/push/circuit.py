@@ -19,7 +19,7 @@ class Circuit:
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
-        self._until_ns = 0
+        self._open_until_ns = 0
         self.failures = 0
         """Number of failures since the last success."""
         self.cause = ""
@@ -28,7 +28,7 @@ class Circuit:
     @property
     def is_closed(self) -> bool:
         """Whether requests may be sent without restriction."""
-        return not self._until_ns
+        return not self._open_until_ns
 
     def state(self, now_ns: int) -> State:
         """Return the state at ``now_ns``."""
@@ -38,11 +38,11 @@ class Circuit:
 
     def wait_s(self, now_ns: int) -> float:
         """Return the seconds until the next request is allowed; 0 if it is allowed now."""
-        return max(0, self._until_ns - now_ns) / SECOND_NS
+        return max(0, self._open_until_ns - now_ns) / SECOND_NS
 
     def succeed(self) -> None:
         """Record a success and close the circuit."""
-        self._until_ns = self.failures = 0
+        self._open_until_ns = self.failures = 0
         self.cause = ""
 
     def fail(self, cause: str, now_ns: int, retry_after_s: float | None = None) -> None:
@@ -50,7 +50,7 @@ class Circuit:
         self.cause = cause
         if retry_after_s is not None:
             self.failures += 1
-            self._until_ns = max(self._until_ns, now_ns + int(retry_after_s * SECOND_NS))
+            self._open_until_ns = max(self._open_until_ns, now_ns + int(retry_after_s * SECOND_NS))
             return
         if self.wait_s(now_ns) > 0:
             # The request was already in flight when the circuit opened.
@@ -59,7 +59,7 @@ class Circuit:
         if self.failures >= PUSH_FAILURES_MAX:
             doubled = min(self.failures - PUSH_FAILURES_MAX, 30)
             pause_s = min(PUSH_PAUSE_S_MIN * 2**doubled, PUSH_PAUSE_S_MAX)
-            self._until_ns = now_ns + int(add_jitter(pause_s, self._rng) * SECOND_NS)
+            self._open_until_ns = now_ns + int(add_jitter(pause_s, self._rng) * SECOND_NS)
 
 
 def add_jitter(seconds: float, rng: Random) -> float:

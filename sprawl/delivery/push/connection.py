@@ -32,12 +32,12 @@ class Connection:
         self.opened_s: Final = asyncio.get_running_loop().time()
         self._reader = reader
         self._writer = writer
-        self._is_kept = True
+        self._is_keep_alive = True
 
     @property
     def is_usable(self) -> bool:
         """Whether another request may be sent."""
-        return self._is_kept and not self._reader.at_eof() and not self._writer.is_closing()
+        return self._is_keep_alive and not self._reader.at_eof() and not self._writer.is_closing()
 
     def close(self) -> None:
         """Abort the connection immediately."""
@@ -49,36 +49,36 @@ class Connection:
         Raises ConnectionFailed if the connection closes first, and BadAnswer for invalid HTTP.
         """
         self._writer.write(request)
-        head, received = _Head(), 0
-        while not head.is_whole:
+        head, received = _ResponseParser(), 0
+        while not head.is_complete:
             try:
                 chunk = await self._reader.read(_READ_BYTES)
             except OSError as error:
-                chunk, head.fault = b"", f": {error}"
+                chunk, head.error_suffix = b"", f": {error}"
             received += len(chunk)
             if not chunk or received > PUSH_RESPONSE_BYTES_MAX:
-                self._is_kept = False
+                self._is_keep_alive = False
                 break
             head.feed(chunk)
-        self._is_kept = self._is_kept and head.is_kept
+        self._is_keep_alive = self._is_keep_alive and head.is_keep_alive
         if head.status:
             return Response(head.status, head.retry_after)
         if not received:
             raise ConnectionFailed(
-                f"connection closed before a response{head.fault}", code="connection_lost"
+                f"connection closed before a response{head.error_suffix}", code="connection_lost"
             )
-        raise BadAnswer(f"incomplete or invalid HTTP response{head.fault}")
+        raise BadAnswer(f"incomplete or invalid HTTP response{head.error_suffix}")
 
 
-class _Head:
+class _ResponseParser:
     """Collects the status and ``Retry-After`` header from parser callbacks."""
 
     def __init__(self) -> None:
         self.status = 0
         self.retry_after = ""
-        self.is_whole = False
-        self.is_kept = False
-        self.fault = ""
+        self.is_complete = False
+        self.is_keep_alive = False
+        self.error_suffix = ""
         self._parser = httptools.HttpResponseParser(self)
 
     def feed(self, chunk: bytes) -> None:
@@ -87,7 +87,7 @@ class _Head:
             self._parser.feed_data(chunk)
         except httptools.HttpParserError as error:
             # An error after the status only affects the body, which is not needed.
-            self.fault, self.is_whole, self.is_kept = f": {error}", True, False
+            self.error_suffix, self.is_complete, self.is_keep_alive = f": {error}", True, False
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if name.lower() == b"retry-after" and not self.status:
@@ -100,10 +100,10 @@ class _Head:
             self.retry_after = ""
         elif not self.status:
             self.status = status
-            self.is_kept = self._parser.should_keep_alive()
+            self.is_keep_alive = self._parser.should_keep_alive()
 
     def on_message_complete(self) -> None:
-        self.is_whole = bool(self.status)
+        self.is_complete = bool(self.status)
 
 
 async def connect(

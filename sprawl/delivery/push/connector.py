@@ -12,7 +12,7 @@ from typing import Final
 from sprawl.delivery.push.connection import Connection, Response, connect
 from sprawl.delivery.push.request import check_headers
 from sprawl.delivery.push.secret import read_secrets
-from sprawl.delivery.push.target import Guard, Target, read_target, url_error
+from sprawl.delivery.push.target import AddressGuard, Target, read_target, url_error
 from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import ConnectionFailed, Timeout
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
@@ -38,7 +38,7 @@ class Connector:
     def __init__(
         self, allowed: Sequence[str] = (), secrets_dir: str = "", *, resolve: Resolve = resolve
     ) -> None:
-        self._guard = Guard(allowed)
+        self._address_guard = AddressGuard(allowed)
         self._secrets_dir = secrets_dir
         self._resolve = resolve
 
@@ -46,7 +46,7 @@ class Connector:
         """Raise InvalidRequest unless the headers, secret and URL are all usable."""
         check_headers(push.headers)
         self.secrets(push)
-        await self._addresses(read_target(push.url))
+        await self._resolve_and_check(read_target(push.url))
 
     def secrets(self, push: PushConfig) -> tuple[bytes, ...]:
         """Load the configured signing secrets, if any. Raises InvalidRequest."""
@@ -54,7 +54,7 @@ class Connector:
 
     async def connect(self, target: Target) -> Connection:
         """Check a target and connect to it. Raises InvalidRequest or ConnectionFailed."""
-        addresses = await self._addresses(target)
+        addresses = await self._resolve_and_check(target)
         try:
             # Loading hundreds of certificates would block the event loop.
             tls = await asyncio.to_thread(service_context) if target.is_tls else None
@@ -62,7 +62,7 @@ class Connector:
             raise ConnectionFailed(str(error)) from error
         return await connect(target, addresses, tls, PUSH_CONNECT_TIMEOUT_S)
 
-    async def _addresses(self, target: Target) -> Sequence[str]:
+    async def _resolve_and_check(self, target: Target) -> Sequence[str]:
         """Resolve a target and verify that all of its addresses are permitted."""
         try:
             async with asyncio.timeout(PUSH_CONNECT_TIMEOUT_S):
@@ -70,7 +70,7 @@ class Connector:
         except OSError as error:
             why = error.strerror or f"no response within {PUSH_CONNECT_TIMEOUT_S:g} s"
             raise url_error(f"{target.host[:80]} has no address: {why}") from error
-        self._guard.check(target, addresses)
+        self._address_guard.check(target, addresses)
         return addresses
 
 
@@ -97,7 +97,7 @@ class ReusableConnection:
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
-                    connection = self._kept()
+                    connection = self._reusable_connection()
                     is_new = connection is None
                     if connection is None:
                         connection = self._connection = await self._connector.connect(self._target)
@@ -121,7 +121,7 @@ class ReusableConnection:
             self.close()
             raise
 
-    def _kept(self) -> Connection | None:
+    def _reusable_connection(self) -> Connection | None:
         """Return the connection if it is reusable; otherwise close it and return None."""
         now_s = asyncio.get_running_loop().time()
         kept = self._connection

@@ -56,18 +56,18 @@ class Endpoint:
         assert live.config.push is not None, "not a push subscription"
         self.live: Final = live
         self.origin: Final = origin
-        self._push = live.config.push
-        self._target = read_target(self._push.url)
+        self._push_config = live.config.push
+        self._target = read_target(self._push_config.url)
         self._subscriptions = subscriptions
         self._connector = connector
         self._spawn = spawn
-        self._spare = spare
-        self._count = count
+        self._node_extra_workers = spare
+        self._count_result = count
         self._now_ns = now_ns
         self._rng = rng
         self._workers: set[asyncio.Task[None]] = set()
-        self._woken = asyncio.Event()
-        _, self._ask = subscriptions.ask(
+        self._wakeup = asyncio.Event()
+        _, self._pull_options = subscriptions.open_consumer(
             live.name,
             "json",
             messages_max=1,
@@ -84,10 +84,10 @@ class Endpoint:
 
     def wake(self) -> None:
         """Make the endpoint recheck whether it should stop."""
-        self._woken.set()
+        self._wakeup.set()
 
     @property
-    def _is_over(self) -> bool:
+    def _should_stop(self) -> bool:
         subscriptions = self._subscriptions
         name = self.live.name
         return (
@@ -100,8 +100,8 @@ class Endpoint:
         """Push messages sequentially. Only the first worker waits for an open circuit."""
         line = ReusableConnection(self._connector, self._target)
         try:
-            while await self._may_try(is_first=is_first):
-                message = await self._take()
+            while await self._wait_for_circuit(is_first=is_first):
+                message = await self._lease_next_message()
                 if message is not None:
                     self._add_worker()
                     await self._push_one(line, message)
@@ -112,34 +112,34 @@ class Endpoint:
         finally:
             line.close()
 
-    async def _may_try(self, *, is_first: bool) -> bool:
+    async def _wait_for_circuit(self, *, is_first: bool) -> bool:
         """Wait until the circuit allows a request. Returns False if the worker should exit.
 
         Only the endpoint's first worker waits. The others exit unless the circuit is closed.
         """
         if not is_first:
-            return self.origin.circuit.is_closed and not self._is_over
+            return self.origin.circuit.is_closed and not self._should_stop
         try:
-            while not self._is_over:
-                wait_s = self.origin.wait_s(self._woken)
+            while not self._should_stop:
+                wait_s = self.origin.wait_s(self._wakeup)
                 if wait_s == 0:
                     return True
-                self._woken.clear()
+                self._wakeup.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(wait_s):
-                        await self._woken.wait()
+                        await self._wakeup.wait()
         finally:
-            self.origin.leave(self._woken)
+            self.origin.leave(self._wakeup)
         return False
 
-    async def _take(self) -> dict[str, Any] | None:
+    async def _lease_next_message(self) -> dict[str, Any] | None:
         """Lease the next message, or return None after an idle timeout or an error."""
         try:
-            batch = await self.live.pull(self._ask, PUSH_IDLE_S)
+            batch = await self.live.pull(self._pull_options, PUSH_IDLE_S)
         except NotFound:
             return None
         except Unavailable as error:
-            if not self._is_over:
+            if not self._should_stop:
                 _log.warning("push of subscription %s is delayed: %s", self.live.name, error.detail)
                 await asyncio.sleep(error.retry_after_s or 1)
             return None
@@ -158,31 +158,31 @@ class Endpoint:
             self.live.consumers_count
             or len(self._workers) >= PUSH_LANES_MAX - 1
             or not self.origin.circuit.is_closed
-            or len(self._spare) >= PUSH_SPARE_LANES_MAX
+            or len(self._node_extra_workers) >= PUSH_SPARE_LANES_MAX
         ):
             return
         worker = self._spawn("delivery.push-lane", self._worker(is_first=False))
-        for workers in (self._workers, self._spare):
+        for workers in (self._workers, self._node_extra_workers):
             workers.add(worker)
             worker.add_done_callback(workers.discard)
 
     async def _push_one(self, line: ReusableConnection, message: dict[str, Any]) -> None:
-        with self.origin.trying() as may_try:
+        with self.origin.reserve_request() as may_try:
             if may_try:
-                await self._settle(message, await self._try(line, message))
+                await self._handle_result(message, await self._send_request(line, message))
                 return
         # The circuit opened during the pull, so this is not an attempt.
         await self._acknowledge(message, PushResult("defer"), 0)
 
-    async def _try(self, line: ReusableConnection, message: dict[str, Any]) -> PushResult:
+    async def _send_request(self, line: ReusableConnection, message: dict[str, Any]) -> PushResult:
         try:
             request = encode_request(
                 self._target,
-                self._push,
+                self._push_config,
                 message,
                 topic=message.get("topic", self.live.config.topics[0]),
                 subscription=self.live.name,
-                secrets=self._connector.secrets(self._push),
+                secrets=self._connector.secrets(self._push_config),
                 now_s=self._now_ns() // SECOND_NS,
             )
             response = await line.post(request, self.live.config.lease_s)
@@ -191,9 +191,9 @@ class Endpoint:
             return PushResult("defer" if error.outcome == "none" else "nack", error.detail)
         return classify_response(response.status, response.retry_after, self._now_ns() / SECOND_NS)
 
-    async def _settle(self, message: dict[str, Any], result: PushResult) -> None:
+    async def _handle_result(self, message: dict[str, Any], result: PushResult) -> None:
         """Update the circuit with a push result, then ack the message or schedule its retry."""
-        self._count(result.verb)
+        self._count_result(result.verb)
         self.origin.record(result)
         delay_s = None
         if result.retry_after_s is not None:
@@ -218,7 +218,7 @@ class Endpoint:
                 delay_s,
                 reason=result.cause if is_last else "",
             )
-            if result.is_unwanted and not self._is_over:
+            if result.is_endpoint_gone and not self._should_stop:
                 _log.warning("subscription %s is paused: its endpoint %s", name, result.cause)
                 self._subscriptions.pause(name, is_paused=True)
         except (NotFound, Unavailable, Timeout):

@@ -19,7 +19,11 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import RateLimited
 from sprawl.limits import PUSH_SUBSCRIPTIONS_MAX
 
-_COUNTERS: Final = {"ack": "push_delivered", "nack": "push_failed", "defer": "push_deferred"}
+_METRIC_BY_RESULT: Final = {
+    "ack": "push_delivered",
+    "nack": "push_failed",
+    "defer": "push_deferred",
+}
 
 
 class PushManager:
@@ -39,16 +43,16 @@ class PushManager:
         self._spawn = spawn
         self._now_ns = now_ns
         self._rng = rng
-        self._spare: set[asyncio.Task[None]] = set()
+        self._node_extra_workers: set[asyncio.Task[None]] = set()
         self._endpoints: dict[str, Endpoint] = {}
         self._origins: dict[str, Origin] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._results: Counter[str] = Counter()
+        self._result_counts: Counter[str] = Counter()
 
     def start(self) -> None:
         """Start pushing for the subscriptions loaded at startup."""
         for live in self._subscriptions:
-            self.follow(live.name)
+            self.sync_subscription(live.name)
 
     async def drain(self) -> None:
         """Wait for in-flight requests to finish. The subscriptions must already be draining."""
@@ -69,12 +73,12 @@ class PushManager:
             )
         await self._connector.check(push)
 
-    def follow(self, name: str) -> None:
+    def sync_subscription(self, name: str) -> None:
         """Start, restart or stop pushing after a subscription was created, changed or deleted."""
         known = self._endpoints.get(name)
         if known is not None:
             known.wake()
-        elif (endpoint := self._endpoint(name)) is not None:
+        elif (endpoint := self._create_endpoint(name)) is not None:
             self._endpoints[name] = endpoint
             task = self._spawn("delivery.push", self._run(name, endpoint))
             self._tasks.add(task)
@@ -95,7 +99,7 @@ class PushManager:
 
     def counters(self) -> dict[str, int]:
         """Return the counts of delivered, failed and deferred pushes."""
-        return {name: self._results[verb] for verb, name in _COUNTERS.items()}
+        return {name: self._result_counts[verb] for verb, name in _METRIC_BY_RESULT.items()}
 
     def gauges(self) -> dict[str, int]:
         """Return the current numbers of endpoints and open circuits."""
@@ -113,11 +117,11 @@ class PushManager:
                     await endpoint.run()
                 finally:
                     self._release_origin(endpoint.origin)
-                endpoint = self._endpoint(name)
+                endpoint = self._create_endpoint(name)
         finally:
             del self._endpoints[name]
 
-    def _endpoint(self, name: str) -> Endpoint | None:
+    def _create_endpoint(self, name: str) -> Endpoint | None:
         """Create an endpoint for the current configuration, or None if nothing should be pushed."""
         subscriptions = self._subscriptions
         push = (
@@ -131,15 +135,15 @@ class PushManager:
             subscriptions.table.get(name),
             subscriptions,
             self._connector,
-            self._origin(push),
+            self._acquire_origin(push),
             spawn=self._spawn,
-            spare=self._spare,
-            count=lambda verb: self._results.update((verb,)),
+            spare=self._node_extra_workers,
+            count=lambda verb: self._result_counts.update((verb,)),
             now_ns=self._now_ns,
             rng=self._rng,
         )
 
-    def _origin(self, push: PushConfig) -> Origin:
+    def _acquire_origin(self, push: PushConfig) -> Origin:
         """Acquire a reference to the shared state of the URL's origin."""
         name = read_target(push.url).origin
         origin = self._origins.get(name)

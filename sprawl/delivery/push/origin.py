@@ -29,7 +29,7 @@ class Origin:
         self.users_count = 0
         self._now_ns = now_ns
         self._waiters: dict[asyncio.Event, None] = {}
-        self._is_tried = False
+        self._is_probe_in_flight = False
 
     def wait_s(self, turn: asyncio.Event) -> float | None:
         """Return the seconds until the caller may send a request; 0 if the circuit is closed.
@@ -40,7 +40,7 @@ class Origin:
         if self.circuit.is_closed:
             return 0
         self._waiters.setdefault(turn)
-        if self._is_tried or next(iter(self._waiters)) is not turn:
+        if self._is_probe_in_flight or next(iter(self._waiters)) is not turn:
             return None
         return self.circuit.wait_s(self._now_ns())
 
@@ -51,18 +51,18 @@ class Origin:
             self._wake_next()
 
     @contextmanager
-    def trying(self) -> Iterator[bool]:
+    def reserve_request(self) -> Iterator[bool]:
         """Yield whether a request may be sent, reserving the single probe if half-open."""
         if self.circuit.is_closed:
             yield True
-        elif self._is_tried or self.circuit.wait_s(self._now_ns()) > 0:
+        elif self._is_probe_in_flight or self.circuit.wait_s(self._now_ns()) > 0:
             yield False
         else:
-            self._is_tried = True
+            self._is_probe_in_flight = True
             try:
                 yield True
             finally:
-                self._is_tried = False
+                self._is_probe_in_flight = False
                 self._wake_next()
 
     def record(self, result: PushResult) -> None:

@@ -17,14 +17,14 @@ from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import InvalidRequest
 from sprawl.limits import KEY_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX
 
-_TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+", re.ASCII)
-_VALUE: Final = re.compile(r"[ -~]*", re.ASCII)
+_HEADER_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+", re.ASCII)
+_HEADER_VALUE_PATTERN: Final = re.compile(r"[ -~]*", re.ASCII)
 _PRINTABLE: Final = "".join(map(chr, range(0x20, 0x7F)))
 # Characters that the CloudEvents HTTP binding does not percent-encode.
-_PLAIN: Final = "".join(c for c in _PRINTABLE if c not in ' "%')
+_CLOUDEVENTS_SAFE_CHARS: Final = "".join(c for c in _PRINTABLE if c not in ' "%')
 _BROKER_PREFIXES: Final = ("dead-letter-", "redrive-")
-_TRACE: Final = frozenset({"traceparent", "tracestate"})
-_RESERVED: Final = re.compile(
+_TRACE_HEADERS: Final = frozenset({"traceparent", "tracestate"})
+_RESERVED_HEADER_PATTERN: Final = re.compile(
     r"host|connection|content-.*|transfer-encoding|te|trailer|upgrade|expect|keep-alive|proxy-.*"
     r"|user-agent|traceparent|tracestate|webhook-.*|ce-.*|sprawl-.*",
     re.ASCII,
@@ -34,9 +34,12 @@ _RESERVED: Final = re.compile(
 def check_headers(headers: Iterable[tuple[str, str]]) -> None:
     """Raise InvalidRequest for a custom header that is malformed or reserved."""
     for name, value in headers:
-        if _TOKEN.fullmatch(name) is None or _VALUE.fullmatch(value) is None:
+        if (
+            _HEADER_NAME_PATTERN.fullmatch(name) is None
+            or _HEADER_VALUE_PATTERN.fullmatch(value) is None
+        ):
             why = "is not a name and a value in printable ASCII"
-        elif _RESERVED.fullmatch(name.lower()) is not None:
+        elif _RESERVED_HEADER_PATTERN.fullmatch(name.lower()) is not None:
             why = "is set by the node"
         else:
             continue
@@ -74,7 +77,7 @@ def encode_request(
     if "content_type" in message:
         headers["content-type"] = quote(message["content_type"], safe=_PRINTABLE)
     # The publisher's CloudEvents attributes override the generated ones.
-    headers |= _published(message.get("headers", {}))
+    headers |= _message_headers_to_http(message.get("headers", {}))
     if secrets:
         headers["webhook-signature"] = sign(secrets, message["id"], now_s, body)
     lines = [f"POST {target.path} HTTP/1.1", *(f"{n}: {v}" for n, v in headers.items()), "", ""]
@@ -94,11 +97,11 @@ def _cloud_event_headers(message: Mapping[str, Any], topic: str) -> dict[str, st
         "ce-time": message["timestamp"],
     }
     if "key" in message and len(message["key"]) <= KEY_BYTES_MAX:
-        headers["ce-partitionkey"] = quote(message["key"], safe=_PLAIN)
+        headers["ce-partitionkey"] = quote(message["key"], safe=_CLOUDEVENTS_SAFE_CHARS)
     return headers
 
 
-def _published(headers: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _message_headers_to_http(headers: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Convert message headers to HTTP headers, omitting names that HTTP does not allow.
 
     Kafka producers can store more headers than HTTP servers accept, so those beyond the limits of
@@ -106,7 +109,7 @@ def _published(headers: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """
     used, omitted = {False: (0, 0), True: (0, 0)}, 0
     for name, value in headers.items():
-        if _TOKEN.fullmatch(name) is None:
+        if _HEADER_NAME_PATTERN.fullmatch(name) is None:
             continue
         raw = value.encode() if isinstance(value, str) else b64decode(value["base64"])
         is_from_broker = name.startswith(_BROKER_PREFIXES)
@@ -117,7 +120,7 @@ def _published(headers: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             continue
         used[is_from_broker] = count + 1, size
         lower = name.lower()
-        is_known = lower in _TRACE or lower.startswith("ce-")
+        is_known = lower in _TRACE_HEADERS or lower.startswith("ce-")
         yield lower if is_known else f"sprawl-header-{lower}", quote(raw, safe=_PRINTABLE)
     if omitted:
         yield "sprawl-omitted-headers", f"{omitted}"

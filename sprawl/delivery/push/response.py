@@ -8,20 +8,20 @@ from msgspec import Struct
 from sprawl.limits import PUSH_RETRY_AFTER_S_MAX
 
 _GONE: Final = 410
-_NOT_NOW: Final = frozenset({429, 503})
+_RETRY_LATER_STATUSES: Final = frozenset({429, 503})
 
 
 class PushResult(Struct, frozen=True):
     """The result of a push: ``ack``, ``nack``, or ``defer`` if the attempt does not count.
 
-    ``retry_after_s`` is the pause that the endpoint requested. ``is_unwanted`` means that it wants
+    ``retry_after_s`` is the pause that the endpoint requested. ``is_endpoint_gone`` means that it wants
     no further messages.
     """
 
     verb: Literal["ack", "nack", "defer"]
     cause: str = ""
     retry_after_s: float | None = None
-    is_unwanted: bool = False
+    is_endpoint_gone: bool = False
 
 
 def classify_response(status: int, retry_after: str, now_s: float) -> PushResult:
@@ -29,15 +29,15 @@ def classify_response(status: int, retry_after: str, now_s: float) -> PushResult
     if 200 <= status < 300:
         return PushResult("ack")
     if status == _GONE:
-        return PushResult("defer", "answered 410: it wants no more messages", is_unwanted=True)
+        return PushResult("defer", "answered 410: it wants no more messages", is_endpoint_gone=True)
     cause = f"answered {status}"
     if 300 <= status < 400:
         cause += ", and redirects are not followed"
-    verb: Final = "defer" if status in _NOT_NOW else "nack"
-    return PushResult(verb, cause, _seconds(retry_after.strip(), now_s))
+    verb: Final = "defer" if status in _RETRY_LATER_STATUSES else "nack"
+    return PushResult(verb, cause, _parse_retry_after(retry_after.strip(), now_s))
 
 
-def _seconds(retry_after: str, now_s: float) -> float | None:
+def _parse_retry_after(retry_after: str, now_s: float) -> float | None:
     """Parse ``Retry-After`` into a capped delay. Returns None if it is missing or invalid."""
     if retry_after.isascii() and retry_after.isdigit():
         return min(float(retry_after[:10]), PUSH_RETRY_AFTER_S_MAX)

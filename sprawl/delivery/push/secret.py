@@ -19,7 +19,7 @@ _PREFIX: Final = "whsec_"
 _BYTES_MIN: Final = 24
 _BYTES_MAX: Final = 64
 _FILE_BYTES_MAX: Final = 4_096
-_OTHERS: Final = 0o007
+_OTHER_USERS_MODE_BITS: Final = 0o007
 
 
 def read_secrets(folder: str, name: str) -> tuple[bytes, ...]:
@@ -38,9 +38,9 @@ def read_secrets(folder: str, name: str) -> tuple[bytes, ...]:
         mode = path.stat().st_mode
     except OSError as error:
         raise _secret_error(name, f"its file cannot be read: {error.strerror}") from error
-    if mode & _OTHERS:
+    if mode & _OTHER_USERS_MODE_BITS:
         raise _secret_error(name, "its file is accessible to all users; run chmod o= on it")
-    secrets = tuple(_read(name, line) for line in text.split())
+    secrets = tuple(_decode_secret(name, line) for line in text.split())
     if not secrets:
         raise _secret_error(name, "its file is empty")
     return secrets
@@ -53,7 +53,7 @@ def sign(secrets: Sequence[bytes], message_id: str, timestamp_s: int, body: byte
     return " ".join(f"v1,{text}" for text in digests)
 
 
-def _read(name: str, line: str) -> bytes:
+def _decode_secret(name: str, line: str) -> bytes:
     try:
         secret = b64decode(line.removeprefix(_PREFIX), validate=True)
     except ValueError:

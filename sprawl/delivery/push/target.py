@@ -21,10 +21,10 @@ from msgspec import Struct
 
 from sprawl.errors import InvalidRequest
 
-PORTS: Final = (443, 8443)
+PUBLIC_HOST_PORTS: Final = (443, 8443)
 """Ports permitted for hosts that are not on the allowlist."""
 
-_VISIBLE: Final = re.compile(r"[!-~]+", re.ASCII)
+_VISIBLE_ASCII_PATTERN: Final = re.compile(r"[!-~]+", re.ASCII)
 _HOST: Final = re.compile(r"[a-z0-9_.-]+|[0-9a-f:.]+", re.ASCII)
 
 _NOT_PUBLIC: Final[tuple[tuple[str, IPv4Network | IPv6Network], ...]] = tuple(
@@ -72,7 +72,7 @@ def read_target(url: str) -> Target:
         host, port = parts.hostname or "", parts.port
     except ValueError as error:
         raise url_error(f"it is not a valid URL: {error}") from error
-    if _VISIBLE.fullmatch(url) is None or _HOST.fullmatch(host) is None:
+    if _VISIBLE_ASCII_PATTERN.fullmatch(url) is None or _HOST.fullmatch(host) is None:
         raise url_error("it must be a URL in ASCII, with a host (others in Punycode)")
     if parts.scheme not in {"http", "https"}:
         raise url_error(f"its scheme is {parts.scheme[:16]!r}, not https")
@@ -85,7 +85,7 @@ def read_target(url: str) -> Target:
     return Target(is_tls, host, port, parts.netloc, path)
 
 
-class Guard:
+class AddressGuard:
     """Permits public HTTPS endpoints and anything on the operator's allowlist."""
 
     def __init__(self, allowed: Iterable[str] = ()) -> None:
@@ -102,17 +102,17 @@ class Guard:
         """Raise InvalidRequest unless every address of the target is permitted."""
         if target.host in self._hosts:
             return
-        unlisted = [a for a in map(_plain, addresses) if not self._is_allowed(a)]
+        unlisted = [a for a in map(_parse_and_unwrap_nat64, addresses) if not self._is_allowed(a)]
         if not unlisted:
             return
         if not target.is_tls:
             raise url_error("it is not https, and pushAllow does not name its host")
-        if target.port not in PORTS:
+        if target.port not in PUBLIC_HOST_PORTS:
             raise url_error(
                 f"its port is {target.port}, not 443 or 8443, and pushAllow does not name its host"
             )
         for address in unlisted:
-            if kind := _kind(address):
+            if kind := _non_public_category(address):
                 raise url_error(f"{target.host[:80]} has an address that is not public ({kind})")
 
     def _is_allowed(self, address: IPv4Address | IPv6Address) -> bool:
@@ -124,13 +124,13 @@ def url_error(why: str) -> InvalidRequest:
     return InvalidRequest(f"push url rejected: {why}", code="invalid_member", location="/push/url")
 
 
-def _plain(address: str) -> IPv4Address | IPv6Address:
+def _parse_and_unwrap_nat64(address: str) -> IPv4Address | IPv6Address:
     """Parse an IP address, unwrapping the IPv4 address inside a NAT64 one."""
     found = ip_address(address)
     return IPv4Address(int(found) & 0xFFFF_FFFF) if found in _NAT64 else found
 
 
-def _kind(address: IPv4Address | IPv6Address) -> str:
+def _non_public_category(address: IPv4Address | IPv6Address) -> str:
     """Return the category of a non-public address, or an empty string if it is public."""
     kind = next((kind for kind, network in _NOT_PUBLIC if address in network), "")
     if not kind and isinstance(address, IPv6Address) and address not in _GLOBAL_V6:

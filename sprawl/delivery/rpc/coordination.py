@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from sprawl._native import Subscription
 from sprawl.delivery.rpc.messages import Directive, KeyReport, Withheld
 
-ROUNDS_TO_RELEASE: Final = 3
+WITHHELD_PULL_ROUNDS: Final = 3
 """Rounds of pulls that a withheld message needs: find it, collect the reports, deliver it."""
 
 _REPORTED_KEYS_MAX: Final = 4_096
-_NOTHING_TO_DO: Final = Directive(allows_suspects=False)
+_DEFAULT_DIRECTIVE: Final = Directive(allows_suspects=False)
 
 
 def follow_directive(native: Subscription, directive: Directive) -> None:
@@ -50,9 +50,9 @@ class Coordination:
         self._native: Final = native
         self._node_id: Final = node_id
         self._now_ns: Final = now_ns
-        self._remote: dict[str | None, Withheld] = {}
-        self._suspects_node: str | None = None
-        self._seeks_count = 0
+        self._withheld_by_node: dict[str | None, Withheld] = {}
+        self._node_delivering_suspects: str | None = None
+        self._seeks_in_progress = 0
         self.generation = 0
         """Increases whenever reports that were requested earlier become invalid."""
 
@@ -61,7 +61,7 @@ class Coordination:
         """Whether a message is withheld, so that the other leaders have to be polled."""
         native = self._native
         return native.has_remote and bool(
-            self._remote or native.has_suspects or native.fenced_topics
+            self._withheld_by_node or native.has_suspects or native.fenced_topics
         )
 
     def update_local(self) -> None:
@@ -69,27 +69,27 @@ class Coordination:
         if self._native.has_remote:
             follow_directive(self._native, self.directive(self._node_id))
         else:
-            self._remote.clear()
+            self._withheld_by_node.clear()
             self._native.coordinate(True, ())
 
     def directive(self, node_id: str | None) -> Directive:
         """Build the cross-partition delivery constraints for the next pull from a node."""
         if not self.is_active:
-            return _NOTHING_TO_DO
+            return _DEFAULT_DIRECTIVE
         local = Withheld(self._native.has_suspects, self._native.fenced_topics)
-        nodes = {**self._remote, self._node_id: local}
+        nodes = {**self._withheld_by_node, self._node_id: local}
         candidates = [node for node, withheld in nodes.items() if withheld.has_suspects]
-        if self._suspects_node not in candidates:
-            self._suspects_node = next(iter(candidates), None)
+        if self._node_delivering_suspects not in candidates:
+            self._node_delivering_suspects = next(iter(candidates), None)
         own = nodes.pop(node_id, Withheld())
         wanted = {topic for other in nodes.values() for topic in other.fenced_topics}
         reports = self._reports_for(node_id, own.fenced_topics)
-        return Directive(node_id == self._suspects_node, sorted(wanted), reports)
+        return Directive(node_id == self._node_delivering_suspects, sorted(wanted), reports)
 
     def _reports_for(self, node_id: str | None, topics: list[int]) -> list[KeyReport]:
-        if not topics or self._seeks_count:
+        if not topics or self._seeks_in_progress:
             return []
-        others = (withheld for node, withheld in self._remote.items() if node != node_id)
+        others = (withheld for node, withheld in self._withheld_by_node.items() if node != node_id)
         reports = [report for withheld in others for report in withheld.reports]
         if node_id != self._node_id:
             reports += self._native.key_reports(topics, _REPORTED_KEYS_MAX, self._now_ns())
@@ -102,28 +102,30 @@ class Coordination:
         since, the reported keys are discarded.
         """
         if withheld is None or node_id == self._node_id:
-            self._remote.pop(node_id, None)
+            self._withheld_by_node.pop(node_id, None)
         elif generation == self.generation:
-            self._remote[node_id] = withheld
+            self._withheld_by_node[node_id] = withheld
         else:
-            self._remote[node_id] = replace(withheld, reports=[])
+            self._withheld_by_node[node_id] = replace(withheld, reports=[])
 
     def retain(self, leaders: AbstractSet[str | None]) -> None:
         """Forget the nodes that no longer lead a partition of the subscription."""
-        for node_id in self._remote.keys() - leaders:
-            del self._remote[node_id]
+        for node_id in self._withheld_by_node.keys() - leaders:
+            del self._withheld_by_node[node_id]
 
     def invalidate(self) -> None:
         """Discard the leaders' reports of unacked keys: a seek or failover may have undone acks."""
         self.generation += 1
-        self._remote = {node: replace(one, reports=[]) for node, one in self._remote.items()}
+        self._withheld_by_node = {
+            node: replace(one, reports=[]) for node, one in self._withheld_by_node.items()
+        }
 
     @contextmanager
     def seeking(self) -> Iterator[None]:
         """Stop relaying unacked keys between leaders while a seek has reached only some."""
-        self._seeks_count += 1
+        self._seeks_in_progress += 1
         try:
             yield
         finally:
-            self._seeks_count -= 1
+            self._seeks_in_progress -= 1
             self.invalidate()

@@ -259,16 +259,16 @@ class _AddressedRequest(Struct, array_like=True, gc=False):
 
 
 encode: Final = msgspec.msgpack.Encoder().encode
-_requests: Final = msgspec.msgpack.Decoder(_AddressedRequest)
-_responses: Final = msgspec.msgpack.Decoder(Response)
-_MALFORMED: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+_request_decoder: Final = msgspec.msgpack.Decoder(_AddressedRequest)
+_response_decoder: Final = msgspec.msgpack.Decoder(Response)
+_DECODE_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
 def decode_request(body: bytes) -> tuple[Address, Request]:
     """Decode a request and its shard address. Raises LinkBroken if it is malformed."""
     try:
-        message = _requests.decode(body)
-    except _MALFORMED as error:
+        message = _request_decoder.decode(body)
+    except _DECODE_ERRORS as error:
         raise LinkBroken(f"malformed subscription shard request: {error}") from error
     return message.address, message.request
 
@@ -276,8 +276,8 @@ def decode_request(body: bytes) -> tuple[Address, Request]:
 def decode_response(body: bytes) -> Response:
     """Decode a shard's response. Raises LinkBroken if it is malformed."""
     try:
-        return _responses.decode(body)
-    except _MALFORMED as error:
+        return _response_decoder.decode(body)
+    except _DECODE_ERRORS as error:
         raise LinkBroken(f"malformed subscription shard response: {error}") from error
 
 
@@ -285,5 +285,5 @@ def decode_result(data: bytes, kind: type[_T]) -> _T:
     """Decode the result of a query. Raises LinkBroken if it is malformed."""
     try:
         return msgspec.msgpack.decode(data, type=kind)
-    except _MALFORMED as error:
+    except _DECODE_ERRORS as error:
         raise LinkBroken(f"malformed subscription query result: {error}") from error

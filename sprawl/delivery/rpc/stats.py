@@ -22,7 +22,7 @@ class StatsSource(Protocol):
     def now_ns(self) -> int:
         """Return the node time."""
 
-    async def reconcile(self, first: int, end: int, until: float) -> None:
+    async def count_removed_messages(self, first: int, end: int, until: float) -> None:
         """Count the removed messages of some partitions, until an event loop time."""
 
     def persist_losses(self) -> None:
@@ -45,8 +45,8 @@ class PartitionSummary(NamedTuple):
     oldest_ns: int | None
 
 
-_shown: Final = attrgetter(*PartitionSummary._fields)
-_SUMS: Final = (
+_get_summary_fields: Final = attrgetter(*PartitionSummary._fields)
+_SUMMED_FIELDS: Final = (
     "backlog",
     "backlog_bytes",
     "in_flight",
@@ -94,7 +94,7 @@ class SubscriptionStats:
     def estimated(self) -> list[str]:
         """The names of the response fields that are estimates."""
         if not self.is_whole:
-            return [*_SUMS, "oldest_unacked", "backlog_s", "time_to_loss_s"]
+            return [*_SUMMED_FIELDS, "oldest_unacked", "backlog_s", "time_to_loss_s"]
         known = [] if self.is_counted else ["backlog"]
         if not self.backlog:
             return known
@@ -110,23 +110,23 @@ class SubscriptionStats:
         self.delayed += one.delayed
         self.held += one.held
         self.dead += one.dead
-        self._take_times(one)
+        self._merge_times(one)
         is_listed = one.backlog or self.partitions_count <= PARTITION_STATS_LISTED_MAX
         if is_listed and len(self.partitions) < PARTITION_STATS_LISTED_MAX:
-            self.partitions.append(PartitionSummary(*_shown(one)))
+            self.partitions.append(PartitionSummary(*_get_summary_fields(one)))
 
     def join(self, other: "SubscriptionStats") -> None:
         """Merge in the same subscription's statistics from another partition leader."""
-        for name in _SUMS:
+        for name in _SUMMED_FIELDS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
-        self._take_times(other)
+        self._merge_times(other)
         both = (*self.partitions, *other.partitions)
         is_few = self.partitions_count <= PARTITION_STATS_LISTED_MAX
         self.partitions = sorted(one for one in both if is_few or one.backlog)[
             :PARTITION_STATS_LISTED_MAX
         ]
 
-    def _take_times(self, one: "PartitionStats | SubscriptionStats") -> None:
+    def _merge_times(self, one: "PartitionStats | SubscriptionStats") -> None:
         self.oldest_ns = _earlier(self.oldest_ns, one.oldest_ns)
         self.until_ns = _earlier(self.until_ns, one.until_ns)
         self.is_dated &= one.is_dated
@@ -141,7 +141,7 @@ async def collect_stats(live: StatsSource) -> SubscriptionStats:
     for first in range(0, stats.partitions_count, PARTITION_STATS_AT_ONCE):
         if first:
             await asyncio.sleep(0)
-        await live.reconcile(first, first + PARTITION_STATS_AT_ONCE, until)
+        await live.count_removed_messages(first, first + PARTITION_STATS_AT_ONCE, until)
         for one in native.partition_stats(first, PARTITION_STATS_AT_ONCE):
             stats.add(one)
     live.persist_losses()

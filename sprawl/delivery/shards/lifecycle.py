@@ -22,11 +22,11 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
 from sprawl.model import Slots, slot_bits
 
-Read = Callable[[Iterable[int], Sequence[bytes]], Awaitable[list[SavedProgress]]]
+ReadProgress = Callable[[Iterable[int], Sequence[bytes]], Awaitable[list[SavedProgress]]]
 """Reads the committed progress records with the given key prefixes from the given slots."""
 
 
-Starts = dict[int, tuple[int, list[SavedProgress]]]
+StartPositions = dict[int, tuple[int, list[SavedProgress]]]
 """By subscription id, its committed revision and the progress records in its owner's slot."""
 
 
@@ -42,27 +42,27 @@ class ShardLifecycle:
         records: Records,
         router: ShardRouter,
         *,
-        read: Read,
+        read: ReadProgress,
         learn: Callable[[], None],
         load_soon: Callable[[], None],
     ) -> None:
         self._delivery: Final = delivery
         self._records: Final = records
         self._router: Final = router
-        self._read: Final = read
-        self._learn: Final = learn
+        self._read_progress: Final = read
+        self._apply_commits: Final = learn
         self._load_soon: Final = load_soon
         # Subscriptions to load, and deleted subscriptions with their owner slots.
-        self._due: Final[dict[int, None]] = {}
-        self._deleted: Final[dict[int, int]] = {}
+        self._load_queue: Final[dict[int, None]] = {}
+        self._cleanup_queue: Final[dict[int, int]] = {}
         # Subscriptions that wait for start positions, by owner. Each queue has its own task, so
         # an unreachable owner delays only its own subscriptions.
-        self._fetching: Final[dict[str | None, dict[int, None]]] = {}
-        self._failed: Final[dict[int, None]] = {}
+        self._awaiting_starts_by_owner: Final[dict[str | None, dict[int, None]]] = {}
+        self._retry_queue: Final[dict[int, None]] = {}
         self._retry_ns = 0
         self._changed: Final = asyncio.Event()
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until a shard is loaded or a configuration changes."""
         await self._changed.wait()
 
@@ -72,10 +72,10 @@ class ShardLifecycle:
 
     def tick(self) -> None:
         """Retry the shards whose owner was unavailable, at most once a second."""
-        if self._failed and (now_ns := self._delivery.now_ns()) >= self._retry_ns:
+        if self._retry_queue and (now_ns := self._delivery.now_ns()) >= self._retry_ns:
             self._retry_ns = now_ns + SECOND_NS
-            self._due.update(self._failed)
-            self._failed.clear()
+            self._load_queue.update(self._retry_queue)
+            self._retry_queue.clear()
             self._load_soon()
 
     def config_changed(
@@ -92,16 +92,16 @@ class ShardLifecycle:
         if live is not None and is_old and not delivery.table.is_owner(live):
             delivery.loader.stop_shard(live)
         if listed is None and before is not None and before.revision:
-            self._deleted[number] = before.slot
+            self._cleanup_queue[number] = before.slot
             self._load_soon()
         elif listed is not None and (live is not None or number in delivery.loader.inactive):
-            self.want(number)
+            self.request_load(number)
         self._notify()
 
     def slots_added(self) -> None:
         """Queue all sharded subscriptions for reloading after this node gained slots."""
         self.slots_removed()
-        self._due.update(
+        self._load_queue.update(
             dict.fromkeys(live.number for live in self._delivery.table.loaded if live.revision)
         )
 
@@ -110,11 +110,11 @@ class ShardLifecycle:
 
         If this node had an uncommitted change as owner, its shard resumes the committed revision.
         """
-        self._due.update(dict.fromkeys(self._delivery.loader.inactive))
+        self._load_queue.update(dict.fromkeys(self._delivery.loader.inactive))
 
-    def want(self, number: int) -> None:
+    def request_load(self, number: int) -> None:
         """Queue the shard of subscription ``number`` for loading."""
-        self._due[number] = None
+        self._load_queue[number] = None
         self._load_soon()
 
     async def load(self) -> None:
@@ -122,73 +122,77 @@ class ShardLifecycle:
 
         Raises LogDamaged if their records are unreadable.
         """
-        while self._due:
-            numbers = _take_batch(self._due)
+        while self._load_queue:
+            numbers = _take_batch(self._load_queue)
             self._load(numbers, await self.read_starts(filter(self._needs_starts, numbers)))
-        while self._deleted:
-            await self._forget(*self._deleted.popitem())
+        while self._cleanup_queue:
+            await self._delete_progress(*self._cleanup_queue.popitem())
 
-    async def read_starts(self, numbers: Iterable[int]) -> Starts:
+    async def read_starts(self, numbers: Iterable[int]) -> StartPositions:
         """Read the start positions of the subscriptions among ``numbers`` that this node owns."""
         registry, slots = self._delivery.registry, self._delivery.table.slots
         owned = {n: one for n in numbers if (one := registry.get(n)) and one.slot in slots}
         prefixes = [prefix for number in owned for prefix in progress_prefixes(number)]
-        starts: Starts = {number: (one.revision, []) for number, one in owned.items()}
-        for saved in await self._read({one.slot for one in owned.values()}, prefixes):
+        starts: StartPositions = {number: (one.revision, []) for number, one in owned.items()}
+        for saved in await self._read_progress({one.slot for one in owned.values()}, prefixes):
             if saved.slot == owned[saved.number].slot:
                 starts[saved.number][1].append(saved)
         # The records just read may belong to a revision that has not been applied yet.
-        self._learn()
+        self._apply_commits()
         return {
             number: starts[number]
             for number, one in owned.items()
             if one.slot in slots and registry.get(number) == one
         }
 
-    def _load(self, numbers: Iterable[int], starts: Starts, *, is_remote: bool = False) -> None:
+    def _load(
+        self, numbers: Iterable[int], starts: StartPositions, *, is_remote: bool = False
+    ) -> None:
         """Serve the shards that have their start positions, and request those of the others."""
         table = self._delivery.table
         scope = SlotSet(slot_bits(table.served))
         for number in numbers:
-            if (listed := self.to_serve(number)) is None:
+            if (listed := self.config_to_serve(number)) is None:
                 continue
             revision, saved = starts.get(number, (0, []))
             is_owner = listed.slot in table.slots
             if not self._needs_starts(number):
-                self._serve(number, listed, (), table.served, scope)
+                self._start_shard(number, listed, (), table.served, scope)
             # A previous owner's response may lack the last progress in the slot that moved here.
             elif revision == listed.revision and not (is_remote and is_owner):
-                self._serve(number, listed, saved, table.served, scope)
+                self._start_shard(number, listed, saved, table.served, scope)
             elif is_owner:
-                self.want(number)
+                self.request_load(number)
             elif is_remote:
-                self._failed[number] = None
+                self._retry_queue[number] = None
             else:
                 self._request_starts(number, listed.slot)
 
     def _request_starts(self, number: int, slot: int) -> None:
         (owner,) = self._router.leaders(1 << slot)
-        if owner in self._fetching:
-            self._fetching[owner][number] = None
+        if owner in self._awaiting_starts_by_owner:
+            self._awaiting_starts_by_owner[owner][number] = None
         else:
-            self._fetching[owner] = {number: None}
+            self._awaiting_starts_by_owner[owner] = {number: None}
             self._router.spawn(self._fetch_starts(owner))
 
     async def _fetch_starts(self, owner: str | None) -> None:
-        queue = self._fetching[owner]
+        queue = self._awaiting_starts_by_owner[owner]
         try:
             while numbers := _take_batch(queue):
                 try:
-                    starts = await query_leader(self._router, owner, 0, ReadStarts(numbers), Starts)
+                    starts = await query_leader(
+                        self._router, owner, 0, ReadStarts(numbers), StartPositions
+                    )
                 except SprawlError:
-                    self._failed.update(dict.fromkeys((*numbers, *queue)))
+                    self._retry_queue.update(dict.fromkeys((*numbers, *queue)))
                     return
-                self._learn()
+                self._apply_commits()
                 self._load(numbers, starts, is_remote=True)
         finally:
-            del self._fetching[owner]
+            del self._awaiting_starts_by_owner[owner]
 
-    def to_serve(self, number: int) -> SubscriptionInfo | None:
+    def config_to_serve(self, number: int) -> SubscriptionInfo | None:
         """Return the committed configuration of subscription ``number`` if it should run here."""
         delivery = self._delivery
         listed, live = delivery.registry.get(number), delivery.table.find(number)
@@ -207,7 +211,7 @@ class ShardLifecycle:
             int.from_bytes(live.native.remote_slots, "little") & self._delivery.table.served
         )
 
-    def _serve(
+    def _start_shard(
         self,
         number: int,
         listed: SubscriptionInfo,
@@ -225,22 +229,22 @@ class ShardLifecycle:
         states = [(one.partition, one.progress, one.leases if inherits else None) for one in added]
         self._delivery.loader.serve(live, served, scope, states)
         inactive.take(number, lambda saved: live.native.serves(saved.partition))
-        if any(_needs_copy(live, saved) for saved in added):
+        if any(_needs_progress_rewrite(live, saved) for saved in added):
             live.native.mark_all_dirty()
             self._delivery.writer.write_soon(live)
         self._notify()
 
-    async def _forget(self, number: int, name_slot: int) -> None:
+    async def _delete_progress(self, number: int, name_slot: int) -> None:
         """Write tombstones for a deleted subscription's progress in this node's slots.
 
         ``number`` is its id, and ``name_slot`` the slot that its name hashes to.
         """
         found = self._delivery.loader.inactive.take(number)
         if name_slot in self._delivery.table.slots:
-            found += await self._read([name_slot], progress_prefixes(number))
+            found += await self._read_progress([name_slot], progress_prefixes(number))
         self._write_tombstones(found)
 
-    def sweep(self, is_known: Callable[[int], bool]) -> None:
+    def delete_orphaned_progress(self, is_known: Callable[[int], bool]) -> None:
         """Delete progress of unknown subscriptions and topics. The node must be fully caught up.
 
         ``is_known`` returns whether a topic id exists or was deleted only recently.
@@ -278,7 +282,7 @@ def _inherits_leases(live: LiveSubscription) -> bool:
     return live.config.consumers_settle
 
 
-def _needs_copy(live: LiveSubscription, saved: SavedProgress) -> bool:
+def _needs_progress_rewrite(live: LiveSubscription, saved: SavedProgress) -> bool:
     """Return True if a partition's progress must be written to its own slot without waiting for an ack.
 
     That applies to unsharded progress, and to any that the slot's replicas need for a hold.

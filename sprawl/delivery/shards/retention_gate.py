@@ -34,8 +34,8 @@ class RetentionGate:
         self._now_ns: Final = now_ns
         self.is_complete = False
         """Whether this node has the committed metadata of every slot."""
-        self._confirm_ns = now_ns() + _GRACE_NS
-        self._confirming: asyncio.Task[None] | None = None
+        self._next_confirmation_ns = now_ns() + _GRACE_NS
+        self._confirmation_task: asyncio.Task[None] | None = None
         # Incremented to discard the result of a confirmation that is in progress.
         self._generation = 0
 
@@ -43,7 +43,7 @@ class RetentionGate:
         """Suspend retention until the holds are known again."""
         self.is_complete = False
         self._generation += 1
-        self._confirm_ns = self._now_ns() + _GRACE_NS
+        self._next_confirmation_ns = self._now_ns() + _GRACE_NS
         self._replicas.await_retention_holds()
 
     def tick(self, router: ShardRouter | None) -> None:
@@ -54,12 +54,14 @@ class RetentionGate:
             self.is_complete = True
             self._generation += 1
             self._replicas.mark_holds_loaded()
-        elif router is not None and self._now_ns() >= self._confirm_ns:
-            self._confirm_ns = self._now_ns() + _CONFIRM_INTERVAL_NS
-            if self._confirming is None or self._confirming.done():
-                self._confirming = router.spawn(self._confirm(router, self._generation))
+        elif router is not None and self._now_ns() >= self._next_confirmation_ns:
+            self._next_confirmation_ns = self._now_ns() + _CONFIRM_INTERVAL_NS
+            if self._confirmation_task is None or self._confirmation_task.done():
+                self._confirmation_task = router.spawn(
+                    self._confirm_holds_with_leaders(router, self._generation)
+                )
 
-    async def _confirm(self, router: ShardRouter, generation: int) -> None:
+    async def _confirm_holds_with_leaders(self, router: ShardRouter, generation: int) -> None:
         is_confirmed = await self._knows_all_holds(router)
         if generation != self._generation:
             return

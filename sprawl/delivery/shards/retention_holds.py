@@ -17,10 +17,10 @@ from sprawl.delivery.subscriptions.factory import new_native
 from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.model import Slots
 
-_Ahead = dict[tuple[int, Partition], tuple[Subscription, bytes]]
+_PendingProgress = dict[tuple[int, Partition], tuple[Subscription, bytes]]
 
 
-class _Held(NamedTuple):
+class _RetentionHold(NamedTuple):
     """A subscription's retention hold, with the precedence of each partition's last record."""
 
     listed: SubscriptionInfo
@@ -39,24 +39,24 @@ class RetentionHolds:
         self._engine: Final = engine
         self._watcher: Watcher | None = None
         # A throwaway key: holds never issue ack ids.
-        self._seal: Final = AckSeal(AckKeys.first().with_signing_key_last())
-        self._by_number: Final[dict[int, _Held]] = {}
+        self._ack_signer: Final = AckSeal(AckKeys.first().with_signing_key_last())
+        self._by_subscription_id: Final[dict[int, _RetentionHold]] = {}
         # Progress for new topics that a hold has not adopted yet, from this tick and the previous
         # one.
-        self._ahead: _Ahead = {}
-        self._ahead_before: _Ahead = {}
+        self._pending_progress: _PendingProgress = {}
+        self._previous_tick_pending_progress: _PendingProgress = {}
 
     def attach(self, watcher: Watcher) -> None:
         """Set the watcher that reports new topics."""
         self._watcher = watcher
 
-    def follow(self, saved: SavedProgress, *, is_late: bool = False) -> None:
+    def apply_progress(self, saved: SavedProgress, *, is_late: bool = False) -> None:
         """Move a subscription's retention hold, if it has one, to its committed progress.
 
         Ignored if a record with a higher ``SavedProgress.rank`` was applied. ``is_late`` marks a
         record from a background read, which also loses ties.
         """
-        held = self._by_number.get(saved.number)
+        held = self._by_subscription_id.get(saved.number)
         # An older revision may be superseded by a start position in a slot that is not stored here.
         if held is None or saved.revision < held.listed.revision:
             return
@@ -68,28 +68,32 @@ class RetentionHolds:
 
     def tick(self) -> None:
         """Retry progress for topics that a hold had not picked up yet. Call ten times a second."""
-        due, self._ahead_before, self._ahead = self._ahead_before, self._ahead, {}
+        due, self._previous_tick_pending_progress, self._pending_progress = (
+            self._previous_tick_pending_progress,
+            self._pending_progress,
+            {},
+        )
         for (number, partition), (native, progress) in due.items():
             # A replacement hold reads its own records.
-            if (held := self._by_number.get(number)) is not None and held.native is native:
+            if (held := self._by_subscription_id.get(number)) is not None and held.native is native:
                 native.follow(*partition, progress)
 
     def _apply(self, native: Subscription, saved: SavedProgress) -> None:
         native.follow(*saved.partition, saved.progress)
         place = saved.number, saved.partition
-        self._ahead.pop(place, None)
-        self._ahead_before.pop(place, None)
+        self._pending_progress.pop(place, None)
+        self._previous_tick_pending_progress.pop(place, None)
         if not native.serves(saved.partition) and self._engine.is_known(saved.partition[0]):
-            self._ahead[place] = native, saved.progress
+            self._pending_progress[place] = native, saved.progress
 
     def slots(self, number: int) -> Sequence[int]:
         """Return the slots that may store progress for a subscription that holds retention."""
-        held = self._by_number.get(number)
+        held = self._by_subscription_id.get(number)
         return () if held is None else (held.listed.slot, *held.native.slots)
 
     def revisions(self, slots: Slots) -> dict[int, int]:
         """Map the id of each holding subscription that is owned by ``slots`` to its revision."""
-        holds = self._by_number.items()
+        holds = self._by_subscription_id.items()
         return {
             number: one.listed.revision for number, one in holds if slots >> one.listed.slot & 1
         }
@@ -98,29 +102,31 @@ class RetentionHolds:
         """Update the retention hold of subscription ``number`` to the configuration ``listed``.
 
         None removes the hold. Returns True if the caller must read its progress and pass it to
-        ``follow``. Sharded progress is in other slots and may have arrived before the
+        ``apply_progress``. Sharded progress is in other slots and may have arrived before the
         configuration.
         """
         assert self._watcher is not None, "attach() must be called first"
-        known = self._by_number.get(number)
+        known = self._by_subscription_id.get(number)
         if known is not None and known.listed == listed:
             # Only the paused flag changed.
             return False
-        self._by_number.pop(number, None)
+        self._by_subscription_id.pop(number, None)
         holds = listed is not None and listed.config.hold_retention
         if listed is not None and holds:
-            native = new_native(self._engine, self._seal, number, listed.slot, listed.config)
+            native = new_native(self._engine, self._ack_signer, number, listed.slot, listed.config)
             native.hold()
             # An unsharded subscription rewrites all its progress when it starts to hold.
             for state in () if known is None or listed.revision else known.native.states():
                 native.follow(*state)
-            held = self._by_number[number] = _Held(listed, native, {}, TopicWatch(native))
-            self._watcher.watch(held.watch, _nothing)
+            held = self._by_subscription_id[number] = _RetentionHold(
+                listed, native, {}, TopicWatch(native)
+            )
+            self._watcher.watch(held.watch, _ignore_new_messages)
         if known is not None:
             self._watcher.unwatch(known.watch)
             known.native.release_hold()
         return listed is not None and holds and listed.revision > 0
 
 
-def _nothing() -> None:
+def _ignore_new_messages() -> None:
     """Ignore new messages. Holds are watched only so that they adopt new topics."""

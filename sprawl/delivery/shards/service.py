@@ -37,7 +37,7 @@ from sprawl.delivery.rpc.messages import (
     encode,
 )
 from sprawl.delivery.rpc.stats import collect_stats
-from sprawl.delivery.shards.lifecycle import Read, ShardLifecycle
+from sprawl.delivery.shards.lifecycle import ReadProgress, ShardLifecycle
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.subscriptions.consumer import PullOptions, not_leader_error
@@ -55,7 +55,7 @@ from sprawl.limits import (
 )
 from sprawl.model import Slots
 
-_DEAD_NS: Final = int(SHARD_DEAD_LETTER_POLL_S * SECOND_NS)
+_DEAD_LETTER_POLL_NS: Final = int(SHARD_DEAD_LETTER_POLL_S * SECOND_NS)
 
 
 class Leaders(Protocol):
@@ -92,7 +92,7 @@ class LocalShards:
         leaders: Leaders,
         holds: RetentionHolds,
         *,
-        read: Read,
+        read: ReadProgress,
         learn: Callable[[], None],
         load_soon: Callable[[], None],
     ) -> None:
@@ -103,16 +103,16 @@ class LocalShards:
         self._leaders: Final = leaders
         assert delivery.broker is not None, "the broker is built before the cluster"
         self._broker: Final = delivery.broker
-        self._learn: Final = learn
+        self._apply_commits: Final = learn
         self._now_ns: Final = delivery.now_ns
         self.lifecycle: Final = ShardLifecycle(
             delivery, records, self, read=read, learn=learn, load_soon=load_soon
         )
         # Remaining chunks of oversized responses, by token.
-        self._chunks: Final[dict[int, memoryview]] = {}
-        self._numbers: Final = count(1)
+        self._unsent_response_data: Final[dict[int, memoryview]] = {}
+        self._chunk_tokens: Final = count(1)
         # Slot leadership at the last tick.
-        self._led: Mapping[str | None, Slots] = {}
+        self._slots_by_leader: Mapping[str | None, Slots] = {}
 
     def new_shard_client(self, live: LiveSubscription) -> RemoteShards:
         """Create the client through which an owned subscription reaches other partition leaders."""
@@ -123,10 +123,10 @@ class LocalShards:
     def tick(self) -> None:
         """Notify owned subscriptions of leader changes since the last call."""
         self.lifecycle.tick()
-        before, led = self._led, self._leaders.led()
+        before, led = self._slots_by_leader, self._leaders.led()
         if led is before:
             return
-        self._led, moved = led, 0
+        self._slots_by_leader, moved = led, 0
         for node_id, slots in led.items():
             moved |= 0 if node_id is None else slots & ~before.get(node_id, 0)
         for live in tuple(self._delivery) if moved else ():
@@ -169,20 +169,22 @@ class LocalShards:
         """
         address, request = decode_request(body)
         if isinstance(request, NextChunk):
-            if (rest := self._chunks.pop(request.number, None)) is None:
+            if (rest := self._unsent_response_data.pop(request.number, None)) is None:
                 raise not_leader_error()
-            return encode(self._chunk(Response(), rest))
+            return encode(self._fill_next_chunk(Response(), rest))
         response = await self._execute(address, request, is_own=False)
-        return encode(self._chunk(response, memoryview(response.data)))
+        return encode(self._fill_next_chunk(response, memoryview(response.data)))
 
-    def _chunk(self, response: Response, data: memoryview) -> Response:
+    def _fill_next_chunk(self, response: Response, data: memoryview) -> Response:
         """Put as much of ``data`` in the response as fits, and briefly keep the remainder."""
         response.data = bytes(data[:SHARD_RESPONSE_BYTES_MAX])
         if len(data) > SHARD_RESPONSE_BYTES_MAX:
-            response.rest = next(self._numbers)
-            self._chunks[response.rest] = data[SHARD_RESPONSE_BYTES_MAX:]
+            response.rest = next(self._chunk_tokens)
+            self._unsent_response_data[response.rest] = data[SHARD_RESPONSE_BYTES_MAX:]
             loop = asyncio.get_running_loop()
-            loop.call_later(SHARD_COMMIT_TIMEOUT_S, self._chunks.pop, response.rest, None)
+            loop.call_later(
+                SHARD_COMMIT_TIMEOUT_S, self._unsent_response_data.pop, response.rest, None
+            )
         return response
 
     async def _execute(self, address: Address, request: Request, *, is_own: bool) -> Response:
@@ -195,7 +197,7 @@ class LocalShards:
             case Pull():
                 directive = address.directive or Directive()
                 follow_directive(native, directive)
-                await self._take(live, request, response)
+                await self._handle_pull(live, request, response)
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
             case Acknowledge(verb, ack_ids, seconds, reason):
                 response.outcome, written = delivery.acks.apply_local(
@@ -218,14 +220,16 @@ class LocalShards:
                 response.stats = await collect_stats(live)
                 response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
             case _:
-                live.expire()
+                live.expire_leases()
                 response.has_more = True
-        self._describe(live, response, wants_in_flight=address.wants_in_flight and not is_own)
+        self._fill_delivery_status(
+            live, response, wants_in_flight=address.wants_in_flight and not is_own
+        )
         return response
 
     async def _query(self, slots: Slots, query: Query) -> object:
         # Commits caused by a local fsync trigger no notification.
-        self._learn()
+        self._apply_commits()
         served = self._delivery.table.served
         if slots & (served if isinstance(query, ListHolds) else ~served):
             raise not_leader_error()
@@ -241,9 +245,9 @@ class LocalShards:
             case _:
                 return await self._broker.rewind_cursor(query.entries)
 
-    async def _take(self, live: LiveSubscription, take: Pull, response: Response) -> None:
-        live.expire()
-        if take.consumer in live.stalled:
+    async def _handle_pull(self, live: LiveSubscription, take: Pull, response: Response) -> None:
+        live.expire_leases()
+        if take.consumer in live.stalled_consumers:
             # The owner disconnects the consumer when it gets this response.
             response.has_more = True
             return
@@ -275,18 +279,18 @@ class LocalShards:
         except SprawlError as error:
             raise Timeout(error.detail, code="leader_lost") from error
 
-    def _describe(
+    def _fill_delivery_status(
         self, live: LiveSubscription, response: Response, *, wants_in_flight: bool
     ) -> None:
         """Fill in the status fields that every response carries."""
         due_ns = live.native.due_ns
         if live.native.dead(1):
             # Storing the dead letters will unblock later messages with the same keys.
-            due_ns = min(due_ns, self._now_ns() + _DEAD_NS)
+            due_ns = min(due_ns, self._now_ns() + _DEAD_LETTER_POLL_NS)
         response.due_in_ns = None if due_ns == NEVER_NS else max(0, due_ns - self._now_ns())
         response.in_flight = sorted(live.native.in_flight_by_consumer()) if wants_in_flight else []
-        response.stalled = sorted(live.stalled)
-        live.stalled.clear()
+        response.stalled = sorted(live.stalled_consumers)
+        live.stalled_consumers.clear()
 
     async def _await_shard(self, address: Address) -> LiveSubscription:
         """Return the addressed subscription once it serves the requested revision and slots.
@@ -305,15 +309,15 @@ class LocalShards:
             ):
                 return live
             # Commits caused by a local fsync trigger no notification.
-            self._learn()
-            listed = self.lifecycle.to_serve(address.number)
+            self._apply_commits()
+            listed = self.lifecycle.config_to_serve(address.number)
             is_due = listed is not None and listed.revision == address.revision
             if is_due and not slots & ~self._delivery.table.served:
-                self.lifecycle.want(address.number)
+                self.lifecycle.request_load(address.number)
             left_s = deadline_s - asyncio.get_running_loop().time()
             # Fail fast if another node leads the slots; the owner will retry.
             if left_s <= 0 or slots & ~self._leaders.led().get(self.node_id, 0):
                 raise not_leader_error()
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left_s, OFFSET_WAIT_S / 50)):
-                    await self.lifecycle.changed()
+                    await self.lifecycle.wait_for_change()

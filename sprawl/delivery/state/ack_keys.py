@@ -15,10 +15,10 @@ AckKey = tuple[int, bytes]
 """Key number and key material."""
 
 _KEY_BYTES: Final = 16
-_NUMBERS: Final = 256
+_KEY_ID_COUNT: Final = 256
 _VERSION: Final = 1
-_HEAD: Final = struct.Struct("<Bq")
-_KEY: Final = struct.Struct(f"<B{_KEY_BYTES}s")
+_HEADER_FORMAT: Final = struct.Struct("<Bq")
+_KEY_FORMAT: Final = struct.Struct(f"<B{_KEY_BYTES}s")
 
 
 class AckKeys(NamedTuple):
@@ -40,24 +40,26 @@ class AckKeys(NamedTuple):
         """Parse a stored key set. A single key from an older version is due for rotation."""
         if len(value) == _KEY_BYTES:
             return cls(0, ((0, value),))
-        _, since_ns = _HEAD.unpack_from(value)
-        return cls(since_ns, tuple(_KEY.iter_unpack(value[_HEAD.size :])))
+        _, since_ns = _HEADER_FORMAT.unpack_from(value)
+        return cls(since_ns, tuple(_KEY_FORMAT.iter_unpack(value[_HEADER_FORMAT.size :])))
 
     def encode(self) -> bytes:
         """Serialize the keys as a log record value."""
-        return _HEAD.pack(_VERSION, self.since_ns) + b"".join(_KEY.pack(*key) for key in self.keys)
+        return _HEADER_FORMAT.pack(_VERSION, self.since_ns) + b"".join(
+            _KEY_FORMAT.pack(*key) for key in self.keys
+        )
 
     def is_due(self, now_ns: int) -> bool:
         """Return True if the keys should be rotated."""
         is_first = len(self.keys) == 1
         return is_first or now_ns - self.since_ns >= ACK_KEY_TERM_S * SECOND_NS
 
-    def renewed(self, now_ns: int) -> Self:
+    def rotated(self, now_ns: int) -> Self:
         """Return the rotated set: promote the next key, generate another and drop the oldest."""
-        number = (self.keys[-1][0] + 1) % _NUMBERS
+        number = (self.keys[-1][0] + 1) % _KEY_ID_COUNT
         return type(self)(now_ns, (*self.keys[-2:], (number, secrets.token_bytes(_KEY_BYTES))))
 
-    def unwritten(self) -> Self:
+    def signing_key_only(self) -> Self:
         """Return only the signing key, due for rotation so that it gets written to the log."""
         return type(self)(0, (self.with_signing_key_last()[-1],))
 

@@ -92,7 +92,7 @@ class SubscriptionConfig:
 
 
 _NAME: Final = re.compile(r"[A-Za-z0-9_~-]+(?:\.[A-Za-z0-9_~-]+)*", re.ASCII)
-_MEMBERS: Final = {field.name for field in fields(SubscriptionConfig)}
+_CONFIG_FIELD_NAMES: Final = {field.name for field in fields(SubscriptionConfig)}
 
 
 def check_name(name: str) -> None:
@@ -134,7 +134,9 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
     if "push" in given:
         given["push"] = _read_push(given)
     given.setdefault("dead_letter", name + DEAD_LETTER_SUFFIX)
-    assert given.keys() <= _MEMBERS, f"unchecked members {given.keys() - _MEMBERS}"
+    assert given.keys() <= _CONFIG_FIELD_NAMES, (
+        f"unchecked members {given.keys() - _CONFIG_FIELD_NAMES}"
+    )
     return SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]
 
 

@@ -58,33 +58,38 @@ class InactiveShards:
     """Per-partition progress of subscriptions that this node is not running now, by id."""
 
     def __init__(self) -> None:
-        self._kept: Final[dict[int, dict[tuple[int, Partition], SavedProgress]]] = {}
+        self._progress_by_subscription: Final[
+            dict[int, dict[tuple[int, Partition], SavedProgress]]
+        ] = {}
 
     def __contains__(self, number: int) -> bool:
-        return number in self._kept
+        return number in self._progress_by_subscription
 
     def __iter__(self) -> Iterator[int]:
-        return iter(tuple(self._kept))
+        return iter(tuple(self._progress_by_subscription))
 
     def put(self, found: Iterable[SavedProgress]) -> None:
         """Store progress, unless the slot and partition have some from a newer configuration."""
         for saved in found:
-            of, place = self._kept.setdefault(saved.number, {}), (saved.slot, saved.partition)
+            of, place = (
+                self._progress_by_subscription.setdefault(saved.number, {}),
+                (saved.slot, saved.partition),
+            )
             if place not in of or of[place].revision <= saved.revision:
                 of[place] = saved
 
     def of(self, number: int) -> Iterable[SavedProgress]:
         """Return the saved progress of the subscription with id ``number``."""
-        return self._kept.get(number, {}).values()
+        return self._progress_by_subscription.get(number, {}).values()
 
     def take(
-        self, number: int, is_meant: Callable[[SavedProgress], bool] = lambda _: True
+        self, number: int, predicate: Callable[[SavedProgress], bool] = lambda _: True
     ) -> list[SavedProgress]:
-        """Remove and return the progress of subscription ``number`` that ``is_meant`` accepts."""
-        of = self._kept.get(number, {})
-        taken = [of.pop(place) for place, saved in tuple(of.items()) if is_meant(saved)]
+        """Remove and return the progress of subscription ``number`` that ``predicate`` accepts."""
+        of = self._progress_by_subscription.get(number, {})
+        taken = [of.pop(place) for place, saved in tuple(of.items()) if predicate(saved)]
         if not of:
-            self._kept.pop(number, None)
+            self._progress_by_subscription.pop(number, None)
         return taken
 
     def give_up(self, slots: Container[int]) -> None:

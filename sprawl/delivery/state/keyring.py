@@ -25,28 +25,28 @@ class Keyring:
         now_ns: Callable[[], int],
     ) -> None:
         self._records: Final = records
-        self._slots: Final = slots
+        self._served_slots: Final = slots
         self._now_ns: Final = now_ns
         self._keys = AckKeys.first() if stored is None else AckKeys.decode(stored)
         self.seal: Final = AckSeal(self._keys.with_signing_key_last())
 
     def use_keys(self, keys: AckKeys | None) -> None:
         """Switch to the committed keys, or keep the current signing key if there are none."""
-        self._use(keys or self._keys.unwritten())
+        self._activate_keys(keys or self._keys.signing_key_only())
 
     def renew_keys(self) -> None:
         """On the coordinator, rotate and persist the ack signing keys if rotation is due."""
-        if COORDINATOR_SLOT in self._slots:
+        if COORDINATOR_SLOT in self._served_slots:
             self.write_keys_if_due()
 
     def write_keys_if_due(self) -> None:
         """Like ``renew_keys``, for a coordinator that does not serve its slot yet."""
         now_ns = self._now_ns()
         if self._keys.is_due(now_ns):
-            keys = self._keys.renewed(now_ns)
+            keys = self._keys.rotated(now_ns)
             self._records.write_keys(keys)
-            self._use(keys)
+            self._activate_keys(keys)
 
-    def _use(self, keys: AckKeys) -> None:
+    def _activate_keys(self, keys: AckKeys) -> None:
         self._keys = keys
         self.seal.use(keys.with_signing_key_last())

@@ -42,10 +42,10 @@ from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KE
 ACK_KEYS_KEY: Final = b"k\0\0"
 """Key of the cluster-wide record that stores the ack signing keys."""
 
-_IN_SLOT: Final = struct.Struct(">cH")
-_CONFIG: Final = struct.Struct(">cQ")
-_PROGRESS: Final = struct.Struct(">cQQH")
-_REVISION: Final = struct.Struct("<I")
+_SLOT_PREFIX_FORMAT: Final = struct.Struct(">cH")
+_CONFIG_KEY_FORMAT: Final = struct.Struct(">cQ")
+_PROGRESS_KEY_FORMAT: Final = struct.Struct(">cQQH")
+_REVISION_FORMAT: Final = struct.Struct("<I")
 _VERSION: Final = 1
 # Sharded subscriptions have their own version, because an older reader would miss their progress.
 _VERSION_SHARDED: Final = 2
@@ -57,7 +57,7 @@ SlotRecords = dict[bytes, bytes]
 """Record values by key, without the slot prefix."""
 
 
-class Appending(Protocol):
+class RecordAppender(Protocol):
     """The engine method that appends subscription records."""
 
     def record_subscriptions(
@@ -74,7 +74,9 @@ class Records:
     empty log can join a cluster. In a replicated log, ``Ownership`` appends them.
     """
 
-    def __init__(self, engine: Appending, *, has_disk: bool, now_ns: Callable[[], int]) -> None:
+    def __init__(
+        self, engine: RecordAppender, *, has_disk: bool, now_ns: Callable[[], int]
+    ) -> None:
         self._engine = engine
         self._now_ns = now_ns
         self.has_disk: Final = has_disk
@@ -112,7 +114,7 @@ class Records:
             self._engine.record_subscriptions(slot, records, self._now_ns())
 
 
-class Positioned(NamedTuple):
+class LastSeek(NamedTuple):
     """When a start position or seek last moved a subscription. Later messages were not skipped.
 
     ``skipped_all`` means that it has received no earlier message.
@@ -123,7 +125,7 @@ class Positioned(NamedTuple):
 
 
 @dataclass(slots=True)
-class Stored:
+class StoredSubscription:
     """A subscription decoded from the log.
 
     ``revision`` is its configuration version if partition leaders track its progress, else 0.
@@ -134,7 +136,7 @@ class Stored:
     config: SubscriptionConfig
     is_paused: bool
     revision: int = 0
-    positioned: Positioned | None = None
+    positioned: LastSeek | None = None
     creator: str = ""
     former_dead_letters: tuple[str, ...] = ()
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
@@ -148,14 +150,14 @@ def slot_of_subscription(name: str) -> int:
 
 def key_in_slot(slot: int) -> bytes:
     """Return the key prefix of a slot's records."""
-    return _IN_SLOT.pack(b"/", slot)
+    return _SLOT_PREFIX_FORMAT.pack(b"/", slot)
 
 
 def split_key(key: bytes) -> tuple[int | None, bytes]:
     """Split a log key into its slot (None if unprefixed) and the remaining key."""
     if key[:1] != b"/":
         return None, key
-    return _IN_SLOT.unpack_from(key)[1], key[_IN_SLOT.size :]
+    return _SLOT_PREFIX_FORMAT.unpack_from(key)[1], key[_SLOT_PREFIX_FORMAT.size :]
 
 
 def by_slot(found: Mapping[bytes, bytes | None]) -> tuple[dict[int, SlotRecords], SlotRecords]:
@@ -179,7 +181,7 @@ def config_record(
     *,
     is_paused: bool,
     revision: int = 0,
-    positioned: Positioned | None = None,
+    positioned: LastSeek | None = None,
     creator: str = "",
     former_dead_letters: Sequence[str] = (),
 ) -> tuple[bytes, bytes]:
@@ -215,7 +217,7 @@ def config_record(
 
 def config_key(subscription_id: int) -> bytes:
     """Return the key of a subscription's configuration record."""
-    return _CONFIG.pack(b"s", subscription_id)
+    return _CONFIG_KEY_FORMAT.pack(b"s", subscription_id)
 
 
 def is_config(key: bytes) -> bool:
@@ -223,17 +225,17 @@ def is_config(key: bytes) -> bool:
     return key[:1] == b"s"
 
 
-def config_number(key: bytes) -> int:
+def config_subscription_id(key: bytes) -> int:
     """Return the subscription id in a configuration key."""
-    number: int = _CONFIG.unpack(key)[1]
+    number: int = _CONFIG_KEY_FORMAT.unpack(key)[1]
     return number
 
 
-def progress_place(key: bytes) -> tuple[int, int, int] | None:
+def parse_unsharded_progress_key(key: bytes) -> tuple[int, int, int] | None:
     """Parse an unsharded progress key into (subscription, topic id, partition), or return None."""
     if key[:1] != b"p":
         return None
-    _, subscription_id, topic_id, partition = _PROGRESS.unpack(key)
+    _, subscription_id, topic_id, partition = _PROGRESS_KEY_FORMAT.unpack(key)
     return subscription_id, topic_id, partition
 
 
@@ -241,38 +243,42 @@ def progress_of(key: bytes, value: bytes) -> tuple[int, Partition, int, bytes] |
     """Parse a progress record into (subscription, partition, revision, progress), or None."""
     if key[:1] not in {b"p", b"q"}:
         return None
-    kind, subscription_id, topic_id, partition = _PROGRESS.unpack(key)
+    kind, subscription_id, topic_id, partition = _PROGRESS_KEY_FORMAT.unpack(key)
     if kind == b"p":
         return subscription_id, (topic_id, partition), 0, value
-    (revision,) = _REVISION.unpack_from(value)
-    return subscription_id, (topic_id, partition), revision, value[_REVISION.size :]
+    (revision,) = _REVISION_FORMAT.unpack_from(value)
+    return subscription_id, (topic_id, partition), revision, value[_REVISION_FORMAT.size :]
 
 
 def progress_keys(subscription_id: int, partition: Partition) -> list[bytes]:
     """Return a partition's keys for unsharded progress, sharded progress and leases."""
-    return [_PROGRESS.pack(kind, subscription_id, *partition) for kind in (b"p", b"q", b"l")]
+    return [
+        _PROGRESS_KEY_FORMAT.pack(kind, subscription_id, *partition) for kind in (b"p", b"q", b"l")
+    ]
 
 
 def progress_prefixes(subscription_id: int) -> list[bytes]:
     """Return the key prefixes of all of a subscription's progress and lease records."""
-    return [_CONFIG.pack(kind, subscription_id) for kind in (b"p", b"q", b"l")]
+    return [_CONFIG_KEY_FORMAT.pack(kind, subscription_id) for kind in (b"p", b"q", b"l")]
 
 
-def read_records(records: Mapping[bytes, bytes]) -> dict[int, Stored]:
+def read_records(records: Mapping[bytes, bytes]) -> dict[int, StoredSubscription]:
     """Decode subscriptions and their unsharded progress, by id. Raises LogDamaged."""
     stored = {
-        config_number(key): stored_of(value) for key, value in records.items() if is_config(key)
+        config_subscription_id(key): decode_config_record(value)
+        for key, value in records.items()
+        if is_config(key)
     }
     for key, value in records.items():
         if key[:1] in {b"p", b"l"}:
-            kind, subscription_id, topic_id, partition = _PROGRESS.unpack(key)
+            kind, subscription_id, topic_id, partition = _PROGRESS_KEY_FORMAT.unpack(key)
             # Skip progress left behind by a deleted subscription.
             if (of := stored.get(subscription_id)) is not None:
                 (of.progress if kind == b"p" else of.leases)[topic_id, partition] = value
     return stored
 
 
-def stored_of(value: bytes) -> Stored:
+def decode_config_record(value: bytes) -> StoredSubscription:
     """Decode a configuration record. Raises LogDamaged for an unsupported version."""
     record = orjson.loads(value)
     if record["version"] not in {_VERSION, _VERSION_SHARDED}:
@@ -281,7 +287,7 @@ def stored_of(value: bytes) -> Stored:
         )
     name = record["name"]
     config = read_config(name, record["config"])
-    positioned = Positioned(*record["positioned"]) if "positioned" in record else None
+    positioned = LastSeek(*record["positioned"]) if "positioned" in record else None
     revision, creator = record.get("revision", 0), record.get("creator", "")
     former = tuple(record.get("former_dead_letters", ()))
-    return Stored(name, config, record["paused"], revision, positioned, creator, former)
+    return StoredSubscription(name, config, record["paused"], revision, positioned, creator, former)

@@ -12,11 +12,11 @@ from sprawl.delivery.state.records import (
     Records,
     SlotRecords,
     by_slot,
-    config_number,
     config_record,
+    config_subscription_id,
+    decode_config_record,
     is_config,
     progress_keys,
-    stored_of,
 )
 from sprawl.model import SHARDED_MARKER_KEY
 
@@ -45,7 +45,7 @@ def _unshard(own: dict[int, SlotRecords], records: Records) -> None:
         for one in progress_in_slot(slot, of_slot):
             saved.setdefault(one.number, []).append(one)
     for slot, key in configs:
-        number, of = config_number(key), stored_of(own[slot][key])
+        number, of = config_subscription_id(key), decode_config_record(own[slot][key])
         if of.revision:
             joined = [
                 (progress_keys(number, one.partition)[0], one.progress)

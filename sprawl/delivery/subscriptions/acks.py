@@ -90,21 +90,23 @@ class AckHandler:
         live.touched_ns = self._now_ns()
         live.mark_busy()
         ns = None if seconds is None else int(seconds * SECOND_NS)
-        live.expire()
+        live.expire_leases()
         outcome = live.native.acknowledge(verb, ack_ids, ns, self._now_ns())
-        if reason or live.reasons:
+        if reason or live.failure_reasons:
             judged = zip(ack_ids, outcome, strict=True)
             places = [place_of(ack_id) for ack_id, result in judged if result == "ok"]
             if verb == "ack":
                 for place in places:
-                    live.reasons.pop(place, None)
+                    live.failure_reasons.pop(place, None)
             elif reason:
-                live.reasons.update(dict.fromkeys(places, reason))
-                for place in tuple(islice(live.reasons, max(0, len(live.reasons) - _REASONS_MAX))):
+                live.failure_reasons.update(dict.fromkeys(places, reason))
+                for place in tuple(
+                    islice(live.failure_reasons, max(0, len(live.failure_reasons) - _REASONS_MAX))
+                ):
                     # Evict the oldest. At worst, its dead letter has no reason.
-                    del live.reasons[place]
+                    del live.failure_reasons[place]
         # Wake consumers even if all ids were rejected, because leases may have expired.
-        live.settled()
+        live.wake_unblocked_consumers()
         has_settled = verb != "extend" and "ok" in outcome
         return outcome, self._writer.write_soon(live) if has_settled else None
 
@@ -115,29 +117,29 @@ class AckHandler:
 
         Returns None, with nothing acknowledged, if the request needs the general path.
         """
-        if live.reasons or live.native.has_remote:
+        if live.failure_reasons or live.native.has_remote:
             return None
         now_ns = live.touched_ns = self._now_ns()
         live.mark_busy()
-        live.expire()
+        live.expire_leases()
         acked = live.native.ack(body, now_ns)
         if acked is None:
             return None
         response, has_settled, has_freed = acked
-        live.settled(has_freed=has_freed)
+        live.wake_unblocked_consumers(has_freed=has_freed)
         # Retention holds advance on writes, even without a disk tier.
         is_written = self._has_disk or live.config.hold_retention
         return response, self._writer.write_soon(live) if has_settled and is_written else None
 
-    def sent(self, live: LiveSubscription, options: PullOptions) -> None:
+    def auto_ack_sent(self, live: LiveSubscription, options: PullOptions) -> None:
         """Acknowledge a consumer's messages after sending them, if the ack mode is ``auto``."""
         if live.config.ack == "auto":
             self.settle_sent(live, options.consumer)
             if (shards := remote_shards_of(live)) is not None:
-                shards.sent(options.consumer)
+                shards.auto_ack_sent(options.consumer)
 
     def settle_sent(self, live: LiveSubscription, consumer: int) -> None:
         """Acknowledge all of a consumer's messages in the local partitions."""
         live.native.ack_all(consumer)
-        live.settled()
+        live.wake_unblocked_consumers()
         self._writer.write_soon(live)

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 from sprawl.delivery.rpc.messages import Form
 from sprawl.errors import SprawlError, Unavailable
 
-STALLED: Final = (
+STALLED_CONSUMER_MESSAGE: Final = (
     "consumer disconnected: it stalled and its lease expired while the subscription was full"
 )
 """The reason sent to a consumer that ``on_full: disconnect`` disconnects."""
@@ -16,7 +16,7 @@ STALLED: Final = (
 Place = tuple[int, int, int]
 """Topic id, partition, offset."""
 
-_HEAD: Final = struct.Struct(">10xQHQ")
+_ACK_ID_POSITION_FORMAT: Final = struct.Struct(">10xQHQ")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +58,7 @@ class Waiter(Protocol):
     """
 
     @property
-    def ask(self) -> PullOptions:
+    def pull_options(self) -> PullOptions:
         """The consumer's pull parameters."""
 
     @property
@@ -74,7 +74,7 @@ class Waiter(Protocol):
 
 def place_of(ack_id: str) -> Place:
     """Return the topic id, partition and offset in an ack id, without checking its signature."""
-    topic_id, partition, offset = _HEAD.unpack_from(urlsafe_b64decode(ack_id))
+    topic_id, partition, offset = _ACK_ID_POSITION_FORMAT.unpack_from(urlsafe_b64decode(ack_id))
     return topic_id, partition, offset
 
 

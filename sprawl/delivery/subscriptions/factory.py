@@ -59,8 +59,8 @@ class SubscriptionFactory:
         now_ns: Callable[[], int],
     ) -> None:
         self._engine: Final = engine
-        self._seal: Final = seal
-        self._busy: Final = busy
+        self._ack_signer: Final = seal
+        self._due_for_maintenance: Final = busy
         self._counters: Final = counters
         self._now_ns: Final = now_ns
 
@@ -83,7 +83,7 @@ class SubscriptionFactory:
         """
         slot = slot_of_subscription(name)
         copies = redrive_topics(slot, number).copies
-        return new_native(self._engine, self._seal, number, slot, config, revision, copies)
+        return new_native(self._engine, self._ack_signer, number, slot, config, revision, copies)
 
     def wrap(
         self,
@@ -95,5 +95,12 @@ class SubscriptionFactory:
     ) -> LiveSubscription:
         """Wrap the existing Rust state machine of subscription ``number``, with no consumers."""
         return LiveSubscription(
-            number, name, config, native, self._busy, self._counters, self._now_ns, revision
+            number,
+            name,
+            config,
+            native,
+            self._due_for_maintenance,
+            self._counters,
+            self._now_ns,
+            revision,
         )

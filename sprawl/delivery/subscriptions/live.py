@@ -12,7 +12,7 @@ from typing import Final, Never, Protocol
 
 from sprawl._native import Subscription, topic_id_text, write_progress
 from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.delivery.state.records import Positioned, config_record, slot_of_subscription
+from sprawl.delivery.state.records import LastSeek, config_record, slot_of_subscription
 from sprawl.delivery.subscriptions.consumer import (
     Outlet,
     Place,
@@ -44,9 +44,9 @@ class ShardClient(Protocol):
 
     @property
     def due_ns(self) -> int:
-        """When ``expire`` should next run."""
+        """When ``expire_leases`` should next run."""
 
-    def expire(self, now_ns: int) -> None:
+    def expire_leases(self, now_ns: int) -> None:
         """Handle remote leases and retry delays that have ended by ``now_ns``."""
 
     def invalidate(self, slots: Slots) -> None:
@@ -73,7 +73,7 @@ class _WaitingTask(asyncio.Future[bool]):
 
     def __init__(self, options: PullOptions, outlet: Outlet | None) -> None:
         super().__init__()
-        self.ask: Final = options
+        self.pull_options: Final = options
         self.outlet: Final = outlet
 
 
@@ -110,8 +110,8 @@ class LiveSubscription:
         self.scope: Slots = 0
         self.shards: ShardClient | None = None
         # On a shard: stalled consumers not yet reported to the owner.
-        self.stalled: Final[set[int]] = set()
-        self._busy = busy
+        self.stalled_consumers: Final[set[int]] = set()
+        self._due_for_maintenance = busy
         self._counters = counters
         self._now_ns = now_ns
         self._watcher: Watcher | None = None
@@ -120,28 +120,28 @@ class LiveSubscription:
         # Consumers at their in-flight limit, waiting for acks instead of new messages.
         self._awaiting_credit: dict[_WaitingTask, None] = {}
         # The last failure reason for each message. Not persisted.
-        self.reasons: Final[dict[Place, str]] = {}
+        self.failure_reasons: Final[dict[Place, str]] = {}
         # When each kind of dead-letter problem may be logged again.
         self.muted_until_ns: Final[dict[str, int]] = {}
         # Parsed pull requests and wait times, cached by body. Consumers that ack explicitly can
         # share a consumer id.
-        self.asked: Final[dict[bytes, tuple[PullOptions, float]]] = {}
+        self.parsed_pull_cache: Final[dict[bytes, tuple[PullOptions, float]]] = {}
         self.is_paused = False
-        self.positioned: Positioned | None = None
+        self.positioned: LastSeek | None = None
         # The name of the principal that created it. Empty if authentication was off.
         self.creator = ""
         # The dead-letter topics of earlier configurations, oldest first.
         self.former_dead_letters: tuple[str, ...] = ()
-        self._is_fetching = False
+        self._is_reading_disk = False
         self._is_drained = False
         # The last pull found nothing and nothing has arrived since. Stays False at the in-flight
         # limit, so that every blocked pull is counted.
-        self._is_empty = False
+        self._was_last_pull_empty = False
         # New-record notifications are suspended because no consumer is waiting.
-        self._is_parked = False
-        self._blocked = 0
-        self._persisted_lost = 0
-        self._read_ended: asyncio.Future[None] | None = None
+        self._are_notifications_paused = False
+        self._last_blocked_pull_count = 0
+        self._persisted_lost_count = 0
+        self._disk_read_done: asyncio.Future[None] | None = None
         # Close callbacks of streaming and WebSocket consumers, by consumer id.
         self.connections: Final[dict[int, Callable[[], object]]] = {}
         # Number of consumers disconnected for stalling.
@@ -152,8 +152,8 @@ class LiveSubscription:
         self.loss: Loss | None = None
         # Time of the last pull or acknowledgement.
         self.touched_ns = now_ns()
-        self._ended: Callable[[], SprawlError] | None = None
-        self._over = asyncio.Event()
+        self._close_error: Callable[[], SprawlError] | None = None
+        self._closed_event = asyncio.Event()
 
     @property
     def consumers_count(self) -> int:
@@ -163,12 +163,12 @@ class LiveSubscription:
     @property
     def is_open(self) -> bool:
         """Whether the subscription can deliver: it is neither paused nor closed."""
-        return self._ended is None and not self.is_paused
+        return self._close_error is None and not self.is_paused
 
     @property
     def is_closed(self) -> bool:
         """Whether this instance was deleted, replaced or moved to another node."""
-        return self._ended is not None
+        return self._close_error is not None
 
     @property
     def dead_letter_topics(self) -> tuple[str, ...]:
@@ -178,11 +178,11 @@ class LiveSubscription:
     @property
     def is_exhausted(self) -> bool:
         """Whether the last pull returned everything available on this node."""
-        return not (self.native.more or self._is_fetching or self.native.want is not None)
+        return not (self.native.more or self._is_reading_disk or self.native.want is not None)
 
     @property
     def due_ns(self) -> int:
-        """When ``expire`` should next run."""
+        """When ``expire_leases`` should next run."""
         due_ns = self.native.due_ns
         return due_ns if self.shards is None else min(due_ns, self.shards.due_ns)
 
@@ -208,21 +208,21 @@ class LiveSubscription:
 
     def mark_busy(self) -> None:
         """Schedule the subscription for maintenance in the next tick."""
-        self._busy.add(self)
+        self._due_for_maintenance.add(self)
 
-    def use(self, native: Subscription, revision: int) -> None:
+    def switch_revision(self, native: Subscription, revision: int) -> None:
         """Switch to the Rust state machine of a new ``revision``, keeping consumers connected."""
         assert self._watcher is not None, "attach() must be called first"
         self.native, self.revision, self.scope = native, revision, 0
         self.attach(self._watcher)
-        self.settled()
+        self.wake_unblocked_consumers()
 
     def attach(self, watcher: Watcher) -> None:
         """Register with the watcher for new topics and, if it can have consumers, new records."""
         if self._watcher is not None:
             self._watcher.unwatch(self._watched)
         self._watcher = watcher
-        self._is_parked = False
+        self._are_notifications_paused = False
         is_shard = self.revision and self.shards is None
         self._watched = TopicWatch(self.native) if is_shard else self.native
         watcher.watch(self._watched, self.wake)
@@ -230,15 +230,15 @@ class LiveSubscription:
     def take(self, options: PullOptions) -> PulledBatch | None:
         """Lease local messages without waiting. Returns None if empty, paused or out of credit."""
         now_ns = self.touched_ns = self._now_ns()
-        if self.is_paused or self._ended is not None:
+        if self.is_paused or self._close_error is not None:
             return None
         if self.native.due_ns <= now_ns:
             # The native pull would expire leases too, but without reporting stalled consumers.
-            self.expire()
+            self.expire_leases()
         messages_max, bytes_max = self.credit(options)
         if messages_max <= 0 or bytes_max <= 0:
             return None
-        self._busy.add(self)
+        self._due_for_maintenance.add(self)
         if self.shards is not None:
             self.shards.coordinate()
         data = self.native.pull(
@@ -248,7 +248,7 @@ class LiveSubscription:
             return None
         gaps = self.native.take_gaps()
         batch = PulledBatch(
-            data, self.native.messages, tuple(_gap(*gap) for gap in gaps) if gaps else ()
+            data, self.native.messages, tuple(_describe_gap(*gap) for gap in gaps) if gaps else ()
         )
         if self.config.ack == "none":
             self.native.ack_all(options.consumer)
@@ -284,10 +284,10 @@ class LiveSubscription:
                     await self._take_from_shards(shards, options, poll_all=poll_all),
                     False,
                 )
-            if self._ended is not None:
+            if self._close_error is not None:
                 if batch is not None:
                     return batch
-                raise self._ended()
+                raise self._close_error()
             batch = batch or self.take(options)
             if batch is not None:
                 # Start the disk read now, so that new messages cannot starve older ones.
@@ -320,11 +320,11 @@ class LiveSubscription:
             ):
                 # More remote data arrived during the requests.
                 continue
-            if not self._is_fetching and wait_s <= 0:
+            if not self._is_reading_disk and wait_s <= 0:
                 # Other waiters may also have been waiting only for the disk read.
                 self.wake()
                 return None
-            until = loop.time() + DISK_READ_S_MAX if self._is_fetching else deadline
+            until = loop.time() + DISK_READ_S_MAX if self._is_reading_disk else deadline
             if not await self._wait(until, _WaitingTask(options, outlet)):
                 return None
             if outlet is not None and not outlet.is_open:
@@ -367,18 +367,27 @@ class LiveSubscription:
 
         If ``waits`` is set, messages published in this tick may be delivered only at its end.
         """
-        if self._ended is not None:
-            waiter.set_exception(self._ended())
+        if self._close_error is not None:
+            waiter.set_exception(self._close_error())
             return
         now_ns = self._now_ns()
-        if waits and self._is_empty and self.native.due_ns > now_ns and not self._is_drained:
+        if (
+            waits
+            and self._was_last_pull_empty
+            and self.native.due_ns > now_ns
+            and not self._is_drained
+        ):
             self.touched_ns = now_ns
             self._enqueue(waiter)
             return
         outlet = waiter.outlet
         assert outlet is not None, "a waiter without an outlet must use pull()"
         poll_all = not waits and self.shards is not None and self.native.has_remote
-        if self._is_drained or poll_all or not self._serve(waiter, outlet, is_first=False):
+        if (
+            self._is_drained
+            or poll_all
+            or not self._deliver_to_waiter(waiter, outlet, is_first=False)
+        ):
             waiter.set_result(not self._is_drained)
 
     def leave(self, waiter: Waiter) -> None:
@@ -387,44 +396,47 @@ class LiveSubscription:
 
     def wake(self) -> None:
         """Signal that messages may be available, serving the longest-waiting consumer first."""
-        self._is_empty = False
+        self._was_last_pull_empty = False
         if self._waiting:
             waiter = self._waiting.popleft()
             outlet = waiter.outlet
             if (
                 outlet is None
                 or not outlet.is_open
-                or not self._serve(waiter, outlet, is_first=True)
+                or not self._deliver_to_waiter(waiter, outlet, is_first=True)
             ):
                 waiter.set_result(True)
-        elif not self._is_parked and self._watcher is not None:
-            self._is_parked = True
+        elif not self._are_notifications_paused and self._watcher is not None:
+            self._are_notifications_paused = True
             self._watcher.park(self._watched)
 
     def _enqueue(self, waiter: Waiter, *, is_first: bool = False) -> None:
         """Add a waiter to the queue and resume new-record notifications."""
         (self._waiting.appendleft if is_first else self._waiting.append)(waiter)
-        if self._is_parked:
+        if self._are_notifications_paused:
             assert self._watcher is not None, "parking requires a watcher"
-            self._is_parked = False
+            self._are_notifications_paused = False
             self._watcher.unpark(self._watched)
 
-    def _serve(self, waiter: Waiter, outlet: Outlet, *, is_first: bool) -> bool:
+    def _deliver_to_waiter(self, waiter: Waiter, outlet: Outlet, *, is_first: bool) -> bool:
         """Write available messages to a consumer's connection, and queue it for more.
 
         Returns False, without queueing, if the consumer must call ``pull``. ``is_first`` keeps it
         at the front of the queue if it received nothing.
         """
-        if self.shards is not None and self._shards_to_poll(waiter.ask) is not None:
+        if self.shards is not None and self._shards_to_poll(waiter.pull_options) is not None:
             return False
-        batch = self.take(waiter.ask)
+        batch = self.take(waiter.pull_options)
         is_all = self.is_exhausted
         if batch is None:
-            if not is_all or self.is_paused or min(self.credit(waiter.ask)) <= 0:
+            if not is_all or self.is_paused or min(self.credit(waiter.pull_options)) <= 0:
                 return False
             # Other waiters would find nothing either.
-            blocked, self._blocked = self._blocked, self.native.blocked
-            self._is_empty = blocked == self._blocked
+            blocked, self._last_blocked_pull_count = (
+                self._last_blocked_pull_count,
+                self.native.blocked,
+            )
+            self._was_last_pull_empty = blocked == self._last_blocked_pull_count
             self._enqueue(waiter, is_first=is_first)
             return True
         outlet.deliver(batch)
@@ -432,23 +444,23 @@ class LiveSubscription:
             # Start the disk read now, so that new messages cannot starve older ones.
             self._read_ahead()
             asyncio.get_running_loop().call_soon(self.wake)
-        if not is_all or not outlet.is_open or min(self.credit(waiter.ask)) <= 0:
+        if not is_all or not outlet.is_open or min(self.credit(waiter.pull_options)) <= 0:
             return False
         self._enqueue(waiter)
         return True
 
-    def expire(self) -> None:
+    def expire_leases(self) -> None:
         """Expire overdue leases, and disconnect stalled consumers if ``on_full`` says so."""
         now_ns = self._now_ns()
         if self.shards is not None:
-            self.shards.expire(now_ns)
+            self.shards.expire_leases(now_ns)
         if self.native.due_ns > now_ns:
             return
         is_ready = self.native.expire(now_ns)
         if self.config.on_full == "disconnect":
             stalled = self.native.take_stalled()
             if self.revision and self.shards is None:
-                self.stalled.update(stalled)
+                self.stalled_consumers.update(stalled)
             self.disconnect(stalled)
         # Credit is also freed by messages that became dead instead of ready.
         self._wake_with_credit()
@@ -462,7 +474,7 @@ class LiveSubscription:
             self.disconnected += 1
             self._counters["subscription_disconnects"] += 1
 
-    def settled(self, *, has_freed: bool = True) -> None:
+    def wake_unblocked_consumers(self, *, has_freed: bool = True) -> None:
         """Wake consumers that are below their in-flight limit again because leases ended.
 
         Pass ``has_freed=False`` if no other message can have become deliverable.
@@ -480,18 +492,18 @@ class LiveSubscription:
         self._waiting.clear()
         self._awaiting_credit.clear()
 
-    def delete(self) -> None:
+    def close_as_deleted(self) -> None:
         """Close a deleted subscription, failing its waiters with NotFound."""
         gone = f"subscription {self.name[:64]!r} was deleted"
-        self._end(lambda: NotFound(gone, code="subscription_not_found"))
+        self._close(lambda: NotFound(gone, code="subscription_not_found"))
 
-    def move(self) -> None:
+    def close_as_moved(self) -> None:
         """Close a subscription that moved to another node, telling its waiters to retry."""
-        self._end(not_leader_error)
+        self._close(not_leader_error)
 
-    def replace(self) -> None:
+    def close_as_replaced(self) -> None:
         """Close a subscription that was reconfigured, telling its waiters to retry."""
-        self._end(lambda: changed_error(self.name))
+        self._close(lambda: changed_error(self.name))
 
     def credit(self, options: PullOptions) -> tuple[int, int]:
         """Return how many messages and bytes the consumer may receive now."""
@@ -505,22 +517,22 @@ class LiveSubscription:
         remote_messages, remote_bytes = self.shards.in_flight(options.consumer)
         return messages - remote_messages, size - remote_bytes
 
-    async def over(self) -> Never:
+    async def raise_when_closed(self) -> Never:
         """Wait until the subscription closes, then raise NotFound if deleted, else Unavailable."""
-        await self._over.wait()
-        assert self._ended is not None, "the error is set before the event"
-        raise self._ended()
+        await self._closed_event.wait()
+        assert self._close_error is not None, "the error is set before the event"
+        raise self._close_error()
 
-    def _end(self, error: Callable[[], SprawlError]) -> None:
-        self._ended = error
-        self._over.set()
+    def _close(self, error: Callable[[], SprawlError]) -> None:
+        self._close_error = error
+        self._closed_event.set()
         self._fail_waiters(error)
         assert self._watcher is not None, "attach() must be called first"
         self._watcher.unwatch(self._watched)
 
     def _wake_with_credit(self) -> None:
         for waiter in [
-            waiter for waiter in self._awaiting_credit if min(self.credit(waiter.ask)) > 0
+            waiter for waiter in self._awaiting_credit if min(self.credit(waiter.pull_options)) > 0
         ]:
             del self._awaiting_credit[waiter]
             waiter.set_result(True)
@@ -555,30 +567,30 @@ class LiveSubscription:
                     self._waiting.remove(waiter)
                 waiter.cancel()
 
-    async def reconcile(self, first: int, end: int, until: float) -> None:
+    async def count_removed_messages(self, first: int, end: int, until: float) -> None:
         """Count the removed messages of the partitions with indexes from ``first`` up to ``end``.
 
         Leases nothing. Stops scanning and waiting for disk reads at ``until``, in event loop time.
         """
         loop = asyncio.get_running_loop()
-        while self._ended is None:
+        while self._close_error is None:
             is_changed, has_more = self.native.reconcile(first, end, self._now_ns())
             if is_changed:
                 self.mark_busy()
-                self.settled()
+                self.wake_unblocked_consumers()
             self._read_ahead()
-            if not (has_more or self._is_fetching) or loop.time() >= until:
+            if not (has_more or self._is_reading_disk) or loop.time() >= until:
                 return
-            if self._is_fetching:
-                self._read_ended = self._read_ended or loop.create_future()
-                await asyncio.wait([self._read_ended], timeout=until - loop.time())
+            if self._is_reading_disk:
+                self._disk_read_done = self._disk_read_done or loop.create_future()
+                await asyncio.wait([self._disk_read_done], timeout=until - loop.time())
             else:
                 await asyncio.sleep(0)
 
     def persist_losses(self) -> None:
         """Write the progress if ``lost`` has grown, so that a crash does not take the count back."""
-        if self._ended is None and (lost := self.native.lost) != self._persisted_lost:
-            self._persisted_lost = lost
+        if self._close_error is None and (lost := self.native.lost) != self._persisted_lost_count:
+            self._persisted_lost_count = lost
             # The count can still be reported while the log rejects writes.
             with suppress(SprawlError):
                 write_progress([self.native], True, self._now_ns())
@@ -586,21 +598,21 @@ class LiveSubscription:
     def _read_ahead(self) -> None:
         """Start the disk read requested by the last pull, if any."""
         assert self._watcher is not None, "attach() must be called first"
-        if not self._is_fetching:
-            self._is_fetching = self._watcher.fetch(self.native, self._fetched)
+        if not self._is_reading_disk:
+            self._is_reading_disk = self._watcher.fetch(self.native, self._on_disk_read)
 
-    def _fetched(self, is_fed: bool) -> None:
-        self._is_fetching = False
-        if self._read_ended is not None:
-            self._read_ended.set_result(None)
-            self._read_ended = None
-        if self._ended is not None:
+    def _on_disk_read(self, is_fed: bool) -> None:
+        self._is_reading_disk = False
+        if self._disk_read_done is not None:
+            self._disk_read_done.set_result(None)
+            self._disk_read_done = None
+        if self._close_error is not None:
             # Open records now belong to the subscription's replacement.
             return
         if is_fed:
             # If the requester has left, maintenance releases the page.
             self.touched_ns = self._now_ns()
-            self._busy.add(self)
+            self._due_for_maintenance.add(self)
             self.wake()
         else:
             self._fail_waiters(
@@ -614,6 +626,8 @@ class LiveSubscription:
         self._awaiting_credit.clear()
 
 
-def _gap(topic_id: int, partition: int, start: int, end: int, reason: str) -> dict[str, object]:
+def _describe_gap(
+    topic_id: int, partition: int, start: int, end: int, reason: str
+) -> dict[str, object]:
     place = {"topic_id": topic_id_text(topic_id), "partition": partition}
     return {**place, "from": start, "to": end, "reason": reason}

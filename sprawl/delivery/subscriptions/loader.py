@@ -10,7 +10,7 @@ from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress,
 from sprawl.delivery.state.records import (
     Partition,
     Records,
-    Stored,
+    StoredSubscription,
     config_key,
     read_records,
 )
@@ -23,9 +23,9 @@ from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.model import Slots, slot_bits, slots_of
 
 # How long after a graceful restart the node may still be loading leases from before it.
-_RESTART_NS: Final = 60 * SECOND_NS
+_RESTART_GRACE_NS: Final = 60 * SECOND_NS
 # The time that such a lease has left at least, unless the subscription's leases are shorter.
-_RECONNECT_S: Final = 15
+_RECONNECT_GRACE_S: Final = 15
 
 
 class SubscriptionLoader:
@@ -50,7 +50,9 @@ class SubscriptionLoader:
         self._metrics: Final = metrics
         self._records: Final = records
         self._now_ns: Final = now_ns
-        self._restart_ends_ns: Final = now_ns() + _RESTART_NS if is_graceful_restart else 0
+        self._restart_grace_end_ns: Final = (
+            now_ns() + _RESTART_GRACE_NS if is_graceful_restart else 0
+        )
         self.inactive: Final = InactiveShards()
 
     @property
@@ -78,10 +80,12 @@ class SubscriptionLoader:
             self._table.own(live)
         self._table.add_slots(slots)
         if stored:
-            self._scheduler.await_topics()
+            self._scheduler.start_unknown_topic_grace()
         return [of.name for _, of in stored]
 
-    def _restore(self, number: int, of: Stored, *, keeps_leases: bool) -> LiveSubscription:
+    def _restore(
+        self, number: int, of: StoredSubscription, *, keeps_leases: bool
+    ) -> LiveSubscription:
         live = self._factory.create(number, of.name, of.config, of.revision)
         inherits = keeps_leases and of.config.consumers_settle
         for place, state in () if of.revision else of.progress.items():
@@ -95,8 +99,8 @@ class SubscriptionLoader:
 
     def _prolong_leases(self, live: LiveSubscription) -> None:
         """Give consumers time to reconnect, because they could not extend leases in a restart."""
-        if (now_ns := self._now_ns()) < self._restart_ends_ns:
-            grace_s = min(live.config.lease_s, _RECONNECT_S)
+        if (now_ns := self._now_ns()) < self._restart_grace_end_ns:
+            grace_s = min(live.config.lease_s, _RECONNECT_GRACE_S)
             live.native.prolong_leases(now_ns + int(grace_s * SECOND_NS))
 
     def load_inactive(self, slot: int, found: Mapping[bytes, bytes]) -> None:
@@ -144,13 +148,13 @@ class SubscriptionLoader:
         Its waiting consumers are told to retry.
         """
         self._table.remove(live)
-        live.move()
+        live.close_as_moved()
         if live.native.partitions_count and live.scope:
             shard = self._factory.wrap(
                 live.number, live.name, live.config, live.native, live.revision
             )
             shard.scope = live.scope
-            shard.reasons.update(live.reasons)
+            shard.failure_reasons.update(live.failure_reasons)
             self._table.add(shard)
 
     def create_shard(self, number: int, listed: SubscriptionInfo) -> LiveSubscription:
@@ -180,16 +184,16 @@ class SubscriptionLoader:
         if states:
             self._prolong_leases(live)
         if live.native.has_pending_progress:
-            self._scheduler.await_topics()
+            self._scheduler.start_unknown_topic_grace()
         if live.native.partitions_count != count or live.native.has_pending_progress:
             live.mark_busy()
-            live.settled()
+            live.wake_unblocked_consumers()
 
     def stop_shard(self, live: LiveSubscription) -> None:
         """Unload this node's part of a subscription, saving its progress so that it can resume."""
         self.save_shard(live)
         self._table.remove(live)
-        live.move()
+        live.close_as_moved()
 
     def save_shard(self, live: LiveSubscription) -> None:
         """Persist a subscription's local progress, and keep a copy in ``inactive`` to resume."""
@@ -209,7 +213,7 @@ class SubscriptionLoader:
         self._metrics.retire(live)
         live.in_flight_count = 0
         live.native.release_hold()
-        live.use(self._factory.create_native(live.number, live.name, live.config, 1), 1)
+        live.switch_revision(self._factory.create_native(live.number, live.name, live.config, 1), 1)
         if live.config.hold_retention:
             live.native.hold()
         self._table.connect_shards(live)

@@ -28,13 +28,13 @@ from sprawl.predictor.loss import (
 )
 
 # Work budget for each of the ten steps per second, and partitions inspected per batch.
-_LOOKS_MAX: Final = LOSS_CHECKS_MAX // 10
-_AT_ONCE: Final = _LOOKS_MAX // LOSS_CHECK_COST
+_STEP_COST_MAX: Final = LOSS_CHECKS_MAX // 10
+_PARTITIONS_PER_BATCH: Final = _STEP_COST_MAX // LOSS_CHECK_COST
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
 
-class _Limits(NamedTuple):
+class _RetentionLimits(NamedTuple):
     """A topic's retention limits per partition; 0 means unlimited."""
 
     count_max: int
@@ -42,7 +42,7 @@ class _Limits(NamedTuple):
     discards_old: bool
 
 
-class _Memory(NamedTuple):
+class _MemoryTierUsage(NamedTuple):
     """The end position, capacity and growth rate of the log on a node without a disk tier."""
 
     end_lsn: int
@@ -57,45 +57,47 @@ class LossMonitor:
         self._engine = engine
         self._has_disk = has_disk
         self._now_ns = now_ns
-        self._near: dict[str, Loss] = {}
+        self._at_risk_by_name: dict[str, Loss] = {}
         # Cached retention limits of topics with lagging subscriptions.
-        self._limits: dict[str, _Limits] = {}
-        self._limits_ns = now_ns()
+        self._limits: dict[str, _RetentionLimits] = {}
+        self._limits_cached_at_ns = now_ns()
         # Publish rates of lagging partitions, by topic id and partition.
-        self._paces: dict[tuple[int, int], RateEstimator] = {}
-        self._marks = PositionHistory()
-        self._log_pace = RateEstimator(0, now_ns(), 0.0)
-        self._round: Iterator[None] = iter(())
-        self._round_ns = 0
+        self._publish_rates: dict[tuple[int, int], RateEstimator] = {}
+        self._lsn_history = PositionHistory()
+        self._log_growth_rate = RateEstimator(0, now_ns(), 0.0)
+        self._current_pass: Iterator[None] = iter(())
+        self._pass_started_ns = 0
 
     @property
-    def near_count(self) -> int:
+    def at_risk_count(self) -> int:
         """The number of subscriptions that are close to losing messages."""
-        return len(self._near)
+        return len(self._at_risk_by_name)
 
-    def times_s(self) -> Mapping[str, float]:
+    def times_to_loss_s(self) -> Mapping[str, float]:
         """Return the seconds until loss for at-risk subscriptions by name, soonest first."""
         now_ns = self._now_ns()
-        nearest = sorted(self._near.items(), key=lambda item: item[1].at_ns)[:LOSS_LISTED_MAX]
+        nearest = sorted(self._at_risk_by_name.items(), key=lambda item: item[1].at_ns)[
+            :LOSS_LISTED_MAX
+        ]
         return {name: max(loss.at_ns - now_ns, 0) / SECOND_NS for name, loss in nearest}
 
-    def look(self, subscriptions: Iterable[LiveSubscription]) -> None:
+    def update_predictions(self, subscriptions: Iterable[LiveSubscription]) -> None:
         """Update the message loss predictions for a bounded number of partitions.
 
         Each call continues a pass over all subscriptions. A pass starts at most once per second.
         """
-        for _ in self._round:
+        for _ in self._current_pass:
             return
         now_ns = self._now_ns()
-        if now_ns - self._round_ns >= SECOND_NS:
-            self._round_ns = now_ns
-            self._round = self._run_round(tuple(subscriptions))
-            next(self._round, None)
+        if now_ns - self._pass_started_ns >= SECOND_NS:
+            self._pass_started_ns = now_ns
+            self._current_pass = self._run_pass(tuple(subscriptions))
+            next(self._current_pass, None)
 
-    def _run_round(self, subscriptions: tuple[LiveSubscription, ...]) -> Iterator[None]:
-        before, self._paces = self._paces, {}
-        if not 0 <= self._now_ns() - self._limits_ns < LOSS_CONFIG_S * SECOND_NS:
-            self._limits, self._limits_ns = {}, self._now_ns()
+    def _run_pass(self, subscriptions: tuple[LiveSubscription, ...]) -> Iterator[None]:
+        before, self._publish_rates = self._publish_rates, {}
+        if not 0 <= self._now_ns() - self._limits_cached_at_ns < LOSS_CONFIG_S * SECOND_NS:
+            self._limits, self._limits_cached_at_ns = {}, self._now_ns()
         near: dict[str, Loss] = {}
         memory = None if self._has_disk else self._measure_memory()
         cost = 0
@@ -103,23 +105,23 @@ class LossMonitor:
             found: list[Loss] = []
             partitions_count = live.native.partitions_count
             # A subscription without partitions also uses up budget.
-            for first in range(0, max(partitions_count, 1), _AT_ONCE):
-                count = min(_AT_ONCE, partitions_count - first)
+            for first in range(0, max(partitions_count, 1), _PARTITIONS_PER_BATCH):
+                count = min(_PARTITIONS_PER_BATCH, partitions_count - first)
                 cost += max(count, 1)
                 if live.native.backlog(first, count):
                     cost += count * LOSS_CHECK_COST
                     for one in live.native.partition_stats(first, count):
-                        found += filter(None, self._losses(live, one, before, memory))
-                if cost >= _LOOKS_MAX:
+                        found += filter(None, self._predict_losses(live, one, before, memory))
+                if cost >= _STEP_COST_MAX:
                     cost = 0
                     yield
             live.loss = min(found, default=None)
-            if live.loss is not None and self._is_near(live, live.loss):
+            if live.loss is not None and self._is_loss_imminent(live, live.loss):
                 near[live.name] = live.loss
-        self._near = near
+        self._at_risk_by_name = near
 
-    def _is_near(self, live: LiveSubscription, loss: Loss) -> bool:
-        now_ns, was_near = self._now_ns(), live.name in self._near
+    def _is_loss_imminent(self, live: LiveSubscription, loss: Loss) -> bool:
+        now_ns, was_near = self._now_ns(), live.name in self._at_risk_by_name
         is_near = loss.is_near(now_ns, was_near=was_near)
         if is_near and not was_near:
             left_s = max(loss.at_ns - now_ns, 0) // SECOND_NS
@@ -132,12 +134,12 @@ class LossMonitor:
             )
         return is_near
 
-    def _losses(
+    def _predict_losses(
         self,
         live: LiveSubscription,
         one: PartitionStats,
         before: Mapping[tuple[int, int], RateEstimator],
-        memory: _Memory | None,
+        memory: _MemoryTierUsage | None,
     ) -> Iterator[Loss | None]:
         """Yield a prediction for each limit that threatens a lagging partition's oldest message.
 
@@ -155,7 +157,7 @@ class LossMonitor:
             place = (one.topic_id, one.partition)
             mean_per_s = average_rate(count, since_ns, now_ns)
             known = before.get(place) or RateEstimator(one.end, now_ns, mean_per_s)
-            pace = self._paces.setdefault(place, known)
+            pace = self._publish_rates.setdefault(place, known)
             pace.update(one.end, now_ns)
             per_s = max(pace.per_s, mean_per_s)
             # Compression can bring the mean message size below one byte.
@@ -166,11 +168,11 @@ class LossMonitor:
                 behind, per_s = int(count * size), per_s * size
                 yield lost_by_size(behind, limits.bytes_max, per_s, "bytes", now_ns, unit=size)
         if memory is not None and limits.discards_old:
-            behind = memory.end_lsn - self._marks.lsn(since_ns)
+            behind = memory.end_lsn - self._lsn_history.lsn(since_ns)
             per_s = max(memory.per_s, average_rate(behind, since_ns, now_ns))
             yield lost_by_size(behind, memory.bytes_max, per_s, "memory", now_ns)
 
-    def _limits_of(self, topic: str) -> _Limits:
+    def _limits_of(self, topic: str) -> _RetentionLimits:
         limits = self._limits.get(topic)
         if limits is None:
             info = self._engine.topic_get(topic)
@@ -178,13 +180,15 @@ class LossMonitor:
             config = cast("dict[str, Any]", info["config"])
             retention = config["retention"]
             is_old = config["discard"] == "old"
-            limits = self._limits[topic] = _Limits(retention["count"], retention["bytes"], is_old)
+            limits = self._limits[topic] = _RetentionLimits(
+                retention["count"], retention["bytes"], is_old
+            )
         return limits
 
-    def _measure_memory(self) -> _Memory:
+    def _measure_memory(self) -> _MemoryTierUsage:
         gauges, now_ns = self._engine.stats()["gauges"], self._now_ns()
         end_lsn = gauges["head_lsn"]
-        self._marks.add(end_lsn, now_ns)
-        self._log_pace.update(end_lsn, now_ns)
+        self._lsn_history.add(end_lsn, now_ns)
+        self._log_growth_rate.update(end_lsn, now_ns)
         room = max(gauges["memory_bytes_max"] - gauges["memory_bytes"], 0)
-        return _Memory(end_lsn, gauges["log_bytes"] + room, self._log_pace.per_s)
+        return _MemoryTierUsage(end_lsn, gauges["log_bytes"] + room, self._log_growth_rate.per_s)

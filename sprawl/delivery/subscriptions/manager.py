@@ -23,7 +23,7 @@ from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.keyring import Keyring
 from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
-    Positioned,
+    LastSeek,
     Records,
     config_key,
     slot_of_subscription,
@@ -58,7 +58,7 @@ from sprawl.limits import (
     SUBSCRIPTIONS_MAX,
 )
 
-_CONSUMERS_MAX: Final = (1 << 32) - 1
+_CONSUMER_ID_MAX: Final = (1 << 32) - 1
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -98,19 +98,19 @@ class Subscriptions:
         """
         self._engine: Final = engine
         self._records: Final = records
-        self._idle: Final = IdleExpiry(engine)
+        self._idle_expiry: Final = IdleExpiry(engine)
         self.now_ns: Final = now_ns
         self.broker: Broker | None = None
         """Set by the broker before the node starts serving."""
         self.registry: Final = Registry()
         self.metrics: Final = DeliveryMetrics(now_ns)
         self.scheduler: Final = Scheduler(engine, self.metrics, now_ns)
-        self.table: Final = SubscriptionTable(self.scheduler, self.metrics, self._idle)
+        self.table: Final = SubscriptionTable(self.scheduler, self.metrics, self._idle_expiry)
         self.writer: Final = ProgressWriter(self.table.find, now_ns)
         self.acks: Final = AckHandler(self.table, self.writer, records.has_disk, now_ns)
         self.losses: Final = LossMonitor(engine, has_disk=records.has_disk, now_ns=now_ns)
         # Shards track consumers by id. A random start avoids the ids of a previous owner.
-        self._consumers = secrets.randbits(31)
+        self._last_consumer_id = secrets.randbits(31)
         self.keyring: Final = Keyring(found.get(ACK_KEYS_KEY), records, self.table.slots, now_ns)
         self.factory: Final = SubscriptionFactory(
             engine, self.keyring.seal, self.scheduler.busy, self.metrics.counters, now_ns
@@ -126,7 +126,7 @@ class Subscriptions:
             is_graceful_restart=is_graceful_restart,
         )
         self.positions: Final = PositionResolver(engine, self.table, self.factory, now_ns)
-        self._background: Final = self._background_jobs()
+        self._background_job_steps: Final = self._background_jobs()
         self.loader.take_over(slots, found, keeps_leases=is_graceful_restart)
 
     def __contains__(self, name: str) -> bool:
@@ -184,12 +184,14 @@ class Subscriptions:
         """Return True if this node serves the slot that ``name`` hashes to."""
         return slot_of_subscription(name) in self.table.slots
 
-    def check_here(self, name: str) -> None:
+    def require_local_slot(self, name: str) -> None:
         """Raise Unavailable unless this node still serves the slot of ``name``."""
         if not self.serves(name):
             raise not_leader_error()
 
-    def applies_start(self, name: str, config: SubscriptionConfig, *, replaces: bool) -> bool:
+    def adds_topics_at_start(
+        self, name: str, config: SubscriptionConfig, *, replaces: bool
+    ) -> bool:
         """Return True if ``put`` would add topics, which begin at ``config.start``."""
         known = self.table.by_name.get(name)
         if known is None:
@@ -220,13 +222,13 @@ class Subscriptions:
         limit, InvalidRequest for a configuration that cannot be stored, and Unavailable if the slot
         is remote. Nothing is changed in those cases.
         """
-        self.check_here(name)
+        self.require_local_slot(name)
         known = self.table.by_name.get(name)
         if known is not None and known.config == config:
             return "same"
         if known is not None and not replaces:
             raise Conflict(
-                f"subscription {name[:64]!r} exists with other {_differing(known.config, config)}; "
+                f"subscription {name[:64]!r} exists with other {_differing_fields(known.config, config)}; "
                 "?replace=true changes it",
                 code="subscription_conflict",
             )
@@ -236,7 +238,7 @@ class Subscriptions:
             secrets.randbits(64) if known is None else known.number, name, config
         )
         live.creator = creator if known is None else known.creator
-        has_new = self.applies_start(name, config, replaces=replaces)
+        has_new = self.adds_topics_at_start(name, config, replaces=replaces)
         if has_new:
             if positions is None:
                 seek_locally(live.native, config.start, self.now_ns())
@@ -259,9 +261,9 @@ class Subscriptions:
         else:
             self._write_unsharded(live, known, has_new=has_new)
         if known is not None:
-            live.reasons.update(known.reasons)
+            live.failure_reasons.update(known.failure_reasons)
             live.disconnected = known.disconnected
-            known.replace()
+            known.close_as_replaced()
             self.table.remove(known)
         self.table.add(live)
         self.table.own(live)
@@ -280,7 +282,7 @@ class Subscriptions:
         live = self.table.get(name)
         live.is_paused = is_paused
         self._records.write(live.slot, *live.config_record())
-        live.settled()
+        live.wake_unblocked_consumers()
 
     def seek(
         self, name: str, start: str | Offsets, positions: Positions | None = None
@@ -306,11 +308,11 @@ class Subscriptions:
         self._record_seek(live, start)
         write_progress([live.native], False, self.now_ns())
         live.mark_busy()
-        live.settled()
+        live.wake_unblocked_consumers()
         return None
 
     def _record_seek(self, live: LiveSubscription, start: str | Offsets) -> None:
-        live.positioned = Positioned(0 if start == "earliest" else self.now_ns())
+        live.positioned = LastSeek(0 if start == "earliest" else self.now_ns())
         self._records.write(live.slot, *live.config_record())
 
     def delete(self, name: str) -> None:
@@ -320,7 +322,7 @@ class Subscriptions:
             # Its progress is in other slots and must stay until the deletion is committed.
             self.loader.save_shard(live)
         self.table.remove(live)
-        live.delete()
+        live.close_as_deleted()
         # Delete the configuration first, so that a crash cannot leave it without its progress.
         self._records.write(live.slot, config_key(live.number), None)
         if not live.revision:
@@ -329,7 +331,7 @@ class Subscriptions:
             if self._engine.topic_get(topic) is not None:
                 self._engine.topic_delete(topic, self.now_ns())
 
-    def ask(
+    def open_consumer(
         self,
         name: str,
         form: Form,
@@ -363,8 +365,8 @@ class Subscriptions:
 
     def new_consumer(self) -> int:
         """Allocate an unused consumer id."""
-        self._consumers = self._consumers % _CONSUMERS_MAX + 1
-        return self._consumers
+        self._last_consumer_id = self._last_consumer_id % _CONSUMER_ID_MAX + 1
+        return self._last_consumer_id
 
     def gauges(self) -> dict[str, int]:
         """Return the subscription gauges as of the last maintenance pass."""
@@ -372,7 +374,7 @@ class Subscriptions:
             "subscriptions": len(self),
             "subscription_backlog": self.metrics.backlog,
             "subscription_in_flight": self.metrics.in_flight,
-            "subscriptions_near_loss": self.losses.near_count,
+            "subscriptions_near_loss": self.losses.at_risk_count,
         }
 
     def tick(self) -> bool:
@@ -380,7 +382,7 @@ class Subscriptions:
 
         Returns True if it should be called again after yielding to the event loop.
         """
-        return self.scheduler.tick(self.table.find) or next(self._background)
+        return self.scheduler.tick(self.table.find) or next(self._background_job_steps)
 
     def _write_unsharded(
         self, live: LiveSubscription, known: LiveSubscription | None, *, has_new: bool
@@ -391,7 +393,7 @@ class Subscriptions:
         means that topics are added.
         """
         if known is not None:
-            self._carry_over(live, known, has_new=has_new)
+            self._inherit_progress(live, known, has_new=has_new)
         self.keyring.renew_keys()
         record = live.config_record()
         if known is not None:
@@ -405,12 +407,12 @@ class Subscriptions:
             live.native.mark_all_dirty()
             write_progress([live.native], True, self.now_ns())
 
-    def _carry_over(
+    def _inherit_progress(
         self, live: LiveSubscription, known: LiveSubscription, *, has_new: bool
     ) -> None:
         """Give an unsharded subscription the progress and leases of the one that it replaces."""
         # Include topics created in this tick, which ``known`` has not adopted yet.
-        heard_of = self._fresh(known).states() if has_new else ()
+        heard_of = self._native_without_progress(known).states() if has_new else ()
         leases = {}
         if known.config.consumers_settle and live.config.consumers_settle:
             leases = {partition: ends for _, partition, _, ends in known.native.snapshot()}
@@ -435,14 +437,14 @@ class Subscriptions:
         self.keyring.renew_keys()
         record = live.config_record()
         if has_new:
-            besides = None if known is None else self._fresh(known)
+            besides = None if known is None else self._native_without_progress(known)
             starts.native.write_starts(revision, besides, self.now_ns())
         self._records.write(live.slot, *record)
         if known is not None:
             self.loader.save_shard(known)
         return live
 
-    def _fresh(self, live: LiveSubscription) -> Subscription:
+    def _native_without_progress(self, live: LiveSubscription) -> Subscription:
         """Create a native subscription over all of ``live``'s partitions, with no progress."""
         return self.factory.create(live.number, live.name, live.config).native
 
@@ -453,28 +455,28 @@ class Subscriptions:
             # A standalone node keeps its log empty until the first subscription or group.
             if self.table.by_name or self._records.has_markers:
                 self.keyring.renew_keys()
-            self._end_idle(self.now_ns())
+            self._delete_idle_subscriptions(self.now_ns())
             yield True
             next(backlogs)
             yield True
-            self.losses.look(self.table.loaded)
+            self.losses.update_predictions(self.table.loaded)
             yield False
 
-    def _end_idle(self, now_ns: int) -> None:
-        for live in self._idle.expired(now_ns, IDLE_CHECKS_MAX // TICKS_PER_S):
+    def _delete_idle_subscriptions(self, now_ns: int) -> None:
+        for live in self._idle_expiry.expired(now_ns, IDLE_CHECKS_MAX // TICKS_PER_S):
             idle_s = live.config.idle_expiry_s
             _log.info("subscription %s was idle for %g s: deleted", live.name, idle_s)
             self.delete(live.name)
 
 
-def _positioned(start: str, now_ns: int, *, is_new: bool) -> Positioned:
+def _positioned(start: str, now_ns: int, *, is_new: bool) -> LastSeek:
     """Describe which messages a subscription skips in topics that it starts to read."""
     if is_new and start == "earliest":
-        return Positioned(0)
-    return Positioned(now_ns, skipped_all=is_new and start == "latest")
+        return LastSeek(0)
+    return LastSeek(now_ns, skipped_all=is_new and start == "latest")
 
 
-def _differing(known: SubscriptionConfig, other: SubscriptionConfig) -> str:
+def _differing_fields(known: SubscriptionConfig, other: SubscriptionConfig) -> str:
     """Return the comma-separated names of the fields that differ."""
     before, after = known.document(), other.document()
     names = dict.fromkeys((*before, *after))

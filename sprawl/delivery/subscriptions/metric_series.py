@@ -57,58 +57,67 @@ class SubscriptionSeries:
     """Assigns series to subscriptions in arrival order, and later to those that fall behind."""
 
     def __init__(self) -> None:
-        self._named: dict[str, Series] = {}
-        self._other: Final = Series()
+        self._series_by_name: dict[str, Series] = {}
+        self._shared_series: Final = Series()
         # The results of the pass in progress, and its oldest backlog without a series.
-        self._measured: dict[str, Backlog] = {}
-        self._oldest: tuple[int, str] = (NEVER_NS, "")
+        self._backlogs_in_pass: dict[str, Backlog] = {}
+        self._oldest_without_series: tuple[int, str] = (NEVER_NS, "")
         # The subscription that gets a series during this pass.
-        self._promoted = ""
+        self._promoted_name = ""
 
     def of(self, name: str, topics: Sequence[str]) -> Series:
         """Return the series in which a subscription is counted."""
-        if (series := self._named.get(name)) is None:
-            is_reserved = self._promoted not in ("", name)
-            if len(self._named) + is_reserved >= SUBSCRIPTION_SERIES_MAX:
-                return self._other
-            series = self._named[name] = Series()
-            self._measured[name] = Backlog()
+        if (series := self._series_by_name.get(name)) is None:
+            is_reserved = self._promoted_name not in ("", name)
+            if len(self._series_by_name) + is_reserved >= SUBSCRIPTION_SERIES_MAX:
+                return self._shared_series
+            series = self._series_by_name[name] = Series()
+            self._backlogs_in_pass[name] = Backlog()
         series.topics = topics
         return series
 
     def measure(self, name: str, topics: Sequence[str], backlog: Backlog) -> None:
         """Add a subscription's backlog to the pass in progress."""
-        if self.of(name, topics) is self._other:
-            self._oldest = min(self._oldest, (backlog.due_ns, name))
+        if self.of(name, topics) is self._shared_series:
+            self._oldest_without_series = min(self._oldest_without_series, (backlog.due_ns, name))
             name = OTHER
-        self._measured.setdefault(name, Backlog()).add(backlog)
+        self._backlogs_in_pass.setdefault(name, Backlog()).add(backlog)
 
     def finish_pass(self, now_ns: int) -> None:
         """Publish the measured backlogs, and drop the series of subscriptions that were not seen."""
-        measured, self._measured = self._measured, {}
-        self._other.backlog = measured.pop(OTHER, Backlog())
-        self._named = {name: self._named[name] for name in measured}
+        measured, self._backlogs_in_pass = self._backlogs_in_pass, {}
+        self._shared_series.backlog = measured.pop(OTHER, Backlog())
+        self._series_by_name = {name: self._series_by_name[name] for name in measured}
         for name, backlog in measured.items():
-            self._named[name].backlog = backlog
+            self._series_by_name[name].backlog = backlog
         self._promote_oldest(now_ns - SUBSCRIPTION_SERIES_AGE_S * SECOND_NS)
 
     def _promote_oldest(self, overdue_ns: int) -> None:
         """Free a series for an overdue subscription, at the cost of one that is not overdue."""
-        (due_ns, name), self._oldest, self._promoted = self._oldest, (NEVER_NS, ""), ""
+        (due_ns, name), self._oldest_without_series, self._promoted_name = (
+            self._oldest_without_series,
+            (NEVER_NS, ""),
+            "",
+        )
         if due_ns > overdue_ns:
             return
-        if len(self._named) >= SUBSCRIPTION_SERIES_MAX:
+        if len(self._series_by_name) >= SUBSCRIPTION_SERIES_MAX:
             evicted, series = min(
-                self._named.items(), key=lambda item: (-item[1].backlog.due_ns, item[1].delivered)
+                self._series_by_name.items(),
+                key=lambda item: (-item[1].backlog.due_ns, item[1].delivered),
             )
             if series.backlog.due_ns <= overdue_ns:
                 return
-            self._other.backlog.add(self._named.pop(evicted).backlog)
-        self._promoted = name
+            self._shared_series.backlog.add(self._series_by_name.pop(evicted).backlog)
+        self._promoted_name = name
 
     def values(
         self, now_ns: int, is_visible: Callable[[str, Sequence[str]], bool]
     ) -> dict[str, SubscriptionValues]:
         """Return the shared series, and each one whose name and topics ``is_visible`` accepts."""
-        named = (item for item in self._named.items() if is_visible(item[0], item[1].topics))
-        return {name: series.values(now_ns) for name, series in (*named, (OTHER, self._other))}
+        named = (
+            item for item in self._series_by_name.items() if is_visible(item[0], item[1].topics)
+        )
+        return {
+            name: series.values(now_ns) for name, series in (*named, (OTHER, self._shared_series))
+        }

@@ -13,7 +13,7 @@ from sprawl.limits import (
 )
 from sprawl.metrics.labeled import SubscriptionValues
 
-_COUNTED: Final = (
+_NATIVE_COUNTER_NAMES: Final = (
     "subscription_deliveries",
     "subscription_acks",
     "subscription_nacks",
@@ -27,7 +27,7 @@ TICKS_PER_S: Final = 10
 """How often subscription maintenance runs."""
 
 # Number of partitions whose backlog is summed per tick.
-_BACKLOGS_MAX: Final = PULL_PARTITIONS_MAX // TICKS_PER_S
+_PARTITIONS_PER_TICK_MAX: Final = PULL_PARTITIONS_MAX // TICKS_PER_S
 # The share of that budget that one request to a shard uses.
 _REQUEST_COST: Final = 20
 
@@ -37,11 +37,13 @@ class DeliveryMetrics:
 
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self._now_ns: Final = now_ns
-        self.counters: Final = dict.fromkeys((*_COUNTED, "subscription_disconnects"), 0)
+        self.counters: Final = dict.fromkeys(
+            (*_NATIVE_COUNTER_NAMES, "subscription_disconnects"), 0
+        )
         """Totals since startup, by metric name."""
         self.in_flight = 0
         self.backlog = 0
-        self._delivered: Counter[int] = Counter()
+        self._delivered_by_slot: Counter[int] = Counter()
         self._series: Final = SubscriptionSeries()
         self._is_scraped = False
 
@@ -53,7 +55,7 @@ class DeliveryMetrics:
         *counts, redelivered = live.native.take_counts()
         if any(counts):
             self._count_delivered(live, counts[0])
-            for name, count in zip(_COUNTED, counts, strict=True):
+            for name, count in zip(_NATIVE_COUNTER_NAMES, counts, strict=True):
                 self.counters[name] += count
             delivered, acked, _, _, dead_lettered, *_ = counts
             series = self._series.of(live.name, live.config.topics)
@@ -69,7 +71,7 @@ class DeliveryMetrics:
 
     def take_delivered(self) -> Mapping[int, int]:
         """Return and reset the number of delivered messages per slot."""
-        delivered, self._delivered = self._delivered, Counter()
+        delivered, self._delivered_by_slot = self._delivered_by_slot, Counter()
         return delivered
 
     def sum_backlogs(self, loaded: Collection[LiveSubscription]) -> Iterator[None]:
@@ -81,19 +83,21 @@ class DeliveryMetrics:
                 # A hold keeps whole partitions until their shards have written their progress.
                 is_needed = self._is_scraped or live.config.hold_retention
                 if is_needed and (shards := remote_shards_of(live)) is not None:
-                    spent += _REQUEST_COST * shards.start_idle()
+                    spent += _REQUEST_COST * shards.start_idle_shards()
                 backlog, first = Backlog(in_flight=live.native.in_flight_count), 0
                 is_done = False
                 while not is_done:
-                    messages, due_ns, end, cost = live.native.measure_lag(first, _BACKLOGS_MAX)
+                    messages, due_ns, end, cost = live.native.measure_lag(
+                        first, _PARTITIONS_PER_TICK_MAX
+                    )
                     if live.native.settle_removed(first, end):
                         live.mark_busy()
-                        live.settled()
+                        live.wake_unblocked_consumers()
                     first = end
                     backlog.add(Backlog(messages, 0, due_ns))
-                    is_done = cost < _BACKLOGS_MAX
+                    is_done = cost < _PARTITIONS_PER_TICK_MAX
                     spent += 1 + cost
-                    if spent >= _BACKLOGS_MAX:
+                    if spent >= _PARTITIONS_PER_TICK_MAX:
                         spent = 0
                         yield
                 total += backlog.messages
@@ -120,4 +124,4 @@ class DeliveryMetrics:
         slots = (live.native.slots if live.revision and count else None) or [live.slot]
         each, rest = divmod(count, len(slots))
         for at, slot in enumerate(slots if each else slots[:rest]):
-            self._delivered[slot] += each + (at < rest)
+            self._delivered_by_slot[slot] += each + (at < rest)

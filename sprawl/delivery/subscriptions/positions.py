@@ -31,10 +31,10 @@ Offsets = Sequence[tuple[str, int, int]]
 Positions = list[tuple[int, Position]]
 """Resolved targets, each with the slot of its partition."""
 
-_CURSOR: Final = "cursor:"
+_CURSOR_PREFIX: Final = "cursor:"
 _T = TypeVar("_T")
 
-_Select = Callable[[Slots], str | Offsets]
+_TargetForSlots = Callable[[Slots], str | Offsets]
 """Returns the part of a seek target that concerns the given slots."""
 
 
@@ -89,9 +89,9 @@ class PositionResolver:
             return None
 
         async def resolve_target(target: str | Offsets) -> Positions:
-            slots, select = self._split(whole, target)
+            slots, select = self._split_target_by_slot(whole, target)
             request = partial(Resolve, number, name, config.topics, config.dead_letter)
-            return await self._gather(slots, lambda led: request(select(led)), Positions)
+            return await self._query_leaders(slots, lambda led: request(select(led)), Positions)
 
         found = await resolve_target(start)
         return found + await resolve_target([one for one in overrides if whole.reads(*one[:2])])
@@ -105,7 +105,7 @@ class PositionResolver:
             return self.clamp_locally(offsets)
         slots, select = _by_slot([(slot_of(*one[:2]), one) for one in offsets])
         kind = list[tuple[str, int, int]]
-        return await self._gather(slots, lambda led: ClampOffsets(select(led)), kind)
+        return await self._query_leaders(slots, lambda led: ClampOffsets(select(led)), kind)
 
     def clamp_locally(self, offsets: Offsets) -> Offsets:
         """Like ``clamp``, for partitions that this node leads."""
@@ -120,9 +120,11 @@ class PositionResolver:
     async def check_cursor(self, entries: Sequence[tuple[str, CursorEntry]]) -> list[CursorEntry]:
         """Send ``CheckCursor`` to the leader of each (topic, entry). Raises Unavailable."""
         slots, select = _by_slot([(slot_of(topic, one[1]), one) for topic, one in entries])
-        return await self._gather(slots, lambda led: CheckCursor(select(led)), list[CursorEntry])
+        return await self._query_leaders(
+            slots, lambda led: CheckCursor(select(led)), list[CursorEntry]
+        )
 
-    async def _gather(
+    async def _query_leaders(
         self, slots: Slots, query: Callable[[Slots], Query], kind: type[list[_T]]
     ) -> list[_T]:
         """Query the leaders of ``slots`` concurrently, and concatenate their results."""
@@ -143,7 +145,9 @@ class PositionResolver:
             raise rejections[0]
         return found
 
-    def _split(self, whole: Subscription, start: str | Offsets) -> tuple[Slots, _Select]:
+    def _split_target_by_slot(
+        self, whole: Subscription, start: str | Offsets
+    ) -> tuple[Slots, _TargetForSlots]:
         """Return the slots that a target affects. Rejects partitions that ``whole`` lacks."""
         if not isinstance(start, str):
             seek_locally(whole, [one for one in start if not whole.reads(*one[:2])], self._now_ns())
@@ -152,9 +156,9 @@ class PositionResolver:
             return slots_of(whole.slots), lambda _: start
         slots = {partition: slot for slot, partition, *_ in whole.snapshot()}
         if foreign := [one for one in entries if one[:2] not in slots]:
-            seek_locally(whole, _CURSOR + cursor_encode(foreign), self._now_ns())
+            seek_locally(whole, _CURSOR_PREFIX + cursor_encode(foreign), self._now_ns())
         own, select = _by_slot([(slots[one[:2]], one) for one in entries if one[:2] in slots])
-        return own, lambda led: _CURSOR + cursor_encode(select(led))
+        return own, lambda led: _CURSOR_PREFIX + cursor_encode(select(led))
 
     def resolve_locally(self, slots: Slots, request: Resolve) -> Positions:
         """Resolve a target in ``slots``, which this node leads."""
@@ -174,7 +178,11 @@ class PositionResolver:
 def cursor_entries(start: str) -> list[CursorEntry]:
     """Decode a cursor. Returns no entries for any other target, including a malformed cursor."""
     try:
-        return cursor_decode(start.removeprefix(_CURSOR)) if start.startswith(_CURSOR) else []
+        return (
+            cursor_decode(start.removeprefix(_CURSOR_PREFIX))
+            if start.startswith(_CURSOR_PREFIX)
+            else []
+        )
     except InvalidRequest:
         return []
 

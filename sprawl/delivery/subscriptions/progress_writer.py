@@ -22,35 +22,35 @@ class ProgressWriter:
     def __init__(
         self, find: Callable[[int], LiveSubscription | None], now_ns: Callable[[], int]
     ) -> None:
-        self._find: Final = find
+        self._find_subscription: Final = find
         self._now_ns: Final = now_ns
-        self._settled: set[LiveSubscription] = set()
-        self._writing: asyncio.Future[None] | None = None
+        self._dirty_subscriptions: set[LiveSubscription] = set()
+        self._pending_write: asyncio.Future[None] | None = None
 
     def write_soon(self, live: LiveSubscription) -> "asyncio.Future[None]":
         """Schedule a progress write.
 
         Returns a future shared by all writes in this loop iteration.
         """
-        self._settled.add(live)
-        if self._writing is None:
+        self._dirty_subscriptions.add(live)
+        if self._pending_write is None:
             loop = asyncio.get_running_loop()
-            self._writing = loop.create_future()
+            self._pending_write = loop.create_future()
             loop.call_soon(self.flush)
-        return self._writing
+        return self._pending_write
 
-    async def written(self, live: LiveSubscription) -> None:
+    async def wait_until_appended(self, live: LiveSubscription) -> None:
         """Wait until a subscription's acks so far are appended to the log, but not yet durable."""
         await asyncio.shield(self.write_soon(live))
 
     def flush(self) -> None:
         """Append the scheduled progress now, and pass the result to its waiters."""
-        settled, self._settled = self._settled, set()
-        written, self._writing = self._writing, None
+        settled, self._dirty_subscriptions = self._dirty_subscriptions, set()
+        written, self._pending_write = self._pending_write, None
         if written is None:
             return
         # Skip subscriptions that were deleted, or replaced and therefore already written.
-        there = [live.native for live in settled if self._find(live.number) is live]
+        there = [live.native for live in settled if self._find_subscription(live.number) is live]
         try:
             write_progress(there, False, self._now_ns())
         except SprawlError as error:

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Final, cast
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.rpc.coordination import ROUNDS_TO_RELEASE, Coordination
+from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
     Address,
@@ -76,29 +76,29 @@ class RemoteShards:
         self._now_ns: Final = now_ns
         # Slots that may have messages. Start with all: a previous owner object on this node may
         # have consumed the update notifications.
-        self._marked: Slots = self._remote_slots
+        self._slots_to_poll: Slots = self._remote_slots
         # By node: the next poll time with its slots, and the in-flight counts per consumer.
-        self._due: Final[dict[str | None, tuple[int, Slots]]] = {}
+        self._next_poll_by_node: Final[dict[str | None, tuple[int, Slots]]] = {}
         self._in_flight: Final[dict[str | None, dict[int, tuple[int, int]]]] = {}
         # With `ack: auto`, each remote pull uses a fresh consumer id, so that acking it cannot also
         # ack a lost response. Maps node and that id to the real consumer until the data is sent.
-        self._unsent: Final[dict[str | None, dict[int, int]]] = {}
-        self._turn = 0
-        # Slots whose current leader ``start_idle`` has contacted.
-        self._started: Slots = 0
+        self._pending_auto_acks: Final[dict[str | None, dict[int, int]]] = {}
+        self._round_robin_offset = 0
+        # Slots whose current leader ``start_idle_shards`` has contacted.
+        self._slots_with_started_shards: Slots = 0
         self._coordination: Final = Coordination(live.native, router.node_id, now_ns)
 
     @property
     def may_have_messages(self) -> bool:
         """Whether another partition leader may have deliverable messages."""
         if news := self._live.native.take_remote_updates():
-            self._marked |= int.from_bytes(news, "little")
-        return bool(self._marked and self._marked & self._remote_slots)
+            self._slots_to_poll |= int.from_bytes(news, "little")
+        return bool(self._slots_to_poll and self._slots_to_poll & self._remote_slots)
 
     @property
     def due_ns(self) -> int:
-        """When ``expire`` should next run."""
-        return min((due_ns for due_ns, _ in self._due.values()), default=NEVER_NS)
+        """When ``expire_leases`` should next run."""
+        return min((due_ns for due_ns, _ in self._next_poll_by_node.values()), default=NEVER_NS)
 
     @property
     def _remote_slots(self) -> Slots:
@@ -115,61 +115,63 @@ class RemoteShards:
         found = [counts[consumer] for counts in self._in_flight.values() if consumer in counts]
         return sum(messages for messages, _ in found), sum(size for _, size in found)
 
-    def expire(self, now_ns: int) -> None:
+    def expire_leases(self, now_ns: int) -> None:
         """Include leaders whose lease or retry deadline has passed in the next pull.
 
         Also refreshes their in-flight counts in the background.
         """
         live = self._live
-        due = [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]
+        due = [
+            node_id for node_id, (at_ns, _) in self._next_poll_by_node.items() if at_ns <= now_ns
+        ]
         for node_id in due:
-            _, slots = self._due.pop(node_id)
+            _, slots = self._next_poll_by_node.pop(node_id)
             if live.connections and live.config.on_full == "disconnect":
-                self._router.spawn(self._mark_without_stalled(node_id, slots))
+                self._router.spawn(self._disconnect_stalled_then_poll(node_id, slots))
                 continue
-            self._marked |= slots
+            self._slots_to_poll |= slots
             if node_id in self._in_flight:
-                self._router.spawn(self._notify(node_id, Poll()))
+                self._router.spawn(self._send_best_effort(node_id, Poll()))
         # What one leader withholds can be released by an ack or a timeout at another.
-        unpolled = self._remote_slots & ~self._marked if self._coordination.is_active else 0
-        self._marked |= unpolled
+        unpolled = self._remote_slots & ~self._slots_to_poll if self._coordination.is_active else 0
+        self._slots_to_poll |= unpolled
         if due or unpolled:
             # Wake last, because the woken consumer may re-enter this method.
             live.wake()
 
     def invalidate(self, slots: Slots) -> None:
         """Poll slots again after a leader change, which may undo uncommitted acks."""
-        self._started &= ~slots
+        self._slots_with_started_shards &= ~slots
         if slots & (self._remote_slots | slots_of(self._live.native.slots)):
             self._coordination.invalidate()
         if moved := slots & self._remote_slots:
-            self._marked |= moved
+            self._slots_to_poll |= moved
             self._live.wake()
 
-    def start_idle(self) -> int:
+    def start_idle_shards(self) -> int:
         """Make each partition leader load its shard. Return the number of requests sent."""
-        pending = self._remote_slots & ~self._started
+        pending = self._remote_slots & ~self._slots_with_started_shards
         if not pending:
             return 0
         leaders = self._router.leaders(pending)
         for node_id, slots in leaders.items():
-            self._started |= slots
-            self._router.spawn(self._start(node_id, slots))
+            self._slots_with_started_shards |= slots
+            self._router.spawn(self._start_shard(node_id, slots))
         return len(leaders)
 
-    async def _start(self, node_id: str | None, slots: Slots) -> None:
+    async def _start_shard(self, node_id: str | None, slots: Slots) -> None:
         try:
             await self._request(node_id, slots, Poll())
         except SprawlError:
-            self._started &= ~slots
+            self._slots_with_started_shards &= ~slots
 
-    async def _mark_without_stalled(self, node_id: str | None, slots: Slots) -> None:
+    async def _disconnect_stalled_then_poll(self, node_id: str | None, slots: Slots) -> None:
         """Disconnect the consumers stalled at a leader, then include ``slots`` in the next pull.
 
         This order keeps a stalled consumer from wasting another delivery attempt.
         """
-        await self._notify(node_id, Poll())
-        self._marked |= slots
+        await self._send_best_effort(node_id, Poll())
+        self._slots_to_poll |= slots
         self._live.wake()
 
     # Pulls
@@ -186,8 +188,8 @@ class RemoteShards:
         while True:
             rounds += 1
             if self._coordination.is_active:
-                self._marked |= self._remote_slots
-            batch, is_reading, failure = await self._round(options, poll_all=poll_all)
+                self._slots_to_poll |= self._remote_slots
+            batch, is_reading, failure = await self._pull_from_leaders(options, poll_all=poll_all)
             waited_s = loop.time() - began_s
             if batch is not None or not self._live.is_open:
                 return batch
@@ -195,7 +197,7 @@ class RemoteShards:
                 continue
             if failure is not None and failure.code == Unavailable.default_code:
                 raise failure
-            if failure is None and rounds < ROUNDS_TO_RELEASE and self._coordination.is_active:
+            if failure is None and rounds < WITHHELD_PULL_ROUNDS and self._coordination.is_active:
                 continue
             if failure is None or not poll_all:
                 return None
@@ -203,7 +205,7 @@ class RemoteShards:
                 raise unreachable_error(failure)
             await asyncio.sleep(SHARD_RETRY_S)
 
-    async def _round(
+    async def _pull_from_leaders(
         self, options: PullOptions, *, poll_all: bool
     ) -> tuple[PulledBatch | None, bool, SprawlError | None]:
         """Pull once from each leader that may have messages, rotating which one goes first.
@@ -212,37 +214,39 @@ class RemoteShards:
         Returns the messages, whether a leader is still reading, and the last failure.
         """
         live = self._live
-        marked = self._marked if self.may_have_messages else 0
+        marked = self._slots_to_poll if self.may_have_messages else 0
         leaders = self._router.leaders(self._remote_slots).items()
         self._coordination.retain({node_id for node_id, _ in leaders})
         order: deque[tuple[str | None, Slots]] = deque(one for one in leaders if one[1] & marked)
         # The entry with no slots stands for the local partitions.
         order.appendleft((None, 0))
-        self._turn += 1
-        order.rotate(self._turn)
+        self._round_robin_offset += 1
+        order.rotate(self._round_robin_offset)
         if poll_all:
             order.extend(one for one in leaders if not one[1] & marked)
         taken: list[PulledBatch] = []
         is_reading, failure = False, None
         credit = live.credit(options)
         for node_id, slots in order:
-            left = _remaining(options, credit, taken)
+            left = _remaining_limits(options, credit, taken)
             if not live.is_open or min(left.messages_max, left.bytes_max) <= 0:
                 break
             if not slots:
                 taken += filter(None, [live.take(left)])
                 continue
             try:
-                response = await self._take_at(node_id, slots, left, is_stream=options.is_stream)
+                response = await self._pull_from_node(
+                    node_id, slots, left, is_stream=options.is_stream
+                )
             except SprawlError as error:
                 failure = error
                 continue
             if response.data:
                 taken.append(PulledBatch(response.data, response.messages, response.gaps))
             is_reading = is_reading or response.has_more
-        return _joined(taken, options), is_reading, failure
+        return _merge_batches(taken, options), is_reading, failure
 
-    async def _take_at(
+    async def _pull_from_node(
         self, node_id: str | None, slots: Slots, options: PullOptions, *, is_stream: bool
     ) -> Response:
         is_auto = self._live.config.ack == "auto" and node_id != self._router.node_id
@@ -254,7 +258,7 @@ class RemoteShards:
             options.lease_ns,
         )
         # Unmark while the request is in flight. The response says whether there is more.
-        self._marked &= ~slots
+        self._slots_to_poll &= ~slots
         try:
             response = await self._request(
                 node_id, slots, request, wants_in_flight=is_stream or is_auto
@@ -265,21 +269,21 @@ class RemoteShards:
                 # Let the disconnect take effect before the consumer pulls again.
                 await asyncio.sleep(0)
         except asyncio.CancelledError:
-            self._marked |= slots
+            self._slots_to_poll |= slots
             raise
         if is_auto and response.data:
-            self._unsent.setdefault(node_id, {})[request.consumer] = options.consumer
+            self._pending_auto_acks.setdefault(node_id, {})[request.consumer] = options.consumer
         return response
 
-    def sent(self, consumer: int) -> None:
+    def auto_ack_sent(self, consumer: int) -> None:
         """Tell the other partition leaders to auto-ack the messages sent to a consumer.
 
         If that fails, they are redelivered.
         """
-        for node_id, unsent in self._unsent.items():
+        for node_id, unsent in self._pending_auto_acks.items():
             for number in [number for number, who in unsent.items() if who == consumer]:
                 del unsent[number]
-                self._router.spawn(self._notify(node_id, Sent(number)))
+                self._router.spawn(self._send_best_effort(node_id, Sent(number)))
 
     # Acks, seeks and stats
 
@@ -357,12 +361,12 @@ class RemoteShards:
         Returns the rejected ones. Raises Unavailable if a leader is unreachable, and Timeout if the
         outcome is unknown.
         """
-        responses = await self._collect(self._remote_slots, FlushDeadLetters())
+        responses = await self._request_all_leaders(self._remote_slots, FlushDeadLetters())
         return [letter for response in responses for letter in response.rejected]
 
     async def inspect(self, slot: int, request: Inspect) -> MessageState:
         """Return a message's state from the leader of its slot. Raises Unavailable or Timeout."""
-        (response,) = await self._collect(slots_of([slot]), request)
+        (response,) = await self._request_all_leaders(slots_of([slot]), request)
         return response.inspected or MessageState("missing")
 
     async def seek(self, sought: Sequence[tuple[int, Position]]) -> None:
@@ -370,16 +374,16 @@ class RemoteShards:
 
         Raises Unavailable if nothing took effect, and Timeout if the result is partial or unknown.
         """
-        has_partial_record = False
+        is_partly_applied = False
 
         async def seek_at(node_id: str | None, led: Slots) -> None:
-            nonlocal has_partial_record
+            nonlocal is_partly_applied
             positions = [position for slot, position in sought if led >> slot & 1]
             for first in range(0, len(positions), SHARD_POSITIONS_MAX):
                 await self._request(
                     node_id, led, Seek(positions[first : first + SHARD_POSITIONS_MAX])
                 )
-                has_partial_record = True
+                is_partly_applied = True
 
         try:
             with self._coordination.seeking():
@@ -390,7 +394,7 @@ class RemoteShards:
                     SHARD_LEADER_WAIT_S,
                 )
         except Unavailable as error:
-            if has_partial_record:
+            if is_partly_applied:
                 raise unknown_outcome_error(error) from error
             raise
 
@@ -436,7 +440,7 @@ class RemoteShards:
 
     # Requests
 
-    async def _collect(self, slots: Slots, request: Request) -> list[Response]:
+    async def _request_all_leaders(self, slots: Slots, request: Request) -> list[Response]:
         """Send one request to each leader of ``slots``, and return their responses."""
         responses = []
 
@@ -446,7 +450,7 @@ class RemoteShards:
         await at_all_leaders(self._router, slots, request_at, SHARD_LEADER_WAIT_S)
         return responses
 
-    async def _notify(self, node_id: str | None, request: Request) -> None:
+    async def _send_best_effort(self, node_id: str | None, request: Request) -> None:
         """Send a best-effort request to a node. On failure, drop its cached consumer state."""
         slots = self._router.leaders(self._remote_slots).get(node_id, 0)
         try:
@@ -455,9 +459,9 @@ class RemoteShards:
             await self._request(node_id, slots, request)
         except SprawlError:
             # The next leader will not know which consumer holds which lease.
-            self._unsent.pop(node_id, None)
+            self._pending_auto_acks.pop(node_id, None)
             if self._in_flight.pop(node_id, None):
-                self._live.settled()
+                self._live.wake_unblocked_consumers()
 
     async def _request(
         self, node_id: str | None, slots: Slots, request: Request, *, wants_in_flight: bool = False
@@ -477,25 +481,27 @@ class RemoteShards:
         try:
             response = await self._router.request(node_id, address, request)
         except (SprawlError, asyncio.CancelledError):
-            self._note_due(node_id, _RETRY_NS, led)
+            self._schedule_poll(node_id, _RETRY_NS, led)
             raise
         if directive is not None:
             coordination.observe(node_id, response.withheld, generation)
-        unsent = self._unsent.get(node_id, {})
+        unsent = self._pending_auto_acks.get(node_id, {})
         stalled = [unsent.get(number, number) for number in response.stalled]
         if address.wants_in_flight:
-            self._note_in_flight(node_id, response.in_flight)
+            self._cache_in_flight(node_id, response.in_flight)
         if response.due_in_ns is not None:
             # Poll before the deadline: a new leader may redeliver these messages immediately.
-            self._note_due(node_id, min(response.due_in_ns, _POLL_NS), led)
+            self._schedule_poll(node_id, min(response.due_in_ns, _POLL_NS), led)
         if response.has_more:
-            self._marked |= led
+            self._slots_to_poll |= led
         self._live.disconnect(stalled)
         # A pull continues by itself and wakes the next waiter when it is done.
-        self._live.settled(has_freed=response.has_more and not isinstance(request, Pull))
+        self._live.wake_unblocked_consumers(
+            has_freed=response.has_more and not isinstance(request, Pull)
+        )
         return response
 
-    def _note_in_flight(
+    def _cache_in_flight(
         self, node_id: str | None, in_flight: Sequence[tuple[int, int, int]]
     ) -> None:
         if in_flight:
@@ -504,14 +510,14 @@ class RemoteShards:
             }
         else:
             self._in_flight.pop(node_id, None)
-        if unsent := self._unsent.get(node_id):
+        if unsent := self._pending_auto_acks.get(node_id):
             for number in unsent.keys() - self._in_flight.get(node_id, {}).keys():
                 del unsent[number]
 
-    def _note_due(self, node_id: str | None, in_ns: int, slots: Slots) -> None:
+    def _schedule_poll(self, node_id: str | None, in_ns: int, slots: Slots) -> None:
         at_ns = self._now_ns() + in_ns
-        before_ns, before = self._due.get(node_id, (at_ns, 0))
-        self._due[node_id] = min(at_ns, before_ns), slots | before
+        before_ns, before = self._next_poll_by_node.get(node_id, (at_ns, 0))
+        self._next_poll_by_node[node_id] = min(at_ns, before_ns), slots | before
         self._live.mark_busy()
 
     def _address(
@@ -526,7 +532,7 @@ def remote_shards_of(live: LiveSubscription) -> RemoteShards | None:
     return cast("RemoteShards | None", live.shards if live.native.has_remote else None)
 
 
-def _remaining(
+def _remaining_limits(
     options: PullOptions, credit: tuple[int, int], taken: Sequence[PulledBatch]
 ) -> PullOptions:
     """Return pull options limited to ``credit`` (messages, bytes) minus the batches ``taken``."""
@@ -538,7 +544,7 @@ def _remaining(
     )
 
 
-def _joined(taken: Sequence[PulledBatch], options: PullOptions) -> PulledBatch | None:
+def _merge_batches(taken: Sequence[PulledBatch], options: PullOptions) -> PulledBatch | None:
     if len(taken) < 2:
         return taken[0] if taken else None
     data = (b"," if options.form == "json" else b"").join(batch.data for batch in taken)

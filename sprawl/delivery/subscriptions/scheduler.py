@@ -16,7 +16,7 @@ from sprawl.limits import (
 )
 
 # Number of subscriptions maintained per call before yielding to the event loop.
-_STEP_MAX: Final = 32
+_SUBSCRIPTIONS_PER_STEP: Final = 32
 
 
 class Scheduler:
@@ -33,10 +33,10 @@ class Scheduler:
         self.busy: Final[set[LiveSubscription]] = set()
         """Subscriptions to visit in the next tick. They add themselves when used."""
         # Lease and retry deadlines with subscription ids, as a heap and as a set.
-        self._due: Final[list[tuple[int, int]]] = []
-        self._awaited: Final[set[tuple[int, int]]] = set()
+        self._deadline_heap: Final[list[tuple[int, int]]] = []
+        self._scheduled_deadlines: Final[set[tuple[int, int]]] = set()
         # When to discard restored progress for topics that are still unknown.
-        self._topics_deadline_ns = NEVER_NS
+        self._unknown_topics_deadline_ns = NEVER_NS
 
     def activate(self, live: LiveSubscription) -> None:
         """Start maintaining a newly loaded subscription if it already has pending work."""
@@ -54,9 +54,9 @@ class Scheduler:
         self.active.pop(live, None)
         self.busy.discard(live)
 
-    def await_topics(self) -> None:
+    def start_unknown_topic_grace(self) -> None:
         """Keep restored progress for unknown topics until they have had time to replicate."""
-        self._topics_deadline_ns = self._now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
+        self._unknown_topics_deadline_ns = self._now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
 
     def tick(self, find: Callable[[int], LiveSubscription | None]) -> bool:
         """Expire leases and advance retention holds.
@@ -65,7 +65,7 @@ class Scheduler:
         ``find`` looks up the current instance by id. Returns True if work remains.
         """
         now_ns = self._now_ns()
-        self._take_due(find, now_ns)
+        self._mark_next_overdue_busy(find, now_ns)
         used = tuple(self.busy)
         self.busy.clear()
         for live in used:
@@ -73,11 +73,11 @@ class Scheduler:
                 # A remote response arrived after the subscription was unloaded.
                 continue
             self.active.setdefault(live, 0)
-            live.expire()
+            live.expire_leases()
             self._schedule_deadline(live)
             self._advance_hold(live)
-        if now_ns >= self._topics_deadline_ns and self._engine.has_all_metadata:
-            self._topics_deadline_ns = NEVER_NS
+        if now_ns >= self._unknown_topics_deadline_ns and self._engine.has_all_metadata:
+            self._unknown_topics_deadline_ns = NEVER_NS
             for live in self.active:
                 live.native.drop_pending_progress()
         visited = self._next_batch(now_ns)
@@ -85,13 +85,17 @@ class Scheduler:
             write_progress([live.native for live in visited], True, now_ns)
             for live in visited:
                 self._maintain(live, now_ns)
-        return len(visited) == _STEP_MAX or bool(self._due and self._due[0][0] <= now_ns)
+        return len(visited) == _SUBSCRIPTIONS_PER_STEP or bool(
+            self._deadline_heap and self._deadline_heap[0][0] <= now_ns
+        )
 
-    def _take_due(self, find: Callable[[int], LiveSubscription | None], now_ns: int) -> None:
+    def _mark_next_overdue_busy(
+        self, find: Callable[[int], LiveSubscription | None], now_ns: int
+    ) -> None:
         """Mark one overdue subscription as busy. Expiring many at once would block the loop."""
-        if self._due and self._due[0][0] <= now_ns:
-            due = heappop(self._due)
-            self._awaited.remove(due)
+        if self._deadline_heap and self._deadline_heap[0][0] <= now_ns:
+            due = heappop(self._deadline_heap)
+            self._scheduled_deadlines.remove(due)
             live = find(due[1])
             if live is not None:
                 self.busy.add(live)
@@ -99,9 +103,9 @@ class Scheduler:
     def _schedule_deadline(self, live: LiveSubscription) -> None:
         """Schedule a visit at the subscription's next lease or retry deadline."""
         due = live.due_ns, live.number
-        if due[0] != NEVER_NS and due not in self._awaited:
-            self._awaited.add(due)
-            heappush(self._due, due)
+        if due[0] != NEVER_NS and due not in self._scheduled_deadlines:
+            self._scheduled_deadlines.add(due)
+            heappush(self._deadline_heap, due)
 
     def _advance_hold(self, live: LiveSubscription) -> None:
         """Advance the retention hold, continuing in the next tick if it has not caught up."""
@@ -112,7 +116,7 @@ class Scheduler:
         """Return the next batch of subscriptions that have not been maintained for a second."""
         visited = [
             live
-            for live, visited_ns in islice(self.active.items(), _STEP_MAX)
+            for live, visited_ns in islice(self.active.items(), _SUBSCRIPTIONS_PER_STEP)
             if now_ns - visited_ns >= SECOND_NS
         ]
         for live in visited:
@@ -132,6 +136,6 @@ class Scheduler:
         if is_unused and not (native.has_page or native.has_pending_progress or native.dead(1)):
             if native.due_ns == NEVER_NS and not native.has_suspects:
                 # Any remaining reasons belong to messages removed by a seek or by retention.
-                live.reasons.clear()
+                live.failure_reasons.clear()
             self._schedule_deadline(live)
             self.deactivate(live)

@@ -27,7 +27,7 @@ class SubscriptionTable:
     def __init__(self, scheduler: Scheduler, metrics: DeliveryMetrics, idle: IdleExpiry) -> None:
         self._scheduler: Final = scheduler
         self._metrics: Final = metrics
-        self._idle: Final = idle
+        self._idle_expiry: Final = idle
         self.slots: Final[set[int]] = set()
         """The slots that this node serves."""
         self.by_name: Final[dict[str, LiveSubscription]] = {}
@@ -42,34 +42,34 @@ class SubscriptionTable:
         """Creates a shard client. Set once the node can run sharded subscriptions."""
         self.on_owned: Callable[[LiveSubscription], None] = lambda _: None
         """Called when this node becomes the owner of a subscription, or replaces it."""
-        self.holding_count = 0
+        self.retention_holds_count = 0
         """The number of loaded subscriptions that hold retention."""
         self.is_draining = False
-        self._by_number: Final[dict[int, LiveSubscription]] = {}
-        self._served: Slots | None = None
+        self._by_id: Final[dict[int, LiveSubscription]] = {}
+        self._served_slots_bitset: Slots | None = None
         self._watcher: Watcher | None = None
 
     @property
     def served(self) -> Slots:
         """The served slots as a bitset."""
-        if self._served is None:
-            self._served = slots_of(self.slots)
-        return self._served
+        if self._served_slots_bitset is None:
+            self._served_slots_bitset = slots_of(self.slots)
+        return self._served_slots_bitset
 
     @property
     def loaded(self) -> Collection[LiveSubscription]:
         """All loaded subscriptions, including the local parts of those that other nodes own."""
-        return self._by_number.values()
+        return self._by_id.values()
 
     def add_slots(self, slots: Iterable[int]) -> None:
         """Mark slots as served."""
         self.slots.update(slots)
-        self._served = None
+        self._served_slots_bitset = None
 
     def remove_slots(self, slots: Iterable[int]) -> None:
         """Mark slots as no longer served."""
         self.slots.difference_update(slots)
-        self._served = None
+        self._served_slots_bitset = None
 
     def get(self, name: str) -> LiveSubscription:
         """Return a subscription by name. Raises NotFound, or Unavailable if its slot is remote."""
@@ -84,7 +84,7 @@ class SubscriptionTable:
 
     def find(self, number: int) -> LiveSubscription | None:
         """Return the loaded subscription with this id, whichever node owns it, or None."""
-        return self._by_number.get(number)
+        return self._by_id.get(number)
 
     def is_owner(self, live: LiveSubscription) -> bool:
         """Return True if this node owns the subscription and ``live`` is its current instance."""
@@ -92,9 +92,9 @@ class SubscriptionTable:
 
     def add(self, live: LiveSubscription) -> None:
         """Index a subscription by id and start maintaining it. ``own`` also indexes its name."""
-        self._by_number[live.number] = live
+        self._by_id[live.number] = live
         if live.config.hold_retention:
-            self.holding_count += 1
+            self.retention_holds_count += 1
             live.native.hold()
         self._scheduler.activate(live)
         if self._watcher is not None:
@@ -108,7 +108,7 @@ class SubscriptionTable:
         insort(self.names, live.name)
         self.topic_counts.update(live.config.topics)
         if live.config.idle_expiry_s:
-            self._idle.add(live)
+            self._idle_expiry.add(live)
         self.connect_shards(live)
         self.on_owned(live)
 
@@ -125,9 +125,9 @@ class SubscriptionTable:
 
     def remove(self, live: LiveSubscription) -> None:
         """Unload a subscription, whichever node owns it, and release its retention hold."""
-        self.holding_count -= live.config.hold_retention
+        self.retention_holds_count -= live.config.hold_retention
         live.native.release_hold()
-        del self._by_number[live.number]
+        del self._by_id[live.number]
         if self.is_owner(live):
             del self.by_name[live.name]
             del self.names[bisect_left(self.names, live.name)]
@@ -137,7 +137,7 @@ class SubscriptionTable:
                     del self.topic_counts[topic]
         self._metrics.retire(live)
         self._scheduler.deactivate(live)
-        self._idle.discard(live)
+        self._idle_expiry.discard(live)
         self.unsharded.pop(live, None)
 
     def attach(self, watcher: Watcher) -> None:

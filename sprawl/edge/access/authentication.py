@@ -29,9 +29,11 @@ from sprawl.security.rights import ANONYMOUS, NODE, forbidden
 from sprawl.security.sessions import Sessions, grant_for
 
 _POLICY_VIOLATION: Final = 1008
-_REVOKED: Final = "the credential was revoked, changed or has expired"
-_MISSING: Final = "this node requires a credential; send the header Authorization: Bearer TOKEN"
-_DECODER: Final = msgspec.json.Decoder(Principal)
+_REVOKED_MESSAGE: Final = "the credential was revoked, changed or has expired"
+_MISSING_CREDENTIAL_MESSAGE: Final = (
+    "this node requires a credential; send the header Authorization: Bearer TOKEN"
+)
+_PRINCIPAL_DECODER: Final = msgspec.json.Decoder(Principal)
 
 
 class GuardFactory:
@@ -43,8 +45,8 @@ class GuardFactory:
         self.sessions: Final = None if authenticator is None else Sessions(authenticator)
         self.loop: Final = asyncio.get_running_loop()
         self.now_ns: Final = now_ns
-        self._ids: Final = request_ids(node_id)
-        self._dates: Final = DateCache()
+        self._request_ids: Final = request_ids(node_id)
+        self._date_header_cache: Final = DateCache()
 
     def new_guard(
         self, protocol: Protocol, native: Connection, transport: asyncio.BaseTransport
@@ -56,7 +58,7 @@ class GuardFactory:
             return None
         guard = ConnectionGuard(self, protocol, native, transport.get_extra_info("client_name"))
         if identity:
-            guard.trust(_DECODER.decode(identity))
+            guard.trust(_PRINCIPAL_DECODER.decode(identity))
         elif protocol.is_forwarded and protocol.peer == NO_CLIENT:
             guard.trust(NODE)
         return guard
@@ -65,13 +67,13 @@ class GuardFactory:
         """Build an error response. Without a ``request``, it announces that the connection closes."""
         path = "" if request is None else request.path[:1024]
         form: ErrorFormat = "problem" if request is None or path.startswith("/v1") else "legacy"
-        response = error_response(error, form, instance=path, request_id=next(self._ids))
+        response = error_response(error, form, instance=path, request_id=next(self._request_ids))
         headers = [(name.title(), value) for name, value in response.raw_headers]
         headers.append(
             (b"Connection", b"keep-alive" if request and request.keep_alive else b"close")
         )
         body = b"" if request and request.method == "HEAD" else bytes(response.body)
-        return head(response.status_code, headers, self._dates.at(self.now_ns())) + body
+        return head(response.status_code, headers, self._date_header_cache.at(self.now_ns())) + body
 
 
 class ConnectionGuard:
@@ -84,13 +86,13 @@ class ConnectionGuard:
         native: Connection,
         certificate_name: str | None,
     ) -> None:
-        self._guards: Final = guards
+        self._guard_factory: Final = guards
         self._protocol: Final = protocol
         self._native: Final = native
         self._certificate_name: Final = certificate_name
         self._is_resuming = False
-        self._revocation: asyncio.TimerHandle | None = None
-        self._throttle: asyncio.TimerHandle | None = None
+        self._revocation_timer: asyncio.TimerHandle | None = None
+        self._throttle_timer: asyncio.TimerHandle | None = None
         self.principal = ANONYMOUS
         self.error: SprawlError | None = None
         self.on_accepted: Callable[[Principal], None] | None = None
@@ -108,22 +110,22 @@ class ConnectionGuard:
 
     def authenticate(self, is_ticket: bool, value: bytes) -> None:
         """Authenticate the ticket or ``Authorization`` header of the next request, then resume."""
-        assert self._guards.sessions is not None, "a forwarded principal is never replaced"
+        assert self._guard_factory.sessions is not None, "a forwarded principal is never replaced"
         self.close()
         self.principal = ANONYMOUS
         credential = self._credential(is_ticket, value.decode("latin-1"))
         if credential is None:
-            self._reject_login(NotAllowed(_MISSING, code="unauthenticated"))
+            self._reject_login(NotAllowed(_MISSING_CREDENTIAL_MESSAGE, code="unauthenticated"))
         else:
             done = partial(self._on_login, credential)
             attempt = Attempt(credential, done, lambda: self._protocol.is_closing)
-            self._guards.sessions.logins.submit(self._protocol.peer[0], attempt)
+            self._guard_factory.sessions.logins.submit(self._protocol.peer[0], attempt)
 
     def deny(self, request: Request, reason: str, topic: str, wait_ns: int, closes: bool) -> None:
         """Respond to a request that the engine has denied, then resume or close."""
         error = self._denial_error(reason, topic, wait_ns)
         self.record_denial(request.method, request.path, error)
-        self._protocol.write(self._guards.encode_error(error, request))
+        self._protocol.write(self._guard_factory.encode_error(error, request))
         if closes:
             self._protocol.finish(True)
         else:
@@ -142,24 +144,28 @@ class ConnectionGuard:
 
     def meter(self, size: int) -> None:
         """Charge input to the publish quota, and pause a stream that exceeds it."""
-        if wait_ns := self._native.charge_upload(size, self._guards.now_ns()):
-            if self._throttle is not None:
-                self._throttle.cancel()
+        if wait_ns := self._native.charge_upload(size, self._guard_factory.now_ns()):
+            if self._throttle_timer is not None:
+                self._throttle_timer.cancel()
             pause = self._protocol.set_throttled
             pause(True)
-            self._throttle = self._guards.loop.call_later(wait_ns / SECOND_NS, pause, False)
+            self._throttle_timer = self._guard_factory.loop.call_later(
+                wait_ns / SECOND_NS, pause, False
+            )
 
     def revoke(self) -> None:
         """Authenticate the next request again, and end the current one unless it completes soon."""
         self._native.require_login()
-        self._revocation = self._guards.loop.call_later(REVOCATION_GRACE_S, self._end_request)
+        self._revocation_timer = self._guard_factory.loop.call_later(
+            REVOCATION_GRACE_S, self._end_request
+        )
 
     def close(self) -> None:
         """End the session of the current credential."""
-        if self._guards.sessions is not None:
-            self._guards.sessions.close(self)
-        if self._revocation is not None:
-            self._revocation.cancel()
+        if self._guard_factory.sessions is not None:
+            self._guard_factory.sessions.close(self)
+        if self._revocation_timer is not None:
+            self._revocation_timer.cancel()
 
     def _credential(self, is_ticket: bool, value: str) -> Credential | None:
         if is_ticket:
@@ -170,7 +176,7 @@ class ConnectionGuard:
         return Credential("token", token.strip()) if token and scheme.lower() == "bearer" else None
 
     def _on_login(self, credential: Credential, result: Principal | SprawlError) -> None:
-        assert self._guards.sessions is not None
+        assert self._guard_factory.sessions is not None
         if isinstance(result, SprawlError):
             self._reject_login(result)
             return
@@ -178,7 +184,7 @@ class ConnectionGuard:
         if self.on_accepted is not None:
             self.on_accepted(result)
         try:
-            grant = self._guards.sessions.open(self, credential, result)
+            grant = self._guard_factory.sessions.open(self, credential, result)
         except RateLimited as error:
             self._reject_login(error, closes=True)
             return
@@ -194,7 +200,7 @@ class ConnectionGuard:
     def _resume(self) -> None:
         # Resuming parses the next pipelined request, which may lead back here without limit.
         if self._is_resuming:
-            self._guards.loop.call_soon(self._resume)
+            self._guard_factory.loop.call_soon(self._resume)
             return
         self._is_resuming = True
         try:
@@ -205,7 +211,7 @@ class ConnectionGuard:
     def _denial_error(self, reason: str, topic: str, wait_ns: int) -> SprawlError:
         principal = self.principal
         if reason == "credential":
-            return self.error or NotAllowed(_REVOKED, code="unauthenticated")
+            return self.error or NotAllowed(_REVOKED_MESSAGE, code="unauthenticated")
         if reason == "publish":
             return forbidden(principal, f"publish to {topic[:256]!r}" if topic else "publish")
         if reason == "read":
@@ -221,11 +227,11 @@ class ConnectionGuard:
     def _end_request(self) -> None:
         if self._native.is_between_requests:
             return
-        error = NotAllowed(_REVOKED, code="unauthenticated")
+        error = NotAllowed(_REVOKED_MESSAGE, code="unauthenticated")
         self.record_denial("-", "-", error)
         if isinstance(socket := self._protocol.handler, WebSocket):
-            socket.close(_POLICY_VIOLATION, _REVOKED)
-        self._protocol.terminate(self._guards.encode_error(error, None))
+            socket.close(_POLICY_VIOLATION, _REVOKED_MESSAGE)
+        self._protocol.terminate(self._guard_factory.encode_error(error, None))
 
 
 @lru_cache(maxsize=LOGIN_CACHE_MAX)

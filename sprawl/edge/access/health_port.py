@@ -9,7 +9,7 @@ from sprawl._native import Connection
 from sprawl.edge.access.authentication import ConnectionGuard, GuardFactory
 from sprawl.security.principal import Principal
 
-_UNVERIFIED: Final = Principal(name="", monitor=True)
+_ANONYMOUS_MONITOR: Final = Principal(name="", monitor=True)
 """Sees the node's metrics, except those that name a topic or subscription."""
 
 _log: Final = logging.getLogger("sprawl.auth")
@@ -22,22 +22,22 @@ class HealthPortGuards:
     """
 
     def __init__(self, guards: GuardFactory, *, requires_client: bool) -> None:
-        self._guards: Final = guards
-        self._requires_client: Final = requires_client
+        self._guard_factory: Final = guards
+        self._requires_client_certificate: Final = requires_client
         self._has_warned = False
 
     def new_guard(
         self, protocol: Protocol, native: Connection, transport: asyncio.BaseTransport
     ) -> ConnectionGuard | None:
         """Return the guard of a new connection, or None if its requests are not restricted."""
-        if (guard := self._guards.new_guard(protocol, native, transport)) is not None:
-            guard.on_accepted = self._warn
-        elif self._requires_client:
-            guard = ConnectionGuard(self._guards, protocol, native, None)
-            guard.trust(_UNVERIFIED)
+        if (guard := self._guard_factory.new_guard(protocol, native, transport)) is not None:
+            guard.on_accepted = self._warn_unencrypted_credential
+        elif self._requires_client_certificate:
+            guard = ConnectionGuard(self._guard_factory, protocol, native, None)
+            guard.trust(_ANONYMOUS_MONITOR)
         return guard
 
-    def _warn(self, principal: Principal) -> None:
+    def _warn_unencrypted_credential(self, principal: Principal) -> None:
         if not self._has_warned:
             self._has_warned = True
             _log.warning(

@@ -18,7 +18,7 @@ _PATH_PARAMETER = re.compile(r"{(\w+)}")
 _PathSegment = Annotated[str, msgspec.Meta(min_length=1)]
 _REQUESTS_BY_MEDIA_TYPE = {"application/vnd.sprawl.messages+json": requests.PublishBatch}
 # Client generators cannot encode these request bodies, so they appear only in descriptions.
-_PROSE_MEDIA_TYPES = ("application/x-ndjson", "application/x-sprawl-batch")
+_DESCRIPTION_ONLY_MEDIA_TYPES = ("application/x-ndjson", "application/x-sprawl-batch")
 
 
 def get(call: Call) -> Response:
@@ -112,10 +112,12 @@ def _operation(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
             "content": {
                 media: {"schema": schemas.of(_REQUESTS_BY_MEDIA_TYPE.get(media, endpoint.request))}
                 for media in endpoint.request_types
-                if media not in _PROSE_MEDIA_TYPES
+                if media not in _DESCRIPTION_ONLY_MEDIA_TYPES
             },
         }
-        if others := [f"`{m}`" for m in endpoint.request_types if m in _PROSE_MEDIA_TYPES]:
+        if others := [
+            f"`{m}`" for m in endpoint.request_types if m in _DESCRIPTION_ONLY_MEDIA_TYPES
+        ]:
             operation["requestBody"]["description"] = f"Also accepts {' and '.join(others)}."
     return operation
 

@@ -25,7 +25,7 @@ from sprawl.limits import (
     READ_WAIT_S_MAX,
 )
 
-_READ: Final = (
+_READ_PARAMETERS: Final = (
     Parameter(
         "from",
         str,
@@ -57,7 +57,7 @@ _READ: Final = (
     Parameter("Last-Event-ID", str, "Cursor to resume from, in any format.", "header"),
 )
 
-_PUBLISH: Final = (
+_PUBLISH_PARAMETERS: Final = (
     Parameter("atomic", bool, "Store the whole batch in one partition, or none of it."),
     Parameter("partition", integer(0, PARTITIONS_MAX - 1), "Same as `Sprawl-Partition`."),
     Parameter("durability", str, "Same as `Sprawl-Durability`."),
@@ -97,14 +97,14 @@ _PUBLISH: Final = (
     Parameter("Prefer", str, "`respond-async`: do not wait for durability.", "header"),
 )
 
-_READ_TYPES: Final = (
+_READ_MEDIA_TYPES: Final = (
     "application/json",
     "application/x-ndjson",
     "text/event-stream",
     "application/x-sprawl-batch",
 )
 
-_PUBLISH_TYPES: Final = (
+_PUBLISH_MEDIA_TYPES: Final = (
     "application/octet-stream",
     "application/vnd.sprawl.messages+json",
     "application/x-ndjson",
@@ -244,9 +244,9 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Publish one message (raw), or a batch (JSON, NDJSON, RecordBatch v2).",
         permission="publish",
         implementation="native",
-        parameters=_PUBLISH,
+        parameters=_PUBLISH_PARAMETERS,
         request=Binary,
-        request_types=_PUBLISH_TYPES,
+        request_types=_PUBLISH_MEDIA_TYPES,
         responses={
             200: responses.ResultsOrReceipt,
             201: responses.Receipt,
@@ -264,9 +264,9 @@ def endpoints() -> Iterator[Endpoint]:
         " batches, and a `gap` in a stream.",
         permission="read",
         implementation="native",
-        parameters=_READ,
+        parameters=_READ_PARAMETERS,
         responses={200: responses.Messages},
-        response_types=_READ_TYPES,
+        response_types=_READ_MEDIA_TYPES,
         errors=(
             "invalid_parameter",
             "invalid_cursor",
@@ -286,7 +286,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Check whether a read would succeed.",
         permission="read",
         handler=messages.head,
-        parameters=_READ,
+        parameters=_READ_PARAMETERS,
         responses={200: None},
         errors=("invalid_parameter", "topic_not_found", "offset_expired"),
     )

@@ -15,8 +15,8 @@ from sprawl.delivery.groups.offsets import (
     Group,
     Groups,
     Place,
+    group_subscription_name,
     is_name_too_long,
-    subscription_of,
 )
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.request.call import Call
@@ -43,7 +43,7 @@ async def put(call: Call) -> Response:
     name = _group_name(call, fields)
     if name is None:
         raise missing("Missing required field: group_id")
-    topics = _texts(fields, "topics", SUBSCRIPTION_TOPICS_MAX)
+    topics = _string_list_field(fields, "topics", SUBSCRIPTION_TOPICS_MAX)
     if (single := text_field(fields, "topic")) is not None and single not in topics:
         topics.append(single)
     if not topics:
@@ -53,7 +53,7 @@ async def put(call: Call) -> Response:
     for topic in topics:
         check_topic_name(topic)
     rights.require_read(call.principal, *topics)
-    consumers = _texts(fields, "members", GROUP_MEMBERS_MAX)
+    consumers = _string_list_field(fields, "members", GROUP_MEMBERS_MAX)
     metadata = fields.get("metadata")
     if len(call.body) > GROUP_METADATA_BYTES_MAX:
         raise _invalid_field(
@@ -65,11 +65,11 @@ async def put(call: Call) -> Response:
     if (depth := nesting_depth(metadata)) > JSON_DEPTH_MAX:
         raise _invalid_field("metadata", f"nested at most {JSON_DEPTH_MAX} levels deep", depth)
     count = call.broker.delivery.registry.groups_count
-    outcome = _groups(call, name, topics).put(
+    outcome = _authorized_groups(call, name, topics).put(
         name, topics, consumers, metadata, registered_count=count
     )
     # Build the response first: the group may change, move or be deleted during the wait.
-    group = _describe(call, _groups(call, name).get(name))
+    group = _describe(call, _authorized_groups(call, name).get(name))
     await call.broker.wait_propagated()
     return json_response(group, 201 if outcome == "created" else 200)
 
@@ -77,7 +77,7 @@ async def put(call: Call) -> Response:
 def get(call: Call) -> Response:
     """Return one consumer group."""
     name = call.path["group"]
-    return json_response(_describe(call, _groups(call, name).get(name)))
+    return json_response(_describe(call, _authorized_groups(call, name).get(name)))
 
 
 async def page(call: Call) -> Response:
@@ -96,7 +96,7 @@ async def page(call: Call) -> Response:
 async def delete(call: Call) -> Response:
     """Delete a consumer group."""
     name = call.path["group"]
-    _groups(call, name).delete(name)
+    _authorized_groups(call, name).delete(name)
     await call.broker.wait_propagated()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
@@ -109,17 +109,17 @@ async def commit(call: Call) -> Response:
     if topic is None or group is None:
         raise missing(f"Missing required field: {'topic' if topic is None else 'group_id'}")
     check_topic_name(topic)
-    offset = _number(fields, "offset", OFFSET_MAX)
+    offset = _integer_field(fields, "offset", OFFSET_MAX)
     if offset is None:
         raise missing("Missing required field: offset")
-    place = (group, topic, _number(fields, "partition", PARTITIONS_MAX - 1) or 0)
-    generation = _number(fields, "generation", OFFSET_MAX)
+    place = (group, topic, _integer_field(fields, "partition", PARTITIONS_MAX - 1) or 0)
+    generation = _integer_field(fields, "generation", OFFSET_MAX)
     delivery, groups = call.broker.delivery, call.broker.groups
     rights.require_read(call.principal, topic)
     require_group(call.principal, call.broker.authenticator, groups, group, (topic,))
     if generation is None:
-        if subscription_of(group) in delivery:
-            access.require_manage(call.principal, delivery, subscription_of(group))
+        if group_subscription_name(group) in delivery:
+            access.require_manage(call.principal, delivery, group_subscription_name(group))
         committed = await reset_offset(delivery, groups, place, offset)
     else:
         try:
@@ -128,7 +128,7 @@ async def commit(call: Call) -> Response:
             # The legacy API reports an out-of-range offset as 400.
             raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error
     await call.broker.wait_durable()
-    return json_response(_offset(place, committed))
+    return json_response(_describe_offset(place, committed))
 
 
 def offset(call: Call) -> Response:
@@ -136,12 +136,14 @@ def offset(call: Call) -> Response:
     partition = integer(call.query, "partition", 0, 0, PARTITIONS_MAX - 1)
     rights.require_read(call.principal, call.path["topic"])
     place = (call.path["group"], call.path["topic"], partition)
-    return json_response(_offset(place, _groups(call, place[0]).committed(place)))
+    return json_response(
+        _describe_offset(place, _authorized_groups(call, place[0]).committed(place))
+    )
 
 
-def _groups(call: Call, name: str, added_topics: Collection[str] = ()) -> Groups:
+def _authorized_groups(call: Call, name: str, added_topics: Collection[str] = ()) -> Groups:
     """Return this node's consumer groups. Raises unless it leads ``name`` and the caller may use it."""
-    call.broker.delivery.check_here(subscription_of(name))
+    call.broker.delivery.require_local_slot(group_subscription_name(name))
     require_group(call.principal, call.broker.authenticator, call.broker.groups, name, added_topics)
     return call.broker.groups
 
@@ -180,7 +182,7 @@ def _describe(call: Call, group: Group) -> dict[str, object]:
     }
 
 
-def _offset(place: Place, committed: Committed) -> dict[str, object]:
+def _describe_offset(place: Place, committed: Committed) -> dict[str, object]:
     group, topic, partition = place
     return {
         "topic": topic,
@@ -193,7 +195,7 @@ def _offset(place: Place, committed: Committed) -> dict[str, object]:
     }
 
 
-def _texts(fields: dict[str, object], name: str, count_max: int) -> list[str]:
+def _string_list_field(fields: dict[str, object], name: str, count_max: int) -> list[str]:
     values = fields.get(name)
     if values is None:
         return []
@@ -204,7 +206,7 @@ def _texts(fields: dict[str, object], name: str, count_max: int) -> list[str]:
     return list(dict.fromkeys(values))
 
 
-def _number(fields: dict[str, object], name: str, maximum: int) -> int | None:
+def _integer_field(fields: dict[str, object], name: str, maximum: int) -> int | None:
     value = fields.get(name)
     if value is None:
         return None

@@ -21,7 +21,7 @@ from sprawl.metrics.labeled import OTHER, labeled_families
 from sprawl.metrics.registry import Family, counter, families, gauge, histogram
 from sprawl.security import rights
 
-_JSON, _TEXT, _OPEN = "application/json", "text/plain", "application/openmetrics-text"
+_JSON, _TEXT, _OPENMETRICS = "application/json", "text/plain", "application/openmetrics-text"
 
 
 def get(call: Call) -> Response:
@@ -29,16 +29,22 @@ def get(call: Call) -> Response:
 
     The default is JSON on the HTTP port and Prometheus text on the health port.
     """
-    offers = (_TEXT, _OPEN, _JSON) if call.context.is_health_port else (_JSON, _TEXT, _OPEN)
+    offers = (
+        (_TEXT, _OPENMETRICS, _JSON)
+        if call.context.is_health_port
+        else (_JSON, _TEXT, _OPENMETRICS)
+    )
     form = best(call.headers.get("accept", ""), offers)
     if form == _JSON:
         return json_response(_json(call))
-    if form == _OPEN:
-        return Response(openmetrics(_families(call)), headers={"Content-Type": OPENMETRICS_TYPE})
-    return Response(prometheus(_families(call)), headers={"Content-Type": PROMETHEUS_TYPE})
+    if form == _OPENMETRICS:
+        return Response(
+            openmetrics(_metric_families(call)), headers={"Content-Type": OPENMETRICS_TYPE}
+        )
+    return Response(prometheus(_metric_families(call)), headers={"Content-Type": PROMETHEUS_TYPE})
 
 
-def _families(call: Call) -> Iterator[Family]:
+def _metric_families(call: Call) -> Iterator[Family]:
     broker, view = call.broker, call.view
     stats, predictor = call.context.stats(), broker.predictor
     stats["gauges"] |= health_gauges(broker)
@@ -67,7 +73,7 @@ def _families(call: Call) -> Iterator[Family]:
 
 def _times_to_loss_s(call: Call) -> Mapping[str, float]:
     delivery = call.broker.delivery
-    times_s = delivery.losses.times_s()
+    times_s = delivery.losses.times_to_loss_s()
     if not times_s or rights.is_admin(call.principal):
         return times_s
     return {
@@ -86,7 +92,7 @@ def _json(call: Call) -> dict[str, object]:
     sample = view.system()
     report = store_report(
         call.engine,
-        call.broker.tier,
+        call.broker.disk_tier,
         call.broker.cloud,
         disk_bytes_max=view.disk_bytes_max,
     )

@@ -32,7 +32,7 @@ def health(call: Call) -> Response:
     """
     view = call.view
     sample, uptime_s = view.system(), view.uptime_s()
-    status = "critical" if _is_critical(view.cluster) else _status_word(sample)
+    status = "critical" if _is_critical(view.cluster) else _resource_status(sample)
     fields: dict[str, object] = {
         "cluster_size": len(view.cluster.members),
         "nodeId": view.node_id,
@@ -142,7 +142,7 @@ def _nodes_of(topic: str, count: int, slots: Sequence[SlotView]) -> list[str]:
     return list(dict.fromkeys(chain.from_iterable(replicas)))
 
 
-def _status_word(sample: SystemSample) -> str:
+def _resource_status(sample: SystemSample) -> str:
     highest = max(sample.cpu_percent, sample.memory_ratio * 100)
     return "warning" if highest > WARNING_PERCENT else "ok"
 

@@ -21,7 +21,7 @@ from sprawl.predictor.thresholds import ROWS
 from sprawl.security import rights
 
 # How long a training request waits for enough samples just after startup.
-_POINTS_TIMEOUT_S: Final = 5.0
+_SAMPLES_TIMEOUT_S: Final = 5.0
 _STEP_S: Final = 60
 _LOOKBACK_H_MAX: Final = 24 * 366
 
@@ -33,7 +33,7 @@ _ENDPOINTS: Final = (
     "/ai/train",
     "/ai/thresholds",
 )
-_WRITABLE: Final = {name for row in ROWS.values() for name in (row.name, row.camel)}
+_WRITABLE_THRESHOLD_NAMES: Final = {name for row in ROWS.values() for name in (row.name, row.camel)}
 
 
 def overview(call: Call) -> Response:
@@ -68,7 +68,7 @@ async def predictions(call: Call) -> Response:
         name = text_field(parse_fields(call, Predict.__annotations__), "resource")
     if not name:
         raise missing("Missing resource parameter")
-    _check(name)
+    _check_resource_name(name)
     return json_response(_describe(await require_predictor(call).forecast(name)))
 
 
@@ -84,7 +84,7 @@ async def train(call: Call) -> Response:
             f"this is node {call.view.node_id}, not {node_id}; send the request to that node",
             code="member_not_found",
         )
-    points = await predictor.points(_POINTS_TIMEOUT_S)
+    points = await predictor.points(_SAMPLES_TIMEOUT_S)
     if points < PREDICTOR_POINTS_MIN:
         raise Conflict(
             f"training needs {PREDICTOR_POINTS_MIN} data points, but only {points} exist",
@@ -219,11 +219,11 @@ def _requested_resources(query: str | None, fields: dict[str, object]) -> Sequen
     ]
     names = list(dict.fromkeys(word.strip() for word in words if word.strip()))
     for name in names:
-        _check(name)
+        _check_resource_name(name)
     return names or tuple(RESOURCES)
 
 
-def _check(name: str) -> None:
+def _check_resource_name(name: str) -> None:
     if name not in RESOURCES:
         raise InvalidRequest(
             f"unknown resource {name[:64]!r}; valid resources: {', '.join(RESOURCES)}",
@@ -256,7 +256,7 @@ def get_thresholds(call: Call) -> Response:
 def put_thresholds(call: Call) -> Response:
     """Update the scaling thresholds named in the body, atomically."""
     thresholds = require_predictor(call).scaling.thresholds
-    thresholds.change(parse_fields(call, _WRITABLE), call.view.now_ns())
+    thresholds.change(parse_fields(call, _WRITABLE_THRESHOLD_NAMES), call.view.now_ns())
     return json_response({"message": "Thresholds updated successfully", "status": "success"})
 
 

@@ -18,14 +18,14 @@ def get(call: Call) -> Response:
     """Return the usage of each tier."""
     view, broker = call.view, call.broker
     report = store_report(
-        call.engine, broker.tier, broker.cloud, disk_bytes_max=view.disk_bytes_max
+        call.engine, broker.disk_tier, broker.cloud, disk_bytes_max=view.disk_bytes_max
     )
-    disk: dict[str, object] = {"enabled": False, "path": view.disk_path} | _off()
+    disk: dict[str, object] = {"enabled": False, "path": view.disk_path} | _disabled_tier_fields()
     if report.disk is not None:
-        disk = {"enabled": True, "path": view.disk_path} | _tier(call, report, report.disk)
+        disk = {"enabled": True, "path": view.disk_path} | _describe_tier(call, report, report.disk)
     cloud: dict[str, object] = {"enabled": False, "endpoint": "", "bucket": "", "degraded": False}
     if report.cloud is None or call.broker.cloud is None:
-        cloud |= _off()
+        cloud |= _disabled_tier_fields()
     else:
         stats = call.broker.cloud.stats()
         cloud = {
@@ -33,13 +33,13 @@ def get(call: Call) -> Response:
             "endpoint": stats.endpoint,
             "bucket": stats.bucket,
             "degraded": stats.is_degraded,
-        } | _tier(call, report, report.cloud)
+        } | _describe_tier(call, report, report.cloud)
         if stats.error:
             cloud["last_error"] = stats.error
     return json_response(
         {
             "storage_type": view.storage_type,
-            "memory": {"enabled": True} | _tier(call, report, report.memory),
+            "memory": {"enabled": True} | _describe_tier(call, report, report.memory),
             "disk": disk,
             "cloud": cloud,
             "storage_type_effective": view.storage_type_effective,
@@ -56,7 +56,7 @@ def tiers(call: Call) -> Response:
         "disk_to_cloud_age_seconds": view.disk_to_cloud_age_s,
         "disk_to_cloud_threshold_bytes": view.disk_bytes_max,
     }
-    has_disk, has_cloud = call.broker.tier is not None, call.broker.cloud is not None
+    has_disk, has_cloud = call.broker.disk_tier is not None, call.broker.cloud is not None
     names = ["memory", *(["disk"] if has_disk else []), *(["cloud"] if has_cloud else [])]
     return json_response(
         {
@@ -79,7 +79,7 @@ async def set_tier(call: Call) -> Response:
     if tier is None:
         raise missing("Tier is required")
     try:
-        await move_topic(call.engine, call.broker.tier, call.broker.cloud, topic, tier)
+        await move_topic(call.engine, call.broker.disk_tier, call.broker.cloud, topic, tier)
         if tier != "memory" and call.broker.peers is not None:
             await call.broker.peers.evict_memory()
     except (InvalidRequest, NotAvailable, Unavailable) as error:
@@ -92,7 +92,7 @@ async def set_tier(call: Call) -> Response:
 
 async def compact_now(call: Call) -> Response:
     """Apply retention and reclaim space. After 30 s, respond and continue in the background."""
-    is_done = await compact(call.broker.tier)
+    is_done = await compact(call.broker.disk_tier)
     estimate_ns = call.view.now_ns() + (0 if is_done else int(COMPACT_WAIT_S * SECOND_NS))
     done = ("Storage compaction completed successfully", "compaction_completed")
     message, status = done if is_done else ("Storage compaction started", "compaction_started")
@@ -107,7 +107,7 @@ async def compact_now(call: Call) -> Response:
     )
 
 
-def _tier(call: Call, report: StoreReport, tier: TierReport) -> dict[str, object]:
+def _describe_tier(call: Call, report: StoreReport, tier: TierReport) -> dict[str, object]:
     fields: dict[str, object] = {
         "messages": tier.message_count,
         "message_count": tier.message_count,
@@ -125,7 +125,7 @@ def _tier(call: Call, report: StoreReport, tier: TierReport) -> dict[str, object
     return fields
 
 
-def _off() -> dict[str, object]:
+def _disabled_tier_fields() -> dict[str, object]:
     return {
         "messages": 0,
         "message_count": 0,

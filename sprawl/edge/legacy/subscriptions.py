@@ -6,7 +6,7 @@ from sprawl.broker.groups.access import require_group
 from sprawl.broker.subscriptions.temporary import TemporarySubscriptions
 from sprawl.broker.topics.admin import ensure_topic
 from sprawl.broker.topics.names import check_topic_name, is_pattern
-from sprawl.delivery.groups.offsets import subscription_of
+from sprawl.delivery.groups.offsets import group_subscription_name
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.legacy.groups import check_group_name
@@ -33,7 +33,7 @@ async def subscribe(call: Call) -> Response:
         group = None
     elif group:
         check_group_name(group)
-        subscription_id = subscription_of(group)
+        subscription_id = group_subscription_name(group)
     topics = _topics(fields)
     rights.require_read(call.principal, *topics)
     if group:
@@ -41,7 +41,9 @@ async def subscribe(call: Call) -> Response:
     for topic in topics:
         if _needs_remote_creation(call, topic):
             await ensure_topic(call.engine, call.broker.operations, topic)
-    name, subscribed = await _operations(call).subscribe(topics, subscription_id, group)
+    name, subscribed = await _temporary_subscriptions(call).subscribe(
+        topics, subscription_id, group
+    )
     await call.broker.wait_durable()
     return json_response(
         {
@@ -68,12 +70,12 @@ async def delete(call: Call) -> Response:
 
 
 async def _unsubscribe(call: Call, subscription_id: str) -> Response:
-    _operations(call).unsubscribe(subscription_id)
+    _temporary_subscriptions(call).unsubscribe(subscription_id)
     await call.broker.wait_durable()
     return json_response({"id": subscription_id, "status": "unsubscribed"})
 
 
-def _operations(call: Call) -> TemporarySubscriptions:
+def _temporary_subscriptions(call: Call) -> TemporarySubscriptions:
     broker = call.broker
     return TemporarySubscriptions(
         broker.engine,

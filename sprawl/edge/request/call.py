@@ -52,8 +52,8 @@ class Context:
             "clock_suspect": int(broker.view.clock_state().is_suspect),
         }
         stages = {**ports.stages, "publish": broker.engine.publish_latency()}
-        if broker.tier is not None:
-            disk = broker.tier.stats()
+        if broker.disk_tier is not None:
+            disk = broker.disk_tier.stats()
             stages["commit"] = (list(disk.commit_counts), disk.commit_sum_ns)
             counters |= disk.counters()
             gauges |= disk.gauges()
@@ -120,7 +120,7 @@ class Call(Struct, frozen=True, kw_only=True):
         if partitions is not None and not self.engine.leads_all:
             search = partial(search_cluster, partitions, self.view.cluster)
         return await await_message(
-            self.engine, self.broker.disk, message_id, self.principal, search
+            self.engine, self.broker.disk_waits, message_id, self.principal, search
         )
 
 

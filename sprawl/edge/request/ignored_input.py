@@ -15,10 +15,10 @@ WARNING_HEADER: Final = "Sprawl-Warning"
 _WARNINGS_MAX: Final = 8
 _NAME_LENGTH_MAX: Final = 64
 _UNPRINTABLE: Final = re.compile(r"[^A-Za-z0-9_.-]")
-_UNUSED: Final = "this endpoint does not use it"
+_DEFAULT_REASON: Final = "this endpoint does not use it"
 
 
-def ignored(kind: str, name: str, reason: str = _UNUSED) -> str:
+def ignored(kind: str, name: str, reason: str = _DEFAULT_REASON) -> str:
     """Return the warning for one field, header or query parameter."""
     return f"{kind} {_UNPRINTABLE.sub('?', name[:_NAME_LENGTH_MAX])} was ignored: {reason}"
 
@@ -27,7 +27,7 @@ def unknown_names(kind: str, names: Iterable[str], known: Collection[str]) -> It
     """Yield warnings for the first ``names`` that are not ``known``."""
     for name in islice((name for name in names if name not in known), _WARNINGS_MAX):
         similar = get_close_matches(name[:_NAME_LENGTH_MAX].lower(), known, n=1, cutoff=0.75)
-        yield ignored(kind, name, f"did you mean {similar[0]}?" if similar else _UNUSED)
+        yield ignored(kind, name, f"did you mean {similar[0]}?" if similar else _DEFAULT_REASON)
 
 
 def unused_headers(headers: Iterable[tuple[bytes, bytes]]) -> list[str]:

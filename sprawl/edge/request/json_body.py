@@ -17,7 +17,7 @@ from sprawl.limits import JSON_DEPTH_MAX
 
 _T = TypeVar("_T")
 
-_DESCRIPTIONS: Final[dict[type[inspect.Type], str]] = {
+_TYPE_DESCRIPTIONS: Final[dict[type[inspect.Type], str]] = {
     inspect.NoneType: "null",
     inspect.BoolType: "true or false",
     inspect.IntType: "an integer between {0.ge} and {0.le}",
@@ -84,7 +84,7 @@ def nesting_depth(value: object) -> int:
 def unknown_field(name: str, allowed: list[str], pointer: str = "") -> InvalidRequest:
     """Return the error for an unexpected field in the object at ``pointer``."""
     detail = f"unknown field {name[:64]!r}; allowed fields: {', '.join(allowed) or 'none'}"
-    return InvalidRequest(detail, code="invalid_member", location=_join(pointer, name))
+    return InvalidRequest(detail, code="invalid_member", location=_join_json_pointer(pointer, name))
 
 
 def _parse_optional(body: bytes) -> object:
@@ -105,16 +105,16 @@ def _children(value: object, model: Any, pointer: str) -> Iterator[tuple[object,
             yield item, get_args(model)[0], f"{pointer}/{index}"
     elif isinstance(value, dict) and get_origin(model) is dict:
         for name, item in value.items():
-            yield item, get_args(model)[1], _join(pointer, name)
+            yield item, get_args(model)[1], _join_json_pointer(pointer, name)
     elif isinstance(value, dict) and inspect.is_struct_type(model):
         types = {field.encode_name: field.type for field in structs.fields(model)}
         for name, item in value.items():
             if name not in types:
                 raise unknown_field(name, list(types), pointer)
-            yield item, types[name], _join(pointer, name)
+            yield item, types[name], _join_json_pointer(pointer, name)
 
 
-def _join(pointer: str, name: str) -> str:
+def _join_json_pointer(pointer: str, name: str) -> str:
     return f"{pointer}/{name.replace('~', '~0').replace('/', '~1')[:256]}"
 
 
@@ -137,4 +137,4 @@ def _describe(info: inspect.Type) -> str:
         return " or ".join(map(_describe, info.types))
     if isinstance(info, inspect.LiteralType):
         return f"one of {', '.join(map(str, info.values))}"
-    return _DESCRIPTIONS[type(info)].format(info)
+    return _TYPE_DESCRIPTIONS[type(info)].format(info)

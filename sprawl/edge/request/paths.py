@@ -9,7 +9,7 @@ from typing import Final
 from urllib.parse import quote, unquote, unquote_to_bytes
 
 _UNESCAPED: Final = "!$&'()*+,;=@>"
-_MESSAGES: Final = [b"", b"v1", b"messages"]
+_MESSAGE_PATH_SEGMENTS: Final = [b"", b"v1", b"messages"]
 
 
 def normalize_path(raw_path: bytes) -> str:
@@ -24,7 +24,7 @@ def normalize_path(raw_path: bytes) -> str:
     if b"%" not in raw_path:
         return raw_path.decode("utf-8", "replace")
     segments = raw_path.split(b"/")
-    is_message = list(map(unquote_to_bytes, segments[:3])) == _MESSAGES
+    is_message = list(map(unquote_to_bytes, segments[:3])) == _MESSAGE_PATH_SEGMENTS
     safe = _UNESCAPED if is_message else f"{_UNESCAPED}:"
     return "/".join(
         ":".join(quote(unquote_to_bytes(part), safe=safe) for part in segment.split(b":"))

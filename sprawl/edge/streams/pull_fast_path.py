@@ -47,8 +47,8 @@ class PullFastPath:
         self._now_ns = now_ns
         self._loop = loop
         self._scheduler = PullScheduler(pulls, loop, spawn)
-        self._dates = DateCache()
-        self._is_finishing = False
+        self._date_header_cache = DateCache()
+        self._is_finishing_response = False
         self.reject: Final = reject
         self.waiting: Final[dict[Connection, PendingPull]] = {}
 
@@ -57,7 +57,7 @@ class PullFastPath:
         call = request.consumer_call
         # Finishing a response dispatches the next pipelined request synchronously. Handling that
         # one here too would recurse without limit.
-        if call is None or self._is_finishing:
+        if call is None or self._is_finishing_response:
             return False
         name, verb = call
         if name not in self._subscriptions:
@@ -81,12 +81,12 @@ class PullFastPath:
 
     def respond(self, connection: Connection, body: bytes) -> None:
         """Finish the connection's current request with a 200 response and a JSON body."""
-        connection.write(encode_json_response(body, self._dates.at(self._now_ns())))
-        was_finishing, self._is_finishing = self._is_finishing, True
+        connection.write(encode_json_response(body, self._date_header_cache.at(self._now_ns())))
+        was_finishing, self._is_finishing_response = self._is_finishing_response, True
         try:
             connection.finish(False)
         finally:
-            self._is_finishing = was_finishing
+            self._is_finishing_response = was_finishing
 
     def _ack(self, connection: Connection, request: ParsedRequest, name: str) -> None:
         def done(result: bytes | SprawlError) -> None:
@@ -105,7 +105,7 @@ class PullFastPath:
             # The other ack modes need work before or after the response is written.
             return False
         body, acks = _split_acks(request.body)
-        decoded = live.asked.get(body) or self._decode(live, body)
+        decoded = live.parsed_pull_cache.get(body) or self._decode(live, body)
         if decoded is None:
             return False
         pull = _HttpPull(self, connection, request, self._scheduler, live, *decoded)
@@ -127,17 +127,17 @@ class PullFastPath:
         """
         try:
             request = decode(body, Pull)
-            _, ask = open_consumer(self._pulls, live.name, request)
+            _, pull_options = open_consumer(self._pulls, live.name, request)
         except SprawlError:
             return None
         if request.ack_ids:
             # _split_acks missed them, for example because the field name contains an escape.
             return None
-        decoded = ask, request.wait_s
+        decoded = pull_options, request.wait_s
         if len(body) <= KNOWN_PULL_BYTES_MAX:
-            if len(live.asked) >= KNOWN_PULLS_MAX:
-                live.asked.clear()
-            live.asked[body] = decoded
+            if len(live.parsed_pull_cache) >= KNOWN_PULLS_MAX:
+                live.parsed_pull_cache.clear()
+            live.parsed_pull_cache[body] = decoded
         return decoded
 
 
@@ -156,7 +156,7 @@ def _split_acks(body: bytes) -> tuple[bytes, bytes]:
 class _HttpPull(PendingPull):
     """A pending pull that writes its result to an HTTP connection."""
 
-    __slots__ = ("_ack_results", "_connection", "_path", "_request")
+    __slots__ = ("_ack_results", "_connection", "_fast_path", "_request")
 
     def __init__(
         self,
@@ -165,11 +165,11 @@ class _HttpPull(PendingPull):
         request: ParsedRequest,
         scheduler: PullScheduler,
         live: LiveSubscription,
-        ask: PullOptions,
+        pull_options: PullOptions,
         wait_s: float,
     ) -> None:
-        PendingPull.__init__(self, scheduler, live, ask, wait_s, connection)
-        self._path = path
+        PendingPull.__init__(self, scheduler, live, pull_options, wait_s, connection)
+        self._fast_path = path
         self._connection = connection
         self._request = request
         self._ack_results = b""
@@ -183,14 +183,14 @@ class _HttpPull(PendingPull):
             self.start(has_acked=True)
 
     def send(self, batch: PulledBatch | None) -> None:
-        self._path.waiting.pop(self._connection, None)
+        self._fast_path.waiting.pop(self._connection, None)
         body = encode_pull_response(batch, self._live.config.topics, self._ack_results)
-        self._path.respond(self._connection, body)
+        self._fast_path.respond(self._connection, body)
 
     def send_error(self, error: SprawlError) -> None:
-        self._path.waiting.pop(self._connection, None)
+        self._fast_path.waiting.pop(self._connection, None)
         if isinstance(error, Unavailable) and self._connection.is_forwarded:
             # Closing makes the forwarding node retry at the subscription's current owner.
             self._connection.close()
         else:
-            self._path.reject(self._connection, self._request, error)
+            self._fast_path.reject(self._connection, self._request, error)

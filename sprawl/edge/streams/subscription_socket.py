@@ -17,7 +17,7 @@ import orjson
 from sprawl._native import Credit
 from sprawl.broker.subscriptions.acks import Acks, Applied
 from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.delivery.subscriptions.consumer import STALLED
+from sprawl.delivery.subscriptions.consumer import STALLED_CONSUMER_MESSAGE
 from sprawl.edge.request.consumer_requests import ack_command, grant_credit
 from sprawl.edge.request.json_body import convert, parse, unknown_field
 from sprawl.edge.schemas.requests import ACK_REQUESTS
@@ -45,8 +45,8 @@ class SubscriptionSocket:
         """Create a consumer of the subscription ``name``. Raises NotFound or Conflict."""
         self._pulls = pulls
         self._acks = acks
-        self._name = name
-        self._live, self._ask = pulls.open(
+        self._subscription_name = name
+        self._live, self._pull_options = pulls.open(
             name, "ws-json", messages_max=_BATCH_MESSAGES_MAX, bytes_max=_BATCH_BYTES_MAX
         )
         self._spawn = spawn
@@ -72,7 +72,7 @@ class SubscriptionSocket:
             self._spawn("edge.give", self._run(self._deliver)),
             self._spawn("edge.settle", self._run(self._process_commands)),
             # Detects a deleted subscription even while the consumer has no credit.
-            self._spawn("edge.over", self._run(self._live.over)),
+            self._spawn("edge.over", self._run(self._live.raise_when_closed)),
         ]
 
     def text(self, message: bytes) -> None:
@@ -96,7 +96,7 @@ class SubscriptionSocket:
 
     def ended(self) -> None:
         """Unregister the consumer and cancel its tasks."""
-        self._live.connections.pop(self._ask.consumer, None)
+        self._live.connections.pop(self._pull_options.consumer, None)
         for task in self._tasks:
             task.cancel()
 
@@ -112,24 +112,24 @@ class SubscriptionSocket:
             self.socket.close(_INTERNAL_ERROR, error.detail)
 
     async def _deliver(self) -> None:
-        self._live.connections[self._ask.consumer] = partial(
-            self.socket.close, _TRY_AGAIN_LATER, STALLED
+        self._live.connections[self._pull_options.consumer] = partial(
+            self.socket.close, _TRY_AGAIN_LATER, STALLED_CONSUMER_MESSAGE
         )
         while not self._pulls.is_draining:
             await self._can_deliver.wait()
             messages, size = self._credit.left()
-            ask = replace(
-                self._ask,
+            pull_options = replace(
+                self._pull_options,
                 messages_max=min(_BATCH_MESSAGES_MAX, messages),
                 bytes_max=min(_BATCH_BYTES_MAX, size),
             )
-            batch = await self._pulls.pull(self._live, ask, HEARTBEAT_S)
+            batch = await self._pulls.pull(self._live, pull_options, HEARTBEAT_S)
             if batch is not None:
                 for gap in batch.gaps:
                     self._send("gap", gap)
                 self._credit.spend(batch.messages, len(batch.data))
                 self.socket.send_frames(batch.data)
-                self._pulls.confirm_sent(self._live, ask)
+                self._pulls.confirm_sent(self._live, pull_options)
                 self._update_flow()
 
     async def _process_commands(self) -> None:
@@ -151,7 +151,7 @@ class SubscriptionSocket:
         """Apply a batch of commands, wait for one sync, and respond to each in order."""
         outcomes = [self._try_apply(message) for message in messages]
         applied = [outcome for outcome in outcomes if isinstance(outcome, tuple)]
-        committed = iter(await self._acks.commit(applied))
+        committed = iter(await self._acks.wait_until_durable(applied))
         for outcome in outcomes:
             result = next(committed) if isinstance(outcome, tuple) else outcome
             if isinstance(result, SprawlError):
@@ -182,7 +182,7 @@ class SubscriptionSocket:
             raise unknown_field(name[:64], ["credit", *ACK_REQUESTS])
         request = convert(value, ACK_REQUESTS[name], f"/{name}")
         lease_s = self._live.config.lease_s
-        return self._acks.apply(self._name, ack_command(request, lease_s, f"/{name}"))
+        return self._acks.apply(self._subscription_name, ack_command(request, lease_s, f"/{name}"))
 
     def _update_flow(self) -> None:
         if min(self._credit.left()) > 0 and not self.socket.is_paused:

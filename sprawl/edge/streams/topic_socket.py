@@ -31,14 +31,14 @@ from sprawl.security.rights import require_publish
 
 _PULL_BYTES_MAX: Final = 256 * 1024
 _PULL_MESSAGES_MAX: Final = 1_000
-_LINES: Final = (("Content-Type", "application/x-ndjson"),)
+_NDJSON_HEADERS: Final = (("Content-Type", "application/x-ndjson"),)
 _SUBSCRIPTION_COMMANDS: Final = frozenset({"ack", "nack", "extend", "term"})
 _OK: Final = 200
 _NORMAL_CLOSURE: Final = 1000
 _INTERNAL_ERROR: Final = 1011
 _TRY_AGAIN_LATER: Final = 1013
 # Approximate memory used by a queued response.
-_RESPONSE_BYTES: Final = 512
+_QUEUED_RESPONSE_BYTES: Final = 512
 
 
 class TopicSocket:
@@ -63,21 +63,21 @@ class TopicSocket:
         self._topic = topic
         self._peer = peer
         self._watcher = watcher
-        self._connect = connect
+        self._connect_loopback = connect
         self._call_soon = call_soon
         self._now_ns = now_ns
         self._credit = Credit()
         # Bytes per message that the proxy strips, and that therefore cost no credit.
-        self._label_bytes = 0
-        self._is_scheduled = False
-        self._is_fetching = False
+        self._proxy_prefix_bytes = 0
+        self._is_delivery_scheduled = False
+        self._is_reading_disk = False
         # Responses that wait for durability, each with its commit sequence, and the sequences that
         # were reached out of order.
-        self._unsynced: deque[tuple[int, bytes]] = deque()
-        self._reached: set[int] = set()
+        self._unsynced_responses: deque[tuple[int, bytes]] = deque()
+        self._synced_sequences: set[int] = set()
         self._unsynced_bytes = 0
         # The number and the start time of the local publishes that wait for each sequence.
-        self._timings: dict[int, tuple[int, int]] = {}
+        self._publish_timings: dict[int, tuple[int, int]] = {}
         # Messages to forward, interleaved with ready responses that must follow their receipts.
         self._forward_queue: deque[bytes | tuple[str, object]] = deque()
         self._forward_queue_bytes = 0
@@ -100,8 +100,8 @@ class TopicSocket:
         """Start watching the topic. Delivery begins when the client grants flow-control credit."""
         self._socket = socket
         if socket.is_forwarded:
-            self._label_bytes = self._reader.label()
-        self._watcher.watch(self._reader, self._pump)
+            self._proxy_prefix_bytes = self._reader.label()
+        self._watcher.watch(self._reader, self._deliver_batch)
 
     def text(self, message: bytes) -> None:
         """Execute a command.
@@ -125,12 +125,12 @@ class TopicSocket:
 
     def writable(self) -> None:
         """Resume delivery after the write buffer has drained."""
-        self._pump()
+        self._deliver_batch()
 
     def ended(self) -> None:
         """Stop watching the topic and discard queued messages and responses."""
         self._watcher.unwatch(self._reader)
-        self._unsynced.clear()
+        self._unsynced_responses.clear()
         self._forward_queue.clear()
         if self._loopback is not None:
             self._loopback.close()
@@ -145,7 +145,7 @@ class TopicSocket:
         ((name, value),) = command.items()
         if name == "credit":
             grant_credit(self._credit, value)
-            self._pump()
+            self._deliver_batch()
         elif name == "publish":
             self._publish(value)
         elif name in _SUBSCRIPTION_COMMANDS:
@@ -167,8 +167,8 @@ class TopicSocket:
         now_ns = self._now_ns()
         reply, mark = self._engine.publish_json(self._topic, line, now_ns, self._peer[0])
         if mark:
-            count, started_ns = self._timings.get(mark) or (0, now_ns)
-            self._timings[mark] = count + 1, started_ns
+            count, started_ns = self._publish_timings.get(mark) or (0, now_ns)
+            self._publish_timings[mark] = count + 1, started_ns
         self._send_result(reply, mark)
 
     def _send_result(self, reply: bytes, mark: int = 0) -> None:
@@ -188,7 +188,7 @@ class TopicSocket:
             elif lines:
                 break
             else:
-                self._forward_queue_bytes -= _RESPONSE_BYTES
+                self._forward_queue_bytes -= _QUEUED_RESPONSE_BYTES
                 self._respond_when_synced(*entry)
             self._forward_queue.popleft()
         if not lines:
@@ -197,9 +197,9 @@ class TopicSocket:
         self._forward_queue_bytes -= sum(map(len, lines))
         if self._loopback is None or not self._loopback.is_open:
             principal = None if self._guard is None else self._guard.principal
-            self._loopback = self._connect(self._peer, principal)
+            self._loopback = self._connect_loopback(self._peer, principal)
         target = f"/v1/topics/{quote(self._topic, safe='')}/messages"
-        reply = self._loopback.send(Request("POST", target, _LINES, b"\n".join(lines)))
+        reply = self._loopback.send(Request("POST", target, _NDJSON_HEADERS, b"\n".join(lines)))
         reply.add_done_callback(partial(self._on_forwarded, len(lines)))
 
     def _on_forwarded(self, count: int, reply: "asyncio.Future[Response]") -> None:
@@ -226,7 +226,7 @@ class TopicSocket:
         """Send a response after the responses to all earlier commands."""
         if self._is_forwarding:
             self._forward_queue.append((kind, value))
-            self._forward_queue_bytes += _RESPONSE_BYTES
+            self._forward_queue_bytes += _QUEUED_RESPONSE_BYTES
             if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
                 self.socket.set_backpressure(True)
         else:
@@ -235,7 +235,7 @@ class TopicSocket:
     def _respond_when_synced(self, kind: str, value: object, mark: int = 0) -> None:
         """Send a response, in order, once commit sequence ``mark`` is durable (0: no wait)."""
         text = orjson.dumps({kind: value}, default=str)
-        newest = self._unsynced[-1][0] if self._unsynced else 0
+        newest = self._unsynced_responses[-1][0] if self._unsynced_responses else 0
         due = mark or newest
         if due == 0:
             self.socket.send_text(text)
@@ -244,30 +244,30 @@ class TopicSocket:
         if self._unsynced_bytes > WRITE_BUFFER_BYTES_MAX:
             self.socket.close(_TRY_AGAIN_LATER, "too many receipts are waiting for a disk sync")
             return
-        self._unsynced.append((due, text))
+        self._unsynced_responses.append((due, text))
         if due != newest:
-            self._watcher.when_synced(due, partial(self._synced, due))
+            self._watcher.when_synced(due, partial(self._on_synced, due))
 
-    def _synced(self, mark: int, is_durable: bool) -> None:
-        if timing := self._timings.pop(mark, None):
+    def _on_synced(self, mark: int, is_durable: bool) -> None:
+        if timing := self._publish_timings.pop(mark, None):
             self._engine.complete_publishes(*timing, self._now_ns())
         if not is_durable:
             self.socket.close(_TRY_AGAIN_LATER, "the leader changed")
             return
-        self._reached.add(mark)
-        while self._unsynced and self._unsynced[0][0] in self._reached:
-            _, text = self._unsynced.popleft()
+        self._synced_sequences.add(mark)
+        while self._unsynced_responses and self._unsynced_responses[0][0] in self._synced_sequences:
+            _, text = self._unsynced_responses.popleft()
             self._unsynced_bytes -= len(text)
             self.socket.send_text(text)
-        self._reached.intersection_update(due for due, _ in self._unsynced)
+        self._synced_sequences.intersection_update(due for due, _ in self._unsynced_responses)
 
-    def _pump(self) -> None:
+    def _deliver_batch(self) -> None:
         """Send one batch within the client's flow-control credit, and schedule the next."""
         socket = self.socket
         messages, size = self._credit.left()
         if min(messages, size) <= 0:
             return
-        if socket.is_paused or not socket.is_open or self._is_fetching:
+        if socket.is_paused or not socket.is_open or self._is_reading_disk:
             return
         reader = self._reader
         messages_max = min(_PULL_MESSAGES_MAX, messages)
@@ -275,30 +275,30 @@ class TopicSocket:
         frames = reader.pull(bytes_max, messages_max, self._now_ns())
         if frames is not None:
             count = reader.messages
-            self._credit.spend(count, len(frames) - count * self._label_bytes)
+            self._credit.spend(count, len(frames) - count * self._proxy_prefix_bytes)
             socket.send_frames(frames)
         if reader.ended:
             socket.close(_NORMAL_CLOSURE, "end of stream")
         elif frames is None and reader.more:
             # Either every message examined was filtered out, or the next ones are on disk.
-            self._is_fetching = self._watcher.fetch(reader, self._fetched)
-            if not self._is_fetching:
-                self._schedule()
+            self._is_reading_disk = self._watcher.fetch(reader, self._on_disk_read)
+            if not self._is_reading_disk:
+                self._schedule_delivery()
         elif reader.more:
-            self._schedule()
+            self._schedule_delivery()
 
-    def _fetched(self, succeeded: bool) -> None:
-        self._is_fetching = False
+    def _on_disk_read(self, succeeded: bool) -> None:
+        self._is_reading_disk = False
         if succeeded:
-            self._pump()
+            self._deliver_batch()
         else:
             self.socket.close(_INTERNAL_ERROR, "the disk cannot be read now")
 
-    def _schedule(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled = True
+    def _schedule_delivery(self) -> None:
+        if not self._is_delivery_scheduled:
+            self._is_delivery_scheduled = True
             self._call_soon(self._run_scheduled)
 
     def _run_scheduled(self) -> None:
-        self._is_scheduled = False
-        self._pump()
+        self._is_delivery_scheduled = False
+        self._deliver_batch()

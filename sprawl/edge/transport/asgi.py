@@ -37,43 +37,45 @@ class AsgiServer:
         self._application = application
         self._spawn = spawn
         self._now_ns = now_ns
-        self._server = (host, port)
-        self._dates = DateCache()
-        self._running: dict[Connection, tuple[asyncio.Task[None], _Exchange]] = {}
+        self._server_address = (host, port)
+        self._date_header_cache = DateCache()
+        self._running_requests: dict[Connection, tuple[asyncio.Task[None], _Exchange]] = {}
 
     @property
     def open_count(self) -> int:
         """The number of requests in progress."""
-        return len(self._running)
+        return len(self._running_requests)
 
     def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Start a task that handles ``request``."""
-        exchange = _Exchange(protocol, request, self._dates.at(self._now_ns()))
+        exchange = _Exchange(protocol, request, self._date_header_cache.at(self._now_ns()))
         task = self._spawn("edge.request", self._run(exchange))
         if not task.done():
-            self._running[protocol] = (task, exchange)
+            self._running_requests[protocol] = (task, exchange)
             task.add_done_callback(lambda done: self._forget(protocol, done))
 
     def disconnected(self, protocol: Connection) -> None:
         """Cancel the request of a client that has disconnected."""
-        running = self._running.pop(protocol, None)
+        running = self._running_requests.pop(protocol, None)
         if running is not None:
             running[0].cancel()
 
     def ended(self, protocol: Connection) -> None:
         """Handle a half-close: cancel a pull, which would lease messages, but finish others."""
-        running = self._running.get(protocol)
+        running = self._running_requests.get(protocol)
         if running is not None and running[1].path.partition("?")[0].endswith(":pull"):
             self.disconnected(protocol)
 
     def _forget(self, protocol: Connection, task: asyncio.Task[None]) -> None:
-        running = self._running.get(protocol)
+        running = self._running_requests.get(protocol)
         if running is not None and running[0] is task:
-            del self._running[protocol]
+            del self._running_requests[protocol]
 
     async def _run(self, exchange: "_Exchange") -> None:
         try:
-            await self._application(exchange.scope(self._server), exchange.receive, exchange.send)
+            await self._application(
+                exchange.scope(self._server_address), exchange.receive, exchange.send
+            )
         except asyncio.CancelledError:
             exchange.abort()
             # Suppress a cancellation caused by a disconnect, but propagate one caused by shutdown.
@@ -94,13 +96,13 @@ class _Exchange:
         self._request = request
         self._date = date
         self._should_close = _should_close(request)
-        self._was_read = False
+        self._was_body_read = False
         self._is_head_sent = False
         self._is_finished = False
-        self._start: Message | None = None
+        self._response_start_message: Message | None = None
         self._is_chunked = False
         self._is_interrupted = False
-        self._end = b""
+        self._final_bytes_on_cancel = b""
         self._has_body = request.method != "HEAD"
 
     @property
@@ -134,8 +136,8 @@ class _Exchange:
     def is_open(self) -> bool:
         """Whether the response has started and the client can accept more data now."""
         connection = self._connection
-        has_partial_record = self._is_head_sent and self._has_body and not self._is_finished
-        return has_partial_record and not connection.is_paused and not connection.is_closing
+        is_streaming = self._is_head_sent and self._has_body and not self._is_finished
+        return is_streaming and not connection.is_paused and not connection.is_closing
 
     def write(self, data: bytes) -> None:
         """Append to the response body synchronously, bypassing ``send``."""
@@ -145,29 +147,29 @@ class _Exchange:
 
     def prepare_end(self, data: bytes) -> None:
         """Set the final bytes with which to end the body cleanly if the task is cancelled."""
-        self._end = data
+        self._final_bytes_on_cancel = data
 
     def mark_interrupted(self) -> None:
         """Omit the last chunk of a forwarded stream, so that the proxy resumes it elsewhere."""
         self._is_interrupted = self._connection.is_forwarded
 
     async def receive(self) -> Message:
-        if not self._was_read:
-            self._was_read = True
+        if not self._was_body_read:
+            self._was_body_read = True
             return {"type": "http.request", "body": self._request.body, "more_body": False}
         return {"type": "http.disconnect"}
 
     async def send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
-            assert self._start is None, "the response has already started"
-            self._start = message
+            assert self._response_start_message is None, "the response has already started"
+            self._response_start_message = message
             return
         assert message["type"] == "http.response.body", message["type"]
-        assert self._start is not None
+        assert self._response_start_message is not None
         assert not self._is_finished
         body, is_last = bytes(message.get("body", b"")), not message.get("more_body", False)
         if not self._is_head_sent:
-            self._write_first(body, is_last)
+            self._write_head_and_first_chunk(body, is_last)
         elif self._has_body:
             self.write(body)
         if is_last:
@@ -179,9 +181,9 @@ class _Exchange:
         """End a cancelled response with the ``prepare_end`` bytes, or close the connection."""
         if self._is_finished:
             return
-        if self._end:
+        if self._final_bytes_on_cancel:
             # Send the last chunk too, or a forwarding node would resume the stream.
-            self.write(self._end)
+            self.write(self._final_bytes_on_cancel)
             self._should_close = True
             self._finish()
         else:
@@ -206,10 +208,13 @@ class _Exchange:
             _log.error("handler returned an incomplete response", extra={"path": self.path})
             self.fail()
 
-    def _write_first(self, body: bytes, is_last: bool) -> None:
-        assert self._start is not None
-        status: int = self._start["status"]
-        headers = [(bytes(name).title(), bytes(value)) for name, value in self._start["headers"]]
+    def _write_head_and_first_chunk(self, body: bytes, is_last: bool) -> None:
+        assert self._response_start_message is not None
+        status: int = self._response_start_message["status"]
+        headers = [
+            (bytes(name).title(), bytes(value))
+            for name, value in self._response_start_message["headers"]
+        ]
         names = {name.lower() for name, _ in headers}
         may_have_body = status >= 200 and status not in (204, 304)
         self._has_body = self._has_body and may_have_body

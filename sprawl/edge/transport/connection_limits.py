@@ -39,27 +39,27 @@ class IdleConnections:
 
     def __init__(self, idle_s_min: float) -> None:
         self._idle_s_min: Final = idle_s_min
-        self._sources: Final[list[Iterable[Evictable]]] = []
+        self._connection_collections: Final[list[Iterable[Evictable]]] = []
         # The busiest address comes first, and each address's longest idle connection last.
-        self._candidates: dict[str, list[Evictable]] = {}
-        self._scan_at_s = 0.0
+        self._eviction_candidates: dict[str, list[Evictable]] = {}
+        self._next_scan_s = 0.0
 
     def add_source(self, connections: Iterable[Evictable]) -> None:
         """Include a listener's live collection of open connections in future scans."""
-        self._sources.append(connections)
+        self._connection_collections.append(connections)
 
     def evict(self, address: str | None = None) -> bool:
         """Close one connection of ``address``, or of any address. Return False if none is idle."""
-        if (now_s := time.monotonic()) >= self._scan_at_s:
-            self._scan_at_s = now_s + self._idle_s_min / 10
+        if (now_s := time.monotonic()) >= self._next_scan_s:
+            self._next_scan_s = now_s + self._idle_s_min / 10
             self._scan()
-        while self._candidates:
-            source = next(iter(self._candidates)) if address is None else address
-            if (connections := self._candidates.get(source)) is None:
+        while self._eviction_candidates:
+            source = next(iter(self._eviction_candidates)) if address is None else address
+            if (connections := self._eviction_candidates.get(source)) is None:
                 break
             connection = connections.pop()
             if not connections:
-                del self._candidates[source]
+                del self._eviction_candidates[source]
             if connection.idle_s >= self._idle_s_min:
                 connection.abort()
                 return True
@@ -67,13 +67,13 @@ class IdleConnections:
 
     def _scan(self) -> None:
         by_address: dict[str, list[Evictable]] = {}
-        for connections in self._sources:
+        for connections in self._connection_collections:
             for connection in connections:
                 if connection.idle_s >= self._idle_s_min:
                     by_address.setdefault(connection.client_address, []).append(connection)
         for idle in by_address.values():
             idle.sort(key=lambda connection: connection.idle_s)
-        self._candidates = dict(sorted(by_address.items(), key=lambda item: -len(item[1])))
+        self._eviction_candidates = dict(sorted(by_address.items(), key=lambda item: -len(item[1])))
 
 
 def _busy_response() -> bytes:

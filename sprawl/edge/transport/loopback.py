@@ -43,7 +43,7 @@ def loopback_connector(listener: Listener, node_id: str) -> Connect:
     address = Address(url=f"node {node_id}", host="localhost", port=80, prefix="", tls=None)
 
     def connect(peer: tuple[str, int], principal: Principal | None = None) -> Connection:
-        open_stream = listener.open_stream or _without_peers(listener, node_id)
+        open_stream = listener.open_stream or _standalone_stream_opener(listener, node_id)
         connection = Connection(address)
         transport = _Transport(connection)
         identity = "" if principal is None else msgspec.json.encode(principal).decode()
@@ -70,7 +70,7 @@ async def request_once(connection: Connection, request: Request) -> Response:
     return response
 
 
-def _without_peers(listener: Listener, node_id: str) -> OpenStream:
+def _standalone_stream_opener(listener: Listener, node_id: str) -> OpenStream:
     """Return a way to open streams on a standalone node, which has no forwarder."""
     return Forwarding(node_id, lambda _peer, _frame: False, listener.factory).open
 
@@ -85,7 +85,7 @@ class _Transport(asyncio.Transport):
         self.fed = connection.data_received
         self.write_paused = connection.pause_writing
         self.write_resumed = connection.resume_writing
-        self._lost = connection.connection_lost
+        self._on_connection_lost = connection.connection_lost
 
     # The subset of asyncio.Transport that the client uses.
 
@@ -101,8 +101,8 @@ class _Transport(asyncio.Transport):
 
     def ended(self, unseen: int) -> None:  # noqa: ARG002 # required by Sink
         """Report a clean close to the client."""
-        self._lost(None)
+        self._on_connection_lost(None)
 
     def cut(self, unseen: int) -> None:  # noqa: ARG002
         """Report a broken stream to the client."""
-        self._lost(None)
+        self._on_connection_lost(None)

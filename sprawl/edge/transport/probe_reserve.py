@@ -14,7 +14,7 @@ from sprawl.edge.transport.connection_limits import BUSY_RESPONSE
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.limits import HEAD_BYTES_MAX, RESERVE_CONNECTIONS_MAX, RESERVE_TIMEOUT_S
 
-_PROBE: Final = b"GET /status HTTP/1."
+_PROBE_REQUEST_PREFIX: Final = b"GET /status HTTP/1."
 _HEAD_END: Final = b"\r\n\r\n"
 
 
@@ -25,9 +25,9 @@ class ProbeReserve:
     """
 
     def __init__(self, status: Callable[[], bytes], now_ns: Callable[[], int]) -> None:
-        self._status: Final = status
+        self._get_status_body: Final = status
         self._now_ns: Final = now_ns
-        self._dates: Final = DateCache()
+        self._date_header_cache: Final = DateCache()
         # Maps each connection to its client address, oldest first.
         self._connections: Final[dict[_ExcessConnection, str]] = {}
 
@@ -54,13 +54,13 @@ class ProbeReserve:
             connection.end()
 
     def _probe_response(self) -> bytes:
-        body = self._status()
+        body = self._get_status_body()
         headers = (
             (b"Content-Length", b"%d" % len(body)),
             (b"Content-Type", b"application/json"),
             (b"Connection", b"close"),
         )
-        return head(200, headers, self._dates.at(self._now_ns())) + body
+        return head(200, headers, self._date_header_cache.at(self._now_ns())) + body
 
 
 class _ExcessConnection(asyncio.Protocol):
@@ -77,7 +77,7 @@ class _ExcessConnection(asyncio.Protocol):
     ) -> None:
         self._transport: Final = transport
         self._probe_response: Final = response
-        self._leave: Final = leave
+        self._remove_from_reserve: Final = leave
         self._received: Final = bytearray()
         self._timer: Final = asyncio.get_running_loop().call_later(RESERVE_TIMEOUT_S, self.end)
 
@@ -85,7 +85,7 @@ class _ExcessConnection(asyncio.Protocol):
         """Respond as soon as it is clear whether the request is a ``GET /status`` probe."""
         received = self._received
         received += data[: HEAD_BYTES_MAX - len(received)]
-        if not _PROBE.startswith(received[: len(_PROBE)]):
+        if not _PROBE_REQUEST_PREFIX.startswith(received[: len(_PROBE_REQUEST_PREFIX)]):
             self._respond(BUSY_RESPONSE)
         elif _HEAD_END in received:
             self._respond(self._probe_response())
@@ -99,11 +99,11 @@ class _ExcessConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 # required by asyncio
         """Remove the connection from the reserve."""
         self._timer.cancel()
-        self._leave(self)
+        self._remove_from_reserve(self)
 
     def end(self) -> None:
         """Evict the connection: reject it, or abort it if a response is still being sent."""
-        self._leave(self)
+        self._remove_from_reserve(self)
         if self._transport.is_closing():
             self._transport.abort()
         else:

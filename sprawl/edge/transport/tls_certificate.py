@@ -38,27 +38,27 @@ class ServerCertificate:
         self._client_ca_file: Final = client_ca_file
         self.requires_client: Final = requires_client
         self._now_ns: Final = now_ns
-        self._versions = self._file_versions()
-        self.context, self._validity, self._usage_problem = self._load()
+        self._loaded_file_versions = self._file_versions()
+        self.context, self._validity, self._key_usage_error = self._load()
 
     def reload(self) -> bool:
         """Load the files if they changed. On PemError, the previous context stays in use."""
         versions = self._file_versions()
-        if versions == self._versions:
+        if versions == self._loaded_file_versions:
             return False
         context, validity, usage_problem = self._load()
         problem = usage_problem or self._validity_problem(validity)
-        if problem and not (self._usage_problem or self._validity_problem(self._validity)):
+        if problem and not (self._key_usage_error or self._validity_problem(self._validity)):
             raise PemError(problem)
-        self.context, self._validity, self._usage_problem = context, validity, usage_problem
-        self._versions = versions
+        self.context, self._validity, self._key_usage_error = context, validity, usage_problem
+        self._loaded_file_versions = versions
         return True
 
     async def watch(self) -> None:
         """Reload renewed files, and warn daily about problems. Run until cancelled."""
         last_error, last_warning = "", ("", 0)
         while True:
-            warning = (self._usage_problem or self._expiry_warning(), self._now_ns() // _DAY_NS)
+            warning = (self._key_usage_error or self._expiry_warning(), self._now_ns() // _DAY_NS)
             if warning[0] and warning != last_warning:
                 _log.warning("%s; replace the file, which needs no restart", warning[0])
             last_warning = warning

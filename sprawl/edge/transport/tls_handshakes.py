@@ -45,8 +45,8 @@ _NOT_TLS_RESPONSE: Final = (
 
 Step = Callable[[], None]
 
-_SHARE: Final = TLS_HANDSHAKE_CPU_PERCENT_MAX / 100
-_BURST_S: Final = TLS_HANDSHAKE_BURST_MS / 1000
+_CPU_FRACTION_MAX: Final = TLS_HANDSHAKE_CPU_PERCENT_MAX / 100
+_CPU_BURST_S: Final = TLS_HANDSHAKE_BURST_MS / 1000
 
 
 class HandshakeQueue:
@@ -58,7 +58,7 @@ class HandshakeQueue:
         self._loop: Final = loop
         self._cpu_time_s: Final = cpu_time_s
         self._steps: Final[OrderedDict[str, OrderedDict[Step, None]]] = OrderedDict()
-        self._budget_s = _BURST_S
+        self._cpu_budget_s = _CPU_BURST_S
         self._refilled_at_s = loop.time()
         self._is_scheduled = False
 
@@ -80,22 +80,26 @@ class HandshakeQueue:
         if self._steps and not self._is_scheduled:
             self._is_scheduled = True
             # The loop's timers have a resolution of one millisecond.
-            delay_s = 0 if self._budget_s > 0 else 0.001 - self._budget_s / _SHARE
+            delay_s = (
+                0 if self._cpu_budget_s > 0 else 0.001 - self._cpu_budget_s / _CPU_FRACTION_MAX
+            )
             self._loop.call_later(delay_s, self._run)
 
     def _run(self) -> None:
         now_s = self._loop.time()
-        self._budget_s = min(_BURST_S, self._budget_s + (now_s - self._refilled_at_s) * _SHARE)
+        self._cpu_budget_s = min(
+            _CPU_BURST_S, self._cpu_budget_s + (now_s - self._refilled_at_s) * _CPU_FRACTION_MAX
+        )
         self._refilled_at_s = now_s
         try:
-            while self._steps and self._budget_s > 0:
+            while self._steps and self._cpu_budget_s > 0:
                 address = next(iter(self._steps))
                 step = next(iter(self._steps[address]))
                 self._steps.move_to_end(address)
                 self.discard(address, step)
                 started_s = self._cpu_time_s()
                 step()
-                self._budget_s -= self._cpu_time_s() - started_s
+                self._cpu_budget_s -= self._cpu_time_s() - started_s
         finally:
             self._is_scheduled = False
             self._schedule()
@@ -123,7 +127,7 @@ class TlsAcceptor:
         # Handshakes that have TLS state.
         self.started: Final = _BoundedSet(TLS_HANDSHAKES_MAX)
         self._failures_count = 0
-        self._log_at_s = 0.0
+        self._next_log_s = 0.0
 
     def __call__(self) -> asyncio.Protocol:
         """Create the protocol of a new connection."""
@@ -137,8 +141,8 @@ class TlsAcceptor:
     def log_failure(self, address: str, reason: str) -> None:
         """Log a failed handshake, at a limited rate."""
         self._failures_count += 1
-        if self.loop.time() >= self._log_at_s:
-            self._log_at_s = self.loop.time() + _LOG_INTERVAL_S
+        if self.loop.time() >= self._next_log_s:
+            self._next_log_s = self.loop.time() + _LOG_INTERVAL_S
             extra = {"failures_count": self._failures_count}
             _log.warning("TLS handshake with %s failed: %s", address, reason, extra=extra)
 

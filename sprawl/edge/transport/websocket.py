@@ -43,7 +43,7 @@ from sprawl.limits import (
 COMPRESSED_BYTES_MIN: Final = KIB
 """Smaller outgoing messages are not worth compressing."""
 
-_RATIO_FREE_BYTES: Final = MIB
+_RATIO_LIMIT_EXEMPT_BYTES: Final = MIB
 _HANDSHAKE_HEADERS: Final = frozenset(
     {
         b"host",
@@ -99,7 +99,7 @@ class WebSocket:
         on_closed: Callable[["WebSocket"], None] | None = None,
         budget: InputBudget | None = None,
     ) -> None:
-        self._budget = budget or InputBudget()
+        self._input_budget = budget or InputBudget()
         self._buffered_bytes = 0
         # Input since the last ``keep_alive``, and whether a large message was incomplete then.
         self._received_bytes = 0
@@ -108,26 +108,26 @@ class WebSocket:
         self._connection = connection
         self._application = application
         self._on_closed = on_closed
-        self._core = _Core(self._receive, subprotocols)
+        self._protocol = _FrameProtocol(self._receive, subprotocols)
         self._message = bytearray()
         self._is_text = False
-        self._validator: codecs.IncrementalDecoder | None = None
-        self._is_feeding = False
+        self._utf8_validator: codecs.IncrementalDecoder | None = None
+        self._is_processing_input = False
         self._has_ended = False
-        self._is_gone = False
-        self._is_paused = False
+        self._is_input_discarded = False
+        self._is_write_paused = False
         self._has_received = True
         self._has_pinged = False
 
     @property
     def is_open(self) -> bool:
         """Whether messages can be sent."""
-        return self._core.state is State.OPEN and not self._has_ended
+        return self._protocol.state is State.OPEN and not self._has_ended
 
     @property
     def is_paused(self) -> bool:
         """Whether the write buffer is full because the client reads slowly."""
-        return self._is_paused
+        return self._is_write_paused
 
     @property
     def is_forwarded(self) -> bool:
@@ -137,7 +137,7 @@ class WebSocket:
     @property
     def subprotocol(self) -> str | None:
         """The negotiated subprotocol, available after ``handshake``."""
-        return self._core.subprotocol
+        return self._protocol.subprotocol
 
     def handshake(self, request: ParsedRequest) -> Response:
         """Build the handshake response, 101 or an error, without sending it.
@@ -149,35 +149,37 @@ class WebSocket:
             if name in _HANDSHAKE_HEADERS:
                 headers[name.decode("latin-1")] = value.decode("latin-1")
         # Pass only the handshake headers. The HTTP parser has already validated the request.
-        self._core.receive_data(Request("/", headers).serialize())
-        for parsed in self._core.events_received():
+        self._protocol.receive_data(Request("/", headers).serialize())
+        for parsed in self._protocol.events_received():
             assert isinstance(parsed, Request)
-            return self._core.accept(parsed)
-        raise InvalidRequest(f"the WebSocket handshake cannot be read: {self._core.handshake_exc}")
+            return self._protocol.accept(parsed)
+        raise InvalidRequest(
+            f"the WebSocket handshake cannot be read: {self._protocol.handshake_exc}"
+        )
 
     def open(self, response: Response) -> None:
         """Take over the connection and send the 101 response from ``handshake``."""
         assert response.status_code == 101, response.status_code
         self._connection.take_over(self)
-        self._core.send_response(response)
+        self._protocol.send_response(response)
         self._flush()
         self._application.opened(self)
 
     def feed(self, data: bytes) -> None:
         """Process bytes from the client and send all resulting output in one write."""
-        if self._is_gone:
+        if self._is_input_discarded:
             return
         # Keep reading while closing: the client's close frame completes the handshake.
         self._has_received = True
-        self._is_feeding = True
-        self._core.receive_data(data)
-        self._core.events_received()
-        self._is_feeding = False
+        self._is_processing_input = True
+        self._protocol.receive_data(data)
+        self._protocol.events_received()
+        self._is_processing_input = False
         self._flush()
         self._received_bytes += len(data)
-        self._charge(len(self._message) + len(self._core.reader.buffer))
-        if self._budget.left_bytes < 0 and self._buffered_bytes > PENDING_INPUT_BYTES_MAX:
-            self._core.fail(
+        self._update_input_budget(len(self._message) + len(self._protocol.reader.buffer))
+        if self._input_budget.left_bytes < 0 and self._buffered_bytes > PENDING_INPUT_BYTES_MAX:
+            self._protocol.fail(
                 CloseCode.TRY_AGAIN_LATER, "incomplete messages exceed buffered_bytes_max"
             )
             self._flush()
@@ -191,11 +193,11 @@ class WebSocket:
 
     def write_paused(self) -> None:
         """Record that the write buffer is full."""
-        self._is_paused = True
+        self._is_write_paused = True
 
     def write_resumed(self) -> None:
         """Tell the application that the write buffer has drained."""
-        self._is_paused = False
+        self._is_write_paused = False
         if self.is_open:
             self._application.writable()
 
@@ -211,9 +213,9 @@ class WebSocket:
         """Send already encoded, unmasked frames, which other connections may share."""
         if not self.is_open:
             return
-        if self._is_feeding or self._core.writes:
+        if self._is_processing_input or self._protocol.writes:
             # Keep the order with output that the library has not flushed yet.
-            self._core.writes.append(frames)
+            self._protocol.writes.append(frames)
             self._flush()
         else:
             self._connection.write(frames)
@@ -231,7 +233,7 @@ class WebSocket:
         """
         is_trickle = self._was_buffering and self._received_bytes < BODY_PROGRESS_BYTES_MIN
         is_large = self._buffered_bytes > PENDING_INPUT_BYTES_MAX
-        is_reading = not (self._is_paused or self._is_backpressured)
+        is_reading = not (self._is_write_paused or self._is_backpressured)
         self._was_buffering, self._received_bytes = is_large and is_reading, 0
         is_silent = not self._has_received and (self._has_pinged or not self.is_open)
         if is_silent or (is_trickle and self._was_buffering):
@@ -240,14 +242,14 @@ class WebSocket:
         self._has_pinged = not self._has_received
         self._has_received = False
         if self._has_pinged:
-            self._core.send_ping(b"")
+            self._protocol.send_ping(b"")
             self._flush()
 
     def close(self, code: int, reason: str = "") -> None:
         """Start the closing handshake, truncating ``reason`` to fit a close frame."""
         if self.is_open:
             truncated = reason.encode()[:120].decode("utf-8", "ignore")
-            self._core.send_close(code, truncated)
+            self._protocol.send_close(code, truncated)
             self._flush()
 
     def leave(self, code: int, reason: str) -> None:
@@ -263,8 +265,8 @@ class WebSocket:
     def _send(self, frame: Frame) -> None:
         if self.is_open:
             is_large = len(frame.data) >= COMPRESSED_BYTES_MIN
-            extensions = self._core.extensions if is_large else []
-            self._core.writes.append(frame.serialize(mask=False, extensions=extensions))
+            extensions = self._protocol.extensions if is_large else []
+            self._protocol.writes.append(frame.serialize(mask=False, extensions=extensions))
             self._flush()
 
     def _receive(self, frame: Frame) -> None:
@@ -272,9 +274,11 @@ class WebSocket:
         if frame.opcode is not Opcode.CONT:
             self._is_text = frame.opcode is Opcode.TEXT
             self._message.clear()
-            self._validator = codecs.getincrementaldecoder("utf-8")() if self._is_text else None
-        if self._validator is not None:
-            self._validator.decode(bytes(frame.data), frame.fin)
+            self._utf8_validator = (
+                codecs.getincrementaldecoder("utf-8")() if self._is_text else None
+            )
+        if self._utf8_validator is not None:
+            self._utf8_validator.decode(bytes(frame.data), frame.fin)
         self._message += frame.data
         if frame.fin:
             message = bytes(self._message)
@@ -284,26 +288,26 @@ class WebSocket:
                 deliver(message)
 
     def _flush(self) -> None:
-        if self._is_feeding:
+        if self._is_processing_input:
             return
-        pending = self._core.data_to_send()
+        pending = self._protocol.data_to_send()
         if data := b"".join(pending):
             self._connection.write(data)
         if b"" in pending:
             self._discard_input()
             self._connection.close()
-        if self._core.state in (State.CLOSING, State.CLOSED):
+        if self._protocol.state in (State.CLOSING, State.CLOSED):
             self._end()
 
-    def _charge(self, buffered_bytes: int) -> None:
-        self._budget.left_bytes += self._buffered_bytes - buffered_bytes
+    def _update_input_budget(self, buffered_bytes: int) -> None:
+        self._input_budget.left_bytes += self._buffered_bytes - buffered_bytes
         self._buffered_bytes = buffered_bytes
 
     def _discard_input(self) -> None:
-        self._is_gone = True
+        self._is_input_discarded = True
         self._message = bytearray()
-        self._core.reader.discard()
-        self._charge(0)
+        self._protocol.reader.discard()
+        self._update_input_budget(0)
 
     def _end(self) -> None:
         if not self._has_ended:
@@ -311,7 +315,7 @@ class WebSocket:
             self._application.ended()
 
 
-class _Core(ServerProtocol):
+class _FrameProtocol(ServerProtocol):
     """The library's protocol, changed to deliver each data frame before parsing the next.
 
     It also accepts a close frame between the fragments of a message, as RFC 6455 allows, and
@@ -344,7 +348,7 @@ class _BoundedDeflate(PerMessageDeflate):
     """Per-message deflate that also limits each frame's compression ratio."""
 
     def decode(self, frame: Frame, *, max_size: int | None = None) -> Frame:
-        by_ratio = max(_RATIO_FREE_BYTES, INFLATED_RATIO_MAX * len(frame.data))
+        by_ratio = max(_RATIO_LIMIT_EXEMPT_BYTES, INFLATED_RATIO_MAX * len(frame.data))
         bound = by_ratio if max_size is None else min(max_size, by_ratio)
         return super().decode(frame, max_size=bound)
 

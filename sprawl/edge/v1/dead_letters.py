@@ -26,7 +26,7 @@ from sprawl.limits import READ_LIMIT_MAX
 from sprawl.security import rights
 
 _PAGE_DEFAULT: Final = 100
-_CURSOR: Final = "cursor:"
+_CURSOR_PREFIX: Final = "cursor:"
 # A small job finishes within this time, which saves its caller from polling.
 _JOB_WAIT_S: Final = 1.0
 
@@ -36,7 +36,7 @@ async def page(call: Call) -> Response:
     live = _subscription(call)
     limit = integer(call.query, "limit", _PAGE_DEFAULT, 1, READ_LIMIT_MAX)
     start = call.query.get("from", "earliest")
-    topics = _topics_from(call.engine, _readable_topics(call, live), start)
+    topics = _topics_left_to_read(call.engine, _readable_topics(call, live), start)
     found = await _read_letters(call.context.connect, live.name, topics, start, limit)
     ledger = await call.broker.redrives.ledger(live)
     letters = [one for one in found["messages"] if ledger.action_on(one["id"]) is None]
@@ -121,16 +121,16 @@ async def _read_letters(
             found = orjson.loads((await request_once(connect(NO_CLIENT), request)).body)
             letters = [one | {"topic": topic} for one in found["messages"]]
             page |= found | {"messages": page["messages"] + letters}
-        if start.startswith(_CURSOR):
+        if start.startswith(_CURSOR_PREFIX):
             start = "earliest"
     return page
 
 
-def _topics_from(engine: Engine, topics: Sequence[str], start: str) -> Sequence[str]:
+def _topics_left_to_read(engine: Engine, topics: Sequence[str], start: str) -> Sequence[str]:
     """Return the topics that a listing from ``start`` has yet to read."""
-    if len(topics) == 1 or not start.startswith(_CURSOR):
+    if len(topics) == 1 or not start.startswith(_CURSOR_PREFIX):
         return topics
-    ids = [entry[0] for entry in cursor_decode(start.removeprefix(_CURSOR))[:1]]
+    ids = [entry[0] for entry in cursor_decode(start.removeprefix(_CURSOR_PREFIX))[:1]]
     names = {name for _, name, _ in engine.topics_for_segment(ids)}
     # The read of the last topic reports a cursor that belongs to none of them.
     return topics[next((at for at, topic in enumerate(topics) if topic in names), -1) :]

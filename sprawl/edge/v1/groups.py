@@ -15,7 +15,7 @@ from sprawl.broker.groups.report import (
     report_with_assignments,
 )
 from sprawl.broker.operations.requests import Caller, GroupEntry, ListGroups
-from sprawl.delivery.groups.offsets import group_not_found, subscription_of
+from sprawl.delivery.groups.offsets import group_not_found, group_subscription_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.query import flag, integer
@@ -53,7 +53,7 @@ async def page(call: Call) -> Response:
 async def get(call: Call) -> Response:
     """Return a group with its members and offsets."""
     name, groups = call.path["group"], call.broker.groups
-    call.broker.delivery.check_here(subscription_of(name))
+    call.broker.delivery.require_local_slot(group_subscription_name(name))
     require_describe_group(call.principal, groups, name)
     if not groups.exists(name):
         raise group_not_found(name)
@@ -72,7 +72,7 @@ async def get(call: Call) -> Response:
 async def delete(call: Call) -> Response:
     """Delete a group and its offsets."""
     name = call.path["group"]
-    call.broker.delivery.check_here(subscription_of(name))
+    call.broker.delivery.require_local_slot(group_subscription_name(name))
     require_group(call.principal, call.broker.authenticator, call.broker.groups, name)
     call.broker.groups.delete(name, force=flag(call.query, "force"))
     await call.broker.wait_durable()

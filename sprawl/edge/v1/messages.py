@@ -107,7 +107,7 @@ async def explain_message(call: Call) -> Response:
         "isr": list(slot.in_sync),
         "expires": rfc3339_or_none(expires_ns),
         "expires_by": expires_by,
-        "subscriptions": await _ask_owners(call, found.message_id, names),
+        "subscriptions": await _explain_in_subscriptions(call, found.message_id, names),
         "subscriptions_count": len(names),
     }
     return json_response(document)
@@ -132,7 +132,9 @@ async def _subscriptions(call: Call, topic: str) -> list[str]:
     return [wanted]
 
 
-async def _ask_owners(call: Call, message_id: str, names: list[str]) -> list[DeliveryExplanation]:
+async def _explain_in_subscriptions(
+    call: Call, message_id: str, names: list[str]
+) -> list[DeliveryExplanation]:
     limiter = asyncio.Semaphore(_REQUESTS_AT_ONCE)
 
     async def ask(name: str) -> DeliveryExplanation:

@@ -27,7 +27,7 @@ def get(call: Call) -> Response:
     view, stats = call.view, call.context.stats()
     report = store_report(
         call.engine,
-        call.broker.tier,
+        call.broker.disk_tier,
         call.broker.cloud,
         disk_bytes_max=view.disk_bytes_max,
     )

@@ -64,7 +64,7 @@ async def put(call: Call) -> Response:
     authorize()
     if config.push is not None:
         await call.broker.push.check(name, config.push)
-    if call.broker.delivery.applies_start(name, config, replaces=replaces):
+    if call.broker.delivery.adds_topics_at_start(name, config, replaces=replaces):
         await _check_cursor(call, config.start)
     elif "from" in fields and config.start != call.broker.delivery.table.get(name).config.start:
         reason = "it applies only to added topics; use seek to move the subscription"
@@ -125,18 +125,18 @@ async def pull(call: Call) -> Response:
             call.warnings.append(ignored("field", "wait_s", "a stream waits indefinitely"))
         return stream_response(call, form, request)
     pulls = call.broker.pulls
-    live, ask = open_consumer(pulls, call.path["name"], request)
+    live, pull_options = open_consumer(pulls, call.path["name"], request)
     results = []
     if request.ack_ids:
         results = await call.broker.acks.execute(live.name, AckCommand("ack", request.ack_ids))
     ack_results = b"" if request.ack_ids is UNSET else b',"results":' + orjson.dumps(results)
-    batch = await pulls.pull(live, ask, request.wait_s, has_acked=bool(request.ack_ids))
+    batch = await pulls.pull(live, pull_options, request.wait_s, has_acked=bool(request.ack_ids))
     body = encode_pull_response(batch, live.config.topics, ack_results)
     if not batch or live.config.ack != "auto":
         return Response(body, media_type="application/json")
 
     async def confirm() -> None:
-        pulls.confirm_sent(live, ask)
+        pulls.confirm_sent(live, pull_options)
 
     return Response(body, media_type="application/json", background=BackgroundTask(confirm))
 
@@ -176,7 +176,11 @@ async def seek(call: Call) -> Response:
 
 async def _check_cursor(call: Call, start: str) -> None:
     await reject_diverged_cursor(
-        call.engine, call.broker.disk, call.broker.delivery.positions, start, call.view.now_ns()
+        call.engine,
+        call.broker.disk_waits,
+        call.broker.delivery.positions,
+        start,
+        call.view.now_ns(),
     )
 
 
@@ -254,8 +258,8 @@ async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
 async def _describe(call: Call, status: int = 200) -> Response:
     live = call.broker.delivery.table.get(call.path["name"])
     access.require_describe(call.principal, call.broker.delivery, live.name)
-    standings = await call.broker.delivery.stats(live)
-    details = _details(call, live, standings, call.view.now_ns())
+    stats = await call.broker.delivery.stats(live)
+    details = _details(call, live, stats, call.view.now_ns())
     # The status can quote the webhook's address.
     endpoint = (
         call.broker.push.circuit_status(live.name) if rights.is_admin(call.principal) else None
@@ -268,31 +272,31 @@ def _config(call: Call, name: str, config: SubscriptionConfig) -> dict[str, obje
 
 
 def _details(
-    call: Call, live: LiveSubscription, standings: SubscriptionStats, now_ns: int
+    call: Call, live: LiveSubscription, stats: SubscriptionStats, now_ns: int
 ) -> dict[str, object]:
-    oldest_ns, until_ns = standings.oldest_ns, standings.until_ns
+    oldest_ns, until_ns = stats.oldest_ns, stats.until_ns
     return {
         "name": live.name,
         "paused": live.is_paused,
         "config": _config(call, live.name, live.config),
-        "backlog": standings.backlog,
-        "backlog_bytes": standings.backlog_bytes,
+        "backlog": stats.backlog,
+        "backlog_bytes": stats.backlog_bytes,
         "backlog_s": 0 if oldest_ns is None else _seconds(now_ns - oldest_ns),
         "oldest_unacked": rfc3339_or_none(oldest_ns),
         "time_to_loss_s": None if until_ns is None else _seconds(until_ns - now_ns),
-        "in_flight": standings.in_flight,
-        "waiting": standings.waiting,
-        "delayed": standings.delayed,
-        "held": standings.held,
-        "dead": standings.dead,
-        "dead_letters": standings.dead_letters,
-        "lost": standings.lost,
-        "dropped": standings.dropped,
-        "blocked": standings.blocked,
+        "in_flight": stats.in_flight,
+        "waiting": stats.waiting,
+        "delayed": stats.delayed,
+        "held": stats.held,
+        "dead": stats.dead,
+        "dead_letters": stats.dead_letters,
+        "lost": stats.lost,
+        "dropped": stats.dropped,
+        "blocked": stats.blocked,
         "disconnected": live.disconnected,
         "consumers": live.consumers_count,
-        "estimated": standings.estimated,
-        "partitions_count": standings.partitions_count,
+        "estimated": stats.estimated,
+        "partitions_count": stats.partitions_count,
         "partitions": [
             {
                 "topic": one.topic,
@@ -307,7 +311,7 @@ def _details(
                 "dead": one.dead,
                 "oldest_unacked": rfc3339_or_none(one.oldest_ns),
             }
-            for one in standings.partitions
+            for one in stats.partitions
         ],
     }
 

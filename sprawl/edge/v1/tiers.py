@@ -14,7 +14,7 @@ from sprawl.metrics.registry import gauge
 
 def get(call: Call) -> Response:
     """Return the usage, state and corrupt ranges of each enabled tier."""
-    disk, cloud, view = call.broker.tier, call.broker.cloud, call.view
+    disk, cloud, view = call.broker.disk_tier, call.broker.cloud, call.view
     report = store_report(call.engine, disk, cloud, disk_bytes_max=view.disk_bytes_max)
     tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
     if disk is not None and report.disk is not None:

@@ -92,7 +92,7 @@ async def purge(call: Call) -> Response:
 
 async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Response:
     details = _details(await call.broker.topics.purge_deleted(name, topic_id), call.view.cluster)
-    is_done = await reclaim_space(call.broker.tier)
+    is_done = await reclaim_space(call.broker.disk_tier)
     details |= {"messages": 0, "bytes": 0, "partitions": []}
     return json_response(details, 200 if is_done else 202)
 

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import GroupType, Member, Membership
-from sprawl.delivery.groups.offsets import subscription_of
+from sprawl.delivery.groups.offsets import group_subscription_name
 from sprawl.errors import SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
@@ -87,7 +87,7 @@ class GroupCoordinator:
     def require_serving(self, name: str) -> None:
         """Raise Rejected unless this node has loaded the group's slot and is in a quorum."""
         node = self._node
-        if not node.delivery.serves(subscription_of(name)):
+        if not node.delivery.serves(group_subscription_name(name)):
             raise Rejected(ErrorCode.not_coordinator)
         if node.peers is not None and (reason := node.peers.missing_quorum):
             raise Rejected(ErrorCode.not_coordinator, reason)
@@ -104,7 +104,7 @@ class GroupCoordinator:
 
     async def wait_durable(self) -> None:
         """Wait until everything appended so far is synced on a majority. Raises Timeout."""
-        await self._node.disk.synced(self._node.engine.mark())
+        await self._node.disk_waits.synced(self._node.engine.mark())
 
     async def join(self, name: str, request: Join, owner: str = "") -> Reply:
         """Add or update a member, set the group's owner, and wait for the generation to start."""

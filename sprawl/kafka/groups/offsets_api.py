@@ -11,7 +11,12 @@ from sprawl.broker.groups.offsets import reset_offset
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions.access import require_manage
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
-from sprawl.delivery.groups.offsets import Commit, Committed, group_not_found, subscription_of
+from sprawl.delivery.groups.offsets import (
+    Commit,
+    Committed,
+    group_not_found,
+    group_subscription_name,
+)
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
@@ -63,7 +68,7 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
         changes = ""
         if identity.generation < 0:
             # A seek moves the shared subscription even if the stored offset stays the same.
-            seeks = subscription_of(name) in call.node.delivery
+            seeks = group_subscription_name(name) in call.node.delivery
             changes = _describe_changes({} if seeks else call.node.groups.offsets_of(name), commits)
             await _seek_shared_subscription(call, name, commits)
             # A member may have joined during the seek.
@@ -203,8 +208,8 @@ def _describe_changes(current: Mapping[str, Mapping[int, Committed]], commits: _
 async def _seek_shared_subscription(call: Call, name: str, commits: _Commits) -> None:
     """Move the subscription that the group's HTTP consumers share, as a reset over HTTP does."""
     node = call.node
-    if subscription_of(name) in node.delivery:
-        require_manage(call.principal, node.delivery, subscription_of(name))
+    if group_subscription_name(name) in node.delivery:
+        require_manage(call.principal, node.delivery, group_subscription_name(name))
         for topic, offsets in commits.items():
             async for partition, (offset, *_) in paced(offsets.items()):
                 if offset >= 0:

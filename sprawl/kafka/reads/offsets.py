@@ -128,7 +128,7 @@ async def _find_end(
         await asyncio.sleep(0)
         if (want := search.want) is not None:
             try:
-                search.feed(await call.node.disk.page(want))
+                search.feed(await call.node.disk_waits.page(want))
             except Unavailable:
                 return {"error_code": ErrorCode.kafka_storage_error}
     code, epoch, offset = found

@@ -105,6 +105,6 @@ class TimeSearch:
                 return scanned.largest
             if (want := search.want) is not None:
                 try:
-                    search.feed(await node.disk.page(want))
+                    search.feed(await node.disk_waits.page(want))
                 except Unavailable as error:
                     raise Rejected(ErrorCode.kafka_storage_error) from error

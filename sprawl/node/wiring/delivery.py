@@ -72,6 +72,6 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
         groups,
         read_sealed=disk.lookups.checkpointed_subscriptions,
         migration=UnprefixedRecords(records),
-        changed=push.follow,
+        changed=push.sync_subscription,
     )
     return Delivery(subscriptions, groups, push, ownership)

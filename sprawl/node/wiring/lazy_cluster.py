@@ -61,7 +61,7 @@ class LazyCluster:
         cloud: "CloudTier | None",
         partitions: "Partitions",
     ) -> None:
-        from sprawl.broker.storage.usage import user_records
+        from sprawl.broker.storage.usage import describe_user_data
 
         settings, view, directory = context.settings, context.view, context.directory
         self._partitions = partitions
@@ -72,7 +72,9 @@ class LazyCluster:
         self._tasks = context.tasks
         self._directory = directory
         self._engine = engine
-        self._describe_data = partial(user_records, engine, delivery.subscriptions, delivery.groups)
+        self._describe_data = partial(
+            describe_user_data, engine, delivery.subscriptions, delivery.groups
+        )
         self._caps = caps
         self._authenticator = authenticator
         self._secrets = cluster_secrets(settings) or fallback_secrets(settings)

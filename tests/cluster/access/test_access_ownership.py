@@ -3,7 +3,7 @@
 import httpx
 import pytest
 
-from sprawl.delivery.groups.offsets import subscription_of
+from sprawl.delivery.groups.offsets import group_subscription_name
 from tests.cluster.access.conftest import Secured
 from tests.support.polling import until
 
@@ -37,7 +37,7 @@ def test_another_reader_may_consume_a_subscription_but_not_change_it(secured, cr
 
 @pytest.mark.parametrize(("role", "topic"), [("consumer", "orders.eu"), ("outsider", "other.a")])
 def test_granted_and_internal_names_cannot_be_taken(secured, role, topic):
-    shared = subscription_of("team-new")
+    shared = group_subscription_name("team-new")
     for path, body in (
         *((SUB + name, {"topics": [topic]}) for name in ("team-new", shared)),
         *(("/subscribe", {"topic": topic, "id": name}) for name in ("team-new", shared)),

@@ -71,7 +71,9 @@ class DeliveryHarness:
         self.all.put(name, SubscriptionConfig(**config), replaces=replaces)
 
     async def pull(self, name: str, wait_s: float = 0) -> list[dict[str, Any]]:
-        live, ask = self.all.ask(name, "json", messages_max=100, bytes_max=1 << 20, lease_s=30)
+        live, ask = self.all.open_consumer(
+            name, "json", messages_max=100, bytes_max=1 << 20, lease_s=30
+        )
         return parse_messages(await live.pull(ask, wait_s))
 
     async def texts(self, name: str) -> list[str]:

@@ -37,7 +37,7 @@ def revisions(log: ShardedLog) -> dict[int, list[int]]:
 
 
 def stream(log: ShardedLog, messages_max: int) -> tuple[LiveSubscription, PullOptions]:
-    return log.owner.all.ask(
+    return log.owner.all.open_consumer(
         "work", "json", messages_max=messages_max, bytes_max=1 << 20, is_stream=True
     )
 

@@ -190,12 +190,16 @@ class ShardedLog(SharedLog):
 
     async def pull(self, messages_max: int = 100, *, wait_s: float = 0) -> list[Message]:
         """Pull as a new consumer and return the messages sorted by payload."""
-        live, ask = self.owner.all.ask("work", "json", messages_max=messages_max, bytes_max=1 << 20)
+        live, ask = self.owner.all.open_consumer(
+            "work", "json", messages_max=messages_max, bytes_max=1 << 20
+        )
         return messages_of(await self.done(live.pull(ask, wait_s)))
 
     async def waiting(self) -> "asyncio.Task[PulledBatch | None]":
         """Start a long poll and return its task once it is waiting."""
-        live, ask = self.owner.all.ask("work", "json", messages_max=100, bytes_max=1 << 20)
+        live, ask = self.owner.all.open_consumer(
+            "work", "json", messages_max=100, bytes_max=1 << 20
+        )
         task = asyncio.ensure_future(live.pull(ask, 3_600))
         await self.until(lambda: live.consumers_count)
         return task

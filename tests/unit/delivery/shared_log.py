@@ -145,7 +145,9 @@ class Node:
 
     def take(self, name: str, messages_max: int = 100) -> list[dict[str, Any]]:
         """Pull the available messages without waiting."""
-        live, ask = self.all.ask(name, "json", messages_max=messages_max, bytes_max=1 << 20)
+        live, ask = self.all.open_consumer(
+            name, "json", messages_max=messages_max, bytes_max=1 << 20
+        )
         delivered = live.take(ask)
         return [] if delivered is None else json.loads(b"[" + delivered.data + b"]")
 

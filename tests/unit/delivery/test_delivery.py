@@ -101,7 +101,7 @@ async def test_drop_oldest_discards_messages_at_the_limit() -> None:
     harness.put("drops", max_in_flight=2, on_full="drop_oldest")
     harness.publish("jobs", *(_of_a(f"{number}") for number in range(5)))
     assert await harness.texts("blocks") == ["0"], "the others of its key wait"
-    live, ask = harness.all.ask("drops", "json", messages_max=9, bytes_max=1 << 20)
+    live, ask = harness.all.open_consumer("drops", "json", messages_max=9, bytes_max=1 << 20)
     delivered = live.take(ask)
     (message,) = parse_messages(delivered)
     assert message["payload"] == "3", "the newest two are left, one behind the other"
@@ -144,7 +144,7 @@ async def test_stream_respects_message_and_byte_credit() -> None:
     harness.publish("jobs", *({"payload": f"{number}"} for number in range(9)))
     bounds = {"few": (2, 1 << 20), "small": (9, 1)}
     for name, (messages_max, bytes_max) in bounds.items():
-        live, ask = harness.all.ask(
+        live, ask = harness.all.open_consumer(
             "work", "json", messages_max=messages_max, bytes_max=bytes_max, is_stream=True
         )
         held = parse_messages(live.take(ask))
@@ -165,8 +165,12 @@ async def test_stalled_consumer_is_disconnected_when_configured() -> None:
     ):
         harness.put(name, on_full=policy, max_in_flight=bound, order="none")
         harness.publish("jobs", {"payload": "a"}, {"payload": "b"})
-        live, stalls = harness.all.ask(name, "json", messages_max=1, bytes_max=9, is_stream=True)
-        _, works = harness.all.ask(name, "json", messages_max=1, bytes_max=9, is_stream=True)
+        live, stalls = harness.all.open_consumer(
+            name, "json", messages_max=1, bytes_max=9, is_stream=True
+        )
+        _, works = harness.all.open_consumer(
+            name, "json", messages_max=1, bytes_max=9, is_stream=True
+        )
         for ask in (stalls, works):
             live.connections[ask.consumer] = lambda of=(name, ask is stalls): closed.append(of)
         _, (held,) = (parse_messages(live.take(ask)) for ask in (stalls, works))
@@ -268,7 +272,7 @@ async def test_deleted_subscription_writes_no_progress() -> None:
     live = harness.all.table.get("work")
     ask = PullOptions(consumer=1, messages_max=1, bytes_max=1_000, lease_ns=SECOND_NS)
     assert live.take(ask) is not None
-    harness.all.acks.sent(live, ask)
+    harness.all.acks.auto_ack_sent(live, ask)
     harness.all.delete("work")
     end_lsn = harness.engine.head_lsn()
     for _ in range(3):
@@ -295,7 +299,9 @@ async def test_stream_resumes_when_its_credit_is_freed() -> None:
     harness.publish("jobs", *({"payload": f"{number}"} for number in range(3)))
     live = harness.all.table.get("work")
     asks = [
-        harness.all.ask("work", "json", messages_max=1, bytes_max=1 << 20, is_stream=True)[1]
+        harness.all.open_consumer(
+            "work", "json", messages_max=1, bytes_max=1 << 20, is_stream=True
+        )[1]
         for _ in range(2)
     ]
     ((first,), _) = [parse_messages(await live.pull(ask, 0)) for ask in asks]
@@ -317,7 +323,9 @@ async def test_stream_resumes_when_its_last_attempt_expires() -> None:
     harness = DeliveryHarness()
     harness.put("work", max_attempts=1)
     harness.publish("jobs", {"payload": "1"}, {"payload": "2"})
-    live, ask = harness.all.ask("work", "json", messages_max=1, bytes_max=1 << 20, is_stream=True)
+    live, ask = harness.all.open_consumer(
+        "work", "json", messages_max=1, bytes_max=1 << 20, is_stream=True
+    )
     assert [message["payload"] for message in parse_messages(live.take(ask))] == ["1"]
     waiting = asyncio.ensure_future(live.pull(ask, WAIT_S))
     while not live.consumers_count:
@@ -509,7 +517,9 @@ class _Outlet:
 async def test_waiter_outlet_receives_messages_until_full() -> None:
     harness = DeliveryHarness()
     harness.put("work", order="none")
-    live, ask = harness.all.ask("work", "json", messages_max=9, bytes_max=1 << 20, is_stream=True)
+    live, ask = harness.all.open_consumer(
+        "work", "json", messages_max=9, bytes_max=1 << 20, is_stream=True
+    )
     outlet = _Outlet(2)
     waiting = asyncio.ensure_future(live.pull(ask, WAIT_S, outlet))
     while not live.consumers_count:
@@ -530,7 +540,7 @@ async def test_outlets_are_served_in_turn_within_their_credit() -> None:
     harness.put("work", order="none")
     outlets, tasks = [_Outlet(9), _Outlet(9)], []
     for outlet in outlets:
-        live, ask = harness.all.ask(
+        live, ask = harness.all.open_consumer(
             "work", "json", messages_max=2, bytes_max=1 << 20, is_stream=True
         )
         tasks.append(asyncio.ensure_future(live.pull(ask, WAIT_S, outlet)))
@@ -551,7 +561,7 @@ class _Waiter(_Outlet):
 
     def __init__(self, ask: PullOptions) -> None:
         super().__init__(1)
-        self.ask = ask
+        self.pull_options = ask
         self.outlet = self
         self.told: list[bool | SprawlError] = []
 
@@ -565,7 +575,7 @@ class _Waiter(_Outlet):
 async def test_removed_waiter_receives_nothing() -> None:
     harness = DeliveryHarness()
     harness.put("work")
-    live, ask = harness.all.ask("work", "json", messages_max=9, bytes_max=1 << 20)
+    live, ask = harness.all.open_consumer("work", "json", messages_max=9, bytes_max=1 << 20)
     first, second = _Waiter(ask), _Waiter(ask)
     live.offer(first)
     live.offer(second)
@@ -579,7 +589,7 @@ async def test_queued_waiter_fails_when_the_subscription_closes() -> None:
     harness = DeliveryHarness()
     for end in ("delete", "drain"):
         harness.put("work")
-        live, ask = harness.all.ask("work", "json", messages_max=9, bytes_max=1 << 20)
+        live, ask = harness.all.open_consumer("work", "json", messages_max=9, bytes_max=1 << 20)
         first, late = _Waiter(ask), _Waiter(ask)
         live.offer(first)
         if end == "drain":
@@ -643,7 +653,7 @@ def test_legacy_ack_key_is_accepted_and_rotated() -> None:
     keys = AckKeys.decode(key)
     assert keys.with_signing_key_last() == [(0, key)]
     assert keys.is_due(0)
-    renewed = keys.renewed(7)
+    renewed = keys.rotated(7)
     assert AckKeys.decode(renewed.encode()) == renewed
 
 

@@ -66,7 +66,9 @@ class World:
 
     def take(self) -> None:
         """Consume all available messages."""
-        live, ask = self.harness.all.ask("work", "json", messages_max=1_000, bytes_max=1 << 30)
+        live, ask = self.harness.all.open_consumer(
+            "work", "json", messages_max=1_000, bytes_max=1 << 30
+        )
         while live.take(ask) is not None:
             pass
 
@@ -83,14 +85,14 @@ def stall(number: int, cause: str, *, holds: bool = False) -> Stall:
     world, early = World(number, cause, holds=holds), 0
     for _ in range(30):
         world.step()
-        early += world.harness.all.losses.near_count
+        early += world.harness.all.losses.at_risk_count
         world.take()
     live = world.harness.all.table.get("work")
     floor = live.native.partition_stats(0, 1)[0].floor if live.native.partitions_count else 0
     warned_s = None
     for at_s in range(0, 4 * world.life_s, STEP_S):
         world.step()
-        if warned_s is None and world.harness.all.losses.near_count:
+        if warned_s is None and world.harness.all.losses.at_risk_count:
             warned_s = at_s
         if world.low > floor:
             return Stall(warned_s, at_s, early)
@@ -118,16 +120,16 @@ def test_warning_is_logged_once_until_recovery(
     world = World(1, "count")
     losses, live = world.harness.all.losses, world.harness.all.table.get("work")
     for told in (1, 2):
-        while not losses.near_count:
+        while not losses.at_risk_count:
             world.step()
         world.step()
         (record,) = [one for one in caplog.records if one.levelname == "WARNING"][told - 1 :]
         assert "subscription work is behind" in record.getMessage()
         assert live.loss is not None and live.loss.cause == "count"
-        assert 0 < losses.times_s()["work"] <= 2 * 1_800
+        assert 0 < losses.times_to_loss_s()["work"] <= 2 * 1_800
         world.take()
         world.step()
-        assert not losses.near_count
+        assert not losses.at_risk_count
 
 
 def test_near_loss_state_lasts_until_recovery() -> None:
@@ -143,7 +145,7 @@ def test_offsets_skipped_by_a_crash_are_not_backlog() -> None:
     kept = {"count": 10_000, "bytes": 1 << 20}
     harness.engine.topic_put("jobs", {"durability": "memory", "retention": kept})
     harness.put("work")
-    live, _ = harness.all.ask("work", "json", messages_max=1, bytes_max=1)
+    live, _ = harness.all.open_consumer("work", "json", messages_max=1, bytes_max=1)
     harness.publish("jobs", *[{"payload": "x"}] * 100)
     # Recovery resumes the partition far above its newest message.
     harness.engine.recovery.finish_restore([(1 << 40, 1)], [])
@@ -171,4 +173,4 @@ def test_highly_compressed_backlog_is_handled() -> None:
     for _ in range(100):
         harness.now_ns += SECOND_NS
         harness.tick()
-    assert not harness.all.losses.near_count
+    assert not harness.all.losses.at_risk_count

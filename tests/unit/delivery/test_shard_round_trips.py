@@ -19,6 +19,6 @@ async def test_automatic_ack_causes_a_pull_only_if_it_unblocks_messages(log):
     live, options = stream(log, 10)
     for expected, has_more in ((["b1", "b2"], True), (["b3"], False)):
         assert texts(messages_of(await log.done(live.pull(options, 1)))) == expected
-        log.owner.all.acks.sent(live, options)
+        log.owner.all.acks.auto_ack_sent(live, options)
         await log.settle()
         assert live.shards.may_have_messages == has_more

@@ -16,9 +16,9 @@ from sprawl.delivery.state.records import (
     Records,
     by_slot,
     config_record,
+    decode_config_record,
     is_config,
     read_records,
-    stored_of,
 )
 from sprawl.delivery.state.standalone import load_standalone
 from sprawl.delivery.subscriptions.consumer import PulledBatch
@@ -373,7 +373,7 @@ async def test_auto_ack_redelivers_unsent_messages(log: ShardedLog, is_sent: boo
     first = texts(messages_of(await log.done(live.pull(ask, 60))))
     assert len(first) == 2
     if is_sent:
-        log.owner.all.acks.sent(live, ask)
+        log.owner.all.acks.auto_ack_sent(live, ask)
     await log.settle()
     await log.settle(LEASE_S)
     assert {"a1", "b1", "c1"} - set(texts(await log.pull())) == set(first if is_sent else ())
@@ -434,7 +434,7 @@ async def test_shard_auto_acks_only_sent_messages(log: ShardedLog, other: str) -
         await publish(log, "b2")
 
     async def go_on() -> None:
-        log.owner.all.acks.sent(live, ask)
+        log.owner.all.acks.auto_ack_sent(live, ask)
         await live.pull(ask, 0)
 
     await log.done(go_on())
@@ -446,12 +446,12 @@ async def test_new_leader_is_polled_after_uncommitted_acks(
     log: ShardedLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await filled(log, "b1", ack="auto")
-    live, ask = log.owner.all.ask("work", "json", messages_max=100, bytes_max=1 << 20)
+    live, ask = log.owner.all.open_consumer("work", "json", messages_max=100, bytes_max=1 << 20)
     assert await log.done(live.pull(ask, 0))
     # The shard responds to the owner, but its writes are not replicated.
     log.cut_off("b")
     monkeypatch.setattr(log, "are_linked", lambda *_: True)
-    log.owner.all.acks.sent(live, ask)
+    log.owner.all.acks.auto_ack_sent(live, ask)
     waiting = await log.waiting()
     await log.settle(LEASE_S)
     await log.fail_over("b", "c")
@@ -468,7 +468,7 @@ async def test_auto_ack_works_before_the_local_shard_is_loaded(
     await asyncio.sleep(0)
     assert not live.scope
     assert await log.done(pulling)
-    log.owner.all.acks.sent(live, ask)
+    log.owner.all.acks.auto_ack_sent(live, ask)
     await log.settle(LEASE_S)
     assert not await log.pull()
 
@@ -862,11 +862,13 @@ async def test_standalone_node_unshards_despite_a_crash_at_any_point(
         taken = written.start(engine.is_known)
         records = Records(written, has_disk=False, now_ns=int)
         alone = Subscriptions(engine, taken, records, now_ns=lambda: log.now_ns)
-        live, ask = alone.ask("work", "json", messages_max=9, bytes_max=1 << 20)
+        live, ask = alone.open_consumer("work", "json", messages_max=9, bytes_max=1 << 20)
         assert texts(messages_of(live.take(ask))) == ["a3", "b3", "c2"]
         own, _ = by_slot(written.found)
         assert {slot: sorted(key[:1] for key in of) for slot, of in own.items()} == {
             WORK: [b"p", b"p", b"p", b"s"]
         }
         assert read_records(own[WORK]) == read_records(taken)
-        assert [stored_of(of).revision for key, of in own[WORK].items() if is_config(key)] == [0]
+        assert [
+            decode_config_record(of).revision for key, of in own[WORK].items() if is_config(key)
+        ] == [0]

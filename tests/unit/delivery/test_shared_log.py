@@ -11,7 +11,11 @@ from sprawl._native import decode_envelopes, topic_id_text
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.state.records import progress_place, slot_of_subscription, split_key
+from sprawl.delivery.state.records import (
+    parse_unsharded_progress_key,
+    slot_of_subscription,
+    split_key,
+)
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import UNKNOWN_TOPIC_GRACE_S
 from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, remote_slot
@@ -44,7 +48,7 @@ async def test_remote_commit_wakes_a_waiter() -> None:
     log = SharedLog({JOBS: "b"})
     coordinator = log.nodes["a"]
     coordinator.subscribe("work", "jobs")
-    live, ask = coordinator.all.ask("work", "json", messages_max=1, bytes_max=1 << 20)
+    live, ask = coordinator.all.open_consumer("work", "json", messages_max=1, bytes_max=1 << 20)
     for text in ("the first of its topic", "another"):
         waiting = asyncio.ensure_future(live.pull(ask, WAIT_S))
         await asyncio.sleep(0)
@@ -163,7 +167,9 @@ async def test_progress_for_a_missing_topic_is_discarded() -> None:
     def progress() -> dict[bytes, bytes | None]:
         records = coordinator.replicas.unsealed_subscriptions()
         assert records is not None
-        return {key: value for key, value in records if progress_place(split_key(key)[1])}
+        return {
+            key: value for key, value in records if parse_unsharded_progress_key(split_key(key)[1])
+        }
 
     ((key, value),) = progress().items()
     assert value is not None
@@ -241,7 +247,7 @@ async def test_progress_past_the_end_is_clamped() -> None:
     progress = {
         topic_id_text(place[1]): (key, value)
         for key, value in records
-        if (place := progress_place(split_key(key)[1]))
+        if (place := parse_unsharded_progress_key(split_key(key)[1]))
     }
     jobs, more = coordinator.engine.topic_get("jobs"), coordinator.engine.topic_get("more")
     assert jobs is not None and more is not None

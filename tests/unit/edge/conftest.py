@@ -8,7 +8,7 @@ import pytest
 
 from sprawl._native import Engine
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.broker.subscriptions.legacy import Delivery, LoggedSubscriptions
+from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager
@@ -55,9 +55,9 @@ def deliveries() -> list[Delivery]:
 @pytest.fixture
 def subscriptions(
     engine: PlainEngine, view: PlainView, watcher: PlainWatcher, deliveries: list[Delivery]
-) -> LoggedSubscriptions:
+) -> LegacySubscriptionLogger:
     numbers = iter(range(1, 1_000_000))
-    return LoggedSubscriptions(
+    return LegacySubscriptionLogger(
         engine,
         now_ns=view.now_ns,
         new_id=lambda: f"s{next(numbers)}",
@@ -86,7 +86,7 @@ def delivery(view: PlainView, watcher: PlainWatcher) -> Delivering:
 def context(
     engine: PlainEngine,
     view: PlainView,
-    subscriptions: LoggedSubscriptions,
+    subscriptions: LegacySubscriptionLogger,
     delivery: Delivering,
     watcher: PlainWatcher,
 ) -> Context:
@@ -96,7 +96,7 @@ def context(
     broker = LocalBroker(
         engine, view, DeliveryComponents(delivery, groups, push, None), spawn=spawn
     )
-    broker.disk.attach(watcher)
+    broker.disk_waits.attach(watcher)
     broker.logged_subscriptions = subscriptions
     return Context(broker=broker, connect=pytest.fail, openapi=lambda: openapi_bytes("0.1.0"))
 

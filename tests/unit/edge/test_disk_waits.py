@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from sprawl._native import Page
-from sprawl.broker.subscriptions.legacy import Delivery, LoggedSubscriptions
+from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger
 from tests.support.fakes.plain_engine import PlainEngine
 from tests.support.fakes.plain_node import PlainWatcher
 
@@ -102,7 +102,7 @@ async def test_change_survives_a_disconnect_during_sync(
 
 def test_lagging_legacy_subscription_reads_from_disk(
     engine: PlainEngine,
-    subscriptions: LoggedSubscriptions,
+    subscriptions: LegacySubscriptionLogger,
     watcher: PlainWatcher,
     deliveries: list[Delivery],
 ) -> None:
@@ -121,7 +121,7 @@ def test_lagging_legacy_subscription_reads_from_disk(
 
 def test_legacy_subscription_skips_unreadable_messages(
     engine: PlainEngine,
-    subscriptions: LoggedSubscriptions,
+    subscriptions: LegacySubscriptionLogger,
     watcher: PlainWatcher,
     deliveries: list[Delivery],
 ) -> None:

@@ -16,7 +16,7 @@ from tests.support.fakes.group_log import Log
 
 async def test_a_reply_is_withheld_if_the_slot_is_lost_before_its_task_resumes(monkeypatch):
     monkeypatch.setattr(limits, "GROUP_INITIAL_DELAY_S", 0)
-    node = Mock(groups=Log().open(), peers=None, disk=AsyncMock())
+    node = Mock(groups=Log().open(), peers=None, disk_waits=AsyncMock())
     coordinator = GroupCoordinator(node)
     member = Member(
         member_id="", session_timeout_s=60, rebalance_timeout_s=60, protocols={"range": b""}

@@ -19,7 +19,7 @@ async def test_one_owner_cannot_use_up_the_memory_for_members(monkeypatch):
     monkeypatch.setattr(limits, "GROUP_INITIAL_DELAY_S", 0)
     size = limits.GROUPS_RESERVE_BYTES + 3 * limits.MIB
     monkeypatch.setattr(coordinator_module, "GROUPS_STATE_BYTES_MAX", size)
-    node = Mock(groups=Log().open(), peers=None, disk=AsyncMock())
+    node = Mock(groups=Log().open(), peers=None, disk_waits=AsyncMock())
     coordinator = coordinator_module.GroupCoordinator(node)
     protocols = {"p": bytes(limits.MIB)}
     member = Member(member_id="", session_timeout_s=60, rebalance_timeout_s=60, protocols=protocols)

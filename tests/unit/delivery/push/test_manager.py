@@ -50,11 +50,11 @@ class PushHarness(DeliveryHarness):
         self.put(
             name, replaces=replaces, **{"push": push, "retry": (0,), "lease_s": WAIT_S} | config
         )
-        self.pushing.follow(name)
+        self.pushing.sync_subscription(name)
 
     def delete(self, name: str) -> None:
         self.all.delete(name)
-        self.pushing.follow(name)
+        self.pushing.sync_subscription(name)
 
     async def tick(self) -> None:
         while True:
@@ -160,7 +160,7 @@ async def test_message_is_dead_after_max_attempts(reply: bytes) -> None:
             harness.publish("jobs", {"payload": "1"})
             await harness.until(lambda: harness.dead)
             assert receiver.texts == ["1", "1"]
-            (reason,) = harness.all.table.get("work").reasons.values()
+            (reason,) = harness.all.table.get("work").failure_reasons.values()
             assert reason and reason == harness.circuit_status("cause")
 
 
@@ -295,7 +295,7 @@ async def test_dns_rebinding_is_rejected(
 
     with Receiver(lambda _: OK) as receiver:
         async with _harness("10.0.0.1", resolve=rebinding) as harness:
-            monkeypatch.setattr(target, "PORTS", (receiver.port,))
+            monkeypatch.setattr(target, "PUBLIC_HOST_PORTS", (receiver.port,))
             await harness.push(f"https://example.com:{receiver.port}/", max_attempts=1)
             addresses[0] = "127.0.0.1"
             harness.publish("jobs", {"payload": "1"})
@@ -373,14 +373,14 @@ async def test_push_can_be_removed_and_restored() -> None:
         async with _harness() as harness:
             await harness.push(receiver.url())
             with pytest.raises(Conflict):
-                harness.all.ask("work", "json", messages_max=1, bytes_max=1)
+                harness.all.open_consumer("work", "json", messages_max=1, bytes_max=1)
             harness.delete("work")
             await harness.push(receiver.url())
             harness.publish("jobs", {"payload": "1"})
             await harness.until(lambda: not harness.backlog)
             # Without push, the subscription can be pulled.
             harness.put("work", replaces=True)
-            harness.pushing.follow("work")
+            harness.pushing.sync_subscription("work")
             await harness.until(lambda: harness.pushing.circuit_status("work") is None)
             harness.publish("jobs", {"payload": "2"})
             assert await harness.texts("work") == ["2"]

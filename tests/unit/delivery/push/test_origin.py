@@ -21,7 +21,7 @@ class _Time:
 def _failed(time: _Time) -> Origin:
     origin = Origin("https://a:443", now_ns=lambda: time.ns, rng=Random(1))
     for _ in range(PUSH_FAILURES_MAX):
-        with origin.trying() as may_try:
+        with origin.reserve_request() as may_try:
             assert may_try
         origin.record(FAILED)
     return origin
@@ -29,7 +29,7 @@ def _failed(time: _Time) -> Origin:
 
 def test_open_circuit_blocks_requests() -> None:
     origin = _failed(_Time())
-    with origin.trying() as may_try:
+    with origin.reserve_request() as may_try:
         assert not may_try
     wait_s = origin.wait_s(asyncio.Event())
     assert wait_s is not None and wait_s > 0
@@ -39,12 +39,12 @@ def test_only_one_probe_at_a_time() -> None:
     time = _Time()
     origin = _failed(time)
     time.pass_pause()
-    with origin.trying() as may_try:
+    with origin.reserve_request() as may_try:
         assert may_try
-        with origin.trying() as may_another:
+        with origin.reserve_request() as may_another:
             assert not may_another
         assert origin.wait_s(asyncio.Event()) is None
-    with origin.trying() as may_try:
+    with origin.reserve_request() as may_try:
         assert may_try, "the one before has ended"
 
 
@@ -60,7 +60,7 @@ def test_waiters_probe_in_fifo_order() -> None:
         (turn,) = [turn for turn in turns if origin.wait_s(turn) == 0]
         tried.append(turns.index(turn))
         origin.leave(turn)
-        with origin.trying():
+        with origin.reserve_request():
             origin.record(FAILED)
         origin.wait_s(turn)
     assert tried == [0, 1, 2, 0, 1, 2, 0]

@@ -19,7 +19,7 @@ def test_deferral_statuses_cost_no_attempt() -> None:
         status for status in range(200, 600) if classify_response(status, "", 0).verb == "defer"
     ]
     assert deferred == [410, 429, 503]
-    assert [s for s in range(200, 600) if classify_response(s, "", 0).is_unwanted] == [410]
+    assert [s for s in range(200, 600) if classify_response(s, "", 0).is_endpoint_gone] == [410]
 
 
 def test_redirect_reports_its_cause() -> None:

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.delivery.push.target import Guard, read_target
+from sprawl.delivery.push.target import AddressGuard, read_target
 from sprawl.errors import InvalidRequest
 
 
 def _is_refused(url: str, *addresses: str, allowed: tuple[str, ...] = ()) -> bool:
     try:
-        Guard(allowed).check(read_target(url), addresses)
+        AddressGuard(allowed).check(read_target(url), addresses)
     except InvalidRequest as error:
         return error.location == "/push/url"
     return False

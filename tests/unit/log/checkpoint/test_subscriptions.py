@@ -195,7 +195,7 @@ class Queue:
 
     async def pull(self) -> list[str]:
         """Pull all available messages and return their ack ids."""
-        live, ask = self.all.ask(
+        live, ask = self.all.open_consumer(
             "work", "json", messages_max=10_000, bytes_max=1 << 24, lease_s=LEASE_S
         )
         ack_ids: list[str] = []
