@@ -33,10 +33,10 @@ from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.fencing_driver import Fencing
 from sprawl.cloud.connection.outage import OutageMonitor
 from sprawl.cloud.connection.session import BucketSession
-from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
-from sprawl.cloud.plan.mover import UploadPlanner
+from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.read.reader import CloudReader

@@ -11,7 +11,7 @@ from typing import Final
 import pytest
 
 from sprawl.clock import SECOND_NS, SystemClock
-from sprawl.cloud.plan.mover import (
+from sprawl.cloud.plan.planner import (
     Delete,
     Done,
     Event,
@@ -61,13 +61,13 @@ def test_leftovers_of_a_killed_upload_are_removed_within_an_hour(tmp_path: Path)
         Deadline(SystemClock(), _CALL_S),
     )
     (left,) = store.uploads("", deadline)
-    mover, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), left.begun_ns
-    mover.receive(Tick(), now_ns)
+    planner, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), left.begun_ns
+    planner.receive(Tick(), now_ns)
     while store.uploads("", deadline):
         assert now_ns < left.begun_ns + _HOUR_NS, "it is still there"
-        now_ns = mover.wakes_ns(now_ns)
+        now_ns = planner.wakes_ns(now_ns)
         event: Event = Tick()
-        match mover.take():
+        match planner.take():
             case ListUploads():
                 event = UploadsListed(tuple(store.uploads("", deadline)))
             case List():
@@ -76,5 +76,5 @@ def test_leftovers_of_a_killed_upload_are_removed_within_an_hour(tmp_path: Path)
                 for upload in uploads:
                     store.abort(upload, deadline)
                 event = Done()
-        mover.receive(event, now_ns)
+        planner.receive(event, now_ns)
     assert now_ns > left.begun_ns + _HOUR_NS // 4, "an active upload must not be removed"

@@ -83,7 +83,7 @@ CORES: Final = {
         "table",
     ),
     "cloud/commit": ("recorder",),
-    "cloud/plan": ("interfaces", "mover", "permits"),
+    "cloud/plan": ("interfaces", "permits", "planner"),
     "cloud/upload": ("worker",),
 }
 

@@ -14,8 +14,8 @@ from msgspec import structs
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.cloud.cleanup.janitor import Janitor
-from sprawl.cloud.plan.mover import Listed, UploadPlanner
 from sprawl.cloud.plan.permits import Permits
+from sprawl.cloud.plan.planner import Listed, UploadPlanner
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.cloud.upload.worker import SegmentBuildHandlers
 from sprawl.cluster.control import state_machine

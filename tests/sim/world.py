@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from sprawl import limits
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.plan import mover
+from sprawl.cloud.plan import planner
 from sprawl.cluster.control import consensus
 from sprawl.cluster.control.commands import (
     FEATURE_QUORUM,
@@ -190,7 +190,7 @@ class World(Net):
         # In an eighth of the runs, the log does not fit in memory.
         self.memory_bytes = self.rng.choice((*7 * (16 << 20,), 16 << 10))
         # Shorten these delays to fit in a run.
-        mover.JANITOR_LATE_S, mover.CLOUD_RETRY_S_MAX = 5, 4  # type: ignore[attr-defined]
+        planner.JANITOR_LATE_S, planner.CLOUD_RETRY_S_MAX = 5, 4  # type: ignore[attr-defined]
         # In a fifth of the runs, Raft compacts its log and sends snapshots to lagging nodes.
         consensus.CONTROL_JOURNAL_BYTES_COMPACT = self.rng.choice((*4 * (8 << 20,), 1_500))  # type: ignore[attr-defined]
         # In half of the runs, a replica is replaced after a few seconds offline.

@@ -13,7 +13,7 @@ from sprawl.cloud.commit.recorder import Recorder, object_names_of
 from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
 from sprawl.cloud.commit.slot_requests import Expire, ListSegments
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.plan.mover import Listed
+from sprawl.cloud.plan.planner import Listed
 from sprawl.cloud.store.layout import build_name, manifest_key, object_name, topics_key
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.log.catalogue.manifest_records import original_key

@@ -27,7 +27,7 @@ from sprawl.cloud.commit.slot_requests import Append, GetCovers, ListSegments, L
 from sprawl.cloud.commit.slot_service import SlotService
 from sprawl.cloud.commit.subscriptions_object import SubscriptionsObject
 from sprawl.cloud.fencing.ownership import Ownership
-from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Epochs, Permit, Permits, Sequences
 from sprawl.cloud.plan.window_queries import ALL_SLOTS

@@ -7,7 +7,7 @@ from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.fencing.history import split_claim
-from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.scheduler import Scheduler
 from sprawl.cloud.plan.window_queries import WindowQueries

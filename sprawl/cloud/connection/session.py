@@ -23,7 +23,7 @@ from sprawl.cloud.fencing.history import (
 )
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
-from sprawl.cloud.plan.mover import UploadPlanner
+from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
 from sprawl.cloud.store.layout import TOPICS_PREFIX, cluster_prefix

@@ -1,4 +1,4 @@
 """Decide what to upload and what to drop from disk.
 
-Start with ``mover``.
+Start with ``planner``.
 """

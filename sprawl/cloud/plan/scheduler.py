@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.plan.mover import Event, Tick, UploadPlanner
+from sprawl.cloud.plan.planner import Event, Tick, UploadPlanner
 
 POLL_INTERVAL_S: Final = 1.0
 """Longest sleep of the cloud tier's upload and retry loops."""

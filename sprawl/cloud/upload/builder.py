@@ -13,8 +13,8 @@ from sprawl._native import SegmentManifest, sift_envelopes
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
-from sprawl.cloud.plan.mover import BuiltObject, LocalWindow
 from sprawl.cloud.plan.permits import Epochs, Sequences
+from sprawl.cloud.plan.planner import BuiltObject, LocalWindow
 from sprawl.cloud.plan.window_queries import ALL_SLOTS, INTERNAL_TOPIC_ID_MAX, WindowQueries
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, TOPICS_PREFIX, build_name

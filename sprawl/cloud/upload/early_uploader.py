@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Sequences

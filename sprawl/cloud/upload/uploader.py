@@ -9,9 +9,9 @@ from typing import Final
 from sprawl.cloud.cleanup.janitor import Janitor
 from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
 from sprawl.cloud.connection.session import BucketSession
-from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import Disk
-from sprawl.cloud.plan.mover import BuiltObject, LocalWindow
+from sprawl.cloud.plan.planner import BuiltObject, LocalWindow
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.store.layout import DATA_PREFIX, SUBSCRIPTIONS_KEY
 from sprawl.cloud.store.objects import Upload

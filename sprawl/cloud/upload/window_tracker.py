@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.plan import mover as plan
+from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.plan.mover import LocalWindow, UploadPlanner
+from sprawl.cloud.plan.planner import LocalWindow, UploadPlanner
 from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.limits import COVERED_KEPT_S
 from sprawl.log.index.windows import Window

@@ -58,7 +58,7 @@ _PROGRAMS: Final = {
     "fast-janitor": [
         "-c",
         (
-            "from sprawl.cloud.plan import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
+            "from sprawl.cloud.plan import planner; planner.JANITOR_INTERVAL_S = planner.JANITOR_LATE_S = 1; "
             "from sprawl.cloud.commit import grace_periods; grace_periods.RELEASED_GRACE_S = 0; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
@@ -67,7 +67,7 @@ _PROGRAMS: Final = {
     "transferring-fast-janitor": [
         "-c",
         (
-            "from sprawl.cloud.plan import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
+            "from sprawl.cloud.plan import planner; planner.JANITOR_INTERVAL_S = planner.JANITOR_LATE_S = 1; "
             "from sprawl.cloud.commit import grace_periods; grace_periods.RELEASED_GRACE_S = 0; "
             "import runpy; runpy.run_module('tests.support.nodes.variants.transferring', run_name='__main__')"
         ),
@@ -86,10 +86,10 @@ _PROGRAMS: Final = {
         "-c",
         (
             "from sprawl import limits; from sprawl.cloud.upload import builder; "
-            "from sprawl.cloud.plan import mover; from sprawl.cloud.connection import session; "
+            "from sprawl.cloud.plan import planner; from sprawl.cloud.connection import session; "
             "from sprawl.worker import host as worker; worker.WORKER_STUCK_S = 60; "
             "limits.COLD_TIMEOUT_S = builder.CLOUD_OBJECT_TIMEOUT_S = 3; limits.CLOUD_ACCESS_CHECK_TIMEOUT_S = 0.3; "
-            "session.CLOUD_OPEN_TIMEOUT_S = mover.CLOUD_RETRY_S_MAX = mover.JANITOR_INTERVAL_S = 1; "
+            "session.CLOUD_OPEN_TIMEOUT_S = planner.CLOUD_RETRY_S_MAX = planner.JANITOR_INTERVAL_S = 1; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from sprawl.clock import SECOND_NS as SECOND
-from sprawl.cloud.plan.mover import (
+from sprawl.cloud.plan.planner import (
     Assigned,
     Build,
     Built,
@@ -98,14 +98,14 @@ class Node:
 
     def start(self, now_ns: int) -> None:
         self.epoch = 0
-        self.mover = UploadPlanner(age_s=3_600, local_bytes_max=1 << 30, leads=False)
+        self.planner = UploadPlanner(age_s=3_600, local_bytes_max=1 << 30, leads=False)
         for window in self.windows:
-            self.mover.receive(Sealed(window), now_ns)
+            self.planner.receive(Sealed(window), now_ns)
 
     def lead(self, now_ns: int) -> None:
         self.epoch = self.world.epoch
-        self.mover.receive(Elected(), now_ns)
-        self.mover.receive(
+        self.planner.receive(Elected(), now_ns)
+        self.planner.receive(
             Requested(len(self.windows) and max(w.end_lsn for w in self.windows)), now_ns
         )
 
@@ -117,12 +117,12 @@ class Node:
                 break
             end_lsn = window.end_lsn
         # Some windows may be retained for an offline replica.
-        self.mover.receive(
+        self.planner.receive(
             DropsAllowed(dies.randrange(SLOTS * SEQUENCES) if dies else 1 << 40), now_ns
         )
-        self.mover.receive(Covered(end_lsn), now_ns)
-        self.mover.receive(Tick(), now_ns)
-        effect = self.mover.take()
+        self.planner.receive(Covered(end_lsn), now_ns)
+        self.planner.receive(Tick(), now_ns)
+        effect = self.planner.take()
         if effect is None:
             return True
         fate = dies.random() if dies else 1.0
@@ -136,7 +136,7 @@ class Node:
         event = self.perform(effect)
         if fate < 0.1:
             return False
-        self.mover.receive(event, now_ns)
+        self.planner.receive(event, now_ns)
         return True
 
     def perform(self, effect: Effect) -> Event:
@@ -203,7 +203,7 @@ def test_every_message_ends_in_exactly_one_segment(seed: int) -> None:
                 # Until now, stale leaders kept uploading orphans and failing to commit.
                 for node in nodes:
                     if node.number != world.leader:
-                        node.mover.receive(Deposed(), now_ns)
+                        node.planner.receive(Deposed(), now_ns)
             node = draw.choice(nodes)
             if not node.step(now_ns, draw):
                 node.start(now_ns)
@@ -212,7 +212,7 @@ def test_every_message_ends_in_exactly_one_segment(seed: int) -> None:
     world.epoch += 1
     last = nodes[0]
     for node in nodes[1:]:
-        node.mover.receive(Deposed(), now_ns)
+        node.planner.receive(Deposed(), now_ns)
     last.lead(now_ns)
     until_ns = now_ns + 2 * JANITOR_LATE_S * SECOND
     while now_ns < until_ns:
@@ -225,93 +225,93 @@ def test_every_message_ends_in_exactly_one_segment(seed: int) -> None:
 
 
 def test_follower_only_drops_covered_windows() -> None:
-    mover = UploadPlanner(age_s=0, local_bytes_max=0, leads=False)
+    planner = UploadPlanner(age_s=0, local_bytes_max=0, leads=False)
     windows = [LocalWindow(at, at + 10, START, START) for at in (0, 10)]
     for window in windows:
-        mover.receive(Sealed(window), START)
+        planner.receive(Sealed(window), START)
     late_ns = START + 86_400 * SECOND
-    mover.receive(Tick(), late_ns)
-    assert mover.take() is None
-    assert mover.wakes_ns(late_ns) > late_ns
-    mover.receive(Covered(10), late_ns)
-    assert mover.take() == Drop(windows[0])
-    mover.receive(Done(), late_ns)
-    assert mover.take() is None
+    planner.receive(Tick(), late_ns)
+    assert planner.take() is None
+    assert planner.wakes_ns(late_ns) > late_ns
+    planner.receive(Covered(10), late_ns)
+    assert planner.take() == Drop(windows[0])
+    planner.receive(Done(), late_ns)
+    assert planner.take() is None
 
 
 def test_partly_committed_window_is_never_rebuilt() -> None:
-    mover, window = UploadPlanner(age_s=0, local_bytes_max=0), LocalWindow(0, 10, START, START)
-    mover.receive(Sealed(window), START)
-    assert mover.take() == Build(window)
-    mover.receive(Built(()), START)
+    planner, window = UploadPlanner(age_s=0, local_bytes_max=0), LocalWindow(0, 10, START, START)
+    planner.receive(Sealed(window), START)
+    assert planner.take() == Build(window)
+    planner.receive(Built(()), START)
     late_ns = START + 2 * UPLOADS_INTERVAL_S * SECOND
     for _ in range(3):
-        assert mover.take() == Record(window)
-        mover.receive(Failed("no room"), late_ns)
-        late_ns = mover.wakes_ns(late_ns)
-        mover.receive(Tick(), late_ns)
+        assert planner.take() == Record(window)
+        planner.receive(Failed("no room"), late_ns)
+        late_ns = planner.wakes_ns(late_ns)
+        planner.receive(Tick(), late_ns)
 
 
 def test_deposed_mover_abandons_its_pending_effect() -> None:
-    mover = UploadPlanner(age_s=0, local_bytes_max=0)
-    mover.receive(Sealed(LocalWindow(0, 10, START, START)), START)
-    mover.receive(Deposed(), START)
-    assert mover.take() is None
-    mover.receive(Elected(), START)
-    assert mover.take() == List()
+    planner = UploadPlanner(age_s=0, local_bytes_max=0)
+    planner.receive(Sealed(LocalWindow(0, 10, START, START)), START)
+    planner.receive(Deposed(), START)
+    assert planner.take() is None
+    planner.receive(Elected(), START)
+    assert planner.take() == List()
 
 
 def assigned() -> tuple[UploadPlanner, list[LocalWindow]]:
-    """Return a slot leader's mover that has uploaded its part of the first of two windows."""
-    mover = UploadPlanner(age_s=0, local_bytes_max=0, leads=False)
+    """Return a slot leader's planner that has uploaded its part of the first of two windows."""
+    planner = UploadPlanner(age_s=0, local_bytes_max=0, leads=False)
     windows = [LocalWindow(at, at + 10, START, START) for at in (0, 10)]
     for event in (*map(Sealed, windows), Assigned()):
-        mover.receive(event, START)
+        planner.receive(event, START)
     for effect, report in (
         (Build(windows[0]), Built(())),
         (Record(windows[0]), OwnSlotsCommitted()),
     ):
-        assert mover.take() == effect
-        mover.receive(report, START)
-    return mover, windows
+        assert planner.take() == effect
+        planner.receive(report, START)
+    return planner, windows
 
 
 def test_window_stays_until_all_leaders_have_uploaded() -> None:
-    mover, windows = assigned()
-    assert mover.take() == Build(windows[1])
-    assert mover.droppable is None
-    mover.receive(Covered(10), START)
-    assert mover.droppable == windows[0]
+    planner, windows = assigned()
+    assert planner.take() == Build(windows[1])
+    assert planner.droppable is None
+    planner.receive(Covered(10), START)
+    assert planner.droppable == windows[0]
 
 
 @pytest.mark.parametrize("is_built", [False, True])
 def test_new_assignment_restarts_from_the_oldest_window(*, is_built: bool) -> None:
-    mover, windows = assigned()
+    planner, windows = assigned()
     if is_built:
-        assert mover.take() == Build(windows[1])
-        mover.receive(Built(()), START)
-    mover.receive(Assigned(), START)
+        assert planner.take() == Build(windows[1])
+        planner.receive(Built(()), START)
+    planner.receive(Assigned(), START)
     if is_built:
-        assert mover.take() == Record(windows[1])
-        mover.receive(OwnSlotsCommitted(), START)
-    assert mover.take() == Build(windows[0])
+        assert planner.take() == Record(windows[1])
+        planner.receive(OwnSlotsCommitted(), START)
+    assert planner.take() == Build(windows[0])
 
 
 def test_transient_failure_becomes_an_error_only_if_it_persists() -> None:
-    mover, windows = assigned()
+    planner, windows = assigned()
     now_ns = START
-    while mover.error is None:
-        assert mover.take() == Build(windows[1])
-        mover.receive(Failed("no coordinator", is_transient=True), now_ns)
-        last_ns, now_ns = now_ns, mover.wakes_ns(now_ns)
-        mover.receive(Tick(), now_ns)
+    while planner.error is None:
+        assert planner.take() == Build(windows[1])
+        planner.receive(Failed("no coordinator", is_transient=True), now_ns)
+        last_ns, now_ns = now_ns, planner.wakes_ns(now_ns)
+        planner.receive(Tick(), now_ns)
     assert last_ns - START == CLOUD_TRANSIENT_S * SECOND
 
 
 def test_coordinator_lists_again_for_late_uploads() -> None:
-    mover = UploadPlanner(age_s=0, local_bytes_max=0)
-    mover.receive(OrphansRemoved(), START)
-    assert mover.take() is None
-    assert mover.wakes_ns(START) == START + JANITOR_LATE_S * SECOND
-    mover.receive(Tick(), mover.wakes_ns(START))
-    assert mover.take() == List()
+    planner = UploadPlanner(age_s=0, local_bytes_max=0)
+    planner.receive(OrphansRemoved(), START)
+    assert planner.take() is None
+    assert planner.wakes_ns(START) == START + JANITOR_LATE_S * SECOND
+    planner.receive(Tick(), planner.wakes_ns(START))
+    assert planner.take() == List()

@@ -10,7 +10,7 @@ import pytest
 from sprawl._native import Replicas, SegmentManifest, slot_of
 from sprawl.cloud.commit import slot_leaders
 from sprawl.cloud.commit.slot_requests import Append, SlotRequest
-from sprawl.cloud.plan.mover import List, Listed
+from sprawl.cloud.plan.planner import List, Listed
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.window_tracker import local_window
 from sprawl.errors import Unavailable

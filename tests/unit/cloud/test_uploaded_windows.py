@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import slot_of, topic_id_parse
-from sprawl.cloud.plan.mover import BuiltObject, LocalWindow
+from sprawl.cloud.plan.planner import BuiltObject, LocalWindow
 from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.uploader import Uploader

@@ -12,7 +12,7 @@ import pytest
 from sprawl._native import SlotTable, slot_of
 from sprawl.clock import SystemClock
 from sprawl.cloud.commit.recorder import Recorder
-from sprawl.cloud.plan.mover import BuiltObject, List, Listed, LocalWindow
+from sprawl.cloud.plan.planner import BuiltObject, List, Listed, LocalWindow
 from sprawl.cloud.store.client import WORK_MODULE, RemoteStore
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY
 from sprawl.cloud.store.location import StoreLocation

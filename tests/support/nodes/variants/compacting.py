@@ -12,7 +12,7 @@ from pathlib import Path
 from sprawl.cli.node import main
 from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.commit.manifest_log import ManifestLog
-from sprawl.cloud.plan import mover
+from sprawl.cloud.plan import planner
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload import window_tracker
 from sprawl.log.compaction import compactor, disk
@@ -58,7 +58,7 @@ if __name__ == "__main__":
     use_small_rewrites(setattr)
     window_tracker.COVERED_KEPT_S = disk.COMPACTION_REPLICA_AGE_S = 0
     if "NO_GRACE" in os.environ:
-        mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1
+        planner.JANITOR_INTERVAL_S = planner.JANITOR_LATE_S = 1
         grace_periods.RELEASED_GRACE_S = grace_periods.ABORTED_GRACE_S = 0
     _install_crash(Path(sys.argv[-1].partition("=")[2] + ".crash"))
     raise SystemExit(main())

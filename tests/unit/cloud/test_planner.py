@@ -1,4 +1,4 @@
-"""The mover against a model bucket and log, with failures and crashes at every step."""
+"""The planner against a model bucket and log, with failures and crashes at every step."""
 
 import hashlib
 import random
@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from sprawl.clock import SECOND_NS as SECOND
-from sprawl.cloud.plan.mover import (
+from sprawl.cloud.plan.planner import (
     Build,
     Built,
     BuiltObject,
@@ -105,34 +105,34 @@ class Crashed(Exception):
 
 
 class Node:
-    """A mover and a driver that performs its effects."""
+    """A planner and a driver that performs its effects."""
 
     def __init__(self, world: World, faults: Iterator[str], now_ns: int) -> None:
         self.world, self.faults, self.now_ns = world, faults, now_ns
-        self.mover = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000)
+        self.planner = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000)
         for known in world.local:
-            self.mover.receive(Sealed(known, known in world.recorded), now_ns)
+            self.planner.receive(Sealed(known, known in world.recorded), now_ns)
 
     def step(self) -> bool:
         """Perform one effect or advance to the next deadline. Return False when finished."""
-        effect = self.mover.take()
+        effect = self.planner.take()
         if effect is None:
             if not self.world.local:
                 return False
-            self.now_ns = max(self.now_ns + 1, self.mover.wakes_ns(self.now_ns))
-            self.mover.receive(Tick(), self.now_ns)
+            self.now_ns = max(self.now_ns + 1, self.planner.wakes_ns(self.now_ns))
+            self.planner.receive(Tick(), self.now_ns)
             return True
         fault = next(self.faults, "none")
         if fault == "dies before":
             raise Crashed
         if fault == "before":
-            self.mover.receive(Failed("no connection"), self.now_ns)
+            self.planner.receive(Failed("no connection"), self.now_ns)
             return True
         event = self.perform(effect, is_corrupt=fault == "differs")
         self.world.assert_safe()
         if fault == "dies after":
             raise Crashed
-        self.mover.receive(Failed("timed out") if fault == "after" else event, self.now_ns)
+        self.planner.receive(Failed("timed out") if fault == "after" else event, self.now_ns)
         return True
 
     def perform(self, effect: Effect, *, is_corrupt: bool) -> Event:
@@ -184,7 +184,7 @@ def run(world: World, faults: Iterator[str], steps_max: int = 5_000) -> int:
             for _ in range(steps_max):
                 if not node.step():
                     return lives
-            pytest.fail(f"not moved after {steps_max} steps: {node.mover.error}")
+            pytest.fail(f"not moved after {steps_max} steps: {node.planner.error}")
         except Crashed:
             now_ns = node.now_ns
 
@@ -196,24 +196,24 @@ def assert_all_moved(world: World, count: int) -> None:
 
 
 def test_upload_steps_run_in_the_documented_order() -> None:
-    mover, seen = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000), list[Effect]()
-    mover.receive(Sealed(window(0)), START)
-    assert mover.take() is None
-    mover.receive(Tick(), window(0).newest_ns + AGE_S * SECOND - 1)
-    assert mover.take() is None
-    now_ns = mover.wakes_ns(START)
+    planner, seen = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000), list[Effect]()
+    planner.receive(Sealed(window(0)), START)
+    assert planner.take() is None
+    planner.receive(Tick(), window(0).newest_ns + AGE_S * SECOND - 1)
+    assert planner.take() is None
+    now_ns = planner.wakes_ns(START)
     assert now_ns == window(0).newest_ns + AGE_S * SECOND
-    mover.receive(Tick(), now_ns)
+    planner.receive(Tick(), now_ns)
     uploads = tuple(BuiltObject(key, len(data), b"") for key, data in built(window(0)).items())
-    while (effect := mover.take()) is not None:
-        assert mover.take() is None
+    while (effect := planner.take()) is not None:
+        assert planner.take() is None
         seen.append(effect)
-        mover.receive(Built(uploads) if isinstance(effect, Build) else Done(), now_ns)
+        planner.receive(Built(uploads) if isinstance(effect, Build) else Done(), now_ns)
     steps = [
         step for upload in uploads for step in (Put(window(0), upload), Check(window(0), upload))
     ]
     assert seen == [Build(window(0)), *steps, Record(window(0)), Drop(window(0))]
-    assert mover.droppable is None
+    assert planner.droppable is None
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -237,18 +237,18 @@ def test_many_faults_lose_nothing(seed: int) -> None:
 
 
 def test_a_covered_window_is_dropped_and_never_built_again() -> None:
-    mover = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000)
-    mover.receive(Sealed(window(0), is_covered=True), START)
-    assert mover.take() == Drop(window(0))
+    planner = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000)
+    planner.receive(Sealed(window(0), is_covered=True), START)
+    assert planner.take() == Drop(window(0))
 
 
 def test_full_disk_or_request_triggers_an_early_upload() -> None:
-    mover = UploadPlanner(age_s=10**6, local_bytes_max=250)
-    mover.receive(Sealed(window(0)), START)
-    mover.receive(Sealed(window(1)), START)
-    assert mover.take() is None
-    mover.receive(Sealed(window(2)), START)
-    assert mover.take() == Build(window(0))
+    planner = UploadPlanner(age_s=10**6, local_bytes_max=250)
+    planner.receive(Sealed(window(0)), START)
+    planner.receive(Sealed(window(1)), START)
+    assert planner.take() is None
+    planner.receive(Sealed(window(2)), START)
+    assert planner.take() == Build(window(0))
     asked = UploadPlanner(age_s=10**6, local_bytes_max=10_000)
     asked.receive(Sealed(window(0)), START)
     asked.receive(Requested(100), START)
@@ -256,61 +256,61 @@ def test_full_disk_or_request_triggers_an_early_upload() -> None:
 
 
 def test_cleaned_bytes_do_not_count_towards_the_backlog() -> None:
-    mover = UploadPlanner(age_s=10**6, local_bytes_max=250)
+    planner = UploadPlanner(age_s=10**6, local_bytes_max=250)
     for number in range(10):
         found = window(number)
         cleaned = Window(found.first_lsn, found.end_lsn, 1, 1, found.oldest_ns, found.newest_ns)
-        mover.receive(Sealed(local_window(replace(cleaned, cleaned_bytes=80))), START)
-        assert mover.take() is None
-    mover.receive(Sealed(window(10)), START)
-    assert isinstance(mover.take(), Build)
+        planner.receive(Sealed(local_window(replace(cleaned, cleaned_bytes=80))), START)
+        assert planner.take() is None
+    planner.receive(Sealed(window(10)), START)
+    assert isinstance(planner.take(), Build)
 
 
 def test_failed_step_is_retried_with_exponential_backoff() -> None:
-    mover, now_ns, waits = (
+    planner, now_ns, waits = (
         UploadPlanner(age_s=0, local_bytes_max=0),
         START + 10 * SECOND,
         list[int](),
     )
-    mover.receive(Sealed(window(0)), now_ns)
+    planner.receive(Sealed(window(0)), now_ns)
     for _ in range(9):
-        assert mover.take() == Build(window(0))
-        mover.receive(Failed("refused"), now_ns)
-        assert mover.error == "refused"
-        assert mover.take() is None
-        waits.append((mover.wakes_ns(now_ns) - now_ns) // SECOND)
-        now_ns = mover.wakes_ns(now_ns)
-        mover.receive(Tick(), now_ns)
+        assert planner.take() == Build(window(0))
+        planner.receive(Failed("refused"), now_ns)
+        assert planner.error == "refused"
+        assert planner.take() is None
+        waits.append((planner.wakes_ns(now_ns) - now_ns) // SECOND)
+        now_ns = planner.wakes_ns(now_ns)
+        planner.receive(Tick(), now_ns)
     assert waits == [1, 2, 4, 8, 16, 32, CLOUD_RETRY_S_MAX, CLOUD_RETRY_S_MAX, CLOUD_RETRY_S_MAX]
-    mover.receive(Built(()), now_ns) if mover.take() else None
-    assert mover.error is None
+    planner.receive(Built(()), now_ns) if planner.take() else None
+    assert planner.error is None
 
 
 def test_mismatched_object_is_uploaded_again_and_then_reported() -> None:
-    mover, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), START
-    mover.receive(Sealed(window(0)), now_ns)
+    planner, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), START
+    planner.receive(Sealed(window(0)), now_ns)
     upload = BuiltObject("data/x", 1, b"")
-    assert mover.take() == Build(window(0))
-    mover.receive(Built((upload,)), now_ns)
+    assert planner.take() == Build(window(0))
+    planner.receive(Built((upload,)), now_ns)
     for times in range(CLOUD_MISMATCHES_MAX):
-        assert mover.error is None, times
-        assert mover.take() == Put(window(0), upload)
-        mover.receive(Done(), now_ns)
-        assert mover.take() == Check(window(0), upload)
-        mover.receive(Mismatch(), now_ns)
-    assert mover.error is not None and "data/x" in mover.error
-    assert mover.take() is None
+        assert planner.error is None, times
+        assert planner.take() == Put(window(0), upload)
+        planner.receive(Done(), now_ns)
+        assert planner.take() == Check(window(0), upload)
+        planner.receive(Mismatch(), now_ns)
+    assert planner.error is not None and "data/x" in planner.error
+    assert planner.take() is None
 
 
 def test_upload_of_a_deleted_window_is_abandoned() -> None:
-    mover = UploadPlanner(age_s=0, local_bytes_max=0)
-    mover.receive(Sealed(window(0)), START)
-    mover.receive(Sealed(window(1)), START)
-    assert mover.take() == Build(window(0))
-    mover.receive(WindowsDeleted(100), START)
-    mover.receive(Failed("the window is gone"), START)
-    mover.receive(Tick(), mover.wakes_ns(START))
-    assert mover.take() == Build(window(1))
+    planner = UploadPlanner(age_s=0, local_bytes_max=0)
+    planner.receive(Sealed(window(0)), START)
+    planner.receive(Sealed(window(1)), START)
+    assert planner.take() == Build(window(0))
+    planner.receive(WindowsDeleted(100), START)
+    planner.receive(Failed("the window is gone"), START)
+    planner.receive(Tick(), planner.wakes_ns(START))
+    assert planner.take() == Build(window(1))
 
 
 def test_janitor_removes_only_objects_that_can_never_be_committed() -> None:
@@ -339,38 +339,38 @@ def janitor_due() -> tuple[World, Node]:
     key = f"data/day=2024-10-01/{'f' * 32}-0000.parquet"
     world = World(bucket={key: b"left over"}, modified={key: START - 2 * DAY})
     node = Node(world, iter(()), START)
-    node.mover.receive(Tick(), START)
+    node.planner.receive(Tick(), START)
     node.now_ns = START + JANITOR_INTERVAL_S * SECOND
-    node.mover.receive(Tick(), node.now_ns)
+    node.planner.receive(Tick(), node.now_ns)
     return world, node
 
 
 def test_janitor_runs_between_uploads() -> None:
     world, node = janitor_due()
     for expected in (ListUploads, List, Delete):
-        effect = node.mover.take()
+        effect = node.planner.take()
         assert isinstance(effect, expected)
-        node.mover.receive(node.perform(effect, is_corrupt=False), node.now_ns)
+        node.planner.receive(node.perform(effect, is_corrupt=False), node.now_ns)
     assert world.bucket == {}
-    assert node.mover.take() is None
+    assert node.planner.take() is None
 
 
 def test_failed_cleanup_is_retried_within_minutes() -> None:
     world, node = janitor_due()
     for expected in (ListUploads, List):
-        effect = node.mover.take()
+        effect = node.planner.take()
         assert isinstance(effect, expected)
-        node.mover.receive(node.perform(effect, is_corrupt=False), node.now_ns)
-    assert isinstance(node.mover.take(), Delete)
-    node.mover.receive(Failed("no response"), node.now_ns)
+        node.planner.receive(node.perform(effect, is_corrupt=False), node.now_ns)
+    assert isinstance(node.planner.take(), Delete)
+    node.planner.receive(Failed("no response"), node.now_ns)
     again_ns = node.now_ns + JANITOR_LATE_S * SECOND
-    node.mover.receive(Tick(), again_ns - 1)
-    assert node.mover.take() is None
-    node.mover.receive(Tick(), again_ns)
+    node.planner.receive(Tick(), again_ns - 1)
+    assert node.planner.take() is None
+    node.planner.receive(Tick(), again_ns)
     for expected in (List, Delete):
-        effect = node.mover.take()
+        effect = node.planner.take()
         assert isinstance(effect, expected)
-        node.mover.receive(node.perform(effect, is_corrupt=False), again_ns)
+        node.planner.receive(node.perform(effect, is_corrupt=False), again_ns)
     assert world.bucket == {}
 
 
@@ -381,12 +381,12 @@ def test_stale_uploads_are_aborted_despite_a_backlog() -> None:
     looked_ns = due_ns + CLOUD_RETRY_S_MIN * SECOND
     old_ns = looked_ns - UPLOAD_AGE_S * SECOND
     world.uploads = {"data/left": old_ns - 1, "data/new": old_ns}
-    assert isinstance(node.mover.take(), Build)
-    node.mover.receive(Failed("no room"), due_ns)
-    assert node.mover.wakes_ns(due_ns) == looked_ns
-    node.mover.receive(Tick(), looked_ns)
+    assert isinstance(node.planner.take(), Build)
+    node.planner.receive(Failed("no room"), due_ns)
+    assert node.planner.wakes_ns(due_ns) == looked_ns
+    node.planner.receive(Tick(), looked_ns)
     for expected in (ListUploads, Delete, Build):
-        effect = node.mover.take()
+        effect = node.planner.take()
         assert isinstance(effect, expected)
-        node.mover.receive(node.perform(effect, is_corrupt=False), looked_ns)
+        node.planner.receive(node.perform(effect, is_corrupt=False), looked_ns)
     assert set(world.uploads) == {"data/new"}
