@@ -1,7 +1,7 @@
 //! Withholds records that this partition could deliver, but that must wait for other partitions.
 //!
-//! The subscription decides when a record is released; see its `growth` and `isolation` modules. None of this state is
-//! persisted: a withheld record is saved as ready.
+//! The subscription decides when a record is released; see its `partition_growth` and
+//! `crash_isolation` modules. None of this state is persisted: a withheld record is saved as ready.
 
 use super::{Cause, Policy, Progress, Status};
 
