@@ -123,7 +123,10 @@ class DiskTier(OpenLog):
         )
         self.window_rewriter: Final = WindowRewriter(self, self.maintenance)
         self.compactor: Final = Compactor(
-            self, None if self.has_cloud else self.window_rewriter, self.reader.page
+            self,
+            None if self.has_cloud else self.window_rewriter,
+            self.reader.page,
+            self.evict_memory,
         )
         self.slot_dropper: Final = SlotDropper(
             self, self.sealer, self.maintenance, self.compactor, self.pruning

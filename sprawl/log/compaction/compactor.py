@@ -13,6 +13,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import COMPACTION_FULL_PASS_S, COMPACTION_INTERVAL_S, COMPACTION_KEYS_MAX
 from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizons
+from sprawl.log.compaction.max_lag import MaxLagEvictor
 from sprawl.log.compaction.plan import (
     CleanOffset,
     Partition,
@@ -57,7 +58,13 @@ class Compactor:
     The node sets ``peer_clean_offsets`` once it is in a cluster.
     """
 
-    def __init__(self, log: OpenLog, rewriter: Rewriter | None, read: ReadPage) -> None:
+    def __init__(
+        self,
+        log: OpenLog,
+        rewriter: Rewriter | None,
+        read: ReadPage,
+        evict_memory: Callable[[], Awaitable[None]],
+    ) -> None:
         self.rewriter = rewriter
         self.peer_clean_offsets: PeerCleanOffsets | None = None
         self._has_cloud: Final = log.has_cloud
@@ -67,6 +74,7 @@ class Compactor:
         self._run: Final = log.pool.run
         self._put_states: Final = log.committer.put_states
         self._now_ns: Final = log.now_ns
+        self._max_lag: Final = MaxLagEvictor(log.engine, log.now_ns, evict_memory)
         self._lock: Final = asyncio.Lock()
         self._scanned: dict[PartitionId, _Scanned] = {}
         # The clean offsets that other replicas are waiting for this one to reach.
@@ -74,7 +82,7 @@ class Compactor:
 
     def partitions(self) -> list[Partition]:
         """List the partitions of all topics that have, or once had, a compacting policy."""
-        return list(map(Partition._make, self._engine.compacted_partitions(self._now_ns())))
+        return [Partition(*one) for one in self._engine.compacted_partitions(self._now_ns())]
 
     def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
         """Return this replica's clean offset for each partition that a peer asks about.
@@ -120,28 +128,50 @@ class Compactor:
     async def compact(self, *, is_requested: bool) -> None:
         """Run one pass over the partitions that are due, or over all if ``is_requested``."""
         async with self._lock:
-            partitions = self.partitions()
-            if self.rewriter is None or not (partitions or self._scanned):
+            partitions, overdue = self.partitions(), set[PartitionId]()
+            # With a cloud tier only the bucket is compacted, so an eviction would gain nothing.
+            if not (is_requested or self._has_cloud):
+                partitions = self._max_lag.apply_segment_ms(partitions)
+                overdue = self._max_lag.find_overdue(partitions)
+            if not overdue:
+                await self._compact_due(partitions, is_requested=is_requested)
                 return
-            known = {partition.id for partition in partitions}
-            self._scanned = {key: last for key, last in self._scanned.items() if key in known}
-            self._awaited = {key: offset for key, offset in self._awaited.items() if key in known}
-            stored = await self._run(partial(load_horizons, self._store.state))
-            horizons = {key: horizon for key, horizon in stored.items() if key in known}
-            full, grown = [], []
-            for partition in await self.rewriter.prepare(partitions, is_requested=is_requested):
-                if partition.start_offset >= partition.end:
-                    continue
-                if is_requested or self._needs_full_pass(partition, horizons.get(partition.id)):
-                    full.append(partition)
-                elif await self._has_doubled(partition):
-                    grown.append(partition)
-            for due, is_full in ((full, True), (grown, False)):
-                if due:
-                    await self._run_pass(self.rewriter, due, horizons, is_full=is_full)
-            await self._start_horizons(partitions, horizons)
-            if horizons != stored:
-                await self._put_states(*horizon_changes(stored, horizons))
+        # An eviction waits for the disk, and must not block the dropping of slots meanwhile.
+        await self._max_lag.evict()
+        async with self._lock:
+            partitions = [
+                one._replace(is_overdue=one.id in overdue)
+                for one in self._max_lag.apply_segment_ms(self.partitions())
+            ]
+            await self._compact_due(partitions, is_requested=False)
+
+    async def _compact_due(self, partitions: Sequence[Partition], *, is_requested: bool) -> None:
+        """Run the passes that ``partitions`` need. The caller holds the lock."""
+        if self.rewriter is None or not (partitions or self._scanned):
+            return
+        known = {partition.id for partition in partitions}
+        self._scanned = {key: last for key, last in self._scanned.items() if key in known}
+        self._awaited = {key: offset for key, offset in self._awaited.items() if key in known}
+        stored = await self._run(partial(load_horizons, self._store.state))
+        horizons = {key: horizon for key, horizon in stored.items() if key in known}
+        full, grown = [], []
+        for partition in await self.rewriter.prepare(partitions, is_requested=is_requested):
+            if partition.start_offset >= partition.end:
+                continue
+            if (
+                is_requested
+                or partition.is_overdue
+                or self._needs_full_pass(partition, horizons.get(partition.id))
+            ):
+                full.append(partition)
+            elif await self._has_doubled(partition):
+                grown.append(partition)
+        for due, is_full in ((full, True), (grown, False)):
+            if due:
+                await self._run_pass(self.rewriter, due, horizons, is_full=is_full)
+        await self._start_horizons(partitions, horizons)
+        if horizons != stored:
+            await self._put_states(*horizon_changes(stored, horizons))
 
     async def run_final_disk_pass(
         self,

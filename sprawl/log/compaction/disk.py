@@ -44,25 +44,30 @@ class WindowRewriter:
     ) -> list[Partition]:
         """Limit ``partitions`` to evicted windows that no peer is likely to ask for."""
         self._end_lsn, slots = self._engine.tail_lsn(), ALL_SLOTS
+        end_lsn = urgent_end_lsn = self._end_lsn
         if self._replica.is_replica:
             slots = 0 if self.unpruned_slots is None else await self.unpruned_slots()
             # A follower that misses a compacted entry needs a snapshot, so give it time to return.
             since_ns = self._now_ns() - COMPACTION_REPLICA_AGE_S * SECOND_NS
             old_lsn = next(
-                (w.first_lsn for w in self._windows.all if w.newest_ns > since_ns), self._end_lsn
+                (w.first_lsn for w in self._windows.all if w.newest_ns > since_ns), end_lsn
             )
             if self._maintenance.limit.state == "ok":
-                shared_lsn = self._engine.shared_lsn() if is_requested else 0
-                self._end_lsn = min(self._end_lsn, max(old_lsn, shared_lsn))
+                end_lsn = urgent_end_lsn = min(end_lsn, old_lsn)
+                if is_requested or any(map(_is_urgent, partitions)):
+                    urgent_end_lsn = min(self._end_lsn, max(old_lsn, self._engine.shared_lsn()))
+        self._end_lsn = urgent_end_lsn
         allowed = [
-            one for one in partitions if one.start_offset < one.end and slots >> one.slots[0] & 1
+            (one, urgent_end_lsn if is_requested or _is_urgent(one) else end_lsn)
+            for one in partitions
+            if one.start_offset < one.end and slots >> one.slots[0] & 1
         ]
-        return await self._run(lambda: list(map(self._limit, allowed)))
+        return await self._run(lambda: [self._limit(*one) for one in allowed])
 
-    def _limit(self, partition: Partition) -> Partition:
+    def _limit(self, partition: Partition, end_lsn: int) -> Partition:
         for window in self._windows.all:
             if (
-                window.end_lsn > self._end_lsn
+                window.end_lsn > end_lsn
                 and (first := self._windows.first_in(window, *partition.id)) is not None
             ):
                 return partition._replace(end=min(partition.end, first))
@@ -160,3 +165,9 @@ class WindowRewriter:
         # Batches that are missing from a corrupt index would look obsolete.
         self._windows.verify_window_index(window)
         return Reclaimable(window, kept, replaced)
+
+
+def _is_urgent(partition: Partition) -> bool:
+    """Return whether the maximum lag leaves no time to wait until windows are old."""
+    lag_s = partition.max_lag_s
+    return partition.is_overdue or (lag_s is not None and lag_s <= COMPACTION_REPLICA_AGE_S)

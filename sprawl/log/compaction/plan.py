@@ -39,6 +39,8 @@ class Partition(NamedTuple):
     """Tombstone retention that began by this time has ended."""
     max_lag_s: int | None = None
     """The longest time between two full passes, if the topic limits it."""
+    is_overdue: bool = False
+    """Whether records were just evicted because they reached the maximum lag."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,72 @@
+"""When the maximum compaction lag evicts the memory tier. ``offsets_after`` reads only the disk."""
+
+import json
+
+import pytest
+
+from tests.support.storage.local import Storage, directory
+from tests.unit.log.publishing import offsets_after
+
+__all__ = ["directory"]  # fixtures
+
+LAG = {"max_compaction_lag_s": 100}
+
+
+def open_storage(directory, kafka, **options):
+    storage = Storage(directory, 1, **options)
+    storage.open()
+    storage.engine.topic_put("t", {"compaction": True, "kafka": kafka})
+    return storage
+
+
+async def publish(storage, topic="t"):
+    """Publish two values of one key, and leave them in memory."""
+    for value in "12":
+        message = json.dumps({"key": "a", "payload": value * 500}).encode()
+        storage.engine.publish_json(topic, message, storage.now_ns)
+    storage.engine.end_tick(storage.now_ns)
+    storage.tier.committer.wake()
+    await storage.tier.synced.wait(storage.engine.head_lsn())
+
+
+@pytest.mark.parametrize(
+    "kafka",
+    [LAG, {"hints": {"segment.ms": "99001"}}, LAG | {"hints": {"segment.ms": "600000"}}],
+)
+async def test_only_new_records_at_the_maximum_lag_cause_an_eviction(directory, kafka):
+    storage = open_storage(directory, kafka)
+    await publish(storage)
+    assert await offsets_after(storage, 99) == []
+    assert await offsets_after(storage, 1) == [1]
+    tail_lsn = storage.engine.tail_lsn()
+    assert tail_lsn == storage.engine.head_lsn()
+
+    storage.engine.topic_put("other", {})
+    await publish(storage, "other")
+    await offsets_after(storage, 1000)
+    await publish(storage)
+    assert await offsets_after(storage, 99) == [1]
+    assert storage.engine.tail_lsn() == tail_lsn
+    assert await offsets_after(storage, 1) == [3]
+    await storage.tier.stop()
+
+
+@pytest.mark.parametrize(
+    ("kafka", "change", "cloud_age_s"),
+    [
+        ({}, {}, None),
+        ({"hints": {"segment.ms": "600001"}}, {}, None),
+        ({"hints": {"segment.ms": "soon"}}, {}, None),
+        ({"hints": {"segment.ms": "-5000"}}, {}, None),
+        (LAG, {"cleanup_policy": "delete"}, None),
+        (LAG, {}, 3600),
+    ],
+)
+async def test_other_topics_stay_in_memory(directory, kafka, change, cloud_age_s):
+    storage = open_storage(directory, kafka, cloud_age_s=cloud_age_s)
+    await publish(storage)
+    storage.engine.topic_put("t", change)
+    tail_lsn = storage.engine.tail_lsn()
+    await offsets_after(storage, 1000)
+    assert storage.engine.tail_lsn() == tail_lsn
+    await storage.tier.stop()
