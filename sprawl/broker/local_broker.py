@@ -150,7 +150,7 @@ class LocalBroker:
         """Cancel the background tasks and save the open leases."""
         for task in self._tasks:
             task.cancel()
-        self.delivery.writer.save_leases(tuple(self.delivery.table.loaded))
+        self.delivery.writer.save_leases(tuple(self.delivery.table.loaded_subscriptions))
 
     async def wait_durable(self) -> None:
         """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""

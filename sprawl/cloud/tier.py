@@ -102,7 +102,7 @@ class CloudTier:
         self._peers: Final = peers
         self._prepare_log: Final = membership.prepare_log
         self._has_metadata: Final = membership.has_metadata
-        cluster_id = catalogue.owner().for_history(catalogue.history()).fork_id or cluster_id
+        cluster_id = catalogue.owner_record().for_history(catalogue.history()).fork_id or cluster_id
         window_queries = WindowQueries(log.store, log.windows, catalogue, disk)
         self._planner: Final = UploadPlanner(
             age_s=int(age_s), local_bytes_max=local_bytes_max, leads=not disk.is_replica
@@ -259,7 +259,7 @@ class CloudTier:
         """Start moving a fenced cluster to a new prefix; ``stats`` reports the progress."""
         await self.fencing.start_fork()
 
-    def ask(self) -> None:
+    def request_sealed_upload(self) -> None:
         """Schedule the metadata and all sealed windows for upload, regardless of their age."""
         self._metadata_writer.request()
         if windows := self._windows.all:
@@ -268,7 +268,7 @@ class CloudTier:
     async def flush(self) -> None:
         """Schedule everything in the local log for immediate upload."""
         await self._disk.evict_memory()
-        self.ask()
+        self.request_sealed_upload()
 
     async def flush_cluster(self) -> None:
         """Schedule the messages of all slots for upload. Raises Unavailable if a leader fails to."""
@@ -392,7 +392,7 @@ class CloudTier:
         if fork_id != self.session.cluster_id:
             self.session.set_cluster_id(fork_id)
             self._uploader.abandon_upload()
-            self._ownership.reset()
+            self._ownership.forget_previous_prefix()
             self._planner.retry_now()
             self._health.error = None
             _log.warning("the cloud tier continues under the new prefix %s", self._prefix.path)

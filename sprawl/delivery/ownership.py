@@ -129,7 +129,7 @@ class Ownership:
 
     def write_progress(self) -> None:
         """Persist in-flight state before slots lose their leader. Replicas reject later writes."""
-        self._delivery.writer.write_all(self._delivery.table.loaded)
+        self._delivery.writer.write_all(self._delivery.table.loaded_subscriptions)
 
     def suspend_retention(self) -> None:
         """Suspend retention until this node has caught up.

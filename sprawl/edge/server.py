@@ -154,7 +154,7 @@ class EdgeServer:
         try:
             async with asyncio.timeout(timeout_s):
                 await self._broker.wait_drained()
-                await self._connection_limits.until_empty()
+                await self._connection_limits.wait_until_empty()
         except TimeoutError:
             _log.warning(
                 "shutdown timed out; aborting %d connections and pushes to %d endpoints",

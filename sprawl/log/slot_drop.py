@@ -104,7 +104,7 @@ class SlotDropper:
     ) -> None:
         log, bitmap = self._log, slots_of(slots)
         async with (
-            self._compactor.forgetting(bitmap),
+            self._compactor.suspended_for_slot_drop(bitmap),
             self._maintenance.suspended(),
             log.windows.entries_lock,
         ):

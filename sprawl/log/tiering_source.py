@@ -45,7 +45,7 @@ class TieringSource:
         return True
 
     @asynccontextmanager
-    async def unpruned(
+    async def with_pruned_batches(
         self, first_lsn: int, slots: Iterable[int]
     ) -> AsyncIterator[Sequence[Range]]:
         """Return a context in which the window at ``first_lsn`` has all batches of ``slots``.

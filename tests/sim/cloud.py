@@ -243,7 +243,9 @@ class _Disk:
         self._shelf.windows.verify_window_index(window)
         return True
 
-    def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[tuple]:
+    def with_pruned_batches(
+        self, first_lsn: int, slots: Iterable[int]
+    ) -> AbstractAsyncContextManager[tuple]:
         """Do nothing, because the simulation never prunes replicas."""
         return nullcontext(())
 
@@ -469,7 +471,7 @@ async def _request_uploads(tier: CloudTier, rng: Random) -> None:
     """Request an immediate upload of all slots at random intervals."""
     while True:
         await asyncio.sleep(rng.uniform(0, _ASK_S))
-        tier.ask()
+        tier.request_sealed_upload()
 
 
 def _never_fenced(reason: str) -> None:

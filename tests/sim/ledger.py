@@ -392,7 +392,7 @@ class Ledger:
         for at in storage_nodes:
             if at.all.loader.can_shard and not owners[0].revision:
                 return "is not sharded"
-            for live in at.all.table.loaded:
+            for live in at.all.table.loaded_subscriptions:
                 if live.name == account.name and live.number != account.number:
                     return f"has a shard at {at.host.name} from before it was deleted"
             live = at.all.table.find(account.number)

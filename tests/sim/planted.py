@@ -419,7 +419,7 @@ def _in_flight_settled() -> None:
     give_up = SubscriptionLoader.give_up
 
     def buggy(self: SubscriptionLoader, slots: Collection[int]) -> list[str]:
-        for live in self._table.loaded:
+        for live in self._table.loaded_subscriptions:
             if live.scope & slots_of(slots) if live.revision else live.slot in slots:
                 for consumer, _, _ in live.native.in_flight_by_consumer():
                     live.native.ack_all(consumer)
@@ -446,16 +446,16 @@ def _leases_unwritten() -> None:
 def _order_not_restored() -> None:
     """A reloaded subscription loses key ordering."""
     consumers.every = 1
-    new_native = factory.new_native
+    new_native_subscription = factory.new_native_subscription
     made: set[int] = set()
 
     def unordered(engine: Any, seal: Any, number: int, slot: Any, config: Any, *more: Any) -> Any:
         if number in made:
             config = dataclasses.replace(config, order="none")
         made.add(number)
-        return new_native(engine, seal, number, slot, config, *more)
+        return new_native_subscription(engine, seal, number, slot, config, *more)
 
-    factory.new_native = unordered  # type: ignore[assignment]
+    factory.new_native_subscription = unordered  # type: ignore[assignment]
 
 
 def _starts_win() -> None:

@@ -24,7 +24,7 @@ _DEAD_LETTER_HEADER_NAMES: Final = frozenset(
 )
 
 
-def letter_headers(
+def dead_letter_headers(
     found: FoundMessage,
     path: DeadLetterPath,
     *,
@@ -52,7 +52,7 @@ def letter_headers(
     ]
 
 
-def copy_headers(letter: Message) -> list[Header]:
+def redriven_copy_headers(letter: Message) -> list[Header]:
     """Return a dead letter's headers, with ``redrive-*`` in place of ``dead-letter-*``."""
     headers = letter.headers
     count = headers.get(_REDRIVE_COUNT_HEADER, "")[:_COUNT_DIGITS_MAX]

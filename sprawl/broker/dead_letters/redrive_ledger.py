@@ -147,7 +147,7 @@ class Ledger(Struct):
         empty = HandledOffsets(OffsetSet(), OffsetSet())
         return self.partitions.setdefault(f"{topic_id}-{partition}", empty)
 
-    def action_on(self, letter_id: str) -> Action | None:
+    def action_taken_on(self, letter_id: str) -> Action | None:
         """Return what was done with one of the subscription's dead letters, if anything."""
         partition, _, offset = letter_id.rpartition("-")
         marks = self.partitions.get(partition)

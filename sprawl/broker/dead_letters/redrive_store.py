@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 import orjson
 
-from sprawl.broker.dead_letters.headers import DEAD_LETTER_ID_HEADER, copy_headers
+from sprawl.broker.dead_letters.headers import DEAD_LETTER_ID_HEADER, redriven_copy_headers
 from sprawl.broker.dead_letters.redrive_ledger import Ledger
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
@@ -80,7 +80,7 @@ class RedriveStore:
     def copy(self, letter: Message) -> None:
         """Append a copy of a dead letter for delivery. Raises SprawlError if it is rejected."""
         self._check_owner()
-        topic, headers = self._redrive_topics.copies, copy_headers(letter)
+        topic, headers = self._redrive_topics.copies, redriven_copy_headers(letter)
         value = None if letter.is_tombstone else letter.data
         record = Record(topic, letter.key, value, headers, letter.content_type)
         self._append(record, f"a copy of dead letter {letter.id}")

@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Final
 
 from sprawl._native import topic_id_text
-from sprawl.broker.dead_letters.headers import as_bytes, letter_headers
+from sprawl.broker.dead_letters.headers import as_bytes, dead_letter_headers
 from sprawl.broker.dead_letters.loop_detection import DeadLetterPath
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
@@ -129,7 +129,7 @@ class DeadLetterWriter:
             target,
             None if (key := found.stored["key"]) is None else as_bytes(key),
             None if found.stored.get("tombstone") else found.stored["payload"],
-            letter_headers(
+            dead_letter_headers(
                 found,
                 path,
                 cause="terminated" if is_terminated else "max_attempts",

@@ -123,7 +123,7 @@ class DeliveryExplainer(Struct, frozen=True):
         letters = await self._find_newest(live.dead_letter_topics, state.append_ns, headers)
         ledger = await self.redrives.ledger(live)
         for letter in letters:
-            if ledger.action_on(letter.id) is None:
+            if ledger.action_taken_on(letter.id) is None:
                 return _describe_letter(letter, is_purged=False)
         # A copy can outlive its dead letter.
         if ledger.job is not None and (pending := await self._explain_pending_copy(state)):
@@ -133,7 +133,7 @@ class DeliveryExplainer(Struct, frozen=True):
             if found.state == "skipped" or await self._has_all_dead_letters():
                 return found
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
-        if ledger.action_on(letters[0].id) == "purge":
+        if ledger.action_taken_on(letters[0].id) == "purge":
             return _describe_letter(letters[0], is_purged=True)
         state = MessageState("settled", append_ns=letters[0].timestamp_ms * _MS_NS)
         return self._describe_copy(state, letters[0].id)

@@ -51,7 +51,7 @@ def may_use_group(
     if not rights.may_consume(principal, name, ()):
         return False
     is_covered = _covers_topics(groups, name, lambda topic: rights.may_read(principal, topic))
-    owner = groups.memberships.stored(name).owner
+    owner = groups.memberships.stored(name).owner_credential
     if rules is not None and rules.is_granted_to_others(principal, name):
         # The caller may have used the group since before the name was granted. A further topic
         # could lock the grantee out.
@@ -95,7 +95,7 @@ def may_participate(
     """
     is_owner = (
         principal is not None
-        and groups.memberships.stored(name).owner == principal.name
+        and groups.memberships.stored(name).owner_credential == principal.name
         and rights.may_consume(principal, name, ())
         and not (rules is not None and rules.is_granted_to_others(principal, name))
     )
@@ -106,7 +106,7 @@ def next_owner(
     principal: Principal | None, rules: RuleAuthenticator | None, groups: Groups, name: str
 ) -> str:
     """Return the owner that the group has once the caller is a member."""
-    owner = groups.memberships.stored(name).owner
+    owner = groups.memberships.stored(name).owner_credential
     if principal is None or owner == principal.name:
         return owner
     if rules is not None and rules.is_granted_to_others(principal, name):
@@ -126,7 +126,7 @@ def _covers_topics(groups: Groups, name: str, is_allowed: Callable[[str], bool])
 
 
 def _is_owner_or_grantee(principal: Principal, groups: Groups, name: str) -> bool:
-    owner = groups.memberships.stored(name).owner
+    owner = groups.memberships.stored(name).owner_credential
     return owner == principal.name or rights.is_granted_name(principal, name)
 
 

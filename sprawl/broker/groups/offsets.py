@@ -44,7 +44,7 @@ async def reset_offset(
         offsets = await delivery.positions.clamp(offsets)
         await flush_dead_letters(delivery, name, offsets)
     delivery.require_local_slot(name)
-    committed = groups.reset(place, offset)
+    committed = groups.reset_offset(place, offset)
     if name in delivery and delivery.table.get(name).native.reads(topic, partition):
         await seek_subscription(delivery, name, offsets)
     return committed

@@ -112,7 +112,7 @@ class Janitor:
         # Slots can reference different revisions of a segment while it is being replaced.
         readable = set(map(original_key, report.readable))
         released = sorted(key for key in report.segments if original_key(key) not in readable)
-        due = await grace_periods.due_segments(
+        due = await grace_periods.segments_due_for_deletion(
             self._log_store, self._disk, released, self._now_ns()
         )
         # A copy never takes the prefix over just to delete: the original may only be stopped.

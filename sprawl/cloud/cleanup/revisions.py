@@ -172,7 +172,7 @@ class Revisions:
         for batch in await asyncio.to_thread(_record_batches, manifest, report.part_counts):
             await recorder.leaders.require(Append(batch), epoch, batch)
         await recorder.segments(epoch)
-        await recorder.publish_commits([manifest.key])
+        await recorder.register_committed_segments([manifest.key])
         await recorder.discard(stale, ())
         await recorder.ownership.acquire(unmark=set(map(object_name, stale)))
 

@@ -24,7 +24,7 @@ ABORTED_GRACE_S: Final = 86_400
 _RELEASED_STATE: Final = b"released:"
 
 
-async def due_segments(
+async def segments_due_for_deletion(
     store: LogStore, disk: Disk, released: Collection[str], now_ns: int
 ) -> list[str]:
     """Return the keys of the segments whose grace period before deletion has ended.

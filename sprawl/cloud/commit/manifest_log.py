@@ -49,7 +49,7 @@ class ManifestLog:
     @asynccontextmanager
     async def lock(self, epochs: Epochs) -> AsyncIterator[list[int]]:
         """Lock and yield the slots that are led in ``epochs`` and have a current catalogue."""
-        wanted = [slot for slot in self.still_led(epochs) if slot not in self._locked_slots]
+        wanted = [slot for slot in self.slots_still_led(epochs) if slot not in self._locked_slots]
         self._locked_slots.update(wanted)
         try:
             if self._disk.is_replica:
@@ -59,7 +59,7 @@ class ManifestLog:
         finally:
             self._locked_slots.difference_update(wanted)
 
-    def still_led(self, epochs: Epochs) -> list[int]:
+    def slots_still_led(self, epochs: Epochs) -> list[int]:
         """Return the slots that this node leads in the given epochs, in ascending order."""
         return [slot for slot, epoch in self.led_epochs().items() if epochs.get(slot) == epoch]
 
@@ -85,7 +85,7 @@ class ManifestLog:
                 sealed_lsn = await self._disk.seal_until_now()
         ready = [
             s
-            for s in self.still_led(epochs)
+            for s in self.slots_still_led(epochs)
             if s in self._inherited_until and lsns[s] <= sealed_lsn
         ]
         self._inherited_until.update({slot: (epochs[slot], 0) for slot in ready})

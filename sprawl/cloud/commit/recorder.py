@@ -191,7 +191,7 @@ class Recorder:
         """Make the leaders list their segments again before the next inventory update."""
         self._segments, self._is_inventory_current = None, False
 
-    async def publish_commits(self, keys: Collection[str]) -> None:
+    async def register_committed_segments(self, keys: Collection[str]) -> None:
         """Exempt newly committed segments from cleanup, and list them in the bucket's inventory.
 
         The caller holds ``commit_lock``. ``reconcile`` finishes what needs other slots' leaders.
@@ -448,7 +448,7 @@ class Recorder:
         await self._subscriptions_object.update(epoch)
         permit.is_committing = True
         await self.commit_build(build_name(manifests[0].key), list(records.items()), epoch)
-        await self.publish_commits([manifest.key for manifest in manifests])
+        await self.register_committed_segments([manifest.key for manifest in manifests])
 
     async def discard(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
         """Move the objects of aborted uploads to the trash, and abort multipart uploads."""

@@ -89,7 +89,7 @@ def slot_of_subscription_key(key: bytes) -> int:
     return int.from_bytes(key[1:3], "big") if key.startswith(b"/") else COORDINATOR_SLOT
 
 
-def scan_state(
+def scan_subscription_records(
     engine: Engine, store: LogStore, slots: Sequence[int], *, with_offsets: bool
 ) -> SlotReport:
     """Report the checkpointed subscription records of slots, and optionally their offsets."""

@@ -83,7 +83,7 @@ class SlotService:
             except BaseException:
                 self.log.invalidate(slots)
                 raise
-            if not set(self.log.still_led(request.epochs)).issuperset(report.slots):
+            if not set(self.log.slots_still_led(request.epochs)).issuperset(report.slots):
                 # The slot may have been dropped from this node during the scan.
                 raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
             return report
@@ -116,7 +116,7 @@ class SlotService:
                 )
             case requests.GetState(with_offsets):
                 report = await asyncio.to_thread(
-                    scans.scan_state,
+                    scans.scan_subscription_records,
                     self._engine,
                     self._log_store,
                     slots,

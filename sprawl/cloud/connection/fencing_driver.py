@@ -139,7 +139,7 @@ class Fencing:
         """
         if record.history != self._ownership.record.history:
             return False
-        await self._ownership.learn(record)
+        await self._ownership.store_record_if_newer(record)
         await self._apply_fork()
         return True
 

@@ -181,7 +181,7 @@ class BucketSession:
         await self._disk.put_states(states, [TAKEOVER_STATE])
         self.set_cluster_id(cluster_id)
         self.history, self._predecessor_history_id, self._slot_ends_at_takeover = history, "", {}
-        self._ownership.reset()
+        self._ownership.forget_previous_prefix()
         self._ownership.is_owner = False
 
     async def persist_fork_id(self, fork_id: str) -> None:

@@ -117,7 +117,7 @@ class Ownership:
         """
         return {} if self._latest_generation is None else self._latest_generation.disposable
 
-    async def learn(self, record: OwnerRecord) -> None:
+    async def store_record_if_newer(self, record: OwnerRecord) -> None:
         """Persist a committed bucket ownership record if it is newer than the known one."""
         if record.serial > self._owner_record.serial:
             self._owner_record, self._next_check_at_s = record, 0.0
@@ -214,7 +214,7 @@ class Ownership:
                 OwnerRecord(history=self._history_id(), fork_id=fork_id), epoch
             )
 
-    def reset(self) -> None:
+    def forget_previous_prefix(self) -> None:
         """Forget what was read under the previous prefix."""
         self._latest_generation = self._checked_epoch = None
         self.set_fence("")
@@ -311,10 +311,10 @@ class Ownership:
         self._last_record_serial = max(self._last_record_serial, self._owner_record.serial) + 1
         record = replace(record, serial=self._last_record_serial)
         await self._coordinator.commit_owner(msgspec.json.encode(record), epoch)
-        await self.learn(record)
+        await self.store_record_if_newer(record)
 
     async def _load_record(self) -> None:
-        await self.learn(
+        await self.store_record_if_newer(
             decode_owner(await asyncio.to_thread(self._log_store.state.get, OWNER_KEY))
         )
 

@@ -36,7 +36,7 @@ class Disk(Protocol):
     async def verify_index(self, window: Window) -> bool:
         """Return whether a sealed log window's index was intact. A corrupt one is rebuilt."""
 
-    def unpruned(
+    def with_pruned_batches(
         self, first_lsn: int, slots: Iterable[int]
     ) -> AbstractAsyncContextManager[Sequence[tuple[int, int]]]:
         """Make all batches of ``slots`` in the log window at ``first_lsn`` readable locally.

@@ -118,7 +118,7 @@ class UploadedWindows:
         # Usually the upload starts at offset 0, or the log start offset has passed it.
         if not moved or not self._engine.is_needed(*place, moved):
             return False
-        first = self._windows.first_in(window, *place)
+        first = self._windows.first_offset_in(window, *place)
         return first is not None and first < moved and self._is_intact(window, place, moved)
 
     def _is_intact(self, window: Window, place: Partition, end: int) -> bool:

@@ -14,7 +14,7 @@ from sprawl.limits import (
 from sprawl.log.catalogue.manifest_records import SlotSequence, window_ends
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import last_deleted_sequence
-from sprawl.log.checkpoint.slot_ends import snapshot_end
+from sprawl.log.checkpoint.slot_ends import sequence_after_snapshot
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore
 
@@ -73,7 +73,9 @@ class WindowQueries:
         ]
         ends = self.window_ends(places)
         absent = [place for place, end_lsn in ends.items() if not end_lsn]
-        if any(last >= snapshot_end(self._log_store.state, slot) for slot, last in absent):
+        if any(
+            last >= sequence_after_snapshot(self._log_store.state, slot) for slot, last in absent
+        ):
             return None
         # A snapshot omits entries such as acks. The batches before them can be in any window.
         windows = self._windows.all
@@ -101,7 +103,7 @@ class WindowQueries:
             if (cut := last_deleted_sequence(self._log_store.state, slot)) >= 0
         }
 
-    def fully_deleted(self, lasts: Sequences) -> tuple[dict[int, int], int]:
+    def find_fully_deleted_slots(self, lasts: Sequences) -> tuple[dict[int, int], int]:
         """Find the slots whose messages still to be uploaded were all deleted locally.
 
         ``lasts`` maps slots to the sequence that their upload should reach. Return its entries for
@@ -118,7 +120,7 @@ class WindowQueries:
             self._windows.verify_window_index(window)
             newest, pending = (
                 newest_sequences(self._log_store.index, window),
-                self.lasts(window, deleted_sequences),
+                self.last_sequences_to_upload(window, deleted_sequences),
             )
             for slot in deleted_sequences.keys() & newest.keys():
                 is_beyond = lasts[slot] <= deleted_sequences[slot] < newest[slot]
@@ -131,7 +133,7 @@ class WindowQueries:
         fully_deleted += [slot for slot, cut in deleted_sequences.items() if lasts[slot] <= cut]
         return {slot: lasts[slot] for slot in fully_deleted}, end_lsn
 
-    def lasts(self, window: Window, slots: Epochs = ALL_SLOTS) -> dict[int, int]:
+    def last_sequences_to_upload(self, window: Window, slots: Epochs = ALL_SLOTS) -> dict[int, int]:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
         newest = newest_sequences(self._log_store.index, window)
         return {

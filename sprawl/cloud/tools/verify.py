@@ -116,7 +116,7 @@ def _manifests(
     for info in bucket.manifests():
         if parse_manifest_key(info.key) is None:
             continue  # A foreign object.
-        ledger.note(info.key)
+        ledger.record_listed_key(info.key)
         if info.size_bytes > MANIFEST_BYTES_MAX:
             report(info.key, f"{info.size_bytes} bytes exceed {MANIFEST_BYTES_MAX}")
             continue
@@ -318,7 +318,7 @@ class _ManifestDatabase:
         found = self._database.execute("select 1 from finished where cover = ?", (cover,))
         return found.fetchone() is not None
 
-    def note(self, key: str) -> None:
+    def record_listed_key(self, key: str) -> None:
         """Record that a manifest key was listed."""
         self._database.execute("insert or ignore into copies values (?)", (key,))
 

@@ -99,7 +99,9 @@ class SegmentBuilder:
         if not slots or (stored := self._find_window(window)) is None:
             return {}
         await self._require_intact_index(window)
-        return await self._window_queries.query(self._window_queries.lasts, stored, slots)
+        return await self._window_queries.query(
+            self._window_queries.last_sequences_to_upload, stored, slots
+        )
 
     async def build(self, window: LocalWindow, permit: HeldPermit | None = None) -> WindowBuild:
         """Convert a sealed log window to Parquet segments and metadata objects, in the worker.
@@ -210,7 +212,7 @@ class SegmentBuilder:
         else:
             scope = {"covered": permit.covered, "epoch": permit.number}
         slots = ALL_SLOTS if permit is None else permit.assignment.slots
-        async with self._disk.unpruned(window.first_lsn, slots) as dead:
+        async with self._disk.with_pruned_batches(window.first_lsn, slots) as dead:
             patches = sorted([*patches, *((start, end, b"") for start, end in dead)])
             body, sizes = await asyncio.to_thread(self._request_body, window, ids, patches, permit)
         response = await self._object_store.call(

@@ -108,7 +108,7 @@ class EarlyUploader:
         # Sealing applies the manifest records of earlier leaders.
         await self._disk.seal_until_now()
         deleted, end_lsn = await self._window_queries.query(
-            self._window_queries.fully_deleted, lasts
+            self._window_queries.find_fully_deleted_slots, lasts
         )
         self._scheduler.notify(plan.Requested(end_lsn))
         if deleted:
@@ -131,7 +131,9 @@ class EarlyUploader:
             return
         lasts: dict[int, int] = {}
         for window in windows[:CLOUD_EXPEDITED_WINDOWS_MAX]:
-            lasts |= await self._window_queries.query(self._window_queries.lasts, window)
+            lasts |= await self._window_queries.query(
+                self._window_queries.last_sequences_to_upload, window
+            )
         requests = (
             self._send_request(peers, node_id, theirs)
             for node_id in peers.uploaders()

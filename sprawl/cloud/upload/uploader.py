@@ -247,7 +247,7 @@ class Uploader:
             elif build.name:
                 await recorder.commit_build(build.name, build.records, build.epoch)
             if keys := [one.key for one in build.objects if one.key.startswith(DATA_PREFIX)]:
-                await recorder.publish_commits(keys)
+                await recorder.register_committed_segments(keys)
 
     async def _drop(self, window: LocalWindow) -> None:
         await self._window_tracker.drop(window)

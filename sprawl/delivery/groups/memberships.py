@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final, Literal, NamedTuple, Protocol
 
 import xxhash
-from msgspec import DecodeError, Struct, msgpack, structs
+from msgspec import DecodeError, Struct, field, msgpack, structs
 
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 
@@ -91,7 +91,7 @@ class Membership(Struct, frozen=True):
     protocol: str = ""
     leader_id: str = ""
     members: tuple[Member, ...] = ()
-    owner: str = ""
+    owner_credential: str = field(default="", name="owner")
     """The name of the first member's credential, if authentication is on."""
     group_type: GroupType = "classic"
     topic_metadata: dict[str, TopicMetadata] | None = None

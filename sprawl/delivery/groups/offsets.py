@@ -454,7 +454,7 @@ class Groups:
                 # Move to the end.
                 self._offsets[place] = self._offsets.pop(place)
 
-    def reset(self, place: Place, offset: int) -> Committed:
+    def reset_offset(self, place: Place, offset: int) -> Committed:
         """Set the offset of a (group, topic, partition), even backwards, in any generation.
 
         Raises RateLimited if too many offsets exist, and Conflict if the group has Kafka members.
@@ -537,7 +537,11 @@ class Groups:
                 location="/offset",
             )
         known = self._find_valid_offset(place)
-        return known if known is not None and known.offset >= offset else self.reset(place, offset)
+        return (
+            known
+            if known is not None and known.offset >= offset
+            else self.reset_offset(place, offset)
+        )
 
 
 def group_not_found(name: str) -> NotFound:

@@ -67,12 +67,12 @@ class Coordination:
     def update_local(self) -> None:
         """Apply the cross-partition delivery constraints to this node's own partitions."""
         if self._native.has_remote:
-            follow_directive(self._native, self.directive(self._node_id))
+            follow_directive(self._native, self.build_directive(self._node_id))
         else:
             self._withheld_by_node.clear()
             self._native.coordinate(True, ())
 
-    def directive(self, node_id: str | None) -> Directive:
+    def build_directive(self, node_id: str | None) -> Directive:
         """Build the cross-partition delivery constraints for the next pull from a node."""
         if not self.is_active:
             return _DEFAULT_DIRECTIVE
@@ -121,7 +121,7 @@ class Coordination:
         }
 
     @contextmanager
-    def seeking(self) -> Iterator[None]:
+    def seek_in_progress(self) -> Iterator[None]:
         """Stop relaying unacked keys between leaders while a seek has reached only some."""
         self._seeks_in_progress += 1
         try:

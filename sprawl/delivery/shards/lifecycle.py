@@ -102,7 +102,9 @@ class ShardLifecycle:
         """Queue all sharded subscriptions for reloading after this node gained slots."""
         self.slots_removed()
         self._load_queue.update(
-            dict.fromkeys(live.number for live in self._delivery.table.loaded if live.revision)
+            dict.fromkeys(
+                live.number for live in self._delivery.table.loaded_subscriptions if live.revision
+            )
         )
 
     def slots_removed(self) -> None:

@@ -13,7 +13,7 @@ from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.inactive_shards import Rank, SavedProgress
 from sprawl.delivery.state.records import Partition
-from sprawl.delivery.subscriptions.factory import new_native
+from sprawl.delivery.subscriptions.factory import new_native_subscription
 from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.model import Slots
 
@@ -113,7 +113,9 @@ class RetentionHolds:
         self._by_subscription_id.pop(number, None)
         holds = listed is not None and listed.config.hold_retention
         if listed is not None and holds:
-            native = new_native(self._engine, self._ack_signer, number, listed.slot, listed.config)
+            native = new_native_subscription(
+                self._engine, self._ack_signer, number, listed.slot, listed.config
+            )
             native.hold()
             # An unsharded subscription rewrites all its progress when it starts to hold.
             for state in () if known is None or listed.revision else known.native.states():

@@ -13,7 +13,7 @@ from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription
 
 
-def new_native(
+def new_native_subscription(
     engine: NativeEngine,
     ack_seal: AckSeal,
     number: int,
@@ -83,7 +83,9 @@ class SubscriptionFactory:
         """
         slot = slot_of_subscription(name)
         copies = redrive_topics(slot, number).copies
-        return new_native(self._engine, self._ack_signer, number, slot, config, revision, copies)
+        return new_native_subscription(
+            self._engine, self._ack_signer, number, slot, config, revision, copies
+        )
 
     def wrap(
         self,

@@ -77,7 +77,7 @@ class SubscriptionLoader:
             live.is_paused, live.touched_ns = of.is_paused, self._now_ns()
             live.positioned, live.creator = of.positioned, of.creator
             live.former_dead_letters = of.former_dead_letters
-            self._table.own(live)
+            self._table.register_as_owner(live)
         self._table.add_slots(slots)
         if stored:
             self._scheduler.start_unknown_topic_grace()
@@ -124,7 +124,7 @@ class SubscriptionLoader:
             for name in reversed(self._table.names)
             if (live := self._table.by_name[name]).slot in slots
         ]
-        shards = [live for live in self._table.loaded if live.scope & gone]
+        shards = [live for live in self._table.loaded_subscriptions if live.scope & gone]
         self._writer.write_all(dict.fromkeys((*owned, *shards)))
         scopes: dict[Slots, SlotSet] = {}
         for live in shards:

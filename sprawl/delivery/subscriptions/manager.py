@@ -266,7 +266,7 @@ class Subscriptions:
             known.close_as_replaced()
             self.table.remove(known)
         self.table.add(live)
-        self.table.own(live)
+        self.table.register_as_owner(live)
         return "created" if known is None else "replaced"
 
     def _former_dead_letters(self, known: LiveSubscription, current: str) -> tuple[str, ...]:
@@ -450,7 +450,7 @@ class Subscriptions:
 
     def _background_jobs(self) -> Iterator[bool]:
         """Run one background job per step. Yields True if another follows in the same tick."""
-        backlogs = self.metrics.sum_backlogs(self.table.loaded)
+        backlogs = self.metrics.sum_backlogs(self.table.loaded_subscriptions)
         while True:
             # A standalone node keeps its log empty until the first subscription or group.
             if self.table.by_name or self._records.has_markers:
@@ -459,7 +459,7 @@ class Subscriptions:
             yield True
             next(backlogs)
             yield True
-            self.losses.update_predictions(self.table.loaded)
+            self.losses.update_predictions(self.table.loaded_subscriptions)
             yield False
 
     def _delete_idle_subscriptions(self, now_ns: int) -> None:

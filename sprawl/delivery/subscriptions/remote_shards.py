@@ -386,7 +386,7 @@ class RemoteShards:
                 is_partly_applied = True
 
         try:
-            with self._coordination.seeking():
+            with self._coordination.seek_in_progress():
                 await at_all_leaders(
                     self._router,
                     slots_of({slot for slot, _ in sought}),
@@ -471,7 +471,7 @@ class RemoteShards:
         ``wants_in_flight`` also requests each consumer's unacked message and byte counts.
         """
         coordination = self._coordination
-        directive = coordination.directive(node_id) if isinstance(request, Pull) else None
+        directive = coordination.build_directive(node_id) if isinstance(request, Pull) else None
         generation = coordination.generation
         address = self._address(
             slots, directive, wants_in_flight=wants_in_flight or node_id in self._in_flight

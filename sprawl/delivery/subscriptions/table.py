@@ -57,7 +57,7 @@ class SubscriptionTable:
         return self._served_slots_bitset
 
     @property
-    def loaded(self) -> Collection[LiveSubscription]:
+    def loaded_subscriptions(self) -> Collection[LiveSubscription]:
         """All loaded subscriptions, including the local parts of those that other nodes own."""
         return self._by_id.values()
 
@@ -91,7 +91,10 @@ class SubscriptionTable:
         return self.by_name.get(live.name) is live
 
     def add(self, live: LiveSubscription) -> None:
-        """Index a subscription by id and start maintaining it. ``own`` also indexes its name."""
+        """Index a subscription by id and start maintaining it.
+
+        ``register_as_owner`` also indexes its name.
+        """
         self._by_id[live.number] = live
         if live.config.hold_retention:
             self.retention_holds_count += 1
@@ -102,7 +105,7 @@ class SubscriptionTable:
         if self.is_draining:
             live.drain()
 
-    def own(self, live: LiveSubscription) -> None:
+    def register_as_owner(self, live: LiveSubscription) -> None:
         """Register an added subscription under its name, making this node its owner."""
         self.by_name[live.name] = live
         insort(self.names, live.name)
@@ -143,11 +146,11 @@ class SubscriptionTable:
     def attach(self, watcher: Watcher) -> None:
         """Register all current and future subscriptions for new-record notifications."""
         self._watcher = watcher
-        for live in self.loaded:
+        for live in self.loaded_subscriptions:
             live.attach(watcher)
 
     def drain(self) -> None:
         """End all current and future waiting pulls with an empty result, for shutdown."""
         self.is_draining = True
-        for live in self.loaded:
+        for live in self.loaded_subscriptions:
             live.drain()

@@ -78,7 +78,7 @@ def _times_to_loss_s(call: Call) -> Mapping[str, float]:
         return times_s
     return {
         live.name: times_s[live.name]
-        for live in delivery.table.loaded
+        for live in delivery.table.loaded_subscriptions
         if live.name in times_s
         and rights.may_describe_subscription(call.principal, live.name, live.config.topics)
     }

@@ -33,7 +33,7 @@ _PULL_BYTES_MAX: Final = 256 * 1024
 _PULL_MESSAGES_MAX: Final = 1_000
 _NDJSON_HEADERS: Final = (("Content-Type", "application/x-ndjson"),)
 _SUBSCRIPTION_COMMANDS: Final = frozenset({"ack", "nack", "extend", "term"})
-_OK: Final = 200
+_HTTP_OK: Final = 200
 _NORMAL_CLOSURE: Final = 1000
 _INTERNAL_ERROR: Final = 1011
 _TRY_AGAIN_LATER: Final = 1013
@@ -211,7 +211,7 @@ class TopicSocket:
         results: list[bytes] = []
         if error is None:
             response = reply.result()
-            is_accepted = response.status == _OK
+            is_accepted = response.status == _HTTP_OK
             results = response.body.splitlines() if is_accepted else [response.body] * count
         if len(results) != count:
             self.socket.close(_TRY_AGAIN_LATER, "the leader of a partition was lost")

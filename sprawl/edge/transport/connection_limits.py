@@ -144,6 +144,6 @@ class ConnectionCaps:
         if not self._count:
             self._empty.set()
 
-    async def until_empty(self) -> None:
+    async def wait_until_empty(self) -> None:
         """Wait until no connection is open."""
         await self._empty.wait()

@@ -39,7 +39,7 @@ async def page(call: Call) -> Response:
     topics = _topics_left_to_read(call.engine, _readable_topics(call, live), start)
     found = await _read_letters(call.context.connect, live.name, topics, start, limit)
     ledger = await call.broker.redrives.ledger(live)
-    letters = [one for one in found["messages"] if ledger.action_on(one["id"]) is None]
+    letters = [one for one in found["messages"] if ledger.action_taken_on(one["id"]) is None]
     return json_response({"topic": live.config.dead_letter, **found, "messages": letters})
 
 

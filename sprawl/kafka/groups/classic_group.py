@@ -78,7 +78,7 @@ class ClassicGroup(Generic[Waiter]):
     ) -> None:
         self.name: Final = stored.name
         self.state = stored.state
-        self.owner = stored.owner
+        self.owner = stored.owner_credential
         self.replies: Final[list[tuple[Waiter, Reply]]] = []
         self.is_dirty = False
         self._new_id: Final = new_id

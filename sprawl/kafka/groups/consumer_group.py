@@ -94,7 +94,7 @@ class ConsumerGroup:
 
     def __init__(self, stored: Membership, now_s: float, look_up: TopicLookup) -> None:
         self.name: Final = stored.name
-        self.owner = stored.owner
+        self.owner = stored.owner_credential
         self.is_dirty = False
         self._look_up: Final = look_up
         self._epoch = stored.generation
@@ -135,7 +135,7 @@ class ConsumerGroup:
             CONSUMER,
             self._assignor,
             members=self._members(),
-            owner=self.owner,
+            owner_credential=self.owner,
             group_type="consumer",
             topic_metadata=self._topic_metadata,
         )

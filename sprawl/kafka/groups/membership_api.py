@@ -87,7 +87,10 @@ async def heartbeat(coordinator: GroupCoordinator, call: Call) -> Fields:
         try:
             # Renew first, so that a slow confirmation does not expire the session.
             coordinator.heartbeat(request.group_id, identity)
-            if call.user and not call.node.groups.memberships.stored(request.group_id).owner:
+            if (
+                call.user
+                and not call.node.groups.memberships.stored(request.group_id).owner_credential
+            ):
                 coordinator.set_owner(request.group_id, owner_after_join(call))
         finally:
             await coordinator.require_current(request.group_id, since_s)

@@ -110,7 +110,7 @@ class Catalogue:
         with self._lock:
             return list(self._segment_sizes)
 
-    def owner(self) -> OwnerRecord:
+    def owner_record(self) -> OwnerRecord:
         """Return the stored record of this log's bucket ownership, or a blank one."""
         return decode_owner(self._log_store.state.get(OWNER_KEY))
 
@@ -402,7 +402,7 @@ def unapplied_states(
     for key, value in records:
         if key == OWNER_KEY:
             # The state can be ahead of the sealed windows.
-            if decode_owner(value).serial > catalogue.owner().serial:
+            if decode_owner(value).serial > catalogue.owner_record().serial:
                 states[key] = value
             continue
         if key == BUILD_KEY:

@@ -49,7 +49,7 @@ def cloud_index_states(catalogue: Catalogue, records: Sequence[Record]) -> dict[
     """Return the state records to store for a page of exported records."""
     states = states_of_records(records, 0)
     # Every node also learns the owner record from the coordinator.
-    if decode_owner(states.get(OWNER_KEY)).serial <= catalogue.owner().serial:
+    if decode_owner(states.get(OWNER_KEY)).serial <= catalogue.owner_record().serial:
         states.pop(OWNER_KEY, None)
     return states
 

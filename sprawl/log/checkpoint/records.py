@@ -70,7 +70,7 @@ def restore_metadata(engine: Engine, store: StateStore) -> None:
         engine.recovery.restore_metadata(name[len(_SUBSCRIPTION) :], value)
 
 
-def restore_ends(engine: Engine, store: StateStore) -> None:
+def restore_offsets_and_sequences(engine: Engine, store: StateStore) -> None:
     """Load log start offsets and slot sequences. Call after all topics are restored."""
     for name, value in store.items(_START_OFFSET_STATE):
         topic_id, partition = _PARTITION_KEY.unpack(name[len(_START_OFFSET_STATE) :])

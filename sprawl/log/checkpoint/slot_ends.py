@@ -33,7 +33,7 @@ def resume_state(slot: int, topic_id: int, partition: int, offset: int) -> dict[
     return {_PARTITION.pack(SLOT_END_STATE, slot, topic_id, partition): encode_counter(offset)}
 
 
-def snapshot_end(store: StateStore, slot: int) -> int:
+def sequence_after_snapshot(store: StateStore, slot: int) -> int:
     """Return the sequence at which a slot continued after its snapshot, or 0 if it had none."""
     value = store.get(_SLOT.pack(SLOT_END_STATE, slot))
     return 0 if value is None else msgpack.decode(value, type=SlotEnd)[1]

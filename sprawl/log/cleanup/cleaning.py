@@ -99,7 +99,7 @@ class WindowCleaner:
                 self._scan.restart()
                 return
             try:
-                async with self.refilled(window):
+                async with self.keeping_live_batches(window):
                     # Batches that have since fallen below the log start offset were not refilled.
                     found = await log.pool.run(partial(self._scan.refresh, found))
                     # Those offsets must survive a crash.
@@ -112,7 +112,7 @@ class WindowCleaner:
                 _log.debug("cleaning of window %d postponed: %s", window.first_lsn, error.detail)
 
     @contextlib.asynccontextmanager
-    async def refilled(self, window: Window) -> AsyncIterator[None]:
+    async def keeping_live_batches(self, window: Window) -> AsyncIterator[None]:
         """Keep all live batches in ``window``, because its new index is built from its bytes."""
         async with self._windows.entries_lock:
             await self._pruning.refill(window, ALL_SLOTS)

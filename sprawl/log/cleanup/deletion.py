@@ -83,7 +83,7 @@ class WindowDeleter:
         if not self._windows.all:
             return False
         log, window = self._log, self._windows.all[0]
-        async with log.index_repair.rebuilding():
+        async with log.index_repair.rebuild_on_corruption():
             if not await log.pool.run(partial(self._may_discard, window)):
                 return False
             # Being full is normal for a memory-only log.

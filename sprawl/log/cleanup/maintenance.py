@@ -89,9 +89,9 @@ class LogMaintenance:
             await log.checkpointer.delete_purged_topics()
             await log.checkpointer.expire_dedup_states()
             await apply_retention(log)
-            async with log.index_repair.rebuilding():
+            async with log.index_repair.rebuild_on_corruption():
                 await self.deleter.delete_obsolete()
-            async with log.index_repair.rebuilding():
+            async with log.index_repair.rebuild_on_corruption():
                 await self.cleaner.clean(full_scan=full_scan)
             await self._enforce_size_limit()
             return self.deleter.dropped_windows - dropped_before
@@ -103,7 +103,7 @@ class LogMaintenance:
     @contextlib.asynccontextmanager
     async def exclusive(self, window: Window) -> AsyncIterator[None]:
         """Suspend maintenance and slot drops, and restore the pruned batches of ``window``."""
-        async with self._round_lock, self.cleaner.refilled(window):
+        async with self._round_lock, self.cleaner.keeping_live_batches(window):
             yield
 
     async def release_to_cloud(self, window: Window, lost: FindLostSpans | None = None) -> None:
@@ -127,7 +127,7 @@ class LogMaintenance:
         percent = await limit.measure_percent()
         await limit.grow_map_if_needed()
         if percent >= DISK_CLEAN_PERCENT and self.cleaner.is_full_scan_due():
-            async with self._log.index_repair.rebuilding():
+            async with self._log.index_repair.rebuild_on_corruption():
                 await self.cleaner.clean(full_scan=True)
             percent = await limit.measure_percent()
         can_discard = False

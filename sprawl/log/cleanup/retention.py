@@ -45,7 +45,7 @@ async def apply_retention(log: OpenLog) -> None:
         if overdue.cloud_end and log.has_cloud:
             await _retire_from_cloud(log, overdue)
         else:
-            async with log.index_repair.rebuilding():
+            async with log.index_repair.rebuild_on_corruption():
                 await _retire_from_disk(log, overdue)
     await log.checkpointer.save_start_offsets()
 

@@ -104,7 +104,7 @@ class Compactor:
         return offsets
 
     @asynccontextmanager
-    async def forgetting(self, slots: Slots) -> AsyncIterator[None]:
+    async def suspended_for_slot_drop(self, slots: Slots) -> AsyncIterator[None]:
         """Suspend compaction while ``slots`` are dropped, and discard their scan results."""
         async with self._lock:
             kept = {one.id for one in self.partitions() if not slots >> one.slots[0] & 1}

@@ -68,7 +68,7 @@ class WindowRewriter:
         for window in self._windows.all:
             if (
                 window.end_lsn > end_lsn
-                and (first := self._windows.first_in(window, *partition.id)) is not None
+                and (first := self._windows.first_offset_in(window, *partition.id)) is not None
             ):
                 return partition._replace(end=min(partition.end, first))
         return partition
@@ -109,7 +109,10 @@ class WindowRewriter:
         """
         replaced: dict[int, bytes] = {}
         resized: list[Resized] = []
-        if all(self._windows.first_in(window, *partition) is None for partition in plan.partitions):
+        if all(
+            self._windows.first_offset_in(window, *partition) is None
+            for partition in plan.partitions
+        ):
             return replaced, resized
         total = saved = 0
         for entries in self._compacted_topic_entries(window):

@@ -51,7 +51,7 @@ def subscription_items(
             yield (slot, key), len(key) + len(value), (slot, (key, value))
 
 
-def cloud_items(
+def manifest_record_items(
     store: LogStore, catalogue: Catalogue, slots: Iterable[int]
 ) -> Iterator[tuple[Position, int, tuple[int, Record]]]:
     """List the manifest records of the uploads that have left the local disk."""

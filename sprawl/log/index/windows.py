@@ -133,10 +133,10 @@ def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
 def newest_sequences(store: IndexStore, window: Window) -> dict[int, int]:
     """Return the last sequence of each slot in a window. Raises IndexCorrupted."""
     with reporting_index_corruption(window):
-        return newest_in(store.values(window.first_lsn, Section.SLOTS))
+        return newest_sequences_in(store.values(window.first_lsn, Section.SLOTS))
 
 
-def newest_in(values: Iterable[bytes]) -> dict[int, int]:
+def newest_sequences_in(values: Iterable[bytes]) -> dict[int, int]:
     """Return the last sequence of each slot in an index's slot section. Raises LogDamaged."""
     return {slot: sequence for value in values for slot, sequence, _ in last_sequences(value)}
 
@@ -200,7 +200,7 @@ class Windows:
         self._index = index
         self._windows = tuple(windows)
         # Consecutive reads of a partition probe the same windows in their binary search.
-        self._cached_first_offset = lru_cache(_FIRST_OFFSETS_CACHED)(self.first_in)
+        self._cached_first_offset = lru_cache(_FIRST_OFFSETS_CACHED)(self.first_offset_in)
 
     @property
     def all(self) -> tuple[Window, ...]:
@@ -346,7 +346,7 @@ class Windows:
                 high = at - 1
         return best
 
-    def first_in(self, window: Window, topic_id: int, partition: int) -> int | None:
+    def first_offset_in(self, window: Window, topic_id: int, partition: int) -> int | None:
         """Return a partition's first offset in a window, or None. Raises IndexCorrupted."""
         return next((f.base for f in self._iter_batches(window, topic_id, partition, 0, 1)), None)
 

@@ -40,7 +40,7 @@ class IndexRepair:
             return await self._run_in_pool(lookup)
 
     @asynccontextmanager
-    async def rebuilding(self) -> AsyncIterator[None]:
+    async def rebuild_on_corruption(self) -> AsyncIterator[None]:
         """Catch IndexCorrupted and rebuild the index. The aborted work is not retried."""
         try:
             yield

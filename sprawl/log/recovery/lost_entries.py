@@ -61,13 +61,13 @@ def loss_state(losses: Iterable[Loss]) -> dict[bytes, bytes]:
     return {_LOST_STATE: msgpack.encode(sorted(losses, key=lambda loss: loss.lsn))}
 
 
-def seal_state(end_lsn: int) -> dict[bytes, bytes]:
+def forced_seal_state(end_lsn: int) -> dict[bytes, bytes]:
     """Make recovery seal a replica's log up to ``end_lsn``, because it cannot replay a loss."""
     return {_FORCED_SEAL_STATE: encode_counter(end_lsn)}
 
 
 def forced_seal_lsn(store: StateStore) -> int:
-    """Return the position that ``seal_state`` recorded, or 0."""
+    """Return the position that ``forced_seal_state`` recorded, or 0."""
     return store.get_counter(_FORCED_SEAL_STATE)
 
 

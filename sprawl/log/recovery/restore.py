@@ -30,8 +30,8 @@ from sprawl.log.checkpoint.records import (
     last_deleted_sequence,
     load_dedup_states,
     load_subscriptions,
-    restore_ends,
     restore_metadata,
+    restore_offsets_and_sequences,
     restore_topics,
     stale_progress,
     subscription_changes,
@@ -44,7 +44,7 @@ from sprawl.log.checkpoint.slot_ends import (
     restore_slot_ends,
 )
 from sprawl.log.index.floors import dead_bytes_key, dead_slots, load_floors
-from sprawl.log.index.windows import Window, newest_in
+from sprawl.log.index.windows import Window, newest_sequences_in
 from sprawl.log.recovery.lost_entries import (
     corruption_state,
     encode_position_counts,
@@ -207,7 +207,7 @@ def _restore_windows(
             engine.recovery.restore_topics(value)
         if window.first_lsn >= settled_lsn:
             later |= subscription_records(values)
-    restore_ends(engine, store.state)
+    restore_offsets_and_sequences(engine, store.state)
     unapplied: dict[bytes, bytes] = {}
     if catalogue is not None:
         engine.recovery.set_cloud(True)
@@ -309,7 +309,9 @@ def unapplied_manifest_states(
         windows = (
             (
                 window.end_lsn,
-                newest_in(_index_section_values(store.index, found, window, Section.SLOTS)),
+                newest_sequences_in(
+                    _index_section_values(store.index, found, window, Section.SLOTS)
+                ),
             )
             for window in found.windows
         )

@@ -27,7 +27,7 @@ from sprawl.log.repair.entry_parser import (
     is_intact,
     read_unverified,
     scan_entries,
-    splice,
+    splice_corrupt_copies,
 )
 from sprawl.log.repair.messages import PeerCopies, Peers, Wanted
 from sprawl.log.store.payloads import is_corrupt
@@ -252,7 +252,7 @@ class BatchRepair:
         for batch, window, wanted, data, _ in corrupt:
             offsets = topic_id, partition, batch.base, batch.end
             same = sorted(intact.get(batch.base, ()), key=lambda one: len(one) != batch.length)
-            if copy := same[0] if same else splice(data, copies.entries.corrupt):
+            if copy := same[0] if same else splice_corrupt_copies(data, copies.entries.corrupt):
                 result.found[batch.lsn] = copy
                 if len(copy) != batch.length:
                     result.needs_snapshot = True

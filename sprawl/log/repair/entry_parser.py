@@ -144,7 +144,7 @@ def is_copy_of(corrupt: bytes, intact: bytes) -> bool:
     )
 
 
-def splice(corrupt: bytes, others: Iterable[bytes]) -> bytes | None:
+def splice_corrupt_copies(corrupt: bytes, others: Iterable[bytes]) -> bytes | None:
     """Return the entry if another copy is corrupt only before or only after the local corruption."""
     for other in others:
         if len(other) != len(corrupt) or other == corrupt:

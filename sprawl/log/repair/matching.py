@@ -20,7 +20,7 @@ from sprawl.log.repair.entry_parser import (
     header_of,
     is_copy_of,
     is_intact,
-    splice,
+    splice_corrupt_copies,
 )
 from sprawl.log.repair.messages import Entries, Wanted
 
@@ -50,7 +50,7 @@ def match_by_checksum(corrupt: Iterable[ParsedEntry], found: Entries) -> dict[in
     fills = {}
     for one in corrupt:
         same = (entry for entry in by_length.get(len(one.data), ()) if is_copy_of(one.data, entry))
-        if entry := next(same, None) or splice(one.data, found.corrupt) or b"":
+        if entry := next(same, None) or splice_corrupt_copies(one.data, found.corrupt) or b"":
             fills[one.lsn] = entry
     return fills
 

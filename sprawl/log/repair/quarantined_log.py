@@ -19,10 +19,10 @@ from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import (
     Loss,
     corruption_state,
+    forced_seal_state,
     known_corruption,
     load_losses,
     loss_state,
-    seal_state,
 )
 from sprawl.log.recovery.replica_status import REPAIRABLE, REPAIRING_STATE, UNVERIFIED_STATE
 from sprawl.log.recovery.scan import LogLayout, read_layout, scan_log
@@ -226,7 +226,7 @@ class QuarantinedLog:
             losses = {one.lsn: one for one in load_losses(store.state)}
             losses |= {one.lsn: _loss_of(one, is_known=one not in unknown) for one in lost}
             headers = [one.header for one in lost if one.header and one not in unknown]
-            states |= loss_state(losses.values()) | seal_state(end_lsn)
+            states |= loss_state(losses.values()) | forced_seal_state(end_lsn)
             states |= extended_slot_end_states(
                 store.state, [(h.slot, h.sequence, h.epoch) for h in headers]
             )

@@ -20,7 +20,7 @@ from sprawl.log.catalogue.manifest_records import (
 )
 from sprawl.log.catalogue.segments import Catalogue, CatalogueUpdate, unapplied_states
 from sprawl.log.checkpoint.records import last_deleted_sequence
-from sprawl.log.index.windows import Window, newest_in, newest_sequences
+from sprawl.log.index.windows import Window, newest_sequences, newest_sequences_in
 from sprawl.log.open_log import OpenLog
 from sprawl.log.store.index_store import Item, Section, section_values
 from sprawl.log.store.log_store import LogStore
@@ -45,7 +45,7 @@ def plan_catalogue_update(
     def newest() -> Iterator[tuple[int, Mapping[int, int]]]:
         for window in windows:
             yield window.end_lsn, newest_sequences(store.index, window)
-        yield sealed.end_lsn, newest_in(section_values(items, Section.SLOTS))
+        yield sealed.end_lsn, newest_sequences_in(section_values(items, Section.SLOTS))
 
     def ends(sequences: Collection[SlotSequence]) -> dict[SlotSequence, int]:
         return window_ends(sequences, partial(last_deleted_sequence, store.state), newest())

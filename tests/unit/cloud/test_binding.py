@@ -189,18 +189,18 @@ async def test_cleaned_sequences_count_as_deleted_only_without_remaining_message
     lasts = [
         newest_sequences(storage.tier.store.index, one)[slot] for one in (first, second, third)
     ]
-    assert indexes.fully_deleted({slot: lasts[0]}) == ({}, 0)
+    assert indexes.find_fully_deleted_slots({slot: lasts[0]}) == ({}, 0)
     # Simulate cleaning the second window.
     await storage.tier.committer.put_states(slot_states(storage.tier.store, second))
-    assert indexes.fully_deleted({slot: lasts[1]}) == ({}, first.end_lsn)
+    assert indexes.find_fully_deleted_slots({slot: lasts[1]}) == ({}, first.end_lsn)
     storage.tier.windows.drop_oldest()
-    assert indexes.fully_deleted({slot: lasts[1]}) == ({}, second.end_lsn)
+    assert indexes.find_fully_deleted_slots({slot: lasts[1]}) == ({}, second.end_lsn)
     storage.tier.windows.drop_oldest()
-    assert indexes.fully_deleted({slot: lasts[1]}) == ({slot: lasts[1]}, 0)
-    assert indexes.fully_deleted({slot: lasts[1] + 1}) == ({}, third.end_lsn)
+    assert indexes.find_fully_deleted_slots({slot: lasts[1]}) == ({slot: lasts[1]}, 0)
+    assert indexes.find_fully_deleted_slots({slot: lasts[1] + 1}) == ({}, third.end_lsn)
     storage.tier.windows.drop_oldest()
     # The sequence now looks like one that is not sealed yet.
-    assert indexes.fully_deleted({slot: lasts[2]}) == ({}, 0)
+    assert indexes.find_fully_deleted_slots({slot: lasts[2]}) == ({}, 0)
 
 
 @pytest.mark.parametrize("state", [b"", CORRUPTION_STATE, DELETED_CORRUPT_STATE])

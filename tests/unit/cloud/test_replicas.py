@@ -178,7 +178,7 @@ async def test_log_becomes_replicated_only_after_a_standalone_commit_ends(
 
     monkeypatch.setattr(Recorder, "commit_standalone", halt)
     writing = asyncio.ensure_future(write(storage))
-    cloud.ask()
+    cloud.request_sealed_upload()
     moving = asyncio.ensure_future(cloud.run())
     async with asyncio.timeout(30):
         await is_halfway.wait()
@@ -249,7 +249,7 @@ async def test_next_leader_finishes_an_interrupted_upload(
         await asyncio.Event().wait()
 
     monkeypatch.setattr(owner, name, die)
-    cloud.ask()
+    cloud.request_sealed_upload()
     moving = asyncio.ensure_future(cloud.run())
     async with asyncio.timeout(30):
         await is_dead.wait()
@@ -265,7 +265,7 @@ async def test_next_leader_finishes_an_interrupted_upload(
     moving = asyncio.ensure_future(other.run())
     await until(lambda: other._planner._has_removed_orphans)
     await second.tier.evict_memory()
-    other.ask()
+    other.request_sealed_upload()
     await until(lambda: all(is_uploaded(second, topic) for topic in TOPICS))
     await cancel_tasks(moving, writing)
     found = in_bucket(place)

@@ -56,7 +56,7 @@ async def test_index_verified_at_startup_is_rechecked_only_for_the_build(
     (window,) = storage.tier.windows.all
     cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
-    cloud.ask()
+    cloud.request_sealed_upload()
     moving = asyncio.ensure_future(cloud.run())
     await _until(storage, lambda: cloud.stats().moved_windows > 0)
     assert looked_at == [window]
@@ -102,7 +102,7 @@ async def test_expiry_yields_to_the_event_loop_between_ranges(
     engine = RecordingEngine(storage.engine)
     cloud = new_cloud_tier(storage, worker, place, engine)
     await cloud.open()
-    cloud.ask()
+    cloud.request_sealed_upload()
     moving = asyncio.ensure_future(cloud.run())
     await _until(storage, lambda: cloud.stats().moved_windows > 0)
     assert cloud.catalogue.segments_count == 1
@@ -136,7 +136,7 @@ async def test_window_of_internal_records_is_dropped_without_new_records(
     end_lsn = storage.engine.head_lsn()
     cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
-    cloud.ask()
+    cloud.request_sealed_upload()
     moving = asyncio.ensure_future(cloud.run())
     await _until(storage, lambda: cloud.stats().moved_windows > 0)
     assert storage.engine.head_lsn() == end_lsn
@@ -183,7 +183,7 @@ async def test_failures_during_shutdown_are_not_logged(
     await storage.tier.evict_memory()
     cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
-    cloud.ask()
+    cloud.request_sealed_upload()
     moving = asyncio.ensure_future(cloud.run())
     await _until(storage, lambda: cloud.stats().moved_windows > 0)
     found = storage.engine.topic_get("a")

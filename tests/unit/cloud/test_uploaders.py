@@ -114,7 +114,7 @@ async def test_request_on_one_node_makes_every_leader_upload(
     pair: Pair, place: StoreLocation
 ) -> None:
     one, other = pair
-    one.cloud.ask()
+    one.cloud.request_sealed_upload()
     await until(has_uploaded(one))
     assert is_there_once(place)
     pieces = [manifest for _, manifest in one.cloud.catalogue.manifest_parts()]
@@ -149,7 +149,7 @@ async def test_cleanup_keeps_objects_that_a_peer_is_uploading(
 ) -> None:
     one, other = pair
     has_put, resume = halt_after_puts(other)
-    one.cloud.ask()
+    one.cloud.request_sealed_upload()
     await has_put.wait()
     await until(has_uploaded(one, OURS))
     listed = await one.cloud._uploader._perform(List())
@@ -164,7 +164,7 @@ async def test_cleanup_keeps_objects_that_a_peer_is_uploading(
 async def test_stale_leader_cannot_commit(pair: Pair, place: StoreLocation) -> None:
     one, other = pair
     has_put, resume = halt_after_puts(other)
-    one.cloud.ask()
+    one.cloud.request_sealed_upload()
     await has_put.wait()
     await until(has_uploaded(one, OURS))
     before = segments(place)
@@ -197,7 +197,7 @@ async def test_warning_names_the_leader_that_cannot_upload(
         raise StoreUnreachable("connection refused")
 
     other.cloud._uploader._put = put  # type: ignore[method-assign]
-    one.cloud.ask()
+    one.cloud.request_sealed_upload()
     warning = "because node two cannot upload the slots it leads: uploading: connection refused"
     await until(lambda: warning in caplog.text)
     await until(has_uploaded(one, OURS))
@@ -248,7 +248,7 @@ async def test_failed_commit_for_a_peer_reveals_the_coordinators_outage(
 ) -> None:
     one, other = pair
     has_put, resume = halt_after_puts(other)
-    one.cloud.ask()
+    one.cloud.request_sealed_upload()
     await has_put.wait()
     await until(lambda: has_uploaded(one, OURS)() and not one.cloud._planner.is_uploading)
     monkeypatch.setattr(

@@ -170,5 +170,5 @@ def segments(place: StoreLocation) -> list[Path]:
 
 async def upload_until(storage: Storage, cloud: CloudTier, is_reached: Callable[[], bool]) -> None:
     await storage.tier.evict_memory()
-    cloud.ask()
+    cloud.request_sealed_upload()
     await until(is_reached)

@@ -34,7 +34,7 @@ def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
     groups = (log := Log()).open()
     groups.memberships.save(membership(10))
     groups.store_offsets("g", "t", {0: Commit(5, "kept"), 1: Commit(6, "replaced")})
-    groups.reset(("g", "t", 1), 2)
+    groups.reset_offset(("g", "t", 1), 2)
     assert [one.metadata for one in log.open().offsets_of("g")["t"].values()] == ["kept", ""]
     assert log.slots == {slot_of_group("g")}
     assert all(key.startswith(UNPREFIXED_KINDS) for key in log.records)
@@ -55,8 +55,8 @@ def test_unknown_consumer_formats_yield_nothing(data):
 async def test_groups_with_the_least_lag_share_a_metric_label():
     groups = (log := Log()).open()
     for lag in range(1, SUBSCRIPTION_SERIES_MAX + 3):
-        groups.reset((f"g{lag}", "t", 0), 1000 - lag)
-    groups.reset(("before-start", "t", 0), 0)
+        groups.reset_offset((f"g{lag}", "t", 0), 1000 - lag)
+    groups.reset_offset(("before-start", "t", 0), 0)
     sampler = GroupLag(log, groups, None)
     await sampler.sample()
     values = sampler.values(lambda _: True)

@@ -76,7 +76,7 @@ async def unmigrated(leads: dict[int, str]) -> tuple[SharedLog, dict[bytes, byte
     node = current.nodes["a"]
     node.subscribe("work", "jobs", hold_retention=True)
     node.groups.put("readers", ["jobs"], [], None)
-    node.groups.reset(("readers", "jobs", 0), 2)
+    node.groups.reset_offset(("readers", "jobs", 0), 2)
     await node.ack("work", node.take("work")[0])
     current.replicate()
     own, _ = by_slot(committed(node))

@@ -265,7 +265,7 @@ def test_group_and_offsets_move_with_their_slot() -> None:
     log = loaded_cluster({READERS: "b"})
     coordinator, leader, successor = log.nodes.values()
     leader.groups.put("readers", ["jobs"], ["one"], None)
-    leader.groups.reset(("readers", "jobs", 0), 7)
+    leader.groups.reset_offset(("readers", "jobs", 0), 7)
     coordinator.groups.put("stays", ["jobs"], [], None)
     log.replicate()
     assert [

@@ -250,7 +250,9 @@ async def test_deletion_removes_records_in_all_slots(log: ShardedLog) -> None:
     await log.settle()
     assert not log.records()
     for node in log.nodes.values():
-        assert not (node.all.table.loaded or list(node.all.loader.inactive) or node.readers)
+        assert not (
+            node.all.table.loaded_subscriptions or list(node.all.loader.inactive) or node.readers
+        )
 
 
 async def test_orphaned_records_are_swept_after_a_minute(log: ShardedLog) -> None:
@@ -693,7 +695,7 @@ async def test_request_for_another_revision_loads_nothing(log: ShardedLog) -> No
     address = Address(log.owner.all.table.get("work").number, 2, slot_bits(slots_of([B])))
     with pytest.raises(Unavailable):
         await log.done(log.hosts["b"].handle(encode((address, Poll()))))
-    assert not log.nodes["b"].all.table.loaded
+    assert not log.nodes["b"].all.table.loaded_subscriptions
 
 
 _ADDRESS: Final = [1, 1, b"\1", False]

@@ -46,9 +46,9 @@ def test_the_longest_idle_connection_of_the_busiest_address_is_evicted() -> None
 
 async def test_until_empty_returns_after_the_last_release() -> None:
     caps = ConnectionCaps()
-    await caps.until_empty()
+    await caps.wait_until_empty()
     caps.admit("a")
-    waiter = asyncio.create_task(caps.until_empty())
+    waiter = asyncio.create_task(caps.wait_until_empty())
     await asyncio.sleep(0)
     assert not waiter.done()
     caps.release("a")

@@ -38,7 +38,7 @@ def test_commits_cannot_exceed_the_limits_on_groups_and_their_topics(monkeypatch
     monkeypatch.setattr(groups_module, "SUBSCRIPTION_TOPICS_MAX", 2)
     groups = Log().open()
     for place in (("a", "t", 0), ("a", "u", 0), ("a", "u", 1), ("b", "t", 0)):
-        groups.reset(place, 0)
+        groups.reset_offset(place, 0)
     for place, message in ((("a", "v", 0), "2 topics"), (("c", "t", 0), "2 consumer groups")):
         with pytest.raises(RateLimited, match=message):
-            groups.reset(place, 0)
+            groups.reset_offset(place, 0)

@@ -169,7 +169,7 @@ async def test_uploads_skip_the_bytes_of_dropped_slots(pair):
     _, follower = pair
     await follower.drop()
     window = follower.tier.windows.all[1]
-    async with follower.tiering.unpruned(window.first_lsn, [SLOT]) as dead:
+    async with follower.tiering.with_pruned_batches(window.first_lsn, [SLOT]) as dead:
         live = window.end_lsn - window.first_lsn - sum(end - start for start, end in dead)
     assert live == follower.held("kept")["bytes"] // 3
 

@@ -149,10 +149,10 @@ async def test_slots_are_refilled_for_an_upload(
     first_lsn, slots = a.tier.windows.all[0].first_lsn, [slot_of(PRUNED[0], 0)]
     holders.silent = set(NAMES)
     with pytest.raises(Unavailable, match="may have it"):
-        async with a.tiering.unpruned(first_lsn, slots):
+        async with a.tiering.with_pruned_batches(first_lsn, slots):
             pass
     holders.silent = set()
-    async with a.tiering.unpruned(first_lsn, slots):
+    async with a.tiering.with_pruned_batches(first_lsn, slots):
         assert len(a.stored()) == COUNT * len(KEPT) + COUNT // 3
     require_counted(a)
 

@@ -117,7 +117,7 @@ async def test_data_that_no_member_has_is_reported_as_corrupt(
 async def test_page_ends_before_the_first_unavailable_batch(
     holders: StorageCluster, a: StorageNode
 ) -> None:
-    async with a.tiering.unpruned(0, [SLOT]):
+    async with a.tiering.with_pruned_batches(0, [SLOT]):
         holders.silent = set(NAMES)
         page = await a.tier.reader.page((a.batches(1 << SLOT)[0].topic_id, 0, 0, 0, COUNT, 0))
     assert page is not None
@@ -256,7 +256,7 @@ async def test_cloud_only_data_is_read_from_the_cloud_and_not_refilled(
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     with pytest.raises(Unavailable, match="just moved"):
-        async with a.tiering.unpruned(0, [SLOT]):
+        async with a.tiering.with_pruned_batches(0, [SLOT]):
             pass
 
     cold, wants = in_cloud(a), list[CloudReadRequest]()
@@ -269,7 +269,7 @@ async def test_cloud_only_data_is_read_from_the_cloud_and_not_refilled(
     await a.read(TOPIC)
     assert [(want.found, want.end) for want in wants] == [(cold, COUNT)]
     stored = a.stored()
-    async with a.tiering.unpruned(0, [SLOT]):
+    async with a.tiering.with_pruned_batches(0, [SLOT]):
         assert (a.stored(), a.tier.corruption.count) == (stored, 0)
 
 

@@ -5,7 +5,7 @@ import pytest
 from sprawl._native import encode_batch, encode_envelope
 from sprawl.clock import SystemClock
 from sprawl.log.repair import matching
-from sprawl.log.repair.entry_parser import scan_entries, splice
+from sprawl.log.repair.entry_parser import scan_entries, splice_corrupt_copies
 from sprawl.log.repair.messages import Wanted
 from sprawl.log.repair.source import EntrySource
 from sprawl.log.store.log_store import LogStore
@@ -118,8 +118,8 @@ def test_only_a_batch_with_an_intact_header_is_identified(log_of):
 
 def test_copies_that_are_corrupt_in_different_places_are_spliced():
     one, other = flipped(ENTRIES[0], 30), flipped(ENTRIES[0], SIZE - 1)
-    assert splice(one, [other]) == splice(other, [one]) == ENTRIES[0]
-    assert splice(one, [one]) is None
+    assert splice_corrupt_copies(one, [other]) == splice_corrupt_copies(other, [one]) == ENTRIES[0]
+    assert splice_corrupt_copies(one, [one]) is None
 
 
 @pytest.mark.parametrize("is_missing", [False, True])
