@@ -61,7 +61,7 @@ class Notifications(DiskCallbacks, Watcher, Protocol):
 
 
 class LocalBroker:
-    """What the HTTP and Kafka handlers of one node work with. Disabled services are None.
+    """The services that a node's HTTP and Kafka handlers share. Disabled services are None.
 
     Use ``operations`` for anything that another node may have to execute.
     """

@@ -60,7 +60,7 @@ _log: Final = logging.getLogger("sprawl.log")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Membership:
-    """What the cloud tier knows about this node's cluster. The defaults suit a standalone node."""
+    """The cloud tier's view of this node's cluster. The defaults suit a standalone node."""
 
     peers: Callable[[], Peers | None] = lambda: None
     """Returns None on a standalone node. Raises Unavailable while membership is unknown."""

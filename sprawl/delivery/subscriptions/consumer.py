@@ -1,4 +1,4 @@
-"""What a consumer passes to a subscription, and what it gets back."""
+"""The requests of a consumer to a subscription, and their results."""
 
 import struct
 from base64 import urlsafe_b64decode

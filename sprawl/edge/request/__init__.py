@@ -1,4 +1,4 @@
-"""What handlers share: the request object, input parsing and response formats.
+"""Code that handlers share: the request object, input parsing and response formats.
 
 Start with ``call``.
 """

@@ -28,7 +28,7 @@ class ListenerStats:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """What the handlers of one port use. ``openapi`` returns the OpenAPI document as JSON."""
+    """The dependencies of one port's handlers. ``openapi`` returns the OpenAPI document as JSON."""
 
     broker: LocalBroker
     connect: Connect
