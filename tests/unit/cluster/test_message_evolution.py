@@ -12,7 +12,10 @@ from sprawl.cluster.links import connection
 from sprawl.cluster.slot_copies import is_copies_request
 from sprawl.delivery.rpc import messages
 
-_PACKAGES = ("sprawl.cluster", "sprawl.delivery", "sprawl.log")
+_PACKAGES = tuple(
+    f"sprawl.{name}"
+    for name in ("backup", "broker", "cloud", "cluster", "delivery", "log", "upgrade")
+)
 # An HTTP request body and an object in the bucket. Both are strict on purpose.
 _NOT_PEER_MESSAGES = {"BackupRequest", "History"}
 _ADDED = {"from_a_later_version": [1, "text"]}
