@@ -6,35 +6,35 @@ from collections.abc import Sequence
 
 import click
 
-from sprawl.cli.ctl.common import exits
-from sprawl.cli.ctl.monitoring.ai import ai
-from sprawl.cli.ctl.arguments import normalize_arguments
 from sprawl.cli.ctl.admin.backup import backup
-from sprawl.cli.ctl.monitoring.bench import bench
 from sprawl.cli.ctl.admin.cluster import cluster, slots
+from sprawl.cli.ctl.admin.node import node
+from sprawl.cli.ctl.admin.tier import tier
+from sprawl.cli.ctl.arguments import normalize_arguments
 from sprawl.cli.ctl.command_lookup import RootGroup, resolve
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common.output import print_stderr
+from sprawl.cli.ctl.common.runner import CommandExit
 from sprawl.cli.ctl.completion import completion
 from sprawl.cli.ctl.legacy.diagnose import diagnose
-from sprawl.cli.ctl.queues.dlq import dlq
-from sprawl.cli.ctl.monitoring.doctor import doctor, health
-from sprawl.cli.ctl.queues.group import group
-from sprawl.cli.ctl.security.key import key
-from sprawl.cli.ctl.messages.message import message
-from sprawl.cli.ctl.admin.node import node
-from sprawl.cli.ctl.common.output import print_stderr
-from sprawl.cli.ctl.messages.pub import pub
 from sprawl.cli.ctl.legacy.publish import publish
-from sprawl.cli.ctl.messages.pull import pull
-from sprawl.cli.ctl.common.runner import CommandExit
-from sprawl.cli.ctl.security.secure import secure
 from sprawl.cli.ctl.legacy.selftest import selftest
-from sprawl.cli.ctl.messages.sub import sub
 from sprawl.cli.ctl.legacy.subscribe import subscribe
-from sprawl.cli.ctl.queues.subscription import subscription
-from sprawl.cli.ctl.admin.tier import tier
-from sprawl.cli.ctl.security.token import token
+from sprawl.cli.ctl.messages.message import message
+from sprawl.cli.ctl.messages.pub import pub
+from sprawl.cli.ctl.messages.pull import pull
+from sprawl.cli.ctl.messages.sub import sub
+from sprawl.cli.ctl.monitoring.ai import ai
+from sprawl.cli.ctl.monitoring.bench import bench
+from sprawl.cli.ctl.monitoring.doctor import doctor, health
 from sprawl.cli.ctl.monitoring.top import top
+from sprawl.cli.ctl.queues.dlq import dlq
+from sprawl.cli.ctl.queues.group import group
+from sprawl.cli.ctl.queues.subscription import subscription
 from sprawl.cli.ctl.queues.topic import topic
+from sprawl.cli.ctl.security.key import key
+from sprawl.cli.ctl.security.secure import secure
+from sprawl.cli.ctl.security.token import token
 from sprawl.errors import SprawlError
 
 

@@ -7,8 +7,8 @@ import click
 import pytest
 
 from sprawl.cli.ctl.common import output
-from sprawl.cli.ctl.monitoring.bench_clients import Histogram
 from sprawl.cli.ctl.common.options import Duration, Range
+from sprawl.cli.ctl.monitoring.bench_clients import Histogram
 
 
 @pytest.mark.parametrize(

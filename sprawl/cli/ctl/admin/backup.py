@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from sprawl.cli.ctl.admin.bucket_options import bucket_options, target_options
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.admin.bucket_options import bucket_options
 from sprawl.cli.ctl.common.options import nodes_option, output_option
-from sprawl.cli.ctl.admin.bucket_options import target_options
 from sprawl.cli.ctl.common.runner import CommandExit
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFailed

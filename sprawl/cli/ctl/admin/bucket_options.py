@@ -6,10 +6,9 @@ the node's settings table, which takes 20 ms to import; a test keeps the two in 
 
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
+
 import click
-from sprawl.cli.ctl.common.options import SettingOption
-from collections.abc import Callable
-import click
+
 from sprawl.cli.ctl.common.options import SettingOption
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])

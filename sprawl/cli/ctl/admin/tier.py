@@ -9,16 +9,15 @@ from typing import Any, Final
 
 import click
 
+from sprawl.cli.ctl.admin.bucket_options import source_options, target_options
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.admin.bucket_options import source_options
 from sprawl.cli.ctl.common.options import (
     Choice,
     nodes_option,
     output_option,
 )
 from sprawl.cli.ctl.common.responses import list_field, query_nodes
-from sprawl.cli.ctl.admin.bucket_options import target_options
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
 from sprawl.errors import BadAnswer

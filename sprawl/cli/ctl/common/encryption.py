@@ -6,8 +6,7 @@ from typing import Any, TypeVar
 
 import click
 
-from sprawl.cli.ctl.common import exits
-from sprawl.cli.ctl.common import output
+from sprawl.cli.ctl.common import exits, output
 from sprawl.client import Message
 from sprawl.client.encryption import Encryption
 from sprawl.client.message import ENVELOPE_MAGIC

@@ -20,8 +20,7 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from sprawl.cli.ctl.common import exits
-from sprawl.cli.ctl.common import output
+from sprawl.cli.ctl.common import exits, output
 from sprawl.cli.ctl.common.encryption import encrypt_option
 from sprawl.cli.ctl.common.options import (
     Duration,

@@ -12,8 +12,7 @@ from typing import Final
 
 import click
 
-from sprawl.cli.ctl.common import exits
-from sprawl.cli.ctl.common import output
+from sprawl.cli.ctl.common import exits, output
 from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.common.options import nodes_option, output_option, topic_option
 from sprawl.cli.ctl.common.runner import run

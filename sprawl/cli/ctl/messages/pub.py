@@ -11,8 +11,8 @@ import click
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.encryption import encrypt_option
 from sprawl.cli.ctl.common.options import Duration, WholeSeconds, nodes_option, output_option
-from sprawl.cli.ctl.messages.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
 from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.messages.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
 from sprawl.client import Client, Outgoing
 from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption

@@ -14,8 +14,7 @@ from typing import Final
 
 import click
 
-from sprawl.cli.ctl.common import exits
-from sprawl.cli.ctl.common import output
+from sprawl.cli.ctl.common import exits, output
 from sprawl.cli.ctl.common.runner import discard_stdout
 from sprawl.client import Delivery, Outgoing, Producer, Receipt, bounds
 from sprawl.errors import SprawlError, TooLarge

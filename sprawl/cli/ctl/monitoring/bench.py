@@ -15,6 +15,8 @@ import click
 
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.options import Duration, Size, nodes_option, output_option
+from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.monitoring.bench_clients import (
     PAYLOAD_HEADER,
     DeliveryChecker,
@@ -24,8 +26,6 @@ from sprawl.cli.ctl.monitoring.bench_clients import (
     Totals,
     Workers,
 )
-from sprawl.cli.ctl.common.options import Duration, Size, nodes_option, output_option
-from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator
 
 import click
 
-from sprawl.cli.ctl.queues import dlq_jobs
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.messages.message import fetch_message, get
 from sprawl.cli.ctl.common.options import Range, confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.messages.message import fetch_message, get
+from sprawl.cli.ctl.queues import dlq_jobs
 from sprawl.client import Client, Message
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.timestamps import format_timestamp

@@ -10,10 +10,10 @@ import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.messages.message import fetch_message
 from sprawl.cli.ctl.common.options import Choice, confirm, nodes_option, output_option, yes_options
-from sprawl.cli.ctl.messages.pub import header
 from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.messages.message import fetch_message
+from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
 from sprawl.errors import NotFound
