@@ -84,15 +84,15 @@ def write_record(programs: Mapping[str, Program], tolerance: float, rustc: str) 
     return "\n".join(parts)
 
 
-def build(target: Path) -> None:
-    """Builds the examples in release mode."""
+def build(target: Path, examples: Sequence[str]) -> None:
+    """Build the named examples in release mode."""
     command = [
         "cargo",
         "build",
         "--release",
         "--locked",
         "--quiet",
-        "--examples",
+        *(f"--example={name}" for name in examples),
         "-p",
         "sprawl-core",
     ]
@@ -145,7 +145,7 @@ def main() -> int:
         print(f"recorded with rustc {compiler}, this is {rustc}: counts may differ for that alone")
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "build" / "cargo"))
     if examples:
-        build(target)
+        build(target, examples)
     failures, counted = 0, {}
     for name, program in programs.items():
         count = per_operation(program, target)
