@@ -395,7 +395,7 @@ class Host(ReplicaNode):
         self.table = table
         self.engine.set_slots(table.native)
         context = self.replicator.context
-        if context.is_active and not context.is_rejoining:
+        if context.is_active and (context.is_metadata_current or not context.is_rejoining):
             self.unassigned |= {*range(len(table.entries()))} - context.assignments.stored
         self.world.oracle.check_routes(self)
 
