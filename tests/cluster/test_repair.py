@@ -250,7 +250,8 @@ def test_removing_the_last_intact_replica_does_not_elect_a_stale_one(nodes):
     until(lambda: "log_corrupt" in problems(stale), timeout_s=REPAIR_S)
     assert publish(stale, "t", "too early").status_code == 503
     accept_data_loss(stale)
-    assert read_all(stale, "t")[0] == SENT[:STALE_END]
+    # Two voters are left. While their link is down, reads may be stale.
+    assert until(lambda: read_all(stale, "t")[0], timeout_s=REPAIR_S) == SENT[:STALE_END]
     assert any(corrupt.directory.glob("log.damaged.*"))
 
 

@@ -1,10 +1,13 @@
 """Row N6: an attempted rolling upgrade from the release, completed by restarting all nodes."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from sprawl.clock import SystemClock
+from sprawl.upgrade.lmdb_log.importer import import_log
 from tests.faults.cluster import Cluster
 from tests.support.needs import OLDER
 from tests.support.storage.files import held_offsets
@@ -20,7 +23,9 @@ _ADVICE = "stop all nodes, upgrade the older ones, then start them all"
 @pytest.mark.N6
 @pytest.mark.needs("older-revision")
 @pytest.mark.parametrize("program", ["sprawl"])
-def test_mixed_versions_reject_each_other_and_keep_their_data(cluster: Cluster) -> None:
+def test_mixed_versions_reject_each_other_and_keep_their_data(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     command = [str(_ROOT / "scripts/older.sh"), OLDER]
     built = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
     for node in cluster.nodes:
@@ -30,7 +35,9 @@ def test_mixed_versions_reject_each_other_and_keep_their_data(cluster: Cluster) 
     upgraded = cluster.draw.choice(cluster.nodes)
     released = cluster.others(upgraded)
     assert upgraded.stop() == 0
-    before = held_offsets(upgraded.directory / "log")
+    copy = Path(shutil.copytree(upgraded.directory / "log", tmp_path / "copy" / "log"))
+    import_log(copy, SystemClock())
+    before = held_offsets(copy)
 
     upgraded.root = _ROOT
     upgraded.start("/metrics")

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
-from aiokafka.errors import KafkaError
+from aiokafka.errors import KafkaError, for_code
+from aiokafka.protocol.commit import OffsetFetchRequest
 
 from sprawl.testing import Cluster
 from tests.support.ports import free_port
@@ -49,8 +50,17 @@ def create_topic(brokers, name, partitions):
 
 
 def committed_offsets(brokers, group, topic) -> dict[int, int]:
-    offsets = administer(brokers, lambda admin: admin.list_consumer_group_offsets(group))
-    return {key.partition: value.offset for key, value in offsets.items() if key.topic == topic}
+    async def fetch(admin):
+        # The admin client's own method returns no offsets if the whole group has an error.
+        coordinator = await admin.find_coordinator(group)
+        response = await admin._send_request(OffsetFetchRequest(group, None), coordinator)
+        partitions = dict(response.topics).get(topic, [])
+        for code in (response.error_code, *(one[-1] for one in partitions)):
+            if code:
+                raise for_code(code)(group)
+        return {partition: offset for partition, offset, *_ in partitions}
+
+    return administer(brokers, fetch)
 
 
 def coordinator_of(cluster, group):
