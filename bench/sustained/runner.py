@@ -9,6 +9,7 @@ from typing import Any
 
 from bench.peers.measure import Invalid, Missing, NotReady, Sample
 from bench.peers.result import ratios, summary
+from bench.sustained.idle_disk import wait_for_idle_disk
 from bench.sustained.meter import Run
 from bench.sustained.rows import Row
 
@@ -21,6 +22,7 @@ def exit_on_sigterm() -> None:
 def take_sample(take: Callable[[Run], Sample], seconds: float) -> Sample:
     """Take one sample in a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="sprawl-bench-") as directory:
+        wait_for_idle_disk(Path(directory))
         return take(Run(seconds, Path(directory)))
 
 

@@ -37,7 +37,8 @@ def test_a_full_run_is_invalid_unless_retention_deleted_messages(tmp_path: Path)
         checks.check_retention(Run(30, tmp_path), 0, False)
 
 
-def test_rows_share_samples_and_a_failed_system_gets_no_median() -> None:
+def test_rows_share_samples_and_a_failed_system_gets_no_median(monkeypatch) -> None:
+    monkeypatch.setattr("bench.sustained.runner.wait_for_idle_disk", lambda _: None)
     directories = []
 
     def take(run: Run) -> Sample:
