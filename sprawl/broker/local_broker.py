@@ -147,9 +147,7 @@ class LocalBroker:
             new_id=lambda: str(uuid.uuid4()),
             on_delivery=self._log_legacy_delivery,
         )
-        self._dead_letter_writer: Final = DeadLetterWriter(
-            engine, self.disk_waits, router, view.now_ns
-        )
+        self._dead_letter_writer: Final = DeadLetterWriter(engine, self.disk_waits, router, view)
         self._access: Final = OperationAccess(
             view.node_id, requires_credential=authenticator is not None
         )

@@ -1,6 +1,7 @@
 """A cluster of the previous release is upgraded one node at a time, as docs/upgrading.md says."""
 
 import re
+from base64 import urlsafe_b64decode
 from contextlib import closing
 from pathlib import Path
 
@@ -89,6 +90,35 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
     for node in cluster:
         lines = node.log.read_text().splitlines()
         assert not list(filter(_MISUNDERSTOOD.search, lines)), node.name
+
+
+def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, nodes):
+    """A leader can stop between storing a dead letter and settling its message."""
+    for number in range(3):
+        node = make_node(nodes, f"n{number}", *nodes.all[:1])
+        node.root = release
+        node.spawn()
+    cluster = old, _, upgraded = nodes.all
+    _until_healthy(cluster)
+    call(old, "PUT", "/v1/topics/jobs", {"partitions": 32})
+    call(old, "PUT", "/v1/subscriptions/work", {"topics": ["jobs"], "from": "latest"})
+    assert upgraded.stop() == 0
+    upgraded.root = _ROOT
+    upgraded.start()
+    _until_healthy(cluster)
+    for partition in range(32):
+        store(old, "jobs", "job", params={"partition": partition})
+
+    messages = pull(old, 32, "work")
+    for message in messages:
+        # An ack id contains the subscription id plus the seek count, which ``from`` has set to 1.
+        subscription_id = int.from_bytes(urlsafe_b64decode(message["ack_id"])[2:10]) - 1
+        key = f"{subscription_id:x}/{message['id']}"
+        store(old, "work.dead", "first copy", headers={"Idempotency-Key": key})
+    ack_ids = [message["ack_id"] for message in messages]
+    call(old, "POST", "/v1/subscriptions/work:term", {"ack_ids": ack_ids})
+    until(lambda: call(old, "GET", "/v1/subscriptions/work")["backlog"] == 0)
+    assert payloads(old, "work.dead") == 32 * ["first copy"]
 
 
 @pytest.mark.parametrize("has_new_coordinator", [False, True])

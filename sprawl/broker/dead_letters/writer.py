@@ -19,6 +19,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import read_at
 from sprawl.broker.messages.publish import Record, publish
+from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import ensure_topic
 from sprawl.clock import SECOND_NS
@@ -34,6 +35,7 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import DEAD_LETTERS_AT_ONCE
+from sprawl.upgrade.dead_letter_keys import dead_letter_key_in_upgrade
 
 _log: Final = logging.getLogger("sprawl.delivery")
 _LOG_INTERVAL_NS: Final = 60 * SECOND_NS
@@ -50,12 +52,13 @@ class DeadLetterWriter:
     """Stores the pending dead letters of the subscriptions and shards on this node."""
 
     def __init__(
-        self, engine: Engine, disk: DiskWaits, router: OperationRouter, now_ns: Callable[[], int]
+        self, engine: Engine, disk: DiskWaits, router: OperationRouter, view: NodeView
     ) -> None:
         self._engine: Final = engine
         self._disk_waits: Final = disk
         self._router: Final = router
-        self._now_ns: Final = now_ns
+        self._view: Final = view
+        self._now_ns: Final = view.now_ns
 
     async def run(self, delivery: Subscriptions) -> None:
         """Scan the active subscriptions periodically, until cancelled."""
@@ -138,7 +141,7 @@ class DeadLetterWriter:
                 subscription=live.name,
             ),
             content_type=found.stored["content_type"],
-            idempotency_key=_idempotency_key(live, generation, path.shared_id or origin),
+            idempotency_key=self._idempotency_key(live, generation, path.shared_id or origin),
         )
         try:
             await self._publish(letter)
@@ -153,6 +156,17 @@ class DeadLetterWriter:
                 return None
         settle(live.native.settle_dead)
         return None
+
+    def _idempotency_key(self, live: LiveSubscription, generation: int, message_id: str) -> str:
+        """Return the key of a dead letter.
+
+        It hides the subscription's random id, so that another publisher to the dead-letter topic
+        cannot predict a key and use it first.
+        """
+        if self._view.cluster.is_upgrading:
+            return dead_letter_key_in_upgrade(live.number, message_id)
+        name = f"{generation}/{message_id}".encode()
+        return blake2b(name, key=live.number.to_bytes(8), digest_size=16).hexdigest()
 
     async def _publish(self, letter: Record) -> None:
         try:
@@ -178,16 +192,6 @@ class DeadLetterWriter:
                 target,
                 error.detail,
             )
-
-
-def _idempotency_key(live: LiveSubscription, generation: int, message_id: str) -> str:
-    """Return the key of a dead letter.
-
-    It hides the subscription's random id, so that another publisher to the dead-letter topic cannot
-    predict a key and use it first.
-    """
-    name = f"{generation}/{message_id}".encode()
-    return blake2b(name, key=live.number.to_bytes(8), digest_size=16).hexdigest()
 
 
 def _should_log(live: LiveSubscription, event: str, now_ns: int) -> bool:

@@ -4,6 +4,7 @@ import asyncio
 import json
 import struct
 from itertools import accumulate
+from types import SimpleNamespace
 
 import pytest
 
@@ -147,7 +148,8 @@ async def test_dead_records_of_a_deleted_topic_do_not_block() -> None:
     assert len(dead) == 1
     assert leader.engine.topic_delete("jobs", log.now_ns)
     log.replicate()
-    writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, lambda: log.now_ns)
+    view = SimpleNamespace(now_ns=lambda: log.now_ns)
+    writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, view)
     storing = writer.store_pending(live, 9)
     # It must not block, because dead letters of all subscriptions are stored sequentially.
     with pytest.raises(StopIteration):
