@@ -103,7 +103,7 @@ class Delivery:
         self._send_read_requests: Callable[[], None] = lambda: None
         partitions, links = Partitions(engine, host.name), cast("Links", self.read_calls)
         self._reads: Final = self.loop.within(
-            lambda: ReadService(partitions, links, self, host.node_ns())
+            lambda: ReadService(partitions, links, self, _assume_leadership, host.node_ns())
         )
 
     @property
@@ -315,3 +315,8 @@ class Delivery:
 
     async def _wait_for_disk(self) -> None:
         await asyncio.sleep(self.host.world.rng.randint(*self.host.disk_ns) / SECOND_NS)
+
+
+async def _assume_leadership(_since_s: float) -> bool:
+    """Skip the Raft barrier, which only HTTP reads beyond the end of a log depend on."""
+    return True

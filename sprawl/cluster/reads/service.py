@@ -10,7 +10,12 @@ from sprawl.cluster.reads.interfaces import Listener
 from sprawl.cluster.reads.messages import REQUEST, CountCommitted, Describe, Search, decode, encode
 from sprawl.cluster.reads.pages import RemotePages
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.cluster.reads.watermarks import RENEW_INTERVAL_S, Notifier, Watermarks
+from sprawl.cluster.reads.watermarks import (
+    RENEW_INTERVAL_S,
+    ConfirmLeadership,
+    Notifier,
+    Watermarks,
+)
 
 _TICK_S: Final = 0.1
 
@@ -19,11 +24,18 @@ class ReadService:
     """Serves the peers' reads, and sends those of local readers."""
 
     def __init__(
-        self, partitions: Partitions, links: Links, listener: Listener, now_ns: int
+        self,
+        partitions: Partitions,
+        links: Links,
+        listener: Listener,
+        confirm_leadership: ConfirmLeadership,
+        now_ns: int,
     ) -> None:
         self._partitions: Final = partitions
         self._tasks: Final[set[asyncio.Task[None]]] = set()
-        self._watermarks: Final = Watermarks(partitions, listener, self._start_task)
+        self._watermarks: Final = Watermarks(
+            partitions, listener, self._start_task, confirm_leadership
+        )
         self._notifier: Final = Notifier(
             partitions, listener, lambda node_id, body: links.send(node_id, Channel.READS, body)
         )

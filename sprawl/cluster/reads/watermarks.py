@@ -5,8 +5,9 @@ of local partitions to the peers that watch them.
 """
 
 import asyncio
+import time
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -28,6 +29,9 @@ RENEW_INTERVAL_S: Final = WATCH_LEASE_S / 4
 Start = Callable[[Coroutine[None, None, None]], "asyncio.Task[None]"]
 """Runs a coroutine in the background."""
 
+ConfirmLeadership = Callable[[float], Awaitable[bool]]
+"""Applies all failovers before a monotonic time. Returns False without a quorum."""
+
 
 class Watermarks:
     """Requests offsets from leaders and holds a watch for each partition that has readers.
@@ -35,11 +39,18 @@ class Watermarks:
     Every renewal returns the current offsets, so a lost notification only delays a reader.
     """
 
-    def __init__(self, partitions: Partitions, listener: Listener, start: Start) -> None:
+    def __init__(
+        self,
+        partitions: Partitions,
+        listener: Listener,
+        start: Start,
+        confirm_leadership: ConfirmLeadership,
+    ) -> None:
         self._partitions: Final = partitions
         self._native: Final = partitions.native
         self._listener: Final = listener
         self._start: Final = start
+        self._confirm_leadership: Final = confirm_leadership
         # The node that was asked to watch each partition since the last renewal.
         self._node_by_watched_partition: dict[Key, str | None] = {}
         self._failed: set[Key] = set()
@@ -95,6 +106,9 @@ class Watermarks:
 
     async def _request(self, node_id: str | None, targets: list[Target], round_number: int) -> None:
         """Complete a round of the read barrier or, with round 0, establish watches."""
+        is_own_round = round_number and node_id == self._partitions.node_id
+        if is_own_round and not await self._confirm_leadership(time.monotonic()):
+            node_id = None
         results = await self._partitions.read(node_id, targets, watch=not round_number)
         for target, result in zip(targets, results, strict=True):
             if result is None:

@@ -164,7 +164,11 @@ class LazyCluster:
         self._operations.rpc = OperationRpc(self._cluster.links, self._operations.serve)
         if self._storage is not None:
             reads = ReadService(
-                self._partitions, self._cluster.links, self._listener, view.now_ns()
+                self._partitions,
+                self._cluster.links,
+                self._listener,
+                self.confirm_leadership,
+                view.now_ns(),
             )
             self._tasks.start("cluster.reads", reads.run(lambda: self._engine.slots_changes))
             backups = self._storage.backups

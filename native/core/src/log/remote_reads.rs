@@ -101,7 +101,13 @@ impl RemotePartitions {
     #[inline]
     #[must_use]
     pub fn is_enabled(&self, leadership: &Leadership) -> bool {
-        !leadership.leads_all() && self.started_ns != 0
+        !leadership.leads_all() && self.is_started()
+    }
+
+    /// Returns whether the driver sends requests.
+    #[must_use]
+    pub fn is_started(&self) -> bool {
+        self.started_ns != 0
     }
 
     /// Returns the offsets that another node last reported for a partition.

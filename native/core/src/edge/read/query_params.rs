@@ -236,6 +236,28 @@ impl Fetch {
         }
     }
 
+    /// Returns the local partitions whose log ends below the read's start. `topic` is as for
+    /// [`Fetch::is_ahead`].
+    #[must_use]
+    pub fn partitions_past_end(&self, log: &Log, topic: Option<u32>) -> Vec<u32> {
+        let is_past_end = |handle: u32, next: u64| next > log.partition(handle).end && !log.is_remote(handle);
+        match (&self.from, topic) {
+            (Some(From::Cursor(entries)), _) => entries
+                .iter()
+                .filter_map(|entry| {
+                    let handle = log.topics().find_partition(entry.topic_id, entry.partition)?;
+                    is_past_end(handle, entry.next).then_some(handle)
+                })
+                .collect(),
+            (Some(From::Start(Start::Offset(next))), Some(topic)) => (0..)
+                .zip(log.topics().get(topic).handles.as_slice().iter().copied())
+                .filter(|(number, _)| self.partition.is_none_or(|wanted| wanted == *number))
+                .filter_map(|(_, handle)| is_past_end(handle, *next).then_some(handle))
+                .collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Creates a reader for a topic or pattern.
     ///
     /// # Errors

@@ -57,7 +57,8 @@ impl Edge {
     /// Blocks a read that this node will serve until the leaders have responded. Returns true if it did.
     ///
     /// A local replica is used after a second, and the response is then not `up_to_date`. Without
-    /// one, a failed request is an error.
+    /// one, or if the read starts beyond it, a failed request is an error. A leader responds to its
+    /// own request once it has confirmed its leadership.
     pub(crate) fn await_offsets(
         &mut self,
         connection: &mut Connection,
@@ -66,18 +67,21 @@ impl Edge {
         now_ns: i64,
     ) -> Result<bool, Problem> {
         let log = &mut self.log;
-        let Some(topic) = topic_of(head, fast_route).filter(|_| log.remote.is_enabled(log.leadership()))
-        else {
+        let Some(topic) = topic_of(head, fast_route).filter(|_| log.remote.is_started()) else {
             return Ok(false);
         };
-        let handles = unconfirmed(log, &topic, query_params::partition_of(head.query));
-        let lacks_topics = is_pattern(&topic) && !log.replication.knows_topics();
-        if handles.is_empty() && !lacks_topics {
-            return Ok(false);
-        }
         let Ok(fetch) = Fetch::parse(head.query, head.get_str(Known::LastEventId), now_ns) else {
             return Ok(false);
         };
+        let has_other_leaders = log.remote.is_enabled(log.leadership());
+        let number = query_params::partition_of(head.query);
+        let handles = if has_other_leaders { unconfirmed(log, &topic, number) } else { Vec::new() };
+        let lacks_topics = has_other_leaders && is_pattern(&topic) && !log.replication.knows_topics();
+        let known = log.topic(topic.as_bytes());
+        let past_end = fetch.partitions_past_end(log, known);
+        if handles.is_empty() && !lacks_topics && past_end.is_empty() {
+            return Ok(false);
+        }
         // A consumer that waits at its cursor gets the remaining messages when they are replicated.
         let is_tailing =
             fetch.has_cursor() && retry::leader_wait_ns(head, &[]) > 0 && !fetch.is_ahead(log, None);
@@ -86,6 +90,18 @@ impl Edge {
         let accepts_replica = is_tailing || is_follower_read(head) || self.no_quorum.is_some();
         let is_late = now_ns >= since_ns + LEADER_WAIT_NS;
         let mut waits = lacks_topics && !is_late;
+        for handle in past_end {
+            // A newer leader may have assigned the offset, so it is not yet known to be out of range.
+            let is_led = log.leadership().leads(handle, log.partitions());
+            match log.remote.refresh(handle, round, &log.storage) {
+                Refresh::Done => {}
+                Refresh::Pending if is_led || !is_late => waits = true,
+                Refresh::Pending | Refresh::Failed => {
+                    connection.read_barrier = None;
+                    return Err(unreachable(log, handle));
+                }
+            }
+        }
         for handle in handles {
             if accepts_replica && !log.is_remote(handle) {
                 if log.remote.is_unconfirmed(handle, log.topics(), log.partitions(), log.leadership()) {

@@ -131,9 +131,11 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Served {
         // Requests forwarded before a leader change must get their responses first.
-        if connection.is_hot
-            && (!self.log.leadership().serves_all() || connection.is_forwarding() || self.no_quorum.is_some())
-        {
+        let is_routed =
+            !self.log.leadership().serves_all() || connection.is_forwarding() || self.no_quorum.is_some();
+        // Even the leader of all slots may have been deposed without knowing it.
+        let may_be_stale = || self.is_replaceable && matches!(fast_route, Some(FastRoute::Fetch(_)));
+        if connection.is_hot && (is_routed || may_be_stale()) {
             let served = self.forward(connection, head, fast_route.as_ref(), body, consumed, now_ns, out);
             if let Some(served) = served {
                 return served;
