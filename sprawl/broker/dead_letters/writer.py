@@ -161,7 +161,7 @@ class DeadLetterWriter:
         """Return the key of a dead letter.
 
         It hides the subscription's random id, so that another publisher to the dead-letter topic
-        cannot predict a key and use it first.
+        cannot predict a key and use it first. Neither this nor ``generation`` applies in an upgrade.
         """
         if self._view.cluster.is_upgrading:
             return dead_letter_key_in_upgrade(live.number, message_id)

@@ -106,8 +106,8 @@ class Watermarks:
 
     async def _request(self, node_id: str | None, targets: list[Target], round_number: int) -> None:
         """Complete a round of the read barrier or, with round 0, establish watches."""
-        is_own_round = round_number and node_id == self._partitions.node_id
-        if is_own_round and not await self._confirm_leadership(time.monotonic()):
+        needs_leadership_check = round_number and node_id == self._partitions.node_id
+        if needs_leadership_check and not await self._confirm_leadership(time.monotonic()):
             node_id = None
         results = await self._partitions.read(node_id, targets, watch=not round_number)
         for target, result in zip(targets, results, strict=True):

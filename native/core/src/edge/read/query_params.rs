@@ -245,8 +245,12 @@ impl Fetch {
             (Some(From::Cursor(entries)), _) => entries
                 .iter()
                 .filter_map(|entry| {
-                    let handle = log.topics().find_partition(entry.topic_id, entry.partition)?;
-                    is_past_end(handle, entry.next).then_some(handle)
+                    if let Some(handle) = log.topics().find_partition(entry.topic_id, entry.partition) {
+                        return is_past_end(handle, entry.next).then_some(handle);
+                    }
+                    // The leader of partition 0 adds partitions.
+                    let first = log.topics().find_partition(entry.topic_id, 0)?;
+                    (entry.next > 0 && log.leadership().leads(first, log.partitions())).then_some(first)
                 })
                 .collect(),
             (Some(From::Start(Start::Offset(next))), Some(topic)) => (0..)
