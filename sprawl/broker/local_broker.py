@@ -147,7 +147,7 @@ class LocalBroker:
             new_id=lambda: str(uuid.uuid4()),
             on_delivery=self._log_legacy_delivery,
         )
-        self._dead_letter_writer: Final = DeadLetterWriter(engine, self.disk_waits, router, view)
+        self.dead_letter_writer: Final = DeadLetterWriter(engine, self.disk_waits, router, view)
         self._access: Final = OperationAccess(
             view.node_id, requires_credential=authenticator is not None
         )
@@ -171,7 +171,7 @@ class LocalBroker:
         self._tasks = [
             self._spawn("broker.activity", self.activity.run()),
             self._spawn("broker.group-lag", self.group_lag.run()),
-            self._spawn("broker.dead-letters", self._dead_letter_writer.run(self.delivery)),
+            self._spawn("broker.dead-letters", self.dead_letter_writer.run(self.delivery)),
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
         ]
@@ -220,7 +220,7 @@ class LocalBroker:
         Returns the rejected ones. Raises Unavailable or Timeout.
         """
         count_max = live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
-        return await self._dead_letter_writer.store_pending(live, count_max)
+        return await self.dead_letter_writer.store_pending(live, count_max)
 
     async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
         """Return the delivery state of a message in a local partition. Raises Unavailable."""

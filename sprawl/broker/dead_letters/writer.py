@@ -35,7 +35,6 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import DEAD_LETTERS_AT_ONCE
-from sprawl.upgrade.dead_letter_keys import dead_letter_key_in_upgrade
 
 _log: Final = logging.getLogger("sprawl.delivery")
 _LOG_INTERVAL_NS: Final = 60 * SECOND_NS
@@ -59,6 +58,8 @@ class DeadLetterWriter:
         self._router: Final = router
         self._view: Final = view
         self._now_ns: Final = view.now_ns
+        self.key_in_upgrade: Callable[[int, str], str] | None = None
+        """Maps a subscription id and a message id to a key while a member runs an older release."""
 
     async def run(self, delivery: Subscriptions) -> None:
         """Scan the active subscriptions periodically, until cancelled."""
@@ -163,8 +164,8 @@ class DeadLetterWriter:
         It hides the subscription's random id, so that another publisher to the dead-letter topic
         cannot predict a key and use it first. Neither this nor ``generation`` applies in an upgrade.
         """
-        if self._view.cluster.is_upgrading:
-            return dead_letter_key_in_upgrade(live.number, message_id)
+        if self._view.cluster.is_upgrading and self.key_in_upgrade is not None:
+            return self.key_in_upgrade(live.number, message_id)
         name = f"{generation}/{message_id}".encode()
         return blake2b(name, key=live.number.to_bytes(8), digest_size=16).hexdigest()
 

@@ -78,6 +78,7 @@ def _wire_components(
     from sprawl.edge.server import EdgeServer
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.log.blocking_transactions import blocking_memory_tier
+    from sprawl.upgrade.dead_letter_keys import dead_letter_key_in_upgrade
     from sprawl.upgrade.http_operations import HttpOperations
 
     context = NodeContext(settings, view, tasks, directory)
@@ -163,6 +164,7 @@ def _wire_components(
     )
     over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)
     broker.operations.upgrade_fallback = over_http.run
+    broker.dead_letter_writer.key_in_upgrade = dead_letter_key_in_upgrade
     return Components(
         engine,
         edge,
