@@ -199,6 +199,16 @@ proptest! {
 }
 
 #[test]
+fn one_pull_passes_cancelled_records_that_were_evicted_behind_their_key() {
+    let mut queue = Queue::new(100, 1, false);
+    (0..5).for_each(|_| queue.publish(Some(0), 0));
+    let (_, first) = queue.pull(100).remove(0);
+    assert!((1..4).all(|offset| queue.cancel(offset, Some(0), None) == CancelOutcome::Cancelled));
+    queue.respond(&first, AckAction::Ack);
+    assert_eq!(queue.drain(), [4]);
+}
+
+#[test]
 fn cancellations_are_limited_until_the_subscription_has_passed_them() {
     let mut queue = Queue::new(100, 99, false);
     let last = SUBSCRIPTION_CANCELLED_MAX + 1;

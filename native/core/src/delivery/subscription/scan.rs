@@ -98,8 +98,16 @@ impl Scan<'_> {
             if !is_through || self.source.progress.rescan_from().is_none() {
                 return is_through && self.new_records();
             }
-            let is_through = self.rescan();
-            return self.deliver_ready() && self.new_records() && is_through;
+            loop {
+                let is_through = self.rescan();
+                if !self.deliver_ready() {
+                    return false;
+                }
+                // Settling a rescanned record that was cancelled starts its key's next rescan.
+                if !is_through || self.want.is_some() || self.source.progress.rescan_from().is_none() {
+                    return self.new_records() && is_through;
+                }
+            }
         }
         // Scan everything, including records on disk, before delivering: only the newest survive.
         self.skip_dropped();
