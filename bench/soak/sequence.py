@@ -1,12 +1,13 @@
 """A fast stream of small numbered messages, checked for loss, duplicates and order.
 
 An idempotent librdkafka producer numbers each partition's messages from 0. One consumer follows it,
-and another stays far enough behind to read from the bucket. Each must see every number once and in
-order. The stream runs in its own process, so that it does not delay the latency probes.
+and one per partition stays far enough behind to read from the bucket. Each must see every number
+once and in order. The stream runs in its own process, so that it does not delay the latency probes.
 """
 
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -54,8 +55,10 @@ class Checker:
 
 
 class _Reader:
-    def __init__(self, servers: str) -> None:
+    def __init__(self, name: str, servers: str, partitions: Sequence[int]) -> None:
+        self.name = name
         self.checker = Checker()
+        self._partitions_count = len(partitions)
         self._consumer = Consumer(
             {
                 "bootstrap.servers": servers,
@@ -63,23 +66,28 @@ class _Reader:
                 "enable.auto.commit": False,
                 "auto.offset.reset": "error",
                 "check.crcs": True,
+                "fetch.queue.backoff.ms": 100,
                 "log_level": 2,
             }
         )
         self._consumer.assign(
-            [TopicPartition(TOPIC, index, OFFSET_BEGINNING) for index in range(PARTITIONS)]
+            [TopicPartition(TOPIC, index, OFFSET_BEGINNING) for index in partitions]
         )
 
-    def read_until(self, count: int) -> None:
-        """Check prefetched messages, until ``count`` have been checked in total."""
+    def count_missing(self, end: int) -> int:
+        """Return how many messages are unread if each partition ends at the number ``end``."""
+        return end * self._partitions_count - self.checker.position
+
+    def read_until(self, end: int) -> None:
+        """Check prefetched messages, until the partitions have reached ``end`` on average."""
         check = self.checker.check
-        while (wanted := min(count - self.checker.position, 10_000)) > 0:
+        while (wanted := min(self.count_missing(end), 10_000)) > 0:
             messages: list[Any] = self._consumer.consume(wanted, 0)
             if not messages:
                 return
             for message in messages:
                 if error := message.error():
-                    self.checker.faults[error.name()] += 1
+                    self.checker.faults[f"{error.name()}: {error.str()}"] += 1
                 else:
                     check(message.partition(), int(message.value()))
 
@@ -101,7 +109,9 @@ def run(plan: Plan) -> dict[str, Any]:
             "log_level": 2,
         }
     )
-    readers = {"tail": _Reader(plan.servers), "delayed": _Reader(plan.servers)}
+    tail = _Reader("tail", plan.servers, range(PARTITIONS))
+    # One slow consumer favours the brokers that respond first, so some partitions would expire.
+    delayed = [_Reader("delayed", plan.servers, [index]) for index in range(PARTITIONS)]
     start_s, numbered = time.monotonic(), 0
     numbers_count = int(plan.seconds * plan.rate / PARTITIONS)
     while numbered < numbers_count:
@@ -113,19 +123,22 @@ def run(plan: Plan) -> dict[str, Any]:
                 producer.produce(TOPIC, value, None, partition)
         numbered = due
         producer.poll(0)
-        readers["tail"].read_until(numbered * PARTITIONS)
-        readers["delayed"].read_until(int((elapsed_s - plan.delay_s) * plan.rate))
+        tail.read_until(numbered)
+        for reader in delayed:
+            reader.read_until(int((elapsed_s - plan.delay_s) * plan.rate / PARTITIONS))
         time.sleep(STEP_S)
-    sent, deadline_s = numbered * PARTITIONS, time.monotonic() + DRAIN_S
+    deadline_s = time.monotonic() + DRAIN_S
     faults["producer: unacknowledged"] = producer.flush(DRAIN_S)
-    for name, reader in readers.items():
-        while reader.checker.position < sent and time.monotonic() < deadline_s:
-            reader.read_until(sent)
-            time.sleep(STEP_S)
-        # A duplicate can follow the last message.
-        time.sleep(1)
-        reader.read_until(sent + 1)
+    readers = [tail, *delayed]
+    while time.monotonic() < deadline_s and any(one.count_missing(numbered) > 0 for one in readers):
+        for reader in readers:
+            reader.read_until(numbered)
+        time.sleep(STEP_S)
+    # A duplicate can follow the last message.
+    time.sleep(1)
+    for reader in readers:
+        reader.read_until(numbered + 1)
         reader.close()
-        reader.checker.faults["not received"] = sent - reader.checker.position
-        faults.update({f"{name}: {kind}": count for kind, count in reader.checker.faults.items()})
-    return {"sent": sent, "faults": dict(+faults)}
+        reader.checker.faults["not received"] = reader.count_missing(numbered)
+        faults.update({f"{reader.name}: {kind}": n for kind, n in reader.checker.faults.items()})
+    return {"sent": numbered * PARTITIONS, "faults": dict(+faults)}
