@@ -8,7 +8,7 @@ import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from bench.peers.measure import Invalid, Sample, check, run_load
+from bench.peers.measure import Invalid, Sample, run_load
 from bench.sustained.checks import check_count
 from bench.sustained.meter import BOTH_CORES, Load, Run
 from bench.sustained.probe import Intervals, Probe
@@ -19,10 +19,24 @@ NODES = 3
 PARTITIONS = 48
 STORED_BYTES = 10**10
 FILL = Load(f"kafka-produce --connections {PARTITIONS} --batch 100 --window 100 --backoff 20", 1024)
+FILL_STEP_MESSAGES = 480_000
 SETTLE_S = 5.0
 # Reading the cluster's state is work for the nodes, so it is rare.
 INTERVALS_PER_CHECK = 4
 DEADLINE_S = 1200.0
+
+
+def _count_stored(node: Node) -> int:
+    return sum(Topic.find(node.kafka_port, NODES).offsets(LATEST))
+
+
+def _fill(node: Node, count: int) -> None:
+    """Store ``count`` messages in steps, because the load does not follow leaders that move."""
+    while (stored := _count_stored(node)) < count:
+        addresses = Topic.find(node.kafka_port, NODES).addresses
+        command = FILL.command(addresses, "--random", stored, "--messages", FILL_STEP_MESSAGES)
+        if not run_load(command)["total"]:
+            raise Invalid("the nodes accept no messages")
 
 
 def _probe_until_settled(probe: Probe, first: Node, intervals: Intervals) -> None:
@@ -38,10 +52,8 @@ def joining_and_before(run: Run) -> dict[str, Sample]:
     before, joining = Intervals(), Intervals()
     with start_sprawl(run.directory, NODES, BOTH_CORES, LARGE_QUOTA) as cluster:
         first = cluster.nodes[0]
-        topic = cluster.create_topic(partitions=PARTITIONS)
-        count = (STORED_BYTES if run.is_full else STORED_BYTES // 10) // FILL.size
-        filled = run_load(FILL.command(topic.addresses, "--random", 0, "--messages", count))
-        check(filled)
+        cluster.create_topic(partitions=PARTITIONS)
+        _fill(first, (STORED_BYTES if run.is_full else STORED_BYTES // 10) // FILL.size)
         first.request("PUT", "/v1/topics/probe", {"partitions": PARTITIONS})
         probe = Probe(first, cluster.servers, topic="probe")
         os.sync()
@@ -49,6 +61,7 @@ def joining_and_before(run: Run) -> dict[str, Sample]:
         probe.measure_interval()
         while before.seconds < run.seconds:
             before.reports.append(probe.measure_interval())
+        stored_count = _count_stored(first)
         settings = LARGE_QUOTA | {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{first.cluster_port}"}
         start_s = time.monotonic()
         with ThreadPoolExecutor(1) as pool:
@@ -59,7 +72,7 @@ def joining_and_before(run: Run) -> dict[str, Sample]:
         try:
             _probe_until_settled(probe, first, joining)
             rate = new.metrics()["disk_used_bytes"] / (time.monotonic() - start_s) / 1e6
-            check_count(sum(Topic.find(first.kafka_port, NODES).offsets(LATEST)), filled["total"])
+            check_count(_count_stored(first), stored_count)
         finally:
             new.kill()
     return {"sprawl": joining.sample() | {"copy_mb_per_s": rate}, "sprawl-before": before.sample()}

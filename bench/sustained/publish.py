@@ -11,6 +11,9 @@ from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import LARGE_QUOTA, SprawlCluster, start_sprawl
 from bench.sustained.topic import EARLIEST, LATEST, Topic
 
+# The Kafka load does not follow leaders, and a cluster moves them after 20 s of uneven load.
+FIXED_LEADERS_S = 15.0
+
 
 def _publish(
     run: Run,
@@ -23,6 +26,7 @@ def _publish(
     acknowledged_before: int = 0,
 ) -> Sample:
     sample = measure(run, cluster.servers, addresses, load)
+    topic = Topic.find(topic.ports[0], len(cluster.servers))
     if has_retention:
         sample |= check_retention(run, sum(topic.offsets(EARLIEST)), cluster.has_reclaimed_space())
     check_count(sum(topic.offsets(LATEST)), acknowledged_before + sample["total"])
@@ -50,6 +54,8 @@ def sprawl(
         topic = cluster.create_topic(**config)
         is_kafka = load.arguments.startswith("kafka-")
         addresses = topic.addresses if is_kafka else cluster.http_addresses(topic)
+        if is_kafka and nodes > 1:
+            run = replace(run, seconds=min(run.seconds, FIXED_LEADERS_S))
         return _publish(run, cluster, topic, addresses, load, has_retention=bool(retention_bytes))
 
 
