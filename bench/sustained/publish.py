@@ -11,6 +11,7 @@ from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import LARGE_QUOTA, SprawlCluster, start_sprawl
 from bench.sustained.topic import EARLIEST, LATEST, Topic
 
+# The longest sample on several nodes.
 # The Kafka load does not follow leaders, and a cluster moves them after 20 s of uneven load.
 FIXED_LEADERS_S = 15.0
 

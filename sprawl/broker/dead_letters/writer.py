@@ -162,7 +162,8 @@ class DeadLetterWriter:
         """Return the key of a dead letter.
 
         It hides the subscription's random id, so that another publisher to the dead-letter topic
-        cannot predict a key and use it first. Neither this nor ``generation`` applies in an upgrade.
+        cannot predict a key and use it first. During a rolling upgrade, the older release's key is
+        used instead.
         """
         if self._view.cluster.is_upgrading and self.key_in_upgrade is not None:
             return self.key_in_upgrade(live.number, message_id)

@@ -108,6 +108,7 @@ class Watermarks:
         """Complete a round of the read barrier or, with round 0, establish watches."""
         needs_leadership_check = round_number and node_id == self._partitions.node_id
         if needs_leadership_check and not await self._confirm_leadership(time.monotonic()):
+            # This node may have been deposed, so the partitions fail as if they had no leader.
             node_id = None
         results = await self._partitions.read(node_id, targets, watch=not round_number)
         for target, result in zip(targets, results, strict=True):

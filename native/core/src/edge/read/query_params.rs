@@ -236,8 +236,9 @@ impl Fetch {
         }
     }
 
-    /// Returns the local partitions whose log ends below the read's start. `topic` is as for
-    /// [`Fetch::is_ahead`].
+    /// Returns the local partitions whose log ends below the read's start. A cursor position in an
+    /// unknown partition is reported as partition 0, if this node leads that. `topic` is the topic's
+    /// index, if known.
     #[must_use]
     pub fn partitions_past_end(&self, log: &Log, topic: Option<u32>) -> Vec<u32> {
         let is_past_end = |handle: u32, next: u64| next > log.partition(handle).end && !log.is_remote(handle);
