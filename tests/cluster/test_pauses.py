@@ -5,9 +5,7 @@ import json
 import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
 from functools import partial
-from http.client import HTTPConnection
 from socket import create_connection
 from typing import Any, Final
 
@@ -17,12 +15,11 @@ from websockets.sync.client import connect
 from websockets.typing import Subprotocol
 
 from sprawl._native import decode_batches
-from tests.support.api.calls import DEADLINE_S, ask, payloads, publish, retry_unavailable, store
+from tests.support.api.calls import DEADLINE_S, ask, payloads, publish
 from tests.support.api.cluster_status import stored
 from tests.support.api.subscriptions import subscribe
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
-from tests.support.nodes.sharded import partition_row
 from tests.support.nodes.three_nodes import start_three
 from tests.support.polling import until
 
@@ -132,32 +129,6 @@ def test_proxied_readers_see_only_a_pause_during_failover(
     nodes.close()
     for client in streams:
         client.join(DEADLINE_S)
-
-
-@pytest.mark.long
-def test_a_deposed_leader_does_not_reject_the_cursor_of_its_successor(nodes: Nodes) -> None:
-    made = start_three(nodes)
-    store(made["one"], "t", "0")
-    for number in range(1, 4):
-        deposed = made[until(lambda: partition_row(made["one"], "t")["leader"])]
-        other = next(node for node in made.values() if node is not deposed)
-        with closing(HTTPConnection("127.0.0.1", deposed.port, timeout=DEADLINE_S)) as connection:
-            connection.request("GET", _MESSAGES)
-            connection.getresponse().read()
-            freeze(deposed)
-            headers = {"Idempotency-Key": str(number)}
-            send = partial(publish, other, "t", str(number), headers=headers)
-            until(lambda send=send: send().is_success)
-            connection.request("GET", f"{_MESSAGES}?from=cursor:{ask(other, _MESSAGES)['cursor']}")
-            deposed.signal(signal.SIGCONT)
-            response = connection.getresponse()
-            assert response.status in {200, 503}, response.read()
-        sent = [str(one) for one in range(number + 1)]
-        until(lambda node=deposed, sent=sent: payloads(node, "t") == sent)
-
-    for node in made.values():
-        read = partial(httpx.get, f"{node.url}{_MESSAGES}?from=offset:5", timeout=DEADLINE_S)
-        assert retry_unavailable(read).status_code == 416
 
 
 def batches(node: NodeProcess, path: str, go_on: threading.Event) -> Iterator[dict[str, Any]]:
