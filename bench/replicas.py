@@ -14,6 +14,7 @@ allow if no core were ever idle.
 
 import os
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -30,6 +31,7 @@ from tests.support.ports import free_port
 PUBLISHERS = 64
 ROUNDS = 5
 LOAD_S = 2.0
+PLACEMENT_S = 30.0
 PATH = "/v1/topics/t/messages?durability="
 SPRAWL_LOAD = ("http-post", "--connections", str(PUBLISHERS), "--path")
 JETSTREAM_LOAD = (
@@ -71,8 +73,19 @@ def jetstream_cluster(
             ready = is_formed if name == NAMES[-1] else lambda: True
             launch = Launch([binary, "-c", str(config)], ready)
             servers.append(stack.enter_context(Server(launch, node_dir, SERVER_CORE, LOAD_CORE)))
-        leader = create_stream(ports[NAMES[0]], "file", len(NAMES), max_bytes)["cluster"]["leader"]
-        yield ports[leader], servers
+        yield ports[_create_replicated_stream(ports[NAMES[0]], max_bytes)], servers
+
+
+def _create_replicated_stream(port: int, max_bytes: int) -> str:
+    """Return the stream's leader. Healthy servers count as offline until their first report."""
+    deadline_s = time.monotonic() + PLACEMENT_S
+    while True:
+        try:
+            return str(create_stream(port, "file", len(NAMES), max_bytes)["cluster"]["leader"])
+        except OSError as error:
+            if "peer offline" not in str(error) or time.monotonic() > deadline_s:
+                raise
+        time.sleep(0.5)
 
 
 def compare(folder: Path) -> dict[str, float]:

@@ -4,16 +4,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from bench.peers.measure import Sample
-from bench.sustained import jvm
+from bench.sustained import jvm, stable_leaders
 from bench.sustained.checks import check_count, check_retention
 from bench.sustained.kafka_cluster import KafkaCluster, start_kafka
 from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import LARGE_QUOTA, SprawlCluster, start_sprawl
 from bench.sustained.topic import EARLIEST, LATEST, Topic
-
-# The longest sample on several nodes.
-# The Kafka load does not follow leaders, and a cluster moves them after 20 s of uneven load.
-FIXED_LEADERS_S = 15.0
 
 
 def _publish(
@@ -54,10 +50,18 @@ def sprawl(
     with start_sprawl(run.directory, nodes, cores, settings) as cluster:
         topic = cluster.create_topic(**config)
         is_kafka = load.arguments.startswith("kafka-")
-        addresses = topic.addresses if is_kafka else cluster.http_addresses(topic)
         if is_kafka and nodes > 1:
-            run = replace(run, seconds=min(run.seconds, FIXED_LEADERS_S))
-        return _publish(run, cluster, topic, addresses, load, has_retention=bool(retention_bytes))
+            topic, sent = stable_leaders.warm_up(topic, nodes, load)
+            load = replace(load, first_number=sent)
+        return _publish(
+            run,
+            cluster,
+            topic,
+            topic.addresses if is_kafka else cluster.http_addresses(topic),
+            load,
+            has_retention=bool(retention_bytes),
+            acknowledged_before=sum(topic.offsets(LATEST)),
+        )
 
 
 def kafka(
