@@ -5,6 +5,7 @@ fsyncs, and so would count against only the systems that sync.
 """
 
 import os
+import tempfile
 import time
 from pathlib import Path
 
@@ -13,6 +14,10 @@ DEADLINE_S = 60.0
 BUSY_SHARE_MAX = 0.05
 # The index of ``io_ticks``; see Documentation/block/stat.rst in Linux.
 _BUSY_MS_FIELD = 9
+STALL_S = 0.05
+QUIET_S = 10.0
+SYNC_INTERVAL_S = 0.01
+STALLS_DEADLINE_S = 120.0
 
 
 def wait_for_idle_disk(directory: Path) -> None:
@@ -32,3 +37,21 @@ def wait_for_idle_disk(directory: Path) -> None:
         time.sleep(INTERVAL_S)
         if busy_s() - before_s <= BUSY_SHARE_MAX * INTERVAL_S:
             return
+
+
+def wait_for_steady_syncs(directory: Path) -> None:
+    """Return once no fdatasync has stalled for ``QUIET_S``, or at the deadline.
+
+    A virtual disk can look idle while its host is still writing back gigabytes, and then stalls
+    every few seconds.
+    """
+    os.sync()
+    with tempfile.TemporaryFile(dir=directory) as file:
+        start_s = stalled_s = now_s = time.monotonic()
+        while now_s - stalled_s < QUIET_S and now_s - start_s < STALLS_DEADLINE_S:
+            time.sleep(SYNC_INTERVAL_S)
+            before_s = time.monotonic()
+            os.pwrite(file.fileno(), bytes(4096), 0)
+            os.fdatasync(file.fileno())
+            if (now_s := time.monotonic()) - before_s > STALL_S:
+                stalled_s = now_s

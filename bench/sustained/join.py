@@ -4,12 +4,12 @@ Three nodes are filled first. The join lasts from the new node's start until all
 share of the replicas and leaders. The copy rate is the new node's disk use divided by that time.
 """
 
-import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from bench.peers.measure import Invalid, Sample, run_load
+from bench.peers.measure import Invalid, Sample, check, run_load
 from bench.sustained.checks import check_count
+from bench.sustained.idle_disk import wait_for_steady_syncs
 from bench.sustained.meter import BOTH_CORES, Load, Run
 from bench.sustained.probe import Intervals, Probe
 from bench.sustained.sprawl_cluster import LARGE_QUOTA, Node, start_sprawl
@@ -20,7 +20,6 @@ PARTITIONS = 48
 STORED_BYTES = 10**10
 FILL = Load(f"kafka-produce --connections {PARTITIONS} --batch 100 --window 100 --backoff 20", 1024)
 FILL_STEP_MESSAGES = 480_000
-SETTLE_S = 5.0
 # Reading the cluster's state is work for the nodes, so it is rare.
 INTERVALS_PER_CHECK = 4
 DEADLINE_S = 1200.0
@@ -35,8 +34,9 @@ def _fill(node: Node, count: int) -> None:
     while (stored := _count_stored(node)) < count:
         addresses = Topic.find(node.kafka_port, NODES).addresses
         command = FILL.command(addresses, "--random", stored, "--messages", FILL_STEP_MESSAGES)
-        if not run_load(command)["total"]:
-            raise Invalid("the nodes accept no messages")
+        report = run_load(command)
+        if Topic.find(node.kafka_port, NODES).addresses == addresses:
+            check(report)
 
 
 def _probe_until_settled(probe: Probe, first: Node, intervals: Intervals) -> None:
@@ -56,8 +56,7 @@ def joining_and_before(run: Run) -> dict[str, Sample]:
         _fill(first, (STORED_BYTES if run.is_full else STORED_BYTES // 10) // FILL.size)
         first.request("PUT", "/v1/topics/probe", {"partitions": PARTITIONS})
         probe = Probe(first, cluster.servers, topic="probe")
-        os.sync()
-        time.sleep(SETTLE_S)
+        wait_for_steady_syncs(run.directory)
         probe.measure_interval()
         while before.seconds < run.seconds:
             before.reports.append(probe.measure_interval())
