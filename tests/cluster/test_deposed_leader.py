@@ -1,68 +1,85 @@
-"""A leader that resumes after a pause receives offsets that its successor assigned."""
+"""A leader that resumes after a pause receives positions that its successor assigned."""
 
+import itertools
 import json
 import signal
 from contextlib import ExitStack, closing
+from datetime import timedelta
 from functools import partial
 from http.client import HTTPConnection
 
 import httpx
 import pytest
 
-from tests.support.api.calls import (
-    DEADLINE_S,
-    ask,
-    payloads,
-    publish,
-    retry_unavailable,
-    store,
-)
+from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.state.records import slot_of_subscription
+from sprawl.testing.ports import reserve_port
+from tests.support.api.calls import DEADLINE_S, ask, payloads, publish, retry_unavailable, store
 from tests.support.api.subscriptions import subscribe
-from tests.support.nodes.sharded import partition_row, start_sharded
+from tests.support.kafka.wire import Wire
+from tests.support.nodes.sharded import make_node, partition_row, slot_rows, until_settled
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
 _MESSAGES = "/v1/topics/t/messages"
+_DELETE_RECORDS = 21
+_OFFSET_OUT_OF_RANGE = 1
+_ALLOWED_STATUSES = {200, 201, 202, 503, 504}
 
 
-def _requests(cursor, end):
-    """Requests that name the end of topic t. Subscription t is in the same slot as the topic."""
-    start = f"cursor:{cursor}"
+@pytest.fixture
+def cluster(nodes):
+    """Four nodes with topic t, and subscription t, which is in the same slot."""
+    made = []
+    with ExitStack() as stack:
+        for number in range(4):
+            port = str(reserve_port(stack))
+            made.append(make_node(nodes, f"n{number}", *made[:1], SPRAWL_KAFKA_PORT=port))
+            made[-1].spawn()
+        until_settled(made)
+        store(made[0], "t", "0")
+        subscribe(made[0], "t", name="t")
+        yield made
+
+
+def _leader_and_other(cluster):
+    until_settled(cluster)
+    name = until(lambda: partition_row(cluster[0], "t")["leader"])
+    return sorted(cluster, key=lambda node: node.name != name)[:2]
+
+
+def _name_led_by(node, prefix, slot_of_name):
+    rows, names = slot_rows(node), (f"{prefix}-{number}" for number in itertools.count())
+    return next(name for name in names if rows[slot_of_name(name)]["leader"] == node.name)
+
+
+def _connect(stack, node, count):
+    """Open connections that the node has accepted, so that it reads them as soon as it resumes."""
+    connections = [HTTPConnection("127.0.0.1", node.port, DEADLINE_S) for _ in range(count)]
+    for connection in connections:
+        stack.enter_context(closing(connection)).request("GET", _MESSAGES)
+        connection.getresponse().read()
+    return connections
+
+
+def _assert_not_rejected(deposed, connections, requests):
+    sent = list(zip(connections, requests, strict=True))
+    for connection, (method, path, body) in sent:
+        connection.request(method, path, body and json.dumps(body))
+    deposed.signal(signal.SIGCONT)
+    responses = [connection.getresponse() for connection in connections]
+    assert not [one.read() for one in responses if one.status not in _ALLOWED_STATUSES]
+
+
+def _cursor_requests(other, new_subscription):
+    start = f"cursor:{ask(other, _MESSAGES)['cursor']}"
     return [
         ("GET", f"{_MESSAGES}?from={start}", None),
-        ("GET", f"{_MESSAGES}?partition=0&from=offset:{end}", None),
         ("GET", f"/v1/topics/*/messages?from={start}", None),
         ("POST", "/v1/subscriptions/t:seek", {"from": start}),
-        ("POST", "/v1/subscriptions/t:seek", {"from": f"offset:{end}"}),
-        ("PUT", f"/v1/subscriptions/new-{end}", {"topics": ["t"], "from": start}),
+        ("PUT", f"/v1/subscriptions/{new_subscription}", {"topics": ["t"], "from": start}),
     ]
-
-
-def _send_while_deposed(cluster, change):
-    """Pause the topic's leader, and queue the requests that ``change`` returns. Return responses."""
-    name = until(lambda: partition_row(cluster[0], "t")["leader"])
-    deposed = next(node for node in cluster if node.name == name)
-    with ExitStack() as stack:
-        connections = [
-            stack.enter_context(closing(HTTPConnection("127.0.0.1", deposed.port, DEADLINE_S)))
-            for _ in range(8)
-        ]
-        for connection in connections:
-            connection.request("GET", _MESSAGES)
-            connection.getresponse().read()
-        deposed.signal(signal.SIGSTOP)
-        requests = change(next(node for node in cluster if node is not deposed))
-        sent = list(zip(connections, requests, strict=False))
-        for connection, (method, path, body) in sent:
-            connection.request(method, path, body and json.dumps(body))
-        deposed.signal(signal.SIGCONT)
-        responses = [connection.getresponse() for connection, _ in sent]
-        return [(one.status, one.read()) for one in responses]
-
-
-def _rejections(responses):
-    return [body for status, body in responses if 400 <= status < 500]
 
 
 def _publish_once(node, number, partition=0):
@@ -70,48 +87,76 @@ def _publish_once(node, number, partition=0):
     until(lambda: publish(node, "t", str(number), **options).is_success)
 
 
-def test_offsets_of_the_successor_are_not_out_of_range(nodes):
-    cluster = start_sharded(nodes, 4)
-    store(cluster[0], "t", "0")
-    subscribe(cluster[0], "t", name="t")
+def _send(node, method, path, body):
+    url = node.url + path
+    return retry_unavailable(partial(httpx.request, method, url, json=body, timeout=DEADLINE_S))
 
-    def append(number, other):
-        _publish_once(other, number)
-        return _requests(ask(other, _MESSAGES)["cursor"], number + 1)
 
-    for number in range(1, 4):
-        assert not _rejections(_send_while_deposed(cluster, partial(append, number)))
-        sent = [str(one) for one in range(number + 1)]
-        until(lambda sent=sent: all(payloads(node, "t") == sent for node in cluster))
+def _send_delete_records(wire, offset):
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "offset": offset}]}]
+    return wire.send(_DELETE_RECORDS, 1, {"topics": topics, "timeout": timedelta(seconds=30)})
 
-    beyond = [
-        ("GET", f"{_MESSAGES}?from=offset:5", None),
-        ("POST", "/v1/subscriptions/t:seek", {"from": "offset:5"}),
-        ("POST", "/v1/topics/t:purge", {"below": [5]}),
-    ]
+
+def _error_code(wire, sent):
+    return wire.receive(*sent).topics[0].partitions[0].error_code
+
+
+def test_offsets_of_the_successor_are_in_range(cluster):
+    for end in (2, 3, 4):
+        deposed, other = _leader_and_other(cluster)
+        name = _name_led_by(deposed, end, slot_of_subscription)
+        group = _name_led_by(deposed, end, slot_of_group)
+        created = _send(deposed, "PUT", f"/consumer-groups/{group}", {"topic": "t"}).json()
+        commit = {"offset": end, "generation": created["generation"]}
+        with ExitStack() as stack:
+            connections = _connect(stack, deposed, 7)
+            deposed.signal(signal.SIGSTOP)
+            _publish_once(other, end - 1)
+            requests = [
+                *_cursor_requests(other, name),
+                ("GET", f"{_MESSAGES}?from=offset:{end}", None),
+                ("POST", "/v1/subscriptions/t:seek", {"from": f"offset:{end}"}),
+                ("PUT", f"/offsets/t/{group}", commit),
+            ]
+            _assert_not_rejected(deposed, connections, requests)
+    assert [payloads(node, "t") for node in cluster] == [["0", "1", "2", "3"]] * 4
+
     for node in cluster:
-        for method, path, body in beyond:
-            request = partial(httpx.request, method, node.url + path, json=body, timeout=DEADLINE_S)
-            assert retry_unavailable(request).status_code == 416
-
-    def append_and_purge(other):
-        _publish_once(other, 4)
-        return [("POST", "/v1/topics/t:purge", {"below": [5]})]
-
-    assert not _rejections(_send_while_deposed(cluster, append_and_purge))
+        assert _send(node, "GET", f"{_MESSAGES}?from=offset:5", None).status_code == 416
+        seek = _send(node, "POST", "/v1/subscriptions/t:seek", {"from": "offset:5"})
+        assert seek.status_code == 416
 
 
-def test_a_cursor_in_a_partition_that_the_successor_added_is_valid(nodes):
-    cluster = start_sharded(nodes, 4)
-    store(cluster[0], "t", "0")
-    subscribe(cluster[0], "t", name="t")
+def test_a_purge_below_an_offset_of_the_successor_is_in_range(cluster):
+    for end in (2, 3):
+        deposed, other = _leader_and_other(cluster)
+        with ExitStack() as stack:
+            connections = _connect(stack, deposed, 1)
+            wire = stack.enter_context(Wire(int(deposed.settings["SPRAWL_KAFKA_PORT"])))
+            wire.metadata("t")
+            deposed.signal(signal.SIGSTOP)
+            _publish_once(other, end - 1)
+            sent = _send_delete_records(wire, end)
+            purge = ("POST", "/v1/topics/t:purge", {"below": [end]})
+            _assert_not_rejected(deposed, connections, [purge])
+            assert _error_code(wire, sent) != _OFFSET_OUT_OF_RANGE
 
-    def add_partition(number, other):
-        grow = partial(httpx.put, f"{other.url}/v1/topics/t", timeout=DEADLINE_S)
-        until(lambda: grow(json={"partitions": number + 1}).is_success)
-        _publish_once(other, number, partition=number)
-        until(lambda: len(payloads(other, "t")) == number + 1)
-        return _requests(ask(other, _MESSAGES)["cursor"], 1)
+    until_settled(cluster)
+    for node in cluster:
+        assert _send(node, "POST", "/v1/topics/t:purge", {"below": [4]}).status_code == 416
+        with Wire(int(node.settings["SPRAWL_KAFKA_PORT"])) as wire:
+            assert _error_code(wire, _send_delete_records(wire, 4)) == _OFFSET_OUT_OF_RANGE
 
-    for number in (1, 2):
-        assert not _rejections(_send_while_deposed(cluster, partial(add_partition, number)))
+
+def test_a_cursor_in_a_partition_that_the_successor_added_is_valid(cluster):
+    for partition in (1, 2):
+        deposed, other = _leader_and_other(cluster)
+        name = _name_led_by(deposed, partition, slot_of_subscription)
+        with ExitStack() as stack:
+            connections = _connect(stack, deposed, 4)
+            deposed.signal(signal.SIGSTOP)
+            grow = partial(_send, other, "PUT", "/v1/topics/t", {"partitions": partition + 1})
+            until(lambda grow=grow: grow().is_success)
+            _publish_once(other, partition, partition)
+            until(lambda node=other, count=partition + 1: len(payloads(node, "t")) == count)
+            _assert_not_rejected(deposed, connections, _cursor_requests(other, name))

@@ -8,6 +8,7 @@ from uuid import UUID
 
 from sprawl._native import topic_id_text
 from sprawl.broker.pacing import paced
+from sprawl.broker.position_checks import LeadershipCheck
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
@@ -161,9 +162,10 @@ def _check_partitions(count: int, minimum: int) -> None:
         raise Rejected(ErrorCode.invalid_partitions, detail)
 
 
-async def _delete_records(_call: Call, topic: TopicClient, request: Any) -> Fields:
+async def _delete_records(call: Call, topic: TopicClient, request: Any) -> Fields:
     if (await topic.config())["cleanup_policy"] == "compact":
         raise Rejected(ErrorCode.policy_violation)
+    leadership = LeadershipCheck(call.node.view, call.node.peers)
     current = await topic.offsets()
     below, results = [0] * len(current.partitions), []
     for number, wanted in {one.partition_index: one.offset for one in request.partitions}.items():
@@ -178,6 +180,8 @@ async def _delete_records(_call: Call, topic: TopicClient, request: Any) -> Fiel
                     number, ErrorCode.none, max(below[number], known.start_offset)
                 )
             )
+    if any(result["error_code"] != ErrorCode.none for result in results):
+        await leadership.confirm()
     if any(below):
         await topic.purge(current.topic_id, below)
     return {"partitions": results}
