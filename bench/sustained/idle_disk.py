@@ -39,19 +39,20 @@ def wait_for_idle_disk(directory: Path) -> None:
             return
 
 
-def wait_for_steady_syncs(directory: Path) -> None:
-    """Return once no fdatasync has stalled for ``QUIET_S``, or at the deadline.
+def wait_for_steady_syncs(directory: Path) -> bool:
+    """Wait until no fdatasync has stalled for ``QUIET_S``. Return False at the deadline.
 
     A virtual disk can look idle while its host is still writing back gigabytes, and then stalls
     every few seconds.
     """
     os.sync()
     with tempfile.TemporaryFile(dir=directory) as file:
-        start_s = stalled_s = now_s = time.monotonic()
-        while now_s - stalled_s < QUIET_S and now_s - start_s < STALLS_DEADLINE_S:
+        start_s = quiet_since_s = now_s = time.monotonic()
+        while now_s - quiet_since_s < QUIET_S and now_s - start_s < STALLS_DEADLINE_S:
             time.sleep(SYNC_INTERVAL_S)
             before_s = time.monotonic()
             os.pwrite(file.fileno(), bytes(4096), 0)
             os.fdatasync(file.fileno())
             if (now_s := time.monotonic()) - before_s > STALL_S:
-                stalled_s = now_s
+                quiet_since_s = now_s
+    return now_s - quiet_since_s >= QUIET_S

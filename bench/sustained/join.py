@@ -56,7 +56,7 @@ def joining_and_before(run: Run) -> dict[str, Sample]:
         _fill(first, (STORED_BYTES if run.is_full else STORED_BYTES // 10) // FILL.size)
         first.request("PUT", "/v1/topics/probe", {"partitions": PARTITIONS})
         probe = Probe(first, cluster.servers, topic="probe")
-        wait_for_steady_syncs(run.directory)
+        is_steady = wait_for_steady_syncs(run.directory)
         probe.measure_interval()
         while before.seconds < run.seconds:
             before.reports.append(probe.measure_interval())
@@ -74,4 +74,7 @@ def joining_and_before(run: Run) -> dict[str, Sample]:
             check_count(_count_stored(first), stored_count)
         finally:
             new.kill()
-    return {"sprawl": joining.sample() | {"copy_mb_per_s": rate}, "sprawl-before": before.sample()}
+    return {
+        "sprawl": joining.sample() | {"copy_mb_per_s": rate},
+        "sprawl-before": before.sample() | {"disk_was_steady": int(is_steady)},
+    }
