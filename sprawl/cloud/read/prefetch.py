@@ -37,6 +37,7 @@ class _Reader:
     """The requested row groups that it has not finished, each with its end offset."""
     segment: CloudRange | None = None
     """The segment of the last requested row group."""
+    is_sequential: bool = False
     is_planning: bool = False
 
 
@@ -76,6 +77,7 @@ class Prefetcher:
         self._readers.append(reader)
         reader.request, reader.first, reader.end, reader.read_at_s = request, first, end, now_s
         reader.read_bytes += size
+        reader.is_sequential = True
         self._release_row_groups(reader, until=end)
         if not reader.is_planning:
             reader.is_planning = True
@@ -122,10 +124,14 @@ class Prefetcher:
         # The first row group is the one being read.
         if len(reader.ahead) < 2:
             return True
-        active = sum(bool(one.ahead) for one in self._readers)
-        # Readers of one topic share row groups, so the shares can add up to more than the budget.
-        share = min(2 * COLD_PREFETCH_BYTES // active, _GROWTH_FACTOR * reader.read_bytes)
-        return sum(length for _, (_, _, length) in reader.ahead) < share
+        groups = [group for _, group in reader.ahead]
+        if sum(length for _, _, length in groups) >= _GROWTH_FACTOR * reader.read_bytes:
+            return False
+        stalled_s = reader.read_at_s - _STALLED_S
+        active = sum(one.is_sequential and one.read_at_s >= stalled_s for one in self._readers)
+        # Readers that need the same row group split its cost. The next one costs about the mean.
+        cost = sum(group[2] / self._reader_count_by_row_group[group] for group in groups)
+        return (cost + cost / len(groups)) * active <= COLD_PREFETCH_BYTES
 
     def _reserve_prefetch_bytes(self, length: int, now_s: float) -> bool:
         for other in self._readers:

@@ -71,3 +71,13 @@ async def test_idle_reader_releases_its_budget(monkeypatch: pytest.MonkeyPatch) 
     for offset in (256, 272):
         await reads.page(offset)
     assert len(reads.groups) == 4
+
+
+async def test_a_fast_reader_leaves_a_share_for_a_later_one(monkeypatch):
+    monkeypatch.setattr(prefetch, "COLD_PREFETCH_BYTES", 17 * MIB)
+    reads = Reads()
+    for offset in (*range(0, 64, 16), 320, 336, *range(64, 192, 16)):
+        await reads.page(offset)
+    requested_count = len(reads.groups)
+    await reads.page(352)
+    assert len(reads.groups) == requested_count + 2
