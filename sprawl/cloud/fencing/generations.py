@@ -4,6 +4,7 @@ Creating generation n + 1 is a compare-and-swap: of two clusters that have read 
 one succeeds. See docs/design/cloud.md, Ownership.
 """
 
+import asyncio
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -52,7 +53,15 @@ async def read_latest(prefix: Prefix, hints: Iterable[int]) -> Generation | None
 
     ``hints`` are likely generation numbers, which save a listing.
     """
-    latest = await _first_existing(prefix, hints)
+    numbers = sorted(set(hints))
+    latest = None
+    if numbers:
+        # Generations are created and deleted in order, so these reads may finish in either order.
+        newest = numbers.pop()
+        found, successor = await asyncio.gather(_read(prefix, newest), _read(prefix, newest + 1))
+        if found is not None and successor is None:
+            return found
+        latest = successor or await _first_existing(prefix, numbers)
     if latest is None:
         latest = await _first_existing(prefix, await _list_generation_numbers(prefix))
     # Listings can be stale, so only a failed read proves that there is no successor.

@@ -94,6 +94,9 @@ class Ownership:
         self._last_record_serial = 0
         self._latest_generation: Generation | None = None
         self._checked_epoch: int | None = None
+        self._started_checks_count = 0
+        # The number of the last check, or 0 if it failed or its result no longer holds.
+        self._valid_check_number = 0
         self._next_check_at_s = 0.0
         self._has_probed = False
         self._takeover_probe: tuple[float, Generation | None] | None = None
@@ -172,8 +175,13 @@ class Ownership:
         that cleanup may delete. Can wait ``PROBE_WAIT_S`` for another owner to respond. Raises
         Unavailable if this cluster is fenced or this node is not the coordinator.
         """
+        earlier_checks_count = self._started_checks_count
         async with self._lock:
-            epoch = await self._check_ownership()
+            epoch = self._checked_epoch
+            # Callers that wait for the lock share a check that started after their calls.
+            is_checked = self._valid_check_number > earlier_checks_count
+            if not (is_checked and self.is_owner and epoch == self._coordinator.epoch):
+                epoch = await self._check_ownership()
             if not self.is_owner:
                 await self._write_probe_object()
                 deadline_s = _now_s() + PROBE_WAIT_S
@@ -209,6 +217,7 @@ class Ownership:
     async def commit_fork(self, fork_id: str, epoch: int | None) -> None:
         """Commit that the cluster's objects are under a new prefix from now on."""
         async with self._lock:
+            self._valid_check_number = 0
             await self._load_record()
             await self._commit_owner_record(
                 OwnerRecord(history=self._history_id(), fork_id=fork_id), epoch
@@ -217,9 +226,12 @@ class Ownership:
     def forget_previous_prefix(self) -> None:
         """Forget what was read under the previous prefix."""
         self._latest_generation = self._checked_epoch = None
+        self._valid_check_number = 0
         self.set_fence("")
 
     async def _check_ownership(self) -> int | None:
+        self._started_checks_count += 1
+        self._valid_check_number = 0
         epoch = self._coordinator.epoch
         self._coordinator.require_leading(epoch)
         is_new_term = self._checked_epoch != epoch
@@ -254,6 +266,7 @@ class Ownership:
         self._coordinator.require_leading(epoch)
         interval_s = _RECHECK_S if self.is_owner else _UNDECIDED_RECHECK_S
         self._checked_epoch, self._next_check_at_s = epoch, _now_s() + interval_s
+        self._valid_check_number = self._started_checks_count
         self.set_fence("")
         return epoch
 
@@ -289,6 +302,8 @@ class Ownership:
     async def _create_next_generation(
         self, disposable: dict[str, int], epoch: int | None, *, is_first: bool = False
     ) -> None:
+        # After a failure, the newest generation is unknown.
+        check_number, self._valid_check_number = self._valid_check_number, 0
         latest, record = self._latest_generation, self.record
         number = 0 if latest is None else latest.number + 1
         # The first generation needs no record, so a new log stays empty and can join a cluster.
@@ -304,7 +319,7 @@ class Ownership:
             )
         generation = Generation(number, self._history_id(), writer, self.location, disposable)
         await generations.create(self._prefix, generation)
-        self._latest_generation = generation
+        self._latest_generation, self._valid_check_number = generation, check_number
 
     async def _commit_owner_record(self, record: OwnerRecord, epoch: int | None) -> None:
         # An append that failed may still be committed, so its serial is never reused.

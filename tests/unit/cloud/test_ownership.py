@@ -1,0 +1,68 @@
+"""Concurrent writers share ownership checks, but never one that began before their call."""
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import pytest
+
+from sprawl.cloud.fencing import generations
+from sprawl.errors import Unavailable
+from tests.support.storage.local import Storage
+from tests.unit.cloud.tiering import running, upload_until
+
+pytestmark = pytest.mark.parametrize("kind", ["folder"])
+
+
+@pytest.fixture
+async def recorder(tmp_path, worker, place):
+    (tmp_path / "data").mkdir()
+    storage = Storage(tmp_path / "data", 1, cloud_age_s=3_600)
+    storage.open()
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(storage.tier.stop)
+        cloud = await stack.enter_async_context(running(storage, worker, place))
+        await storage.publish("a", 3)
+        await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
+        yield cloud.recorder
+
+
+async def test_waiting_callers_share_a_check(recorder, monkeypatch):
+    readers, read_latest = [], generations.read_latest
+
+    async def counted(*arguments):
+        readers.append(asyncio.current_task())
+        return await read_latest(*arguments)
+
+    monkeypatch.setattr(generations, "read_latest", counted)
+    tasks = [asyncio.create_task(recorder.ownership.acquire(mark={name})) for name in "abcde"]
+    await asyncio.gather(*tasks)
+    assert sum(task in tasks for task in readers) <= 2
+    assert set((await read_latest(recorder.prefix, ())).disposable) == set("abcde")
+
+
+async def test_a_later_call_detects_a_writer_that_the_running_check_missed(recorder, monkeypatch):
+    read_latest, later_calls = generations.read_latest, []
+
+    async def overtaken(prefix, hints):
+        latest = await read_latest(prefix, hints)
+        if not later_calls:
+            other = generations.Generation(latest.number + 1, latest.history, "other")
+            await generations.create(prefix, other)
+            later_calls.extend(asyncio.create_task(recorder.ownership.acquire()) for _ in range(2))
+            await asyncio.sleep(0)
+        return latest
+
+    monkeypatch.setattr(generations, "read_latest", overtaken)
+    await asyncio.gather(recorder.ownership.acquire(), return_exceptions=True)
+    for call in later_calls:
+        with pytest.raises(Unavailable, match="the bucket is ahead"):
+            await call
+
+
+async def test_the_newest_generation_is_found_from_any_hint(recorder):
+    first = (await generations.read_latest(recorder.prefix, ())).number
+    for number in range(first + 1, first + 12):
+        await generations.create(recorder.prefix, generations.Generation(number, "h"))
+    for hint in range(first + 14):
+        for hints in ([hint], [hint, hint + 1]):
+            assert (await generations.read_latest(recorder.prefix, hints)).number == first + 11
