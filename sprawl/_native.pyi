@@ -681,6 +681,9 @@ class Dispatcher:
     def take_progress(self) -> list[int] | None:
         """Take the partitions to wake, or None if no message was handled since the last call."""
 
+    def can_defer_flush(self) -> bool:
+        """Return whether a flush for new entries or acks can wait for the running fsync to end."""
+
     def take_acked(self) -> set[int]:
         """Take the followers that have sent an ack since the last call."""
 

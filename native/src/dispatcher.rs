@@ -73,6 +73,10 @@ impl Dispatcher {
         self.inner.is_accepting()
     }
 
+    fn can_defer_flush(&self) -> bool {
+        self.inner.can_defer_flush(&self.engine.get().lock().edge.log)
+    }
+
     fn connect(&mut self, peer: u16) {
         self.inner.connect(peer);
     }

@@ -43,7 +43,7 @@ from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _INVITE_S: Final = 1.0
-# The longest that a commit position waits for another message to the same follower.
+# The longest that a commit position waits for another message, or a flush for an fsync.
 _COMMIT_DELAY_S: Final = 0.01
 
 
@@ -86,7 +86,7 @@ class Replication:
             self._replicator,
             invite=self._admission_rpc.invite,
             replication_error=log.replication_error,
-            become_replica=lambda: log.become_replica(self._changed),
+            become_replica=lambda: log.become_replica(self._on_log_progress),
             warn=self._warn_once,
         )
         self._loop: Final = asyncio.get_running_loop()
@@ -116,7 +116,7 @@ class Replication:
     async def run(self) -> None:
         """Tick the replicator and run periodic maintenance until cancelled."""
         if self._storage.is_replica:
-            await self._storage.become_replica(self._changed)
+            await self._storage.become_replica(self._on_log_progress)
         while True:
             interval_s = REPLICA_TICK_S if self._replicator.context.is_active else _INVITE_S
             await asyncio.sleep(until_next_tick(interval_s))
@@ -163,7 +163,7 @@ class Replication:
     async def _accept_invitation(self) -> None:
         if not self._replicator.context.assignments.stored:
             self._suspend_retention()
-        await self._storage.become_replica(self._changed)
+        await self._storage.become_replica(self._on_log_progress)
 
     @property
     def deferred_node_ids(self) -> Collection[str]:
@@ -372,6 +372,15 @@ class Replication:
         self._idle_ticks = 0
         self._schedule_flush()
 
+    def _on_log_progress(self) -> None:
+        """Schedule a flush after an append, an ack or an fsync, unless the next fsync will."""
+        if self._replicator.dispatcher.can_defer_flush():
+            self._idle_ticks = 0
+            self._replicator.report_progress()
+            self._set_commit_timer()
+        else:
+            self._changed()
+
     def _schedule_flush(self) -> None:
         """Schedule a flush, at most once per iteration of the event loop."""
         if self._replicator.context.is_active and not self._is_flushing:
@@ -385,7 +394,9 @@ class Replication:
             self._storage.schedule_tick()
         if has_events:
             self._replicator.handle_events()
-        self._changed()
+            self._changed()
+        else:
+            self._on_log_progress()
 
     def _flush(self) -> None:
         self._is_flushing = False
@@ -405,7 +416,11 @@ class Replication:
         streams = self._replicator.streams
         if streams.has_paused:
             self._catch_up.resume_later()
-        if streams.has_deferred_commits and not self._is_commit_timer_set:
+        if streams.has_deferred_commits:
+            self._set_commit_timer()
+
+    def _set_commit_timer(self) -> None:
+        if not self._is_commit_timer_set:
             self._is_commit_timer_set = True
             self._loop.call_later(_COMMIT_DELAY_S, self._flush_commits)
 

@@ -155,3 +155,48 @@ def test_throttled_follower_pauses_only_after_a_large_message(pair):
         leader.dispatcher.set_throttled([PEER])
         assert leader.flush() == ([], False, False)
         leader.dispatcher.resume_throttled()
+
+
+def test_only_small_entries_that_missed_the_running_fsync_are_deferred(pair):
+    leader, _ = pair
+    can_defer = leader.dispatcher.can_defer_flush
+    leader.publish(1)
+    assert not can_defer()
+    _, _, end_lsn, mark = leader.engine.take_commit(1 << 30)
+    assert not can_defer(), "the entries of the running fsync are unsent"
+    leader.flush()
+    leader.publish(1)
+    assert can_defer()
+    leader.engine.synced(end_lsn, mark)
+    assert not can_defer()
+    leader.engine.take_commit(1 << 30)
+    leader.flush()
+    leader.publish(100_000)
+    assert not can_defer()
+
+
+def test_an_ack_is_not_deferred(pair):
+    leader, follower = pair
+    commits = []
+    for _ in range(2):
+        leader.publish(1)
+        (append,), _, _ = leader.flush()
+        follower.dispatcher.receive(PEER, append, NOW_NS)
+        follower.engine.end_tick(NOW_NS)
+        commits.append(follower.engine.take_commit(1 << 30))
+    follower.flush()
+    assert follower.dispatcher.can_defer_flush()
+    follower.engine.synced(*commits[0][2:])
+    assert not follower.dispatcher.can_defer_flush()
+
+
+def test_an_entry_at_level_quorum_is_not_deferred(pair):
+    leader, _ = pair
+    leader.log.takes_quorum = True
+    leader.publish(1)
+    leader.engine.take_commit(1 << 30)
+    leader.flush()
+    assert leader.dispatcher.can_defer_flush()
+    leader.engine.topic_put("t", {"durability": "quorum"})
+    leader.publish(1)
+    assert not leader.dispatcher.can_defer_flush()

@@ -231,6 +231,13 @@ impl DiskTier {
         self.commits.as_ref().is_none_or(|commits| commits.synced_lsn >= end_lsn)
     }
 
+    /// Returns the end of the commit that is being written, if there is one.
+    #[must_use]
+    pub fn syncing_end_lsn(&self) -> Option<u64> {
+        let commits = self.commits.as_ref()?;
+        (commits.taken_lsn > commits.synced_lsn).then_some(commits.taken_lsn)
+    }
+
     /// Bytes that are not on disk yet.
     #[must_use]
     pub fn unsynced_bytes(&self, memory: &MemoryTier) -> u64 {

@@ -4,7 +4,7 @@
 //! A node connects this to its peer links, and the simulator to its network. Anything that needs
 //! I/O or a change of roles is returned to the caller as an event.
 
-use super::replicas::CatchUpRead;
+use super::replicas::{CatchUpRead, Replicas};
 use super::wire::{self, Kind};
 use crate::limits::{REPLICA_MESSAGES_COUNT, REPLICA_MESSAGE_BYTES};
 use crate::link::{Body, Channel};
@@ -15,6 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Flushes per tick that may write to a peer only to report commits. Readers on followers wait for
 /// these reports, but each costs both nodes as much CPU time as several publishes.
 const EAGER_FLUSHES_PER_TICK: u8 = 8;
+
+/// Unsent log bytes up to which a flush may wait for the running fsync. Beyond that, copying costs
+/// more than the message itself.
+const DEFERRED_BYTES_MAX: u64 = 64 * 1024;
 
 /// The facts about this node and the slot table that affect replication traffic.
 #[derive(Clone, Copy, Debug, Default)]
@@ -91,6 +95,8 @@ pub struct Dispatcher {
     connected: BTreeMap<u16, Throttle>,
     eager_flushes_left: u8,
     are_commits_due: bool,
+    /// The end of the log at the last flush.
+    flushed_lsn: u64,
     events: ReceiveEvents,
     /// The partitions to wake, or `None` if no message was handled since they were last taken.
     progress: Option<Vec<u32>>,
@@ -104,6 +110,7 @@ impl Default for Dispatcher {
             connected: BTreeMap::new(),
             eager_flushes_left: EAGER_FLUSHES_PER_TICK,
             are_commits_due: false,
+            flushed_lsn: 0,
             events: ReceiveEvents::default(),
             progress: None,
             acked: BTreeSet::new(),
@@ -221,6 +228,20 @@ impl Dispatcher {
         peers.filter(|peer| self.connected.contains_key(peer)).collect()
     }
 
+    /// Returns whether a flush for new entries or acks can wait until the running fsync has ended.
+    ///
+    /// Entries that missed this fsync cannot be acknowledged before the next one, so sending them
+    /// when that starts saves messages. The caller must limit the wait, because a disk can hang.
+    #[must_use]
+    pub fn can_defer_flush(&self, log: &Log) -> bool {
+        let storage = &log.storage;
+        self.is_accepting()
+            && storage.disk.syncing_end_lsn().is_some_and(|end_lsn| end_lsn <= self.flushed_lsn)
+            && storage.memory.ring().head_lsn().saturating_sub(self.flushed_lsn) <= DEFERRED_BYTES_MAX
+            && !log.replication.replicas.as_deref().is_some_and(Replicas::has_quorum_waiters)
+            && !log.replication.pending().any(|pending| pending.acks)
+    }
+
     /// Builds the pending acks, entries and commit positions for the peers in `credits`.
     ///
     /// Under load, commit positions wait for another message to the same peer, unless
@@ -228,6 +249,7 @@ impl Dispatcher {
     pub fn flush(&mut self, log: &mut Log, credits: &[(u16, PeerCredit)], send_commits: bool) -> Outgoing {
         // The follower of a pair may soon have no other node to ask.
         let send_commits = std::mem::take(&mut self.are_commits_due) || send_commits || self.status.is_pair;
+        self.flushed_lsn = log.storage.memory.ring().head_lsn();
         let (mut out, mut commit_only) = (Outgoing::default(), Vec::new());
         for &(peer, mut credit) in credits {
             let Some(pending) = log.replication.pending().find(|pending| pending.peer == peer) else {
