@@ -95,7 +95,7 @@ class Ownership:
         self._latest_generation: Generation | None = None
         self._checked_epoch: int | None = None
         self._started_checks_count = 0
-        # The number of the last check, or 0 if it failed or its result no longer holds.
+        # The number of the last check, or 0 if it or the creation of a generation has failed.
         self._valid_check_number = 0
         self._next_check_at_s = 0.0
         self._has_probed = False
@@ -177,10 +177,11 @@ class Ownership:
         """
         earlier_checks_count = self._started_checks_count
         async with self._lock:
-            epoch = self._checked_epoch
             # Callers that wait for the lock share a check that started after their calls.
-            is_checked = self._valid_check_number > earlier_checks_count
-            if not (is_checked and self.is_owner and epoch == self._coordinator.epoch):
+            if self._valid_check_number > earlier_checks_count and self._is_last_check_current():
+                epoch = self._checked_epoch
+                self._coordinator.require_leading(epoch)
+            else:
                 epoch = await self._check_ownership()
             if not self.is_owner:
                 await self._write_probe_object()
@@ -217,7 +218,6 @@ class Ownership:
     async def commit_fork(self, fork_id: str, epoch: int | None) -> None:
         """Commit that the cluster's objects are under a new prefix from now on."""
         async with self._lock:
-            self._valid_check_number = 0
             await self._load_record()
             await self._commit_owner_record(
                 OwnerRecord(history=self._history_id(), fork_id=fork_id), epoch
@@ -226,7 +226,6 @@ class Ownership:
     def forget_previous_prefix(self) -> None:
         """Forget what was read under the previous prefix."""
         self._latest_generation = self._checked_epoch = None
-        self._valid_check_number = 0
         self.set_fence("")
 
     async def _check_ownership(self) -> int | None:
@@ -269,6 +268,18 @@ class Ownership:
         self._valid_check_number = self._started_checks_count
         self.set_fence("")
         return epoch
+
+    def _is_last_check_current(self) -> bool:
+        """Return whether the epoch and the owner record still agree with the last check."""
+        record, latest = self.record, self._latest_generation
+        return (
+            self.is_owner
+            and self._checked_epoch == self._coordinator.epoch
+            and not record.is_behind
+            and record.fork_id in self._prefix.path
+            and latest is not None
+            and self._is_own_generation(latest)
+        )
 
     def _is_own_generation(self, latest: Generation | None) -> bool:
         assert latest is not None

@@ -29,11 +29,11 @@ async def recorder(tmp_path, worker, place):
 async def test_waiting_callers_share_a_check(recorder, monkeypatch):
     readers, read_latest = [], generations.read_latest
 
-    async def counted(*arguments):
+    async def count_and_read(*arguments):
         readers.append(asyncio.current_task())
         return await read_latest(*arguments)
 
-    monkeypatch.setattr(generations, "read_latest", counted)
+    monkeypatch.setattr(generations, "read_latest", count_and_read)
     tasks = [asyncio.create_task(recorder.ownership.acquire(mark={name})) for name in "abcde"]
     await asyncio.gather(*tasks)
     assert sum(task in tasks for task in readers) <= 2
@@ -43,7 +43,7 @@ async def test_waiting_callers_share_a_check(recorder, monkeypatch):
 async def test_a_later_call_detects_a_writer_that_the_running_check_missed(recorder, monkeypatch):
     read_latest, later_calls = generations.read_latest, []
 
-    async def overtaken(prefix, hints):
+    async def read_and_add_other_writer(prefix, hints):
         latest = await read_latest(prefix, hints)
         if not later_calls:
             other = generations.Generation(latest.number + 1, latest.history, "other")
@@ -52,7 +52,7 @@ async def test_a_later_call_detects_a_writer_that_the_running_check_missed(recor
             await asyncio.sleep(0)
         return latest
 
-    monkeypatch.setattr(generations, "read_latest", overtaken)
+    monkeypatch.setattr(generations, "read_latest", read_and_add_other_writer)
     await asyncio.gather(recorder.ownership.acquire(), return_exceptions=True)
     for call in later_calls:
         with pytest.raises(Unavailable, match="the bucket is ahead"):

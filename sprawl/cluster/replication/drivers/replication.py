@@ -43,8 +43,8 @@ from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _INVITE_S: Final = 1.0
-# The longest that a commit position waits for another message, or a flush for an fsync.
-_COMMIT_DELAY_S: Final = 0.01
+# The longest that deferred entries and commit positions wait for another flush.
+_FLUSH_DELAY_S: Final = 0.01
 
 
 class Replication:
@@ -95,7 +95,7 @@ class Replication:
         self._idle_ticks = 0
         # The peers that have been sent a message since the last flush.
         self._unflushed_peers: set[str] = set()
-        self._is_commit_timer_set = False
+        self._is_flush_timer_set = False
         self._subscription_rpc: Final = SubscriptionRpc(node_id, links, spawn)
         self._ownership_task: asyncio.Task[None] | None = None
         self._snapshots: Final = SnapshotDriver(self._replicator, log.snapshots, links)
@@ -373,11 +373,14 @@ class Replication:
         self._schedule_flush()
 
     def _on_log_progress(self) -> None:
-        """Schedule a flush after an append, an ack or an fsync, unless the next fsync will."""
-        if self._replicator.dispatcher.can_defer_flush():
+        """Schedule a flush after an append, an ack or an fsync, or defer it if possible."""
+        replicator = self._replicator
+        if replicator.dispatcher.can_defer_flush() and not (
+            replicator.barrier.is_waiting or self._storage.ownership.holds_retention
+        ):
             self._idle_ticks = 0
-            self._replicator.report_progress()
-            self._set_commit_timer()
+            replicator.report_progress()
+            self._set_flush_timer()
         else:
             self._changed()
 
@@ -403,8 +406,8 @@ class Replication:
         # Replicas must learn of a retention hold before the messages that follow it.
         self._send_pending(send_commits=self._storage.ownership.holds_retention)
 
-    def _flush_commits(self) -> None:
-        self._is_commit_timer_set = False
+    def _flush_deferred(self) -> None:
+        self._is_flush_timer_set = False
         self._send_pending(send_commits=True)
 
     def _send_pending(self, *, send_commits: bool) -> None:
@@ -417,12 +420,12 @@ class Replication:
         if streams.has_paused:
             self._catch_up.resume_later()
         if streams.has_deferred_commits:
-            self._set_commit_timer()
+            self._set_flush_timer()
 
-    def _set_commit_timer(self) -> None:
-        if not self._is_commit_timer_set:
-            self._is_commit_timer_set = True
-            self._loop.call_later(_COMMIT_DELAY_S, self._flush_commits)
+    def _set_flush_timer(self) -> None:
+        if not self._is_flush_timer_set:
+            self._is_flush_timer_set = True
+            self._loop.call_later(_FLUSH_DELAY_S, self._flush_deferred)
 
     def _receive(self, node_id: str, body: bytes) -> None:
         try:

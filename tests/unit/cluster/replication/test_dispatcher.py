@@ -35,11 +35,11 @@ class Replica:
         self.link = Link(*keys)
         self.set_status()
 
-    def set_status(self, *, is_active=True, is_participating=True):
+    def set_status(self, *, is_active=True, is_participating=True, is_pair=False):
         self.dispatcher.set_status(
             is_active=is_active,
             is_participating=is_participating,
-            is_pair=False,
+            is_pair=is_pair,
             has_single_leader=True,
         )
 
@@ -162,12 +162,12 @@ def test_only_small_entries_that_missed_the_running_fsync_are_deferred(pair):
     can_defer = leader.dispatcher.can_defer_flush
     leader.publish(1)
     assert not can_defer()
-    _, _, end_lsn, mark = leader.engine.take_commit(1 << 30)
+    _, _, end_lsn, commit_sequence = leader.engine.take_commit(1 << 30)
     assert not can_defer(), "the entries of the running fsync are unsent"
     leader.flush()
     leader.publish(1)
     assert can_defer()
-    leader.engine.synced(end_lsn, mark)
+    leader.engine.synced(end_lsn, commit_sequence)
     assert not can_defer()
     leader.engine.take_commit(1 << 30)
     leader.flush()
@@ -192,11 +192,23 @@ def test_an_ack_is_not_deferred(pair):
 
 def test_an_entry_at_level_quorum_is_not_deferred(pair):
     leader, _ = pair
-    leader.log.takes_quorum = True
+    leader.log.copies, leader.log.takes_quorum = 3, True
     leader.publish(1)
     leader.engine.take_commit(1 << 30)
     leader.flush()
     assert leader.dispatcher.can_defer_flush()
     leader.engine.topic_put("t", {"durability": "quorum"})
     leader.publish(1)
+    assert not leader.dispatcher.can_defer_flush()
+
+
+def test_nothing_is_deferred_behind_a_backlog_or_with_two_nodes(pair):
+    leader, _ = pair
+    leader.publish(1)
+    leader.engine.take_commit(1 << 30)
+    leader.flush(credit=0)
+    assert not leader.dispatcher.can_defer_flush()
+    leader.flush()
+    assert leader.dispatcher.can_defer_flush()
+    leader.set_status(is_pair=True)
     assert not leader.dispatcher.can_defer_flush()

@@ -95,7 +95,7 @@ pub struct Dispatcher {
     connected: BTreeMap<u16, Throttle>,
     eager_flushes_left: u8,
     are_commits_due: bool,
-    /// The end of the log at the last flush.
+    /// The end of the log at the last flush, or 0 if that left entries unsent.
     flushed_lsn: u64,
     events: ReceiveEvents,
     /// The partitions to wake, or `None` if no message was handled since they were last taken.
@@ -230,12 +230,13 @@ impl Dispatcher {
 
     /// Returns whether a flush for new entries or acks can wait until the running fsync has ended.
     ///
-    /// Entries that missed this fsync cannot be acknowledged before the next one, so sending them
+    /// Entries that missed this fsync cannot be committed before the next one, so sending them
     /// when that starts saves messages. The caller must limit the wait, because a disk can hang.
     #[must_use]
     pub fn can_defer_flush(&self, log: &Log) -> bool {
         let storage = &log.storage;
         self.is_accepting()
+            && !self.status.is_pair
             && storage.disk.syncing_end_lsn().is_some_and(|end_lsn| end_lsn <= self.flushed_lsn)
             && storage.memory.ring().head_lsn().saturating_sub(self.flushed_lsn) <= DEFERRED_BYTES_MAX
             && !log.replication.replicas.as_deref().is_some_and(Replicas::has_quorum_waiters)
@@ -260,6 +261,9 @@ impl Dispatcher {
             }
             if pending.entries {
                 self.push_entries(log, peer, credit, &mut out);
+                if log.replication.pending().any(|left| left.peer == peer && left.entries) {
+                    self.flushed_lsn = 0;
+                }
             }
             if pending.commits && (send_commits || pending.acks || pending.entries) {
                 out.push_control(peer, &mut credit, || log.replication.committed(peer));
