@@ -87,7 +87,9 @@ def move(coordinator: NodeProcess, objects: Path, count: int) -> None:
         httpx.post(
             f"{coordinator.url}/store/tiers", json={"topic": "a", "tier": "cloud"}, timeout=60
         )
-        copies = [path.read_bytes() for path in objects.rglob("_sprawl/manifest/*/*")]
+        # The trash has the manifests of uploads that a new epoch aborted.
+        paths = objects.glob("*/sprawl/*/_sprawl/manifest/*/*")
+        copies = [path.read_bytes() for path in paths]
         tiers = {tier["tier"]: tier for tier in ask(coordinator, "/v1/tiers")["tiers"]}
         return (tiers["cloud"]["segments"], count) == (
             len(copies),
