@@ -71,7 +71,10 @@ def test_a_stale_leader_does_not_make_a_consumer_reset_its_offset(nodes):
         lambda: accepting_node(nodes - {leader}, produce),
         (FETCH, 11, fetch_request("t", offset)),
     )
-    assert response.responses[0].partitions[0].error_code == ErrorCode.not_leader_or_follower
+    partition = response.responses[0].partitions[0]
+    # As the preferred leader, the node can catch up and lead again before it responds.
+    leads_again = not partition.error_code and partition.high_watermark >= offset
+    assert leads_again or partition.error_code == ErrorCode.not_leader_or_follower
 
 
 @pytest.mark.long
