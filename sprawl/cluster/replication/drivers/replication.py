@@ -43,7 +43,7 @@ from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _INVITE_S: Final = 1.0
-# The longest that deferred entries and commit positions wait for another flush.
+# The longest that deferred entries and commit positions wait before they are sent.
 _FLUSH_DELAY_S: Final = 0.01
 
 

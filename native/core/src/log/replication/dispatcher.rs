@@ -96,7 +96,7 @@ pub struct Dispatcher {
     eager_flushes_left: u8,
     are_commits_due: bool,
     /// The end of the log at the last flush, or 0 if that left entries unsent.
-    flushed_lsn: u64,
+    sent_lsn: u64,
     events: ReceiveEvents,
     /// The partitions to wake, or `None` if no message was handled since they were last taken.
     progress: Option<Vec<u32>>,
@@ -110,7 +110,7 @@ impl Default for Dispatcher {
             connected: BTreeMap::new(),
             eager_flushes_left: EAGER_FLUSHES_PER_TICK,
             are_commits_due: false,
-            flushed_lsn: 0,
+            sent_lsn: 0,
             events: ReceiveEvents::default(),
             progress: None,
             acked: BTreeSet::new(),
@@ -237,8 +237,8 @@ impl Dispatcher {
         let storage = &log.storage;
         self.is_accepting()
             && !self.status.is_pair
-            && storage.disk.syncing_end_lsn().is_some_and(|end_lsn| end_lsn <= self.flushed_lsn)
-            && storage.memory.ring().head_lsn().saturating_sub(self.flushed_lsn) <= DEFERRED_BYTES_MAX
+            && storage.disk.syncing_end_lsn().is_some_and(|end_lsn| end_lsn <= self.sent_lsn)
+            && storage.memory.ring().head_lsn().saturating_sub(self.sent_lsn) <= DEFERRED_BYTES_MAX
             && !log.replication.replicas.as_deref().is_some_and(Replicas::has_quorum_waiters)
             && !log.replication.pending().any(|pending| pending.acks)
     }
@@ -250,7 +250,7 @@ impl Dispatcher {
     pub fn flush(&mut self, log: &mut Log, credits: &[(u16, PeerCredit)], send_commits: bool) -> Outgoing {
         // The follower of a pair may soon have no other node to ask.
         let send_commits = std::mem::take(&mut self.are_commits_due) || send_commits || self.status.is_pair;
-        self.flushed_lsn = log.storage.memory.ring().head_lsn();
+        self.sent_lsn = log.storage.memory.ring().head_lsn();
         let (mut out, mut commit_only) = (Outgoing::default(), Vec::new());
         for &(peer, mut credit) in credits {
             let Some(pending) = log.replication.pending().find(|pending| pending.peer == peer) else {
@@ -262,7 +262,7 @@ impl Dispatcher {
             if pending.entries {
                 self.push_entries(log, peer, credit, &mut out);
                 if log.replication.pending().any(|left| left.peer == peer && left.entries) {
-                    self.flushed_lsn = 0;
+                    self.sent_lsn = 0;
                 }
             }
             if pending.commits && (send_commits || pending.acks || pending.entries) {
