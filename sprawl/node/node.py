@@ -5,7 +5,6 @@ and after a failed start. See docs/design/node.md.
 """
 
 import asyncio
-import contextlib
 import dataclasses
 import logging
 import os
@@ -47,11 +46,14 @@ from sprawl.settings.show import changes
 
 if TYPE_CHECKING:
     from sprawl.kafka.server import KafkaServer
+    from sprawl.log.tier import DiskTier
 
 _log: Final = logging.getLogger("sprawl.node")
 _LOOPBACK: Final = ("localhost", "::1")
 # Extra time after the drain timeout before the edge's shutdown is cancelled.
 _DRAIN_GRACE_S: Final = 0.5
+# With the drain and the last upload, this has to fit in the 30 s that service managers allow.
+_SEAL_TIMEOUT_S: Final = 6.0
 
 
 class Node:
@@ -180,7 +182,7 @@ class Node:
                 await self._components.predictor.stop()
             if self._components.cloud is not None:
                 if drain:
-                    await _seal_for_snapshot(self._components)
+                    await _seal_for_metadata_object(self._components.disk)
                 await self._components.cloud.stop()
             await self.tasks.stop()
             is_flushed = self._components.disk is None or await self._components.disk.stop()
@@ -375,13 +377,15 @@ def _is_loopback(address: str) -> bool:
     return address in _LOOPBACK or address.startswith("127.")
 
 
-async def _seal_for_snapshot(components: Components, timeout_s: float = 2.0) -> None:
-    """Seal a standalone node's log tail at shutdown, ignoring errors and timeouts.
-
-    This lets the final metadata object include the current subscription state.
-    """
-    if components.disk is not None and not components.disk.replica.is_replica:
-        # If the disk is full or slow, the snapshot keeps the previously sealed state.
-        with contextlib.suppress(SprawlError, TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await components.disk.sealer.seal_until_now()
+async def _seal_for_metadata_object(disk: "DiskTier | None") -> None:
+    """Seal a standalone node's log, so that the last metadata object has current subscriptions."""
+    if disk is None or disk.replica.is_replica:
+        return
+    try:
+        async with asyncio.timeout(_SEAL_TIMEOUT_S):
+            await disk.seal_at_shutdown()
+    except (SprawlError, TimeoutError):
+        _log.warning(
+            "cannot seal the log during shutdown, because the disk is full or slow; "
+            "a restore from the bucket would miss recent changes to subscriptions"
+        )

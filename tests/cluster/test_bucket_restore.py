@@ -108,6 +108,29 @@ def test_subscriptions_are_restored_and_do_not_count_the_offset_jump(nodes, tmp_
         assert ask(node, f"/v1/subscriptions/{name}")["lost"] == 0
 
 
+def test_subscriptions_are_restored_after_a_shutdown_with_an_open_lease(nodes, tmp_path):
+    objects = tmp_path / "objects"
+    node = nodes.start("first", **settings_of(objects))
+    call(node, "PUT", "topics/a", partitions=1)
+    for payload in ("acked", "last"):
+        assert publish(node, "a", payload).is_success
+    move(node, objects, 2)
+    call(node, "PUT", "subscriptions/work", topics=["a"], lease_s=2, **{"from": "earliest"})
+    (message,) = call(node, "POST", "subscriptions/work:pull", max=1, wait_s=10).json()["messages"]
+    call(node, "POST", "subscriptions/work:ack", ack_ids=[message["ack_id"]])
+    # The shutdown appends this lease to the log after the last request has ended.
+    assert call(node, "POST", "subscriptions/work:pull", wait_s=10).json()["messages"]
+    assert node.stop() == 0
+
+    node = start_restored(nodes, "restored", objects)
+    pulled = []
+    while "last" not in pulled:
+        page = call(node, "POST", "subscriptions/work:pull", wait_s=10).json()
+        assert page["messages"] or page.get("gaps")
+        pulled += [message["payload"] for message in page["messages"]]
+    assert pulled == ["last"]
+
+
 def test_messages_removed_by_retention_stay_removed(nodes, tmp_path):
     objects = tmp_path / "objects"
     node = nodes.start("first", **settings_of(objects))
