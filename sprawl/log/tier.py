@@ -70,6 +70,9 @@ class Listener(Protocol):
         ``mark`` is the engine's number for the newest synced commit.
         """
 
+    def schedule_tick(self) -> None:
+        """End the current tick soon, which commits its appends. Also works during shutdown."""
+
     def use_disk(
         self,
         wake_committer: Callable[[], None],
@@ -141,6 +144,7 @@ class DiskTier(OpenLog):
         """Connect the client listener and start the committer."""
         self._listener = listener
         listener.use_disk(self.committer.wake, self.reader.read)
+        self.synced.request_commit = listener.schedule_tick
         self.committer.start()
 
     def watch_progress(self, callback: Callable[[], None]) -> None:
@@ -163,14 +167,6 @@ class DiskTier(OpenLog):
         """Set the forecast of extra incoming bytes, for which the cloud tier frees space early."""
         self.maintenance.forecast_bytes = forecast_bytes
 
-    async def seal_at_shutdown(self) -> None:
-        """Commit and seal everything appended so far. The listener must have stopped.
-
-        Raises Unavailable if the log makes no progress.
-        """
-        self._commit_remaining_appends()
-        await self.sealer.seal_until_now()
-
     async def stop(self) -> bool:
         """Commit pending data and close the store. Return False if the shutdown was not clean.
 
@@ -180,17 +176,13 @@ class DiskTier(OpenLog):
             self._compaction_task.cancel()
         for component in (self.maintenance, self.slot_dropper, self.sealer, self.reader):
             component.cancel()
-        self._commit_remaining_appends()
+        # The listener may have deferred the commit of its last appends.
+        self.engine.end_tick(self.now_ns())
         self.checkpointer.submit_start_offsets()
         is_clean = await self.committer.stop() and await self.pool.run(self._record_clean_shutdown)
         self.pool.shutdown(wait=True, cancel_futures=True)
         self.store.close()
         return is_clean
-
-    def _commit_remaining_appends(self) -> None:
-        """Commit what the listener deferred, and what was appended after it had stopped."""
-        self.engine.end_tick(self.now_ns())
-        self.committer.wake()
 
     def _record_clean_shutdown(self) -> bool:
         """Write the clean-shutdown marker. Return False if the write fails."""

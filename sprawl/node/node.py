@@ -383,7 +383,7 @@ async def _seal_for_metadata_object(disk: "DiskTier | None") -> None:
         return
     try:
         async with asyncio.timeout(_SEAL_TIMEOUT_S):
-            await disk.seal_at_shutdown()
+            await disk.sealer.seal_until_now()
     except (SprawlError, TimeoutError):
         _log.warning(
             "cannot seal the log during shutdown, because the disk is full or slow; "

@@ -423,6 +423,8 @@ class SyncProgress:
     """The synced log position, the tasks that wait for it, and stall detection."""
 
     def __init__(self, synced_lsn: int) -> None:
+        self.request_commit: Callable[[], None] = lambda: None
+        """Schedules a commit of all appends so far. The disk tier sets it when it starts."""
         self._loop = asyncio.get_running_loop()
         self._synced_lsn = synced_lsn
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
@@ -431,10 +433,12 @@ class SyncProgress:
         self._stall_checked_at_s = 0.0
 
     async def wait(self, end_lsn: int) -> None:
-        """Wait until the log is synced up to ``end_lsn``."""
+        """Have the log committed and synced up to ``end_lsn``, and wait for that."""
         if end_lsn > self._synced_lsn:
             reached: asyncio.Future[None] = self._loop.create_future()
             self._waiters.append((end_lsn, reached))
+            # Only the listener's timer would commit a background append, and shutdown stops it.
+            self.request_commit()
             await reached
 
     def advance(self, end_lsn: int) -> None:

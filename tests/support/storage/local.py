@@ -116,6 +116,10 @@ class Storage:
         self.engine.synced(end_lsn, mark)
         self.marks.put_nowait(mark)
 
+    def schedule_tick(self) -> None:
+        self.engine.end_tick(self.now_ns)
+        self.tier.committer.wake()
+
     def use_disk(
         self,
         wake_committer: Callable[[], None],

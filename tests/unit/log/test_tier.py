@@ -12,6 +12,7 @@ from typing import Any, cast
 import pytest
 
 from sprawl._native import seal_window, topic_id_parse
+from sprawl.log.catalogue.manifest_records import OWNER_KEY
 from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.checkpoint.node_time import load_time
 from sprawl.log.index.windows import IndexedBatch, Window, Windows
@@ -116,6 +117,18 @@ async def test_large_and_small_commits_are_reported_in_order(tmp_path: Path) -> 
         await storage.tier.synced.wait(storage.engine.head_lsn())
         await asyncio.sleep(0.01)
         await storage.tier.synced.wait(storage.engine.head_lsn())
+    await storage.tier.stop()
+
+
+async def test_waiting_for_a_sync_commits_a_background_append(tmp_path):
+    storage = Storage(tmp_path, 1)
+    storage.open()
+    before_lsn = storage.engine.head_lsn()
+    # No request ends the tick, as during shutdown.
+    end_lsn = storage.engine.record_manifests(0, [(OWNER_KEY, b"{}")], NOW)
+    async with asyncio.timeout(10):
+        await storage.tier.synced.wait(end_lsn)
+    assert storage.tier.committer.stats.log_bytes == end_lsn - before_lsn > 0
     await storage.tier.stop()
 
 
