@@ -384,8 +384,8 @@ async def _seal_for_metadata_object(disk: "DiskTier | None") -> None:
     try:
         async with asyncio.timeout(_SEAL_TIMEOUT_S):
             await disk.sealer.seal_until_now()
-    except (SprawlError, TimeoutError):
+    except (SprawlError, TimeoutError) as error:
         _log.warning(
-            "cannot seal the log during shutdown, because the disk is full or slow; "
-            "a restore from the bucket would miss recent changes to subscriptions"
+            "cannot seal the log; a restore would miss recent changes to subscriptions: %s",
+            error.detail if isinstance(error, SprawlError) else "timed out during shutdown",
         )

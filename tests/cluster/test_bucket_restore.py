@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
-from tests.cluster.uploads import move, restore
+from tests.cluster.uploads import move, request_move, restore
 from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable
 from tests.support.api.tiers import partition
 from tests.support.cloud.credentials_server import credentials_server, restricted_credentials
@@ -116,8 +116,8 @@ def test_subscriptions_are_restored_after_a_shutdown_with_an_open_lease(nodes, t
         assert publish(node, "a", payload).is_success
     move(node, objects, 2)
     call(node, "PUT", "subscriptions/work", topics=["a"], lease_s=2, **{"from": "earliest"})
-    (message,) = call(node, "POST", "subscriptions/work:pull", max=1, wait_s=10).json()["messages"]
-    call(node, "POST", "subscriptions/work:ack", ack_ids=[message["ack_id"]])
+    page = call(node, "POST", "subscriptions/work:pull", max=1, wait_s=10, lease_s=60).json()
+    call(node, "POST", "subscriptions/work:ack", ack_ids=[page["messages"][0]["ack_id"]])
     # The shutdown appends this lease to the log after the last request has ended.
     assert call(node, "POST", "subscriptions/work:pull", wait_s=10).json()["messages"]
     assert node.stop() == 0
@@ -129,6 +129,30 @@ def test_subscriptions_are_restored_after_a_shutdown_with_an_open_lease(nodes, t
         assert page["messages"] or page.get("gaps")
         pulled += [message["payload"] for message in page["messages"]]
     assert pulled == ["last"]
+
+
+def test_an_uncommitted_upload_does_not_revert_later_changes(nodes, tmp_path):
+    objects = tmp_path / "objects"
+    node = nodes.make("first", **settings_of(objects))
+    node.program = "stalled-commit"
+    node.start()
+    call(node, "PUT", "topics/a", partitions=1)
+    call(node, "PUT", "subscriptions/removed", topics=["a"])
+    assert publish(node, "a", "committed").is_success
+    move(node, objects, 1)
+    assert publish(node, "a", "uncommitted").is_success
+    request_move(node)
+    until(lambda: len(list(objects.glob("*/sprawl/*/_sprawl/topics/*/*"))) == 2)
+    call(node, "DELETE", "subscriptions/removed")
+    call(node, "PUT", "subscriptions/added", topics=["a"])
+    call(node, "PUT", "topics/a", ttl_s=86_400)
+    expected = topics(node)
+    assert node.stop() == 0
+
+    node = start_restored(nodes, "restored", objects)
+    assert topics(node) == expected
+    assert [one["name"] for one in ask(node, "/v1/subscriptions")["subscriptions"]] == ["added"]
+    assert payloads(node, "a") == ["committed", "uncommitted"]
 
 
 def test_messages_removed_by_retention_stay_removed(nodes, tmp_path):

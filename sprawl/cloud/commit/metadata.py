@@ -22,7 +22,7 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     """Topics, offsets and subscriptions as the coordinator saw them."""
 
     covers: dict[int, int]
-    """Last uploaded sequence of each slot. An upload beyond it is newer than the object."""
+    """Last uploaded sequence of each slot. An upload beyond it was not committed yet."""
     topics: dict[bytes, bytes]
     """Records of ``$sys.topics``, including deleted topics that can still be undeleted."""
     offsets: list[tuple[int, int, int, int]]
@@ -31,6 +31,10 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     """Records of ``$sys.subscriptions``."""
     taken_ns: int
     version: int = _VERSION
+    pending_builds: tuple[str, ...] = ()
+    """Builds that were being uploaded. Their topic records are older than ``topics``."""
+    older_subscriptions_sha256: bytes = b""
+    """The hash of the ``_sprawl/subscriptions`` object that ``subscriptions`` supersedes."""
 
 
 def encode_metadata(metadata: BucketMetadata) -> bytes:

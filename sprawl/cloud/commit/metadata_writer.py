@@ -132,8 +132,12 @@ class MetadataWriter:
         return {one.to_bytes(8, "big"): record for one, record, _ in iter_topics(self._engine)}
 
     async def _upload_if_changed(self, epoch: int) -> None:
-        # Covers come first: a restore treats a topic as purged if a covered upload names it and
-        # the object does not.
+        # A segment's name has a part number, and a build's name has none.
+        pending = tuple(
+            sorted(one for one in self._recorder.ownership.disposable if "-" not in one)
+        )
+        # Covers are read before topics: a restore treats a topic as purged if a covered upload names
+        # it and the object does not.
         state = await self._recorder.leaders.require(GetState(with_offsets=True), epoch)
         topics = await asyncio.to_thread(self._read_topic_records)
         if not (topics or state.subscriptions or state.covers or self._has_uploaded):
@@ -141,11 +145,16 @@ class MetadataWriter:
         await asyncio.to_thread(state.offsets.sort)
         contents = state.covers, topics, state.offsets, state.subscriptions
         # The epoch counts because another coordinator may have replaced the object in between.
-        digest = await asyncio.to_thread(_digest, epoch, contents)
+        digest = await asyncio.to_thread(_digest, epoch, contents, pending)
         if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
             self._uploaded_digest = None
-            metadata = BucketMetadata(*contents, self._now_ns())
+            metadata = BucketMetadata(
+                *contents,
+                self._now_ns(),
+                pending_builds=pending,
+                older_subscriptions_sha256=await self._recorder.subscriptions_object.sha256(epoch),
+            )
             await self._upload(await asyncio.to_thread(encode_metadata, metadata), epoch)
             self._uploaded_digest, self._has_uploaded = digest, True
 

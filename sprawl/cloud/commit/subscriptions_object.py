@@ -44,6 +44,13 @@ class SubscriptionsObject:
             raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} differs from what was uploaded")
         self._uploaded_version = version
 
+    async def sha256(self, epoch: int | None) -> bytes:
+        """Return the hash of the object in the bucket. This call needs no serialization."""
+        version = self._uploaded_version
+        if version is not None and version[:2] == (epoch, self._prefix.path):
+            return version[2]
+        return hashlib.sha256(await self._prefix.get(SUBSCRIPTIONS_KEY) or b"").digest()
+
 
 def pack_states(states: Sequence[tuple[bytes, bytes]]) -> bytes:
     """Encode topic or subscription records as the body of an object."""

@@ -12,7 +12,7 @@ from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_me
 from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
 from sprawl.cloud.store.layout import DATA_PREFIX, TOPICS_PREFIX, object_name, unpack_values
 from sprawl.cloud.store.objects import ObjectInfo
-from sprawl.cloud.tools.restore_topics import merge_topics
+from sprawl.cloud.tools.restore_topics import latest_topics
 
 _PRIVATE_PREFIX: Final = b"~redrive."
 # An upload that finished this long before the object was stored is assumed to be covered by it.
@@ -42,15 +42,21 @@ def find_readable(bucket: Bucket) -> ReadableRows:
             segments.append(stored[name])
             manifests[parsed[0]] = info.key
     metadata, stored_ns = _read_metadata(bucket)
-    sources = [metadata.topics]
+    uncovered = []
     for name in sorted(manifests, key=lambda name: builds[name].modified_ns):
         if builds[name].modified_ns >= stored_ns - _COMMIT_DELAY_NS:
             covers = SegmentManifest(bucket.read(manifests[name])).covers
             if any(last > metadata.covers.get(slot, -1) for slot, _, _, last in covers):
-                sources.append(_topic_records(bucket, builds[name]))
+                uncovered.append(name)
+    latest = latest_topics(
+        metadata,
+        uncovered,
+        lambda name: _topic_records(bucket, builds[name]),
+        max(1, metadata.taken_ns),
+    )
     topics = {
         int.from_bytes(key, "big"): topic
-        for key, topic in merge_topics(sources, max(1, metadata.taken_ns)).items()
+        for key, topic in latest.items()
         if not topic.is_deleted and not topic.name.startswith(_PRIVATE_PREFIX)
     }
     starts = {(topic_id, number): start for topic_id, number, start, _ in metadata.offsets}

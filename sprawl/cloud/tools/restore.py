@@ -7,11 +7,11 @@ because consumers may have seen numbers that were never uploaded.
 The bucket is not modified. The restored log takes it over when a node starts.
 """
 
+import hashlib
 import math
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from itertools import chain
 from typing import Final
 
 from sprawl._native import SegmentManifest, state_entries
@@ -24,7 +24,7 @@ from sprawl.cloud.store.layout import (
     manifest_key,
     unpack_values,
 )
-from sprawl.cloud.tools.restore_topics import merge_topics
+from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.errors import LogDamaged, ObjectDamaged
 from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
 from sprawl.log.catalogue.bucket_identity import HISTORY_STATE, new_history, takeover_state
@@ -221,19 +221,22 @@ def _restore_metadata(
     """
     metadata = totals.metadata
     now_ns = found.newest_ns or metadata.taken_ns
-    newer = (
-        _merge_state_objects(bucket, [topic_keys[c]], fault)
-        for c in totals.covers()
-        if c in totals.newer
+    topics = latest_topics(
+        metadata,
+        [build for build in totals.covers() if build in totals.newer],
+        lambda build: _read_state_object(bucket, topic_keys[build], fault)[0],
+        now_ns,
     )
-    topics = merge_topics(chain([metadata.topics], newer), now_ns)
     states.put(topic_states({key: topic.record for key, topic in topics.items()}))
     found.deleted_topics = sum(topic.is_deleted for topic in topics.values())
     found.topics, found.metadata_ns = len(topics) - found.deleted_topics, metadata.taken_ns
 
     subscriptions = metadata.subscriptions
     if (totals.newer or not metadata.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
-        subscriptions = _merge_state_objects(bucket, [SUBSCRIPTIONS_KEY], fault)
+        # A commit writes this object, so it can be much older than an uncommitted build.
+        records, sha256 = _read_state_object(bucket, SUBSCRIPTIONS_KEY, fault)
+        if sha256 != metadata.older_subscriptions_sha256:
+            subscriptions = records
     states.put(subscription_states(subscriptions))
 
     # Compaction removes a partition's first records without advancing its log start offset.
@@ -310,13 +313,15 @@ def _manifest_part_states(manifest: SegmentManifest) -> dict[bytes, bytes]:
     return states
 
 
-def _merge_state_objects(bucket: Bucket, keys: Iterable[str], fault: Fault) -> dict[bytes, bytes]:
-    """Merge state objects, given oldest first, into the latest record for each key."""
+def _read_state_object(bucket: Bucket, key: str, fault: Fault) -> tuple[dict[bytes, bytes], bytes]:
+    """Return the latest record for each key of a topics or subscriptions object, and its hash."""
+    data = b""
     newest: dict[bytes, bytes | None] = {}
-    for key in keys:
-        try:
-            for value in unpack_values(bucket.read(key)):
-                newest |= dict(state_entries(value))
-        except (LogDamaged, ObjectDamaged) as error:
-            fault(key, error.detail)
-    return {key: record for key, record in newest.items() if record is not None}
+    try:
+        data = bucket.read(key)
+        for value in unpack_values(data):
+            newest |= dict(state_entries(value))
+    except (LogDamaged, ObjectDamaged) as error:
+        fault(key, error.detail)
+    records = {name: record for name, record in newest.items() if record is not None}
+    return records, hashlib.sha256(data).digest()

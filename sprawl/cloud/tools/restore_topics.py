@@ -1,9 +1,11 @@
 """Decide which topics a restore from the bucket brings back, and in which state. No I/O."""
 
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
+from sprawl.cloud.commit.metadata import BucketMetadata
 from sprawl.errors import ObjectDamaged
 
 # The fixed part of a topic record (docs/design/formats.md): version, flags, partitions, creation
@@ -38,6 +40,19 @@ class Topic(NamedTuple):
     """Whether compaction may have removed records."""
     purged_below: tuple[int, ...] = ()
     """The offset below which each partition was purged."""
+
+
+def latest_topics(
+    metadata: BucketMetadata,
+    builds: Sequence[str],
+    read_records: Callable[[str], Mapping[bytes, bytes]],
+    now_ns: int,
+) -> dict[bytes, Topic]:
+    """Merge the metadata object with the ``builds`` that it does not cover, given oldest first."""
+    pending = set(metadata.pending_builds)
+    before = (read_records(build) for build in builds if build in pending)
+    after = (read_records(build) for build in builds if build not in pending)
+    return merge_topics(chain(before, [metadata.topics], after), now_ns)
 
 
 def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[bytes, Topic]:

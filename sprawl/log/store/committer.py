@@ -433,7 +433,7 @@ class SyncProgress:
         self._stall_checked_at_s = 0.0
 
     async def wait(self, end_lsn: int) -> None:
-        """Have the log committed and synced up to ``end_lsn``, and wait for that."""
+        """Request a commit, and wait until the log is synced up to ``end_lsn``."""
         if end_lsn > self._synced_lsn:
             reached: asyncio.Future[None] = self._loop.create_future()
             self._waiters.append((end_lsn, reached))

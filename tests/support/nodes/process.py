@@ -175,6 +175,8 @@ _PROGRAMS: Final = {
     "lossy-gossip": ["-m", "tests.support.nodes.variants.lossy_gossip"],
     # Crashes after an upload's manifest records are durable, before applying them.
     "half-recorded": ["-m", "tests.support.nodes.variants.half_recorded"],
+    # Leaves every upload but the first uncommitted.
+    "stalled-commit": ["-m", "tests.support.nodes.variants.stalled_commit"],
     # Write and open the frozen data in tests/compat.
     "release": [str(_ROOT / "tests/compat/release_node.py")],
     # The "compacting" variant under the name that it has in the source tree of 0.2.0.

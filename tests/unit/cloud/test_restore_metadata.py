@@ -1,13 +1,17 @@
 """How a restore combines the metadata object with the topic records of uploads."""
 
+import hashlib
 import struct
 
 import pytest
 from msgspec.structs import replace
 
 from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, encode_metadata
+from sprawl.cloud.commit.subscriptions_object import pack_states
+from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, build_name
 from sprawl.cloud.tools.restore_topics import merge_topics
 from sprawl.errors import ObjectDamaged
+from sprawl.log.checkpoint.records import subscription_states
 from tests.models import segment
 from tests.models.bucket import FolderBucket, filled, topic_record
 from tests.unit.cloud.restores import ORDERS, SIZES, named, restored, states
@@ -30,6 +34,33 @@ def test_the_snapshot_overrides_only_the_uploads_it_covers(tmp_path, has_later_u
         expected |= {key(i): topic_record(segment.TOPICS[i]) for i in (ORDERS, SIZES)}
     restored(bucket, tmp_path / "data")
     assert named(states(tmp_path / "data"), b"topic:") == expected
+
+
+def test_the_metadata_object_overrides_the_topics_of_a_pending_build(tmp_path):
+    bucket = FolderBucket(tmp_path)
+    pending = (build_name(bucket.move(segment.window())[0].key),)
+    topics = {key(ORDERS): topic_record("orders.eu", deleted_ns=9)}
+    bucket.put(METADATA_KEY, encode_metadata(replace(EMPTY, topics=topics, pending_builds=pending)))
+    restored(bucket, tmp_path / "data")
+    # The coordinator may not have known the other topic yet.
+    expected = topics | {key(SIZES): topic_record(segment.TOPICS[SIZES])}
+    assert named(states(tmp_path / "data"), b"topic:") == expected
+
+
+@pytest.mark.parametrize("is_superseded", [False, True])
+def test_the_newer_copy_of_the_subscriptions_is_restored(tmp_path, is_superseded):
+    bucket = filled(tmp_path)
+    of_commit, of_metadata = {b"a": b"commit"}, {b"b": b"metadata"}
+    data = pack_states(list(of_commit.items()))
+    bucket.put(SUBSCRIPTIONS_KEY, data)
+    sha256 = hashlib.sha256(data if is_superseded else b"").digest()
+    metadata = replace(EMPTY, subscriptions=of_metadata, older_subscriptions_sha256=sha256)
+    bucket.put(METADATA_KEY, encode_metadata(metadata))
+    restored(bucket, tmp_path / "data")
+    found = states(tmp_path / "data")
+    both = subscription_states(of_commit | of_metadata)
+    expected = subscription_states(of_metadata if is_superseded else of_commit)
+    assert {name: found[name] for name in both if name in found} == expected
 
 
 def test_the_newest_topic_keeps_a_reused_name():

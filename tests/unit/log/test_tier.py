@@ -128,8 +128,8 @@ async def test_waiting_for_a_sync_commits_a_background_append(tmp_path):
     end_lsn = storage.engine.record_manifests(0, [(OWNER_KEY, b"{}")], NOW)
     async with asyncio.timeout(10):
         await storage.tier.synced.wait(end_lsn)
-    assert storage.tier.committer.stats.log_bytes == end_lsn - before_lsn > 0
     await storage.tier.stop()
+    assert storage.tier.committer.stats.log_bytes == end_lsn - before_lsn > 0
 
 
 class Later:
