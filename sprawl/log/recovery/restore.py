@@ -223,6 +223,10 @@ def _restore_windows(
             store.state.put(revised)
         catalogue.count_segments(unapplied)
         _restore_cloud_ranges(engine, store.state, found, catalogue)
+    # Transactions come before batches, whose gaps show which aborted ranges are no longer stored.
+    advanced = advanced_states(store.state, transactions)
+    checkpoint = dict(store.state.items(TRANSACTION_STATE)) | advanced
+    restore_transactions(engine.transactions, sorted(checkpoint.items()))
     for window in found.windows:
         ttl_index = TtlIndex(
             list(_index_section_values(store.index, found, window, Section.EXPIRIES))
@@ -240,7 +244,7 @@ def _restore_windows(
         raise LogDamaged(
             f"the log holds messages of topic id {unconfigured_id:x}, but not the topic's config record"
         )
-    state = boot_state(boot_number) | unapplied | advanced_states(store.state, transactions)
+    state = boot_state(boot_number) | unapplied | advanced
     deletes: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states
@@ -258,7 +262,6 @@ def _restore_windows(
     items = [item for index in found.built.values() for item in index]
     store.put_index(items, deletes=found.stale, state=state, state_deletes=deletes)
     restore_metadata(engine, store.state)
-    restore_transactions(engine.transactions, store.state.items(TRANSACTION_STATE))
     return {key: record for key, record in (subscriptions | later).items() if record is not None}
 
 

@@ -63,6 +63,23 @@ async def test_idle_node_has_the_same_state_after_a_restart(node, seed):
     assert history.log.last_stable_offset(*history.partition) == history.end
 
 
+@pytest.mark.parametrize("is_abort_last", [False, True])
+async def test_compacted_aborts_are_not_subtracted_again_after_a_restart(node, is_abort_last):
+    history = History(node, compaction=True, min_compaction_lag_s=0)
+    for producer_id, is_commit in enumerate([True, False, True, not is_abort_last]):
+        history.append(producer_id, 1 if is_commit else 2)
+        history.finish(producer_id, is_commit=is_commit)
+    await history.sync()
+    node.now_ns += SECOND
+    assert await node.tier.compact(60)
+    committed_count = 2 if is_abort_last else 3
+    assert node.held("t")["records"] == committed_count
+    await node.restart()
+    assert node.held("t")["records"] == committed_count
+    stored = {offset for offset, _ in (await node.messages("t"))["t"]}
+    assert len(stored - history.model.markers) == committed_count
+
+
 async def test_crash_at_any_point_of_sealing(node, monkeypatch):
     history = History(node)
     await history.write_randomly(Random(1))

@@ -239,6 +239,9 @@ impl RecoveredOffsets {
         }
         // The gap holds offsets that expired and were cleaned, were lost, or are corrupt.
         let (gap, live) = (start - partition.end, end - start);
+        if let Some(transactions) = partition.transactions.as_mut().filter(|_| gap > 0) {
+            transactions.mark_missing(partition.end..start);
+        }
         partition.end = end;
         partition.visible = partition.end;
         partitions.expiry.add_unreadable(handle, gap);

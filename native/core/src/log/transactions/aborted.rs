@@ -8,6 +8,8 @@ use std::ops::Range;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {
     Stored,
+    /// Not in the index at startup. A repair may restore the batch, so the range is not forgotten.
+    Missing,
     Removed,
     /// Removed before the latest [`AbortedRanges::forget_removed`].
     RemovedEarlier,
@@ -90,6 +92,15 @@ impl AbortedRanges {
 
     /// Records that the batches in `offsets` have left the local log.
     pub fn mark_removed(&mut self, offsets: Range<u64>) {
+        self.mark_not_stored(offsets, Presence::Removed);
+    }
+
+    /// Records that recovery found no batches in `offsets`.
+    pub fn mark_missing(&mut self, offsets: Range<u64>) {
+        self.mark_not_stored(offsets, Presence::Missing);
+    }
+
+    fn mark_not_stored(&mut self, offsets: Range<u64>, presence: Presence) {
         for boundary in [offsets.start, offsets.end] {
             if let Some((_, range)) =
                 self.by_start.range_mut(..boundary).next_back().filter(|(_, it)| it.end > boundary)
@@ -99,11 +110,13 @@ impl AbortedRanges {
                 self.by_start.insert(boundary, upper);
             }
         }
-        for (start, range) in
-            self.by_start.range_mut(offsets).filter(|(_, it)| it.presence == Presence::Stored)
-        {
-            range.presence = Presence::Removed;
-            self.stored_count -= range.end - start;
+        for (start, range) in self.by_start.range_mut(offsets) {
+            match range.presence {
+                Presence::Stored => self.stored_count -= range.end - start,
+                Presence::Missing => {}
+                Presence::Removed | Presence::RemovedEarlier => continue,
+            }
+            range.presence = presence;
         }
     }
 
@@ -114,7 +127,7 @@ impl AbortedRanges {
         let mut forgotten = Vec::new();
         self.by_start.retain(|start, range| {
             match range.presence {
-                Presence::Stored => {}
+                Presence::Stored | Presence::Missing => {}
                 Presence::Removed => range.presence = Presence::RemovedEarlier,
                 Presence::RemovedEarlier => {
                     forgotten.push(*start..range.end);

@@ -106,6 +106,12 @@ impl PartitionTransactions {
     pub(crate) fn mark_removed(&mut self, offsets: Range<u64>) {
         self.aborted.mark_removed(offsets);
     }
+
+    /// Records that recovery found no batches in `offsets`. The checkpoint can still list aborted
+    /// batches that compaction removed shortly before the restart.
+    pub(crate) fn mark_missing(&mut self, offsets: Range<u64>) {
+        self.aborted.mark_missing(offsets);
+    }
 }
 
 impl Partition {
