@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import time
 from pathlib import Path
 
 import httpx
@@ -13,6 +14,7 @@ from sprawl.backup.create import create_backup
 from sprawl.backup.progress import Progress
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX
+from sprawl.limits import CLOUD_GROWTH_PERIOD_S
 from sprawl.upgrade.raw_backup import copy_raw_log
 from tests.cluster.backup_workload import bucket_options
 from tests.support.api.backups import move_to, restore_and_start, sprawlctl
@@ -62,7 +64,10 @@ def test_uploads_overtake_the_backup_of_a_single_node(
     while rounds < 10 or metric(node, "sprawl_disk_used_bytes") < _DISK_BYTES * 2 // 3:
         rounds += 1
         assert rounds < 100, "the disk never fills"
-        publisher.publish(_DISK_BYTES // 8)
+        if rounds > 10:
+            # Uploads free room for the log's recent growth, so only a slow publisher fills the disk.
+            time.sleep(CLOUD_GROWTH_PERIOD_S / 2)
+        publisher.publish(_DISK_BYTES // (16 if rounds > 10 else 8))
         # Seal a window, so that an upload frees only part of the disk.
         httpx.post(
             f"{node.url}/store/tiers", json={"topic": _TOPICS[0], "tier": "disk"}, timeout=60

@@ -74,6 +74,8 @@ def test_state_survives_a_failover_and_the_return_of_the_slots(cluster):
     assert message["payload"] == "kept"
     queue.respond("ack", [message])
     until(lambda: ask(node, f"/v1/schedules/{lost}")["published"] >= published + 3)
+    # The failover can lose the idle consumer's position after the cancelled message.
+    assert {one["payload"] for one in idle.pull(wait_s=1)} <= {"kept"}
     until(lambda: payloads(node, topic) == ["kept"], "only the cancelled message is removed")
     call(node, "DELETE", f"subscriptions/{idle.name}")
     until(lambda: payloads(node, topic) == [])
