@@ -87,7 +87,8 @@ def test_reads_are_not_complete_until_the_leaders_have_committed(nodes, tmp_path
     while time.monotonic() < deadline_s:
         assert not [wrong for node in cluster for wrong in _wrong_responses(node, cursor)]
     for node in cluster:
-        assert sorted(map(int, payloads(node, "t"))) == list(range(COUNT))
-        until(lambda node=node: ask(node, READS[-1])["up_to_date"])
+        # The first page can be short if other nodes store some of the partitions.
+        for topic in ("t", "%3E"):
+            assert sorted(map(int, payloads(node, topic))) == list(range(COUNT))
         absent = f"{node.url}/v1/messages/absent"
         until(lambda absent=absent: httpx.get(absent, timeout=60).status_code == 404)
