@@ -33,7 +33,7 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     version: int = _VERSION
     pending_builds: tuple[str, ...] = ()
     """Builds that were being uploaded. Their topic records are older than ``topics``."""
-    older_subscriptions_sha256: bytes = b""
+    superseded_subscriptions_sha256: bytes = b""
     """The hash of the ``_sprawl/subscriptions`` object that ``subscriptions`` supersedes."""
 
 

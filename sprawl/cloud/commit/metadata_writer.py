@@ -132,12 +132,14 @@ class MetadataWriter:
         return {one.to_bytes(8, "big"): record for one, record, _ in iter_topics(self._engine)}
 
     async def _upload_if_changed(self, epoch: int) -> None:
+        # What the object supersedes is read before the state that it stores.
+        superseded = await self._recorder.subscriptions_object.sha256(epoch)
         # A segment's name has a part number, and a build's name has none.
         pending = tuple(
             sorted(one for one in self._recorder.ownership.disposable if "-" not in one)
         )
-        # Covers are read before topics: a restore treats a topic as purged if a covered upload names
-        # it and the object does not.
+        # Upload watermarks are read before topics: a restore treats a topic as purged if a covered
+        # upload names it and the object does not.
         state = await self._recorder.leaders.require(GetState(with_offsets=True), epoch)
         topics = await asyncio.to_thread(self._read_topic_records)
         if not (topics or state.subscriptions or state.covers or self._has_uploaded):
@@ -153,7 +155,7 @@ class MetadataWriter:
                 *contents,
                 self._now_ns(),
                 pending_builds=pending,
-                older_subscriptions_sha256=await self._recorder.subscriptions_object.sha256(epoch),
+                superseded_subscriptions_sha256=superseded,
             )
             await self._upload(await asyncio.to_thread(encode_metadata, metadata), epoch)
             self._uploaded_digest, self._has_uploaded = digest, True

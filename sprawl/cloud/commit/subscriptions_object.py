@@ -16,12 +16,13 @@ from sprawl.limits import SLOTS_COUNT
 
 
 class SubscriptionsObject:
-    """Writes ``_sprawl/subscriptions``. The caller owns the prefix and serializes calls."""
+    """Writes ``_sprawl/subscriptions``. The caller owns the prefix and serializes uploads."""
 
     def __init__(self, prefix: Prefix, leaders: SlotLeaders) -> None:
         self._prefix: Final = prefix
         self._leaders: Final = leaders
         self._uploaded_version: tuple[int | None, str, bytes] | None = None
+        self._downloaded_version: tuple[int | None, str, bytes] | None = None
 
     async def update(self, epoch: int | None) -> None:
         """Upload the leaders' records if they changed. Unavailable slots keep their old ones."""
@@ -38,18 +39,21 @@ class SubscriptionsObject:
         version = epoch, self._prefix.path, hashlib.sha256(data).digest()
         if version == self._uploaded_version:
             return
-        self._uploaded_version = None
+        self._uploaded_version = self._downloaded_version = None
         await self._prefix.put(SUBSCRIPTIONS_KEY, data)
         if await self._prefix.get(SUBSCRIPTIONS_KEY) != data:
             raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} differs from what was uploaded")
         self._uploaded_version = version
 
     async def sha256(self, epoch: int | None) -> bytes:
-        """Return the hash of the object in the bucket. This call needs no serialization."""
-        version = self._uploaded_version
-        if version is not None and version[:2] == (epoch, self._prefix.path):
-            return version[2]
-        return hashlib.sha256(await self._prefix.get(SUBSCRIPTIONS_KEY) or b"").digest()
+        """Return the hash of the object in the bucket, or of an earlier one during an upload."""
+        source = epoch, self._prefix.path
+        for version in (self._uploaded_version, self._downloaded_version):
+            if version is not None and version[:2] == source:
+                return version[2]
+        digest = hashlib.sha256(await self._prefix.get(SUBSCRIPTIONS_KEY) or b"").digest()
+        self._downloaded_version = *source, digest
+        return digest
 
 
 def pack_states(states: Sequence[tuple[bytes, bytes]]) -> bytes:

@@ -235,7 +235,7 @@ def _restore_metadata(
     if (totals.newer or not metadata.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
         # A commit writes this object, so it can be much older than an uncommitted build.
         records, sha256 = _read_state_object(bucket, SUBSCRIPTIONS_KEY, fault)
-        if sha256 != metadata.older_subscriptions_sha256:
+        if sha256 != metadata.superseded_subscriptions_sha256:
             subscriptions = records
     states.put(subscription_states(subscriptions))
 

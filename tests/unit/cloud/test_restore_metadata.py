@@ -54,7 +54,7 @@ def test_the_newer_copy_of_the_subscriptions_is_restored(tmp_path, is_superseded
     data = pack_states(list(of_commit.items()))
     bucket.put(SUBSCRIPTIONS_KEY, data)
     sha256 = hashlib.sha256(data if is_superseded else b"").digest()
-    metadata = replace(EMPTY, subscriptions=of_metadata, older_subscriptions_sha256=sha256)
+    metadata = replace(EMPTY, subscriptions=of_metadata, superseded_subscriptions_sha256=sha256)
     bucket.put(METADATA_KEY, encode_metadata(metadata))
     restored(bucket, tmp_path / "data")
     found = states(tmp_path / "data")
