@@ -181,7 +181,7 @@ def test_node_rejects_a_running_or_interrupted_restore(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made, path, copy = filled(tmp_path), tmp_path / "data", tmp_path / "copy"
-    merge = module.merge_topics
+    merge = module.latest_topics
 
     def and_a_node_starts(*arguments: object) -> object:
         with pytest.raises(StartError, match=f"is in use by process {os.getpid()}"):
@@ -189,7 +189,7 @@ def test_node_rejects_a_running_or_interrupted_restore(
         shutil.copytree(path, copy)  # Simulate a kill at this point.
         return merge(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(module, "merge_topics", and_a_node_starts)
+    monkeypatch.setattr(module, "latest_topics", and_a_node_starts)
     restored(made, path)
     assert sorted(entry.name for entry in path.iterdir()) == [
         "LOCK",
