@@ -145,14 +145,19 @@ def test_an_uncommitted_upload_does_not_revert_later_changes(nodes, tmp_path):
     until(lambda: len(list(objects.glob("*/sprawl/*/_sprawl/topics/*/*"))) == 2)
     call(node, "DELETE", "subscriptions/removed")
     call(node, "PUT", "subscriptions/added", topics=["a"])
+    call(node, "POST", "subscriptions/added:seek", **{"from": "earliest"})
     call(node, "PUT", "topics/a", ttl_s=86_400)
+    call(node, "POST", "topics/a:purge", below=[1])
     expected = topics(node)
     assert node.stop() == 0
 
     node = start_restored(nodes, "restored", objects)
     assert topics(node) == expected
     assert [one["name"] for one in ask(node, "/v1/subscriptions")["subscriptions"]] == ["added"]
-    assert payloads(node, "a") == ["committed", "uncommitted"]
+    assert payloads(node, "a") == ["uncommitted"]
+    # A page can report only the gap that the purge left.
+    pulled = until(lambda: call(node, "POST", "subscriptions/added:pull").json()["messages"])
+    assert [message["payload"] for message in pulled] == ["uncommitted"]
 
 
 def test_messages_removed_by_retention_stay_removed(nodes, tmp_path):

@@ -156,7 +156,7 @@ class _UploadedRanges:
     def __init__(self, metadata: BucketMetadata) -> None:
         self.metadata: Final = metadata
         self.newer: Final[set[str]] = set()
-        """The builds that were recorded after the metadata object."""
+        """The builds that were not committed yet when the metadata object was written."""
         self.ends: Final[dict[tuple[int, int], int]] = {}
         """End offset of each partition."""
         self.starts: Final[dict[tuple[int, int], int]] = {}

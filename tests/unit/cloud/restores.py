@@ -16,6 +16,11 @@ from tests.models.bucket import CLUSTER, FolderBucket
 ORDERS, SIZES = 0x0123456789ABCDEF, 7
 
 
+def open_bucket(made: FolderBucket) -> Bucket:
+    store = FolderStore(parse_location(made.endpoint, bucket=made.name, region=""))
+    return Bucket(store, CLUSTER, SystemClock())
+
+
 def restored(
     made: FolderBucket, path: Path, *, skips: bool = False
 ) -> tuple[RestoreSummary, list[str]]:
@@ -26,8 +31,7 @@ def restored(
         if not skips:
             raise ObjectDamaged(f"{key}: {why}")
 
-    store = FolderStore(parse_location(made.endpoint, bucket=made.name, region=""))
-    bucket = Bucket(store, CLUSTER, SystemClock())
+    bucket = open_bucket(made)
     found = restore_directory(
         bucket, str(path), bind_port=7946, node_id="", version="1", clock=SystemClock(), fault=fault
     )

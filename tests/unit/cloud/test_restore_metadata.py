@@ -9,12 +9,13 @@ from msgspec.structs import replace
 from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, encode_metadata
 from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, build_name
+from sprawl.cloud.tools.readable_rows import find_readable
 from sprawl.cloud.tools.restore_topics import merge_topics
 from sprawl.errors import ObjectDamaged
 from sprawl.log.checkpoint.records import subscription_states
 from tests.models import segment
 from tests.models.bucket import FolderBucket, filled, topic_record
-from tests.unit.cloud.restores import ORDERS, SIZES, named, restored, states
+from tests.unit.cloud.restores import ORDERS, SIZES, named, open_bucket, restored, states
 
 EMPTY = BucketMetadata({}, {}, [], {}, taken_ns=segment.APPEND_NS)
 
@@ -45,6 +46,8 @@ def test_the_metadata_object_overrides_the_topics_of_a_pending_build(tmp_path):
     # The coordinator may not have known the other topic yet.
     expected = topics | {key(SIZES): topic_record(segment.TOPICS[SIZES])}
     assert named(states(tmp_path / "data"), b"topic:") == expected
+    # `tier query` omits the deleted topic too.
+    assert list(find_readable(open_bucket(bucket)).topics) == [SIZES]
 
 
 @pytest.mark.parametrize("is_superseded", [False, True])
