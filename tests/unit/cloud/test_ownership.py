@@ -6,6 +6,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from sprawl.cloud.fencing import generations
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import Unavailable
 from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import running, upload_until
@@ -59,10 +61,13 @@ async def test_a_later_call_detects_a_writer_that_the_running_check_missed(recor
             await call
 
 
-async def test_the_newest_generation_is_found_from_any_hint(recorder):
-    first = (await generations.read_latest(recorder.prefix, ())).number
-    for number in range(first + 1, first + 12):
-        await generations.create(recorder.prefix, generations.Generation(number, "h"))
-    for hint in range(first + 14):
+async def test_the_newest_generation_is_found_from_any_hint(worker, place):
+    # No cloud tier runs here, because it would add generations of its own.
+    remote = RemoteStore(worker, place, timeout_s=30)
+    await remote.prepare()
+    prefix = Prefix(remote, "cluster/")
+    for number in range(14):
+        await generations.create(prefix, generations.Generation(number, "h"))
+    for hint in range(16):
         for hints in ([hint], [hint, hint + 1]):
-            assert (await generations.read_latest(recorder.prefix, hints)).number == first + 11
+            assert (await generations.read_latest(prefix, hints)).number == 13
