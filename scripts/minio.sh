@@ -86,7 +86,8 @@ is_running() { # the process named in the folder is alive and is the server that
 is_ready() { # PORT
   local answer
   exec 8<>"/dev/tcp/127.0.0.1/$1" || return 1
-  printf 'GET /minio/health/ready HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n' >&8
+  # /minio/health/ready succeeds while requests still get 503 with a Retry-After of one minute.
+  printf 'GET /minio/health/cluster HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n' >&8
   read -r -t 2 answer <&8 || answer=
   exec 8>&-
   [[ $answer == *" 200 "* ]]

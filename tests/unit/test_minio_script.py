@@ -65,7 +65,7 @@ def test_a_server_is_started_once_and_stopped(tmp_path: Path) -> None:
         assert first.returncode == 0, first.stderr
         assert _run("start", folder).stdout == first.stdout == _run("status", folder).stdout
         server = dict(line.split("=", 1) for line in first.stdout.splitlines())
-        with urllib.request.urlopen(f"{server['MINIO_ENDPOINT']}/minio/health/ready") as result:
+        with urllib.request.urlopen(f"{server['MINIO_ENDPOINT']}/minio/health/cluster") as result:
             assert result.status == 200
         process = psutil.Process(int(server["MINIO_PID"]))
         assert server["MINIO_SECRET_KEY"] not in " ".join(process.cmdline())
