@@ -34,6 +34,9 @@ pytest.register_assert_rewrite(
 _SELECTION = os.environ.get("SPRAWL_TESTS", "all")
 _SHORT_SEEDS_COUNT = 3
 
+# With the default thresholds, a pytest process spends a tenth of its time in garbage collection.
+gc.set_threshold(50_000, 20, 100)
+
 # No deadlines: a slow example means a busy machine, not a bug.
 settings.register_profile(
     "any-machine",

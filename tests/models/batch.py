@@ -92,13 +92,14 @@ def encode(
 ) -> bytes:
     """A batch of records with dense offsets; codec 0 (none) or 1 (gzip)."""
     base_ms = records[0].timestamp_ms
-    body = b""
+    encoded = []
     for index, record in enumerate(records):
         headers = record.stored_headers()
         parts = b"\0" + varint(record.timestamp_ms - base_ms) + varint(index)
         parts += prefixed(record.key) + prefixed(record.value) + varint(len(headers))
         parts += b"".join(prefixed(name) + prefixed(value) for name, value in headers)
-        body += varint(len(parts)) + parts
+        encoded.append(varint(len(parts)) + parts)
+    body = b"".join(encoded)
     if codec == 1:
         body = gzip.compress(body, mtime=0)
     max_ms = max(record.timestamp_ms for record in records)
