@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 
@@ -212,6 +212,23 @@ async def test_idle_node_skips_ticks_until_something_happens(event: str) -> None
             replication.update(replace(state, members=members), ())
         # None of these conditions resolves, so their timeouts must keep running at full speed.
         assert ticks_run(2 * REPLICA_IDLE_TICKS) == 2 * REPLICA_IDLE_TICKS
+    finally:
+        await node.links.stop()
+
+
+async def test_deferred_entries_are_flushed_if_the_fsync_never_finishes() -> None:
+    node = await Node("a").start()
+    replication = replication_of(node, is_replica=True, on_replicated=Mock())
+    replicator = replication._replicator
+    replicator.dispatcher = Mock(can_defer_flush=lambda: True)
+    replicator.flush = flush = Mock(return_value=False)
+    try:
+        for flushes_count in (1, 2):
+            for _ in range(3):
+                replication._on_log_progress()
+            assert flush.call_count == flushes_count - 1
+            await until(lambda expected=flushes_count: flush.call_count >= expected)
+            assert flush.call_args_list == [call(send_commits=True)] * flushes_count
     finally:
         await node.links.stop()
 
