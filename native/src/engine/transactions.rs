@@ -207,6 +207,13 @@ impl LogTransactions {
         storage.partitions.restore_aborted(handle, &value).map_err(|corruption| to_py(corruption.into()))
     }
 
+    fn mark_missing(&self, topic_id: u64, partition: u16, start: u64, end: u64) {
+        let storage = &mut self.state.lock().edge.log.storage;
+        if let Some(handle) = storage.topics.find_partition(topic_id, partition) {
+            storage.partitions.mark_aborted_missing(handle, start..end);
+        }
+    }
+
     fn forget_removed_aborts(&self) -> Vec<PyForgotten> {
         let storage = &mut self.state.lock().edge.log.storage;
         let forgotten = storage.partitions.forget_removed_aborts(&storage.topics);

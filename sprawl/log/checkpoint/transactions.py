@@ -80,6 +80,12 @@ def restore_transactions(log: LogTransactions, records: Iterable[Record]) -> Non
         restore(topic_id, partition, value)
 
 
+def partitions_with_aborts(records: Iterable[Record]) -> set[tuple[int, int]]:
+    """Return the topic id and number of each partition with aborted ranges among ``records``."""
+    names = (name for name, _ in records if len(name) > _PARTITION_KEY.size)
+    return {_PARTITION_KEY.unpack_from(name)[2:] for name in names}
+
+
 def records_of_slots(store: StateStore, slots: Iterable[int]) -> Iterator[tuple[int, Record]]:
     """Yield the records of the partitions in ``slots``, each with its slot, in key order."""
     used = {slot_of_key(name) for name in store.names(TRANSACTION_STATE)}

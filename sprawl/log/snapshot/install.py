@@ -15,7 +15,12 @@ from sprawl.log.catalogue.slot_export import cloud_index_states, load_cloud_inde
 from sprawl.log.checkpoint.publisher_ids import imported_publisher_id_states
 from sprawl.log.checkpoint.records import imported_dedup_states
 from sprawl.log.checkpoint.slot_ends import resume_state, slot_end_states
-from sprawl.log.checkpoint.transactions import restore_transactions, slot_of_key, snapshot_changes
+from sprawl.log.checkpoint.transactions import (
+    partitions_with_aborts,
+    restore_transactions,
+    slot_of_key,
+    snapshot_changes,
+)
 from sprawl.log.snapshot.messages import Page, PageContent, Record, decode
 from sprawl.log.tier import DiskTier
 
@@ -116,8 +121,18 @@ class SnapshotInstaller:
         await self._seal()
         async with disk.maintenance.suspended():
             restore_transactions(self._engine.transactions, records)
+            await disk.pool.run(partial(self._mark_missing_aborts, records))
             changes = await disk.pool.run(partial(snapshot_changes, disk.store.state, records))
             await disk.committer.put_states(*changes)
+
+    def _mark_missing_aborts(self, records: list[Record]) -> None:
+        """Stop counting the aborted batches that the source had compacted, but still listed."""
+        for topic_id, partition in partitions_with_aborts(records):
+            end = 0
+            for batch in self._disk.windows.batches(topic_id, partition, 0):
+                if batch.base > end:
+                    self._engine.transactions.mark_missing(topic_id, partition, end, batch.base)
+                end = batch.end
 
     def _install_dedup(self, values: list[bytes]) -> dict[bytes, bytes]:
         """Load idempotency keys and producer sequences, and return them as state records."""

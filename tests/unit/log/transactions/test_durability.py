@@ -63,8 +63,8 @@ async def test_idle_node_has_the_same_state_after_a_restart(node, seed):
     assert history.log.last_stable_offset(*history.partition) == history.end
 
 
-@pytest.mark.parametrize("is_abort_last", [False, True])
-async def test_compacted_aborts_are_not_subtracted_again_after_a_restart(node, is_abort_last):
+async def compact_aborts(node, is_abort_last):
+    """Compact aborted batches that the checkpoint still lists. Return the history and its count."""
     history = History(node, compaction=True, min_compaction_lag_s=0)
     for producer_id, is_commit in enumerate([True, False, True, not is_abort_last]):
         history.append(producer_id, 1 if is_commit else 2)
@@ -74,6 +74,23 @@ async def test_compacted_aborts_are_not_subtracted_again_after_a_restart(node, i
     assert await node.tier.compact(60)
     committed_count = 2 if is_abort_last else 3
     assert node.held("t")["records"] == committed_count
+    return history, committed_count
+
+
+@pytest.mark.parametrize("is_abort_last", [False, True])
+async def test_compacted_aborts_are_not_subtracted_again_after_a_snapshot(nodes, is_abort_last):
+    source, receiver = nodes
+    _, committed_count = await compact_aborts(source, is_abort_last)
+    assert await copy(source, receiver) is None
+    assert receiver.held("t")["records"] == committed_count
+    await trim(receiver)
+    await receiver.restart()
+    assert receiver.held("t")["records"] == committed_count
+
+
+@pytest.mark.parametrize("is_abort_last", [False, True])
+async def test_compacted_aborts_are_not_subtracted_again_after_a_restart(node, is_abort_last):
+    history, committed_count = await compact_aborts(node, is_abort_last)
     await node.restart()
     assert node.held("t")["records"] == committed_count
     stored = {offset for offset, _ in (await node.messages("t"))["t"]}

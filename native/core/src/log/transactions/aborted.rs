@@ -8,7 +8,8 @@ use std::ops::Range;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {
     Stored,
-    /// Not in the index at startup. A repair may restore the batch, so the range is not forgotten.
+    /// Not in the index when the checkpoint was loaded. A repair may restore the batch, so the range
+    /// is not forgotten.
     Missing,
     Removed,
     /// Removed before the latest [`AbortedRanges::forget_removed`].
@@ -95,7 +96,7 @@ impl AbortedRanges {
         self.mark_not_stored(offsets, Presence::Removed);
     }
 
-    /// Records that recovery found no batches in `offsets`.
+    /// Records that the index has no batches in `offsets`.
     pub fn mark_missing(&mut self, offsets: Range<u64>) {
         self.mark_not_stored(offsets, Presence::Missing);
     }

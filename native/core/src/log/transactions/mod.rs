@@ -115,4 +115,9 @@ impl Partitions {
         }
         Ok(())
     }
+
+    /// Stops counting the restored aborted ranges in `offsets`, where the local log has no batches.
+    pub fn mark_aborted_missing(&mut self, handle: u32, offsets: Range<u64>) {
+        self.transactions_mut(handle).mark_missing(offsets);
+    }
 }

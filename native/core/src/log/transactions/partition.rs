@@ -107,8 +107,8 @@ impl PartitionTransactions {
         self.aborted.mark_removed(offsets);
     }
 
-    /// Records that recovery found no batches in `offsets`. The checkpoint can still list aborted
-    /// batches that compaction removed shortly before the restart.
+    /// Records that the local log has no batches in `offsets`. A checkpoint can still list aborted
+    /// batches that compaction removed shortly before a restart or a snapshot.
     pub(crate) fn mark_missing(&mut self, offsets: Range<u64>) {
         self.aborted.mark_missing(offsets);
     }
