@@ -1610,8 +1610,9 @@ _TransactionCheckpoint: TypeAlias = tuple[bytes, list[tuple[int, bytes]]]
 class LogTransactions:
     """Transactional writes, and the transaction state of the local partitions.
 
-    Except for the ``restore`` methods and ``mark_missing``, one that takes an unknown partition
-    raises NotFound. After a write, end the tick and wait for the returned mark, unless it is 0.
+    Except for the ``restore`` methods and ``mark_aborted_missing``, one that takes an unknown
+    partition raises NotFound. After a write, end the tick and wait for the returned mark, unless it
+    is 0.
     """
 
     @property
@@ -1690,8 +1691,8 @@ class LogTransactions:
     def restore_aborted(self, topic_id: int, partition: int, value: _Buffer) -> None:
         """Add checkpointed aborted ranges, after ``restore_state``. Raises LogDamaged."""
 
-    def mark_missing(self, topic_id: int, partition: int, start: int, end: int) -> None:
-        """Stop counting the restored aborted records of a range that has no local batches."""
+    def mark_aborted_missing(self, topic_id: int, partition: int, start: int, end: int) -> None:
+        """Stop subtracting a range without local batches from the message count."""
 
     def forget_removed_aborts(self) -> list[tuple[int, int, int, list[tuple[int, int]]]]:
         """Forget the aborted batches that had already left the local log at the previous call.

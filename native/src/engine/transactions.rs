@@ -207,7 +207,7 @@ impl LogTransactions {
         storage.partitions.restore_aborted(handle, &value).map_err(|corruption| to_py(corruption.into()))
     }
 
-    fn mark_missing(&self, topic_id: u64, partition: u16, start: u64, end: u64) {
+    fn mark_aborted_missing(&self, topic_id: u64, partition: u16, start: u64, end: u64) {
         let storage = &mut self.state.lock().edge.log.storage;
         if let Some(handle) = storage.topics.find_partition(topic_id, partition) {
             storage.partitions.mark_aborted_missing(handle, start..end);

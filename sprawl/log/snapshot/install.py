@@ -5,6 +5,7 @@ A page is durable when ``install`` returns, and installing it again changes noth
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from typing import Final
@@ -21,6 +22,7 @@ from sprawl.log.checkpoint.transactions import (
     slot_of_key,
     snapshot_changes,
 )
+from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.snapshot.messages import Page, PageContent, Record, decode
 from sprawl.log.tier import DiskTier
 
@@ -121,17 +123,22 @@ class SnapshotInstaller:
         await self._seal()
         async with disk.maintenance.suspended():
             restore_transactions(self._engine.transactions, records)
-            await disk.pool.run(partial(self._mark_missing_aborts, records))
+            for topic_id, partition in partitions_with_aborts(records):
+                if self._engine.may_have_compacted(topic_id):
+                    await disk.pool.run(partial(self._mark_missing_aborts, topic_id, partition))
             changes = await disk.pool.run(partial(snapshot_changes, disk.store.state, records))
             await disk.committer.put_states(*changes)
 
-    def _mark_missing_aborts(self, records: list[Record]) -> None:
-        """Stop counting the aborted batches that the source had compacted, but still listed."""
-        for topic_id, partition in partitions_with_aborts(records):
-            end = 0
+    def _mark_missing_aborts(self, topic_id: int, partition: int) -> None:
+        """Stop subtracting compacted batches that the checkpoint still lists as aborted."""
+        end = 0
+        # A wrong message count must not fail the snapshot, which may be repairing this log.
+        with suppress(IndexCorrupted):
             for batch in self._disk.windows.batches(topic_id, partition, 0):
                 if batch.base > end:
-                    self._engine.transactions.mark_missing(topic_id, partition, end, batch.base)
+                    self._engine.transactions.mark_aborted_missing(
+                        topic_id, partition, end, batch.base
+                    )
                 end = batch.end
 
     def _install_dedup(self, values: list[bytes]) -> dict[bytes, bytes]:

@@ -3,12 +3,14 @@
 import json
 from copy import deepcopy
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
 from sprawl._native import RemoteReads, SlotTable, TransactionIndex, build_window
 from sprawl.errors import NotAvailable, Unavailable
 from sprawl.log.checkpoint.transactions import TRANSACTION_STATE
+from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.snapshot.messages import Request
 from sprawl.log.store.index_store import Section, section_key, section_values
 from sprawl.upgrade.backup_pages import split_into_entries
@@ -86,6 +88,16 @@ async def test_compacted_aborts_are_not_subtracted_again_after_a_snapshot(nodes,
     await trim(receiver)
     await receiver.restart()
     assert receiver.held("t")["records"] == committed_count
+
+
+async def test_corrupt_index_does_not_fail_a_snapshot_with_compacted_aborts(nodes, monkeypatch):
+    source, receiver = nodes
+    history, _ = await compact_aborts(source, is_abort_last=True)
+    batches = Mock(side_effect=IndexCorrupted(source.tier.windows.all[0], "it has no header"))
+    monkeypatch.setattr(receiver.tier.windows, "batches", batches)
+    assert await copy(source, receiver) is None
+    assert batches.called
+    assert receiver.held("t")["high_offset"] == history.end
 
 
 @pytest.mark.parametrize("is_abort_last", [False, True])

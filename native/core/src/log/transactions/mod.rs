@@ -116,7 +116,7 @@ impl Partitions {
         Ok(())
     }
 
-    /// Stops counting the restored aborted ranges in `offsets`, where the local log has no batches.
+    /// Stops subtracting `offsets` from the message count, because the local log has no batches there.
     pub fn mark_aborted_missing(&mut self, handle: u32, offsets: Range<u64>) {
         self.transactions_mut(handle).mark_missing(offsets);
     }
