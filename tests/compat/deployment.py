@@ -10,7 +10,9 @@ from tests.support.polling import until
 def unpack(archive, folder):
     """Extract an archive and return its ``expected.json``."""
     with tarfile.open(archive) as files:
-        files.extractall(folder, filter="data")
+        # Debian 12's Python predates extraction filters.
+        files.extraction_filter = getattr(tarfile, "data_filter", None)
+        files.extractall(folder)
     return json.loads((folder / "expected.json").read_text())
 
 

@@ -60,7 +60,10 @@ class TlsNode(NodeProcess):
         return socket.create_connection(("127.0.0.1", self.port), timeout=60)
 
     def connect(self, context=None):
-        return (context or self.ca.context()).wrap_socket(
+        context = context or self.ca.context()
+        # Early releases of Python 3.11 set this option, which hides a missing close_notify.
+        context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
+        return context.wrap_socket(
             self.connect_tcp(), server_hostname="127.0.0.1", suppress_ragged_eofs=False
         )
 
