@@ -15,7 +15,7 @@ mkdir -p build
 
 case ${ROWS:=all} in
 all) marked=fault ;;
-gate) marked="fault and (K1 or K2 or P1 or P5 or P6 or D1 or B2 or N1 or N5 or M1 or M2)" ;;
+gate) marked="fault and (K1 or K2 or P1 or P5 or P6 or D1 or N1 or N5 or M1 or M2)" ;;
 *) die "ROWS must be all or gate, not $ROWS" ;;
 esac
 options=(tests/faults --basetemp=build/faults -o tmp_path_retention_policy=failed -m "$marked")
