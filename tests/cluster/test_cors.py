@@ -1,12 +1,14 @@
 """CORS headers on every kind of response, from the leader and through another node."""
 
+from functools import partial
+
 import httpx
 import pytest
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
 from sprawl._native import CorsFilter
-from tests.support.api.calls import store
+from tests.support.api.calls import retry_unavailable, store
 from tests.support.api.raw_http import chunked, request
 from tests.support.nodes.cluster import Nodes, until_all_vote
 
@@ -51,10 +53,11 @@ def test_only_the_listed_origin_can_write_or_read_responses(page):
         ("PUT", f"/v1/subscriptions/s{page.base_url.port}", b'{"topics":["t"]}', {}, 201),
         ("OPTIONS", MESSAGES, None, {"Access-Control-Request-Method": "POST"}, 204),
     ]:
-        denied = page.request(method, path, content=body, headers=headers | {"Origin": OTHER})
+        send = partial(page.request, method, path, content=body)
+        denied = retry_unavailable(partial(send, headers=headers | {"Origin": OTHER}))
         assert denied.status_code == (status if method in {"GET", "HEAD"} else 403)
         assert ALLOW not in denied.headers and "Origin" in denied.headers["Vary"]
-        allowed = page.request(method, path, content=body, headers=headers)
+        allowed = retry_unavailable(partial(send, headers=headers))
         assert (allowed.status_code, allowed.headers.get(ALLOW)) == (status, APP), allowed.text
 
 

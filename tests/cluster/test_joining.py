@@ -108,7 +108,7 @@ def test_an_empty_standalone_node_joins(nodes: Nodes) -> None:
 
 def test_a_node_with_messages_does_not_discard_them_to_join(nodes: Nodes) -> None:
     first, second = nodes.start("one"), nodes.start("two")
-    publish(second, "mine", "x")
+    store(second, "mine", "x")
     second.kill()
     second.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{first.bind_port}"
     with pytest.raises(StartFailed) as rejected:
@@ -288,7 +288,7 @@ def test_a_wiped_standalone_node_exits_when_its_cluster_connects(
 
 def test_only_a_standalone_node_can_be_renamed(nodes: Nodes) -> None:
     first = nodes.start("one")
-    publish(first, "t", "kept")
+    store(first, "t", "kept")
     # An incoming peer connection triggers the bootstrap.
     with socket.create_connection(("127.0.0.1", first.bind_port)):
         until((first.directory / "raft/alone").exists)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.cluster.publisher import Publisher
-from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.api.cluster_status import coordinator, replicas
 from tests.support.nodes.cluster import DISKLESS, Nodes
 from tests.support.nodes.process import NodeProcess
@@ -39,7 +39,7 @@ def three(nodes: Nodes) -> list[NodeProcess]:
     for node in made:
         node.start()
     until(lambda: all(replicas(node) == {3} for node in made))
-    publish(first, "t", "before")
+    store(first, "t", "before")
     return made
 
 
@@ -143,7 +143,7 @@ def test_messages_from_before_a_join_stay_unreplicated_until_restart(
     nodes: Nodes,
 ) -> None:
     first = nodes.start("one", **DISKLESS)
-    publish(first, "t", "before")
+    store(first, "t", "before")
     second = nodes.start("two", first, **DISKLESS)
     assert payloads(second, "t") == ["before"]
     assert replicas(second) == {1}

@@ -123,7 +123,7 @@ def test_a_rolling_restart_needs_at_most_one_retry(pair: Pair, tmp_path: Path) -
 @pytest.mark.long
 def test_the_last_node_to_stop_has_all_messages(pair: Pair, starts_first: str) -> None:
     first, last = random.Random(starts_first).sample(pair, 2)
-    publish(first, "t", "0")
+    store(first, "t", "0")
     assert first.stop() == 0
     assert publish(last, "t", "1").status_code == 201
     assert last.stop() == 0
@@ -150,7 +150,7 @@ def test_the_last_node_to_stop_has_all_messages(pair: Pair, starts_first: str) -
 
 @pytest.mark.long
 def test_one_node_can_run_alone_after_a_simultaneous_shutdown(pair: Pair) -> None:
-    publish(pair[0], "t", "0")
+    store(pair[0], "t", "0")
     for node in pair:
         node.signal(signal.SIGTERM)
     assert [node.wait(60) for node in pair] == [0, 0]
@@ -172,8 +172,8 @@ def test_one_node_can_run_alone_after_a_simultaneous_shutdown(pair: Pair) -> Non
 def test_the_survivor_of_a_crash_explains_how_to_recover(pair: Pair, lost: int) -> None:
     killed, left = pair[lost], pair[1 - lost]
     for number in range(3):
-        publish(killed, "t", str(number))
-    publish(killed, "t.x", "3")
+        store(killed, "t", str(number))
+    store(killed, "t.x", "3")
     until(lambda: len(ask(left, "/v1/topics/t/messages?read=follower")["messages"]) == 3)
     killed.kill()
     why = refusal(left)
@@ -204,7 +204,7 @@ def remove(node: NodeProcess, name: str) -> httpx.Response:
 @pytest.mark.long
 def test_the_survivor_continues_after_permanent_loss_of_its_peer(pair: Pair) -> None:
     lost, left = pair
-    publish(left, "t", "0")
+    store(left, "t", "0")
     rejected = remove(left, "one")
     assert (rejected.status_code, rejected.json()["code"]) == (409, "cannot_force")
     assert "remove it without force" in rejected.json()["detail"]
@@ -261,7 +261,7 @@ def test_the_follower_continues_after_the_leader_is_removed(pair: Pair, asked: i
 @pytest.mark.long
 def test_a_wiped_node_rejoins_as_a_new_member(pair: Pair) -> None:
     left, lost = pair
-    publish(left, "t", "0")
+    store(left, "t", "0")
     lost.kill()
     shutil.rmtree(lost.directory)
     lost.start("/health")
@@ -286,7 +286,7 @@ def test_a_node_that_released_its_assignments_does_not_continue_alone(pair: Pair
 
 
 def test_adding_a_third_node_tolerates_one_crash(pair: Pair, nodes: Nodes) -> None:
-    publish(pair[0], "t", "0")
+    store(pair[0], "t", "0")
     third = nodes.start("three", pair[0])
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(third, "/v1/slots")["slots"]))
     until(lambda: sum(m["voter"] for m in ask(third, "/v1/cluster")["members"]) == 3)
@@ -319,7 +319,7 @@ def start_damaged(node: NodeProcess) -> None:
 @pytest.mark.parametrize("damaged", [0, 1])
 def test_the_peer_of_a_node_with_a_corrupt_log_continues_alone(pair: Pair, damaged: int) -> None:
     node, sound = pair[damaged], pair[1 - damaged]
-    publish(sound, "t", "here it is damaged")
+    store(sound, "t", "here it is damaged")
     until(lambda: "Replication caught up" in node.log.read_text())
     node.kill()
     # No peer can supply a state record, so the log is replaced by snapshots.
@@ -333,7 +333,7 @@ def test_the_peer_of_a_node_with_a_corrupt_log_continues_alone(pair: Pair, damag
 
 def test_a_node_that_lost_its_log_does_not_continue_alone(pair: Pair) -> None:
     node, sound = pair
-    publish(sound, "t", "here it is damaged")
+    store(sound, "t", "here it is damaged")
     until(lambda: "Replication caught up" in node.log.read_text())
     for one in pair:
         one.kill()

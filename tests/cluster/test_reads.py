@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
-from tests.support.api.calls import ask, publish
+from tests.support.api.calls import ask, store
 from tests.support.api.cluster_status import replicas
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
@@ -41,7 +41,7 @@ def slowed(node: NodeProcess) -> Iterator[None]:
 @pytest.mark.long
 def test_reads_avoid_a_slow_replica(nodes: Nodes) -> None:
     first = nodes.start("one")
-    publish(first, "t", "x")
+    store(first, "t", "x")
     second, third = nodes.start("two", first), nodes.start("three", first)
     until(lambda: all(replicas(node) == {3} for node in (first, second, third)))
     proxy = nodes.start("four", first)

@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.corruption import corrupt_message, until_recovered
 from tests.cluster.publisher import Publisher
-from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.api.cluster_status import coordinator, replicas, stored
 from tests.support.nodes.cluster import Nodes, until_all_vote
 from tests.support.nodes.process import NodeProcess
@@ -23,7 +23,7 @@ from tests.support.storage.payloads import payload_files
 def three(nodes: Nodes) -> list[NodeProcess]:
     """Start three nodes that each replicate every slot."""
     first = nodes.start("one")
-    publish(first, "t", "before")
+    store(first, "t", "before")
     made = [first, nodes.start("two", first), nodes.start("three", first)]
     until(lambda: all(replicas(node) == {3} for node in made))
     until_all_vote(made)
@@ -339,7 +339,7 @@ def test_a_follower_serves_reads_that_allow_it(three: list[NodeProcess]) -> None
 def test_a_replica_catches_up_from_disk_after_eviction(nodes: Nodes) -> None:
     first = nodes.start("one")
     publisher = Publisher()
-    publish(first, "t", "before")
+    store(first, "t", "before")
 
     def move_to_disk(node: NodeProcess) -> None:
         publisher.publish(node)
@@ -449,7 +449,7 @@ def takes_part(nodes: list[NodeProcess], publisher: Publisher, node: NodeProcess
 @pytest.mark.long
 def test_a_corrupt_replica_resyncs(three: list[NodeProcess]) -> None:
     publisher = Publisher()
-    publish(three[0], "other", "here it is damaged")
+    store(three[0], "other", "here it is damaged")
     for node in three:
         publisher.publish(node)
     until(lambda: stored(three[2]) == stored(three[0]))
@@ -470,7 +470,7 @@ def test_a_replica_that_detects_corruption_repairs_it_while_a_peer_is_down(
 ) -> None:
     first, second, third = three
     publisher = Publisher()
-    publish(first, "other", "here it is damaged")
+    store(first, "other", "here it is damaged")
     publisher.publish(first)
     until(lambda: stored(third) == stored(first))
     assert third.stop() == 0

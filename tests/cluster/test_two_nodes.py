@@ -13,7 +13,7 @@ import httpx
 import pytest
 from websockets.sync.client import connect
 
-from tests.support.api.calls import ask, loads, payloads, publish
+from tests.support.api.calls import ask, loads, payloads, publish, store
 from tests.support.nodes.cluster import Nodes, Pair, until_both_replicate
 from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
@@ -53,7 +53,7 @@ def test_legacy_routes_work_on_any_node(pair: Pair) -> None:
 
 def test_lists_and_patterns_cover_everything_on_any_node(pair: Pair) -> None:
     for name in ("pattern.a", "pattern.b"):
-        publish(pair[1], name, name)
+        store(pair[1], name, name)
     for node in pair:
         listed = ask(node, "/v1/topics?prefix=pattern.")["topics"]
         assert [topic["name"] for topic in listed] == ["pattern.a", "pattern.b"]
@@ -65,7 +65,7 @@ def test_consumers_on_all_nodes_share_a_subscription(pair: Pair) -> None:
     made = {"topics": ["work"], "from": "earliest"}
     assert httpx.put(f"{second.url}/v1/subscriptions/jobs", json=made).status_code == 201
     for number in range(4):
-        publish(second, "work", str(number))
+        store(second, "work", str(number))
     done = []
     for node in (first, second, first, second):
         url = f"{node.url}/v1/subscriptions/jobs"
@@ -96,7 +96,7 @@ def test_groups_and_offsets_are_the_same_everywhere(pair: Pair) -> None:
 @pytest.mark.long
 def test_a_stream_delivers_messages_published_on_the_other_node(pair: Pair) -> None:
     first, second = pair
-    publish(first, "streamed", "0")
+    store(first, "streamed", "0")
     url = f"{second.url}/v1/topics/streamed/messages"
     seen: list[str] = []
     with httpx.stream("GET", url, headers={"Accept": "text/event-stream"}, timeout=60) as events:
@@ -111,7 +111,7 @@ def test_a_stream_delivers_messages_published_on_the_other_node(pair: Pair) -> N
 
 def test_a_websocket_is_proxied(pair: Pair) -> None:
     first, second = pair
-    publish(first, "socket", "hello")
+    store(first, "socket", "hello")
     address = f"ws://127.0.0.1:{second.port}/v1/topics/socket/messages"
     with connect(address) as socket:
         socket.send('{"credit":{"messages":10,"bytes":100000}}')
@@ -143,7 +143,7 @@ def test_both_nodes_keep_everything(pair: Pair) -> None:
 
 
 def test_each_node_reports_the_load_of_both(pair: Pair) -> None:
-    publish(pair[1], "load", "x")
+    store(pair[1], "load", "x")
     for node in pair:
         first, second = loads(node)
         assert first["messages_received"] > 0
