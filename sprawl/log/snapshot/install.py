@@ -130,7 +130,7 @@ class SnapshotInstaller:
             await disk.committer.put_states(*changes)
 
     def _mark_missing_aborts(self, topic_id: int, partition: int) -> None:
-        """Stop subtracting compacted batches that the checkpoint still lists as aborted."""
+        """Stop subtracting aborted batches from the message count if compaction removed them."""
         end = 0
         # A wrong message count must not fail the snapshot, which may be repairing this log.
         with suppress(IndexCorrupted):

@@ -90,6 +90,34 @@ async def test_compacted_aborts_are_not_subtracted_again_after_a_snapshot(nodes,
     assert receiver.held("t")["records"] == committed_count
 
 
+async def test_count_with_compacted_aborts_survives_a_failover_and_a_purge(nodes):
+    source, receiver = nodes
+    history, committed_count = await compact_aborts(source, is_abort_last=False)
+    assert await copy(source, receiver) is None
+    await receiver.catch_up(source)
+    receiver.lead()
+    receiver.end_tick()
+    await receiver.tier.synced.wait(receiver.engine.head_lsn())
+    assert receiver.held("t")["records"] == committed_count
+    # The last batch is a committed record, followed by its marker.
+    receiver.engine.topic_purge("t", [history.end - 2])
+    await receiver.apply_retention()
+    assert receiver.held("t")["low_offset"] == history.end - 2
+    assert receiver.held("t")["records"] == 1
+
+
+@pytest.mark.parametrize("is_abort_last", [False, True])
+async def test_compacted_aborts_are_not_subtracted_again_after_a_restore(
+    node, tmp_path, is_abort_last
+):
+    _, committed_count = await compact_aborts(node, is_abort_last)
+    twin = await restored(node, tmp_path / "restored")
+    try:
+        assert twin.held("t")["records"] == committed_count
+    finally:
+        await twin.tier.stop()
+
+
 async def test_corrupt_index_does_not_fail_a_snapshot_with_compacted_aborts(nodes, monkeypatch):
     source, receiver = nodes
     history, _ = await compact_aborts(source, is_abort_last=True)
