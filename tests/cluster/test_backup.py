@@ -18,7 +18,7 @@ from tests.support.api.calls import ask, payloads, store
 from tests.support.cloud import servers
 from tests.support.cloud.queries import BUCKET, settings_of
 from tests.support.nodes.cluster import DISKLESS, Nodes, until_all_vote
-from tests.support.nodes.sharded import make_node, start_sharded, until_settled
+from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.polling import until
 from tests.support.programs.nginx import nginx_proxy
 
@@ -32,8 +32,8 @@ def step(node, body, **options):
 
 
 @pytest.fixture(scope="module")
-def source(tmp_path_factory, fork_server):
-    nodes = Nodes(tmp_path_factory.mktemp("source"), fork_server)
+def source(tmp_path_factory):
+    nodes = Nodes(tmp_path_factory.mktemp("source"))
     try:
         fill(node := nodes.start("source"))
         yield node
@@ -176,7 +176,7 @@ def test_a_log_file_published_through_nginx_survives_backup_and_restore(nodes, t
     log.write_text("\n".join(lines) + "\n", encoding="utf-8")
     node = nodes.start("original")
     with nginx_proxy([node.url]) as url, log.open("rb") as stream:
-        sprawlctl("pub", "logs", "--lines", "-n", url, stdin=stream)
+        sprawlctl("pub", "logs", "--lines", "-n", url, stdin=stream.read())
     create_backup(node, tmp_path / "backup")
     node.kill()
     shutil.rmtree(node.directory)
@@ -259,8 +259,8 @@ def test_a_cluster_is_backed_up_under_load_and_restored_to_three_nodes(
     nodes.close()
     shutil.rmtree(objects, ignore_errors=True)
 
-    first = restore_and_start(make_node(nodes, "r0", **settings), backup, *bucket_options(objects))
-    others = [make_node(nodes, name, first, **settings) for name in ("r1", "r2")]
+    first = restore_and_start(nodes.make("r0", **settings), backup, *bucket_options(objects))
+    others = [nodes.make(name, first, **settings) for name in ("r1", "r2")]
     for node in others:
         node.start()
     until_settled([first, *others])

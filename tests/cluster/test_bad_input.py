@@ -11,6 +11,7 @@ import pytest
 from tests.support.api.calls import ask, loads, payloads, publish, store
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 
 NOWHERE = "nowhere.invalid"
@@ -71,7 +72,7 @@ def test_incompatible_protocol_versions_are_reported(nodes: Nodes) -> None:
     for node in (first, second):
         until(lambda node=node: is_logged(node, line))
     assert members(first) == ["one"]
-    assert publish(first, "t", "0").status_code == 201
+    store(first, "t", "0")
 
 
 @pytest.mark.long
@@ -91,6 +92,7 @@ def test_a_member_given_the_seeds_of_another_cluster_stays_in_its_own(nodes: Nod
     assert other.stop() == 0
 
 
+@pytest.mark.no_failover
 def test_clock_skew_is_reported_on_both_nodes(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.make("two", first)
@@ -102,7 +104,7 @@ def test_clock_skew_is_reported_on_both_nodes(nodes: Nodes) -> None:
     assert one == 0
     assert abs(two - 86_400) < 5
     # TTLs follow the leader's clock.
-    assert publish(second, "t", "0", headers={"Sprawl-TTL": "3600"}).status_code == 201
+    store(second, "t", "0", headers={"Sprawl-TTL": "3600"})
     assert payloads(first, "t") == payloads(second, "t") == ["0"]
 
 
@@ -142,6 +144,7 @@ def test_a_clone_of_a_running_node_exits_with_an_error(nodes: Nodes, tmp_path: P
     first = nodes.start("one")
     trio = first, nodes.start("two", first), nodes.start("three", first)
     until(lambda: cluster_views(*trio) == ALL_WELL)
+    until_settled(trio)
     shutil.copytree(first.directory, tmp_path / "copy")
     settings = {"SPRAWL_NODE_ID": "one", "SPRAWL_ADVERTISE_ADDR": "127.0.0.2"}
     # With a different port it would be a separate node.
@@ -187,7 +190,7 @@ def test_a_node_without_gossip_stays_alive_while_connected(nodes: Nodes) -> None
             )
         )
     until(lambda: cluster_views(first, third) == ALL_WELL[:2])
-    assert publish(second, "t", "0").status_code == 201
+    store(second, "t", "0")
     assert not is_logged(first, "failing over its slots")
 
 
@@ -218,7 +221,7 @@ def test_garbage_on_the_cluster_ports_is_harmless(nodes: Nodes) -> None:
                 with socket.create_connection(address, timeout=60) as tcp:
                     tcp.sendall(noise(rng))
     for number, node in enumerate((first, second)):
-        assert publish(node, "t", str(number)).status_code == 201
+        store(node, "t", str(number))
     assert payloads(first, "t") == payloads(second, "t") == ["0", "1"]
     for node in (first, second):
         until(

@@ -14,6 +14,7 @@ from tests.support.polling import until
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_busy_slots_are_rebalanced_under_load(nodes: Nodes) -> None:
     first = nodes.make("one")
     three = [first, nodes.make("two", first), nodes.make("three", first)]

@@ -46,12 +46,14 @@ def test_the_first_publish_to_a_ready_node_is_replicated(pods):
     assert response.json()["durability"]["fsynced"] >= 2
 
 
+@pytest.mark.no_failover
 def test_a_joining_node_is_a_replica_and_a_voter_once_it_is_ready(nodes):
     second = nodes.start("two", nodes.start("one"))
     members = ask(second, "/v1/cluster")["members"]
     assert [(member["replicas"], member["voter"]) for member in members] == [(4096, True)] * 2
 
 
+@pytest.mark.no_failover
 def test_a_proxy_node_does_not_wait_for_replication(nodes):
     proxy = nodes.start("two", nodes.start("one"), **DISKLESS)
     assert "reporting ready with fewer replicas" not in proxy.log.read_text()

@@ -7,13 +7,14 @@ import pytest
 
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
 from tests.cluster.uploads import move, request_move, restore
-from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable
+from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable, store
 from tests.support.api.tiers import partition
 from tests.support.cloud.credentials_server import credentials_server, restricted_credentials
 from tests.support.cloud.queries import settings_of
 from tests.support.cloud.tier import minio_place, restored, to_cloud
 from tests.support.cloud.tier import settings_of as s3_settings
 from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sharded import until_settled
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
 
@@ -50,8 +51,9 @@ def test_topic_changes_after_the_last_upload_are_restored(nodes, tmp_path, size)
     peers = [nodes.start(f"peer{n}", node, **settings_of(objects)) for n in range(1, size)]
     if peers:
         until_all_vote([node, *peers])
+        until_settled([node, *peers])
     for name in ("a", "deleted", "reused"):
-        assert publish(node, name, "old").is_success
+        store(node, name, "old")
     move(node, objects, 3)
     if peers:
         # The next coordinator has to take over the snapshot.
@@ -87,17 +89,17 @@ def test_subscriptions_are_restored_and_do_not_count_the_offset_jump(nodes, tmp_
     node = nodes.start("first", **settings_of(objects))
     call(node, "PUT", "topics/a", partitions=4, ttl_s=3600, retention={"count": 100})
     call(node, "PUT", "subscriptions/removed", topics=["a"])
-    assert publish(node, "a", "uploaded").is_success
+    store(node, "a", "uploaded")
     move(node, objects, 1)
     call(node, "DELETE", "subscriptions/removed")
     call(node, "PUT", "subscriptions/work", topics=["a"], **{"from": "earliest"})
-    assert publish(node, "a", "never uploaded").is_success
+    store(node, "a", "never uploaded")
     call(node, "PUT", "subscriptions/ahead", topics=["a"], **{"from": "latest"})
     assert node.stop() == 0
 
     node = start_restored(nodes, "restored", objects)
     assert httpx.get(f"{node.url}/v1/subscriptions/removed").status_code == 404
-    assert publish(node, "a", "new").is_success
+    store(node, "a", "new")
     for name, expected in (("work", {"uploaded", "new"}), ("ahead", {"new"})):
         assert ask(node, f"/v1/subscriptions/{name}")["backlog"] <= 2  # an upper estimate
         pulled = set()
@@ -113,7 +115,7 @@ def test_subscriptions_are_restored_after_a_shutdown_with_an_open_lease(nodes, t
     node = nodes.start("first", **settings_of(objects))
     call(node, "PUT", "topics/a", partitions=1)
     for payload in ("acked", "last"):
-        assert publish(node, "a", payload).is_success
+        store(node, "a", payload)
     move(node, objects, 2)
     call(node, "PUT", "subscriptions/work", topics=["a"], lease_s=2, **{"from": "earliest"})
     page = call(node, "POST", "subscriptions/work:pull", max=1, wait_s=10, lease_s=60).json()
@@ -138,9 +140,9 @@ def test_an_uncommitted_upload_does_not_revert_later_changes(nodes, tmp_path):
     node.start()
     call(node, "PUT", "topics/a", partitions=1)
     call(node, "PUT", "subscriptions/removed", topics=["a"])
-    assert publish(node, "a", "committed").is_success
+    store(node, "a", "committed")
     move(node, objects, 1)
-    assert publish(node, "a", "uncommitted").is_success
+    store(node, "a", "uncommitted")
     request_move(node)
     until(lambda: len(list(objects.glob("*/sprawl/*/_sprawl/topics/*/*"))) == 2)
     call(node, "DELETE", "subscriptions/removed")
@@ -164,7 +166,7 @@ def test_messages_removed_by_retention_stay_removed(nodes, tmp_path):
     objects = tmp_path / "objects"
     node = nodes.start("first", **settings_of(objects))
     for payload in "xyz":
-        assert publish(node, "a", payload).is_success
+        store(node, "a", payload)
     move(node, objects, 3)
     call(node, "PUT", "topics/a", retention={"count": 1})
     until(lambda: payloads(node, "a") == ["z"])
@@ -176,7 +178,7 @@ def test_messages_removed_by_retention_stay_removed(nodes, tmp_path):
     # When retention overtakes a subscription, only "z" and "v" count as lost, not the offset jump.
     call(node, "PUT", "subscriptions/slow", topics=["a"], **{"from": "earliest"})
     for payload in "vw":
-        assert publish(node, "a", payload).is_success
+        store(node, "a", payload)
     call(node, "PUT", "topics/a", retention={"count": 1})
     until(lambda: payloads(node, "a") == ["w"])
     call(node, "POST", "subscriptions/slow:pull", max=9)
@@ -188,7 +190,7 @@ def test_repeated_restores_without_segments_do_not_reuse_offsets(nodes, tmp_path
     objects = tmp_path / "objects"
     node = nodes.start("first", **settings_of(objects))
     for name in ("second", "third"):
-        assert publish(node, "a", "never uploaded").is_success
+        store(node, "a", "never uploaded")
         call(node, "PUT", f"topics/{name}", partitions=1)
         wait_for_snapshot(objects, name)
         end = partition(node, "a")["high_offset"]
@@ -204,7 +206,7 @@ def test_node_and_cli_work_with_a_role_and_the_minimal_policy(nodes, tmp_path, m
     with credentials_server(keys, tmp_path) as server:
         settings = s3_settings(minio_place.url, minio_place.bucket) | server.variables("oidc")
         node = nodes.start("first", **settings)
-        assert publish(node, "a", "kept").is_success
+        store(node, "a", "kept")
         to_cloud(node, "a")
         assert node.stop() == 0
         assert "degraded" not in node.log.read_text()
@@ -220,7 +222,7 @@ def test_nodes_that_join_after_a_restore_take_over_its_data(nodes, tmp_path):
     objects = tmp_path / "objects"
     node = nodes.start("first", **settings_of(objects))
     call(node, "PUT", "topics/empty", partitions=1)
-    assert publish(node, "a", "old").is_success
+    store(node, "a", "old")
     call(node, "PUT", "subscriptions/work", topics=["a"], **{"from": "earliest"})
     move(node, objects, 1)
     assert node.stop() == 0

@@ -4,7 +4,9 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
-from tests.support.api.calls import ask, payloads, publish
+import pytest
+
+from tests.support.api.calls import ask, payloads, store
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
@@ -22,6 +24,7 @@ def have_reloaded(nodes: list[NodeProcess], count: int) -> bool:
     return all(log.count("cluster certificates reloaded") >= count for log in logs)
 
 
+@pytest.mark.no_failover
 def test_joining_requires_a_cluster_certificate(nodes: Nodes, tmp_path: Path) -> None:
     shown = tmp_path / "shown"
     (own := tmp_path / "own").mkdir()
@@ -33,7 +36,7 @@ def test_joining_requires_a_cluster_certificate(nodes: Nodes, tmp_path: Path) ->
     with_ours = {**secret, "SPRAWL_CLUSTER_TLS_DIR": str(shown)}
     first = nodes.start("one", **with_ours)
     second = nodes.start("two", first, **with_ours)
-    assert publish(second, "kept", "0").status_code == 201
+    store(second, "kept", "0")
 
     plain = nodes.make("plain", first, **secret)
     other = nodes.make("other", first, **secret, SPRAWL_CLUSTER_TLS_DIR=str(tmp_path / "others"))
@@ -56,6 +59,7 @@ def test_joining_requires_a_cluster_certificate(nodes: Nodes, tmp_path: Path) ->
     assert len(ask(first, "/v1/cluster")["members"]) == 3
 
 
+@pytest.mark.no_failover
 def test_an_expired_certificate_is_reported_and_replaced(nodes: Nodes, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     ours, its = tmp_path / "ours", tmp_path / "its"

@@ -5,14 +5,17 @@ import pytest
 from sprawl import errors
 from sprawl.client.sync import Client, Outgoing
 from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 
 
 @pytest.mark.long
+@pytest.mark.no_failover
 def test_growth_rejection_and_recreation_on_three_nodes(nodes):
     first = nodes.start("one")
     second, third = nodes.start("two", first), nodes.start("three", first)
     until_all_vote(nodes.all)
+    until_settled(nodes.all)
     batch = [Outgoing(data=str(n), key=str(n)) for n in range(40)]
     with Client(first.url) as admin, Client(second.url) as writer, Client(third.url) as consumer:
         admin.topics().put("t", max_message_bytes=10)

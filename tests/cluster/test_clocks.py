@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-from tests.support.api.calls import ask, publish
+from tests.support.api.calls import ask, publish, store
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
@@ -26,14 +26,15 @@ def is_ahead(node: NodeProcess) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_a_leader_with_its_clock_a_day_ahead_causes_no_deletions(nodes: Nodes) -> None:
     first = nodes.start("one")
-    assert publish(first, "other", "before").status_code == 201
+    store(first, "other", "before")
     all_nodes = [first, nodes.start("two", first), nodes.start("three", first)]
     until(lambda: all(replicas(node) == {3} for node in all_nodes))
     retention = {"retention": {"age_s": 43_200}}
     assert httpx.put(f"{first.url}/v1/topics/kept", json=retention, timeout=60).is_success
-    assert publish(first, "kept", "here").status_code == 201
+    store(first, "kept", "here")
     (leader,) = leaders(first)
     wrong = next(node for node in all_nodes if node.name != leader)
     assert wrong.stop() == 0
@@ -57,6 +58,7 @@ def test_a_leader_with_its_clock_a_day_ahead_causes_no_deletions(nodes: Nodes) -
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_a_node_with_clock_skew_steps_down(nodes: Nodes) -> None:
     first = nodes.start("one")
     all_nodes = [first, nodes.start("two", first), nodes.start("three", first)]
@@ -72,4 +74,4 @@ def test_a_node_with_clock_skew_steps_down(nodes: Nodes) -> None:
     for node in others:
         node.start("/health")
     until(lambda: leaders(others[0]).isdisjoint({wrong.name, None}))
-    assert publish(wrong, "t", "today").status_code == 201
+    store(wrong, "t", "today")

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.api.calls import ask, call, payloads, publish
+from tests.support.api.calls import ask, call, payloads, publish, store
 from tests.support.api.compaction import start, write
 from tests.support.cloud.queries import BUCKET, rows_of, settings_of
 from tests.support.nodes.cluster import Nodes, until_both_replicate
@@ -103,7 +103,7 @@ def test_two_nodes_enable_the_cloud_tier_after_only_the_leader_dropped_data(
     for topic in ("idle", "busy"):
         made = httpx.put(f"{small.url}/v1/topics/{topic}", json={"discard": "old"}, timeout=60)
         assert made.is_success
-    assert publish(small, "idle", "dropped").is_success
+    store(small, "idle", "dropped")
 
     def has_dropped() -> bool:
         publish(small, "busy", "x" * 500_000)

@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.uploads import move, restore
-from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.cloud.queries import settings_of
 from tests.support.cloud.uploading_cluster import Moving
 from tests.support.nodes.cluster import Nodes, until_both_replicate
 from tests.support.nodes.process import StartFailed
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 
 
@@ -37,6 +38,7 @@ def test_leader_crashes_during_uploads_leave_each_message_in_the_bucket_once(
 
 
 @pytest.mark.long
+@pytest.mark.no_failover
 def test_a_new_cluster_with_a_cloud_tier_replicates_immediately(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -62,7 +64,7 @@ def test_a_restore_fences_the_old_nodes_from_the_bucket(nodes: Nodes, tmp_path: 
     old = nodes.start("a", **settings)
     pair = old, nodes.start("b", old, **settings)
     until_both_replicate(pair)
-    assert publish(old, "a", "before").is_success
+    store(old, "a", "before")
     move(old, objects, 1)
 
     # A restored node that finds the bucket's current owner exits without changing anything.
@@ -90,7 +92,7 @@ def test_a_restore_fences_the_old_nodes_from_the_bucket(nodes: Nodes, tmp_path: 
     new.start()
     joined = nodes.start("joined", new, **settings)
     until_both_replicate((new, joined))
-    assert publish(new, "a", "after").is_success
+    store(new, "a", "after")
     move(new, objects, 3)
     for node in pair:
         with pytest.raises(StartFailed, match="holds objects of another log"):
@@ -107,7 +109,8 @@ def test_the_last_survivor_fences_abandoned_nodes_from_the_bucket(
     last = nodes.start("a", **settings)
     others = [nodes.start(name, last, **settings) for name in ("b", "c")]
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(last, "/v1/slots")["slots"]))
-    assert publish(last, "a", "before").is_success
+    until_settled([last, *others])
+    store(last, "a", "before")
     move(last, objects, 1)
     for node in (last, *others):
         node.kill()
@@ -116,7 +119,7 @@ def test_the_last_survivor_fences_abandoned_nodes_from_the_bucket(
     away = {"MINIO_ENDPOINT": "127.0.0.1:9", "MINIO_ACCESS_KEY": "a", "MINIO_SECRET_KEY": "secret"}
     last.settings.update(away)
     last.start()
-    assert publish(last, "a", "after").is_success
+    store(last, "a", "after")
     last.stop()
     last.settings.update(settings)
     last.start()
@@ -138,9 +141,9 @@ def test_the_last_survivor_does_not_bootstrap_without_its_cloud_data(
     lost = nodes.start("a", **settings)
     last = nodes.start("b", lost, **settings)
     until_both_replicate((lost, last))
-    assert publish(lost, "a", "before").is_success
+    store(lost, "a", "before")
     last.stop()
-    assert publish(lost, "a", "without it").is_success
+    store(lost, "a", "without it")
     move(lost, objects, 2)
     lost.kill()
     (last.directory / "raft").rename(last.directory / "raft.lost")

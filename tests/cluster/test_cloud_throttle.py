@@ -16,6 +16,7 @@ __all__ = ["minio_place"]  # a fixture
 pytestmark = [pytest.mark.long, pytest.mark.needs("minio"), pytest.mark.timeout(600)]
 
 
+@pytest.mark.no_failover
 def test_forwarded_publishes_are_slowed_before_any_is_rejected(nodes, minio_place):
     keys = minio_place.access_key, minio_place.secret_key
     cluster = start_sharded(

@@ -20,6 +20,7 @@ def cloud_tier(node):
 
 
 @pytest.mark.parametrize(("count", "is_atomic"), [(1, True), (1, False), (4, False)])
+@pytest.mark.no_failover
 def test_fencing_is_reported_as_atomic_or_not(nodes, tmp_path, capsys, count, is_atomic):
     with servers.minio(tmp_path / "minio") as place:
         host, port = place.host.split(":")

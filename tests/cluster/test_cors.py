@@ -11,6 +11,7 @@ from sprawl._native import CorsFilter
 from tests.support.api.calls import retry_unavailable, store
 from tests.support.api.raw_http import chunked, request
 from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.nodes.sharded import leader_first
 
 APP = "https://app.test"
 OTHER = "https://app.test.other.test"
@@ -19,8 +20,8 @@ MESSAGES = "/v1/topics/t/messages"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, fork_server):
-    nodes = Nodes(tmp_path_factory.mktemp("cors"), fork_server)
+def cluster(tmp_path_factory):
+    nodes = Nodes(tmp_path_factory.mktemp("cors"), no_failover=True)
     try:
         for name in "abc":
             nodes.start(
@@ -28,7 +29,7 @@ def cluster(tmp_path_factory, fork_server):
             )
         until_all_vote(nodes.all)
         store(nodes.all[0], "t", "first")
-        yield nodes.all
+        yield leader_first(nodes.all, "t")
     finally:
         nodes.close()
 

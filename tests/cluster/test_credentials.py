@@ -103,6 +103,7 @@ def test_a_jwt_works_across_a_restart_while_the_issuer_is_down(nodes, http, file
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.no_failover
 def test_a_ticket_works_on_every_node_until_its_token_is_revoked(nodes, http, file, admin, count):
     token = create_token(file, Principal("web", read=("orders", "refunds")))
     settings = {"SPRAWL_AUTH_FILE": str(file), "SPRAWL_LOG_LEVEL": "debug"} | SECRET
@@ -144,6 +145,7 @@ def test_a_ticket_works_on_every_node_until_its_token_is_revoked(nodes, http, fi
 
 @pytest.mark.long
 @pytest.mark.parametrize("user", ["ops", "-"])
+@pytest.mark.no_failover
 def test_a_forwarded_change_is_recorded_once_with_its_client(nodes, file, admin, user):
     settings = {
         "SPRAWL_AUTH_FILE": str(file) if user == "ops" else "",

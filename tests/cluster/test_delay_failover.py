@@ -7,20 +7,10 @@ from tests.support.api.delays import HOUR_S, labeled, receive
 from tests.support.api.queues import Queue
 from tests.support.api.retries import check_only_new_jobs_arrive, fail_jobs
 from tests.support.api.tiers import publish_lines, put
-from tests.support.nodes.cluster import until_all_vote
-from tests.support.nodes.three_nodes import NAMES, topic_of
+from tests.support.nodes.three_nodes import start_spread, topic_of
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
-
-
-def start_three(nodes, program="sprawl"):
-    for name in ("one", "two", "three"):
-        node = nodes.make(name, *nodes.all[:1])
-        node.program = program
-        node.start()
-    until_all_vote(nodes.all)
-    return nodes.all
 
 
 def leaders(node):
@@ -28,8 +18,7 @@ def leaders(node):
 
 
 def test_pending_messages_survive_the_loss_of_their_leader(nodes):
-    one, two, three = start_three(nodes, "spread")
-    until(lambda: leaders(one) == set(NAMES))
+    one, two, three = start_spread(nodes).values()
     topic = topic_of("two", "jobs")
     put(one, topic)
     queue = Queue(one, topic_of("three", "work"), topics=[topic])
@@ -43,8 +32,7 @@ def test_pending_messages_survive_the_loss_of_their_leader(nodes):
 
 
 def test_a_large_progress_record_survives_the_loss_of_its_leader(nodes):
-    one, two, three = start_three(nodes, "spread")
-    until(lambda: leaders(one) == set(NAMES))
+    one, two, three = start_spread(nodes).values()
     queue = Queue(one, topic_of("two", "jobs"), hold_retention=True)
     count = len(fail_jobs(queue, 56_000, 12 * HOUR_S))
     two.kill()

@@ -8,10 +8,11 @@ import httpx
 import pytest
 
 from sprawl.delivery.groups.offsets import slot_of_group
-from tests.support.api.calls import ask, payloads, publish, retry_unavailable
+from tests.support.api.calls import ask, payloads, publish, retry_unavailable, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
 from tests.support.nodes.cluster import Nodes, until_all_vote
 from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import until_settled
 from tests.support.nodes.three_nodes import (
     NAMES,
     start_spread,
@@ -25,7 +26,7 @@ def commit_and_seek(node: NodeProcess, topic: str, job: str) -> None:
     """Check that commits and seeks reach the end of a remotely led log, but not beyond it."""
     group = {"group_id": "readers", "topic": topic, "members": ["one"]}
     assert httpx.post(f"{node.url}/consumer-groups", json=group, timeout=60).status_code == 201
-    end = publish(node, topic, "last").json()["offset"] + 1
+    end = retry_unavailable(lambda: publish(node, topic, "last")).json()["offset"] + 1
     place = {"group_id": "readers", "topic": topic, "generation": 1}
     for offset, status in ((end, 200), (end + 1, 400)):
         until(partial(_is_answered, node, "/offsets", place | {"offset": offset}, status))
@@ -47,7 +48,7 @@ def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Node
     subscribe(other, "jobs.*", dead_letter=letters, lease_s=5)
     until(lambda: {row["leader"] for row in ask(coordinator, "/v1/slots")["slots"]} == set(NAMES))
     for number, topic in enumerate(topics * 2):
-        assert publish(other, topic, str(number)).status_code == 201
+        store(other, topic, str(number))
     given = pull(other, 6)
     assert texts(given) == list("012345")
     respond(other, "ack", *given[:3])
@@ -64,12 +65,13 @@ def test_a_pattern_spans_three_leaders_and_survives_coordinator_loss(nodes: Node
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
     """Covers acks, attempts, dead letters and TTLs, all through followers."""
     coordinator, two, three = start_three(nodes).values()
     for payload in ("acked", "again", "dead"):
-        assert publish(two, "jobs", payload).status_code == 201
-    assert publish(two, "jobs", "short", headers={"Sprawl-TTL": "5"}).status_code == 201
+        store(two, "jobs", payload)
+    store(two, "jobs", "short", headers={"Sprawl-TTL": "5"})
     ends_s = time.monotonic() + 5
     subscribe(two, "jobs", dead_letter="jobs.dead")
     acked, again, dead, _ = pull(two, 4)
@@ -94,6 +96,7 @@ def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
     assert response.json()["messages"] == []
 
 
+@pytest.mark.single_leader
 def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: Nodes) -> None:
     made = start_three(nodes)
     coordinator, other = made["one"], made["two"]
@@ -106,7 +109,7 @@ def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: N
     subscribe(coordinator, "jobs", hold_retention=True)
     for number in range(6):
         for topic in ("jobs", "free"):
-            assert publish(coordinator, topic, str(number)).status_code == 201
+            store(coordinator, topic, str(number))
     respond(coordinator, "ack", *pull(coordinator, 6)[:2])
     coordinator.kill()
     until(lambda: payloads(other, "free") == ["4", "5"])
@@ -114,6 +117,7 @@ def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: N
 
 
 @pytest.mark.long
+@pytest.mark.no_failover
 def test_a_dead_letter_of_any_content_type_reaches_a_remote_topic(
     nodes: Nodes,
 ) -> None:
@@ -124,9 +128,7 @@ def test_a_dead_letter_of_any_content_type_reaches_a_remote_topic(
     dead = topic_of("three", "dead")
     assert httpx.put(f"{coordinator.url}/v1/topics/{dead}", json={}, timeout=60).status_code == 201
     for kind in ("x", "text/plain"):
-        url = f"{coordinator.url}/v1/topics/jobs/messages"
-        response = httpx.post(url, content=kind, headers={"Content-Type": kind}, timeout=60)
-        assert response.status_code == 201
+        store(coordinator, "jobs", kind, headers={"Content-Type": kind})
     subscribe(coordinator, "jobs", dead_letter=dead)
     respond(coordinator, "term", *pull(coordinator, 2))
     until(lambda: sorted(payloads(coordinator, dead)) == ["text/plain", "x"])
@@ -152,7 +154,7 @@ def test_a_leader_failure_affects_only_its_own_subscriptions(
         subscribe(other, jobs, name=name, lease_s=600)
     assert [served_count(node) for node in made.values()] == [1, 1, 1]
     for payload in "12":
-        assert publish(coordinator, jobs, payload).status_code == 201
+        store(coordinator, jobs, payload)
     given = {name: pull(made["three"], 2, name) for name in names.values()}
     for name, (first, _) in given.items():
         respond(coordinator, "ack", first, name=name)
@@ -178,7 +180,7 @@ def test_consumers_keep_their_leases_during_a_rolling_restart(nodes: Nodes) -> N
     made = list(start_three(nodes).values())
     subscribe(made[0], "jobs", lease_s=600)
     for payload in "012":
-        assert publish(made[0], "jobs", payload).status_code == 201
+        store(made[0], "jobs", payload)
     given = pull(made[0], 3)
     for node, other, message in zip(made, [*made[1:], made[0]], given, strict=True):
         assert node.stop() == 0
@@ -191,6 +193,7 @@ def test_consumers_keep_their_leases_during_a_rolling_restart(nodes: Nodes) -> N
         respond(other, "ack", message)
         node.start()
         until_all_vote(made)
+        until_settled(made)
     assert ask(made[0], "/v1/subscriptions/work")["backlog"] == 0
 
 
@@ -201,7 +204,7 @@ def test_groups_live_on_their_slot_leaders_and_are_served_by_any_node(nodes: Nod
     groups = {NAMES[slot_of_group(f"g:{number}") % 3]: f"g:{number}" for number in range(30)}
     jobs = topic_of("one", "jobs")
     for payload in "012":
-        assert publish(coordinator, jobs, payload).status_code == 201
+        store(coordinator, jobs, payload)
     shared = {}
     for (leader, group), node in zip(
         sorted(groups.items()), (other, coordinator, coordinator), strict=True

@@ -17,7 +17,7 @@ from sprawl.testing.ports import reserve_port
 from tests.support.api.calls import DEADLINE_S, ask, payloads, publish, retry_unavailable, store
 from tests.support.api.subscriptions import subscribe
 from tests.support.kafka.wire import Wire
-from tests.support.nodes.sharded import make_node, partition_row, slot_rows, until_settled
+from tests.support.nodes.sharded import partition_row, slot_rows, until_settled
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
@@ -35,7 +35,7 @@ def cluster(nodes):
     with ExitStack() as stack:
         for number in range(4):
             port = str(reserve_port(stack))
-            made.append(make_node(nodes, f"n{number}", *made[:1], SPRAWL_KAFKA_PORT=port))
+            made.append(nodes.make(f"n{number}", *made[:1], SPRAWL_KAFKA_PORT=port))
             made[-1].spawn()
         until_settled(made)
         store(made[0], "t", "0")

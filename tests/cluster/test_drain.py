@@ -13,6 +13,7 @@ from tests.support.polling import until
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_failover_skips_a_drained_node(nodes: Nodes) -> None:
     first = nodes.make("one")
     made = {"one": first, "two": nodes.make("two", first), "three": nodes.make("three", first)}
@@ -27,7 +28,7 @@ def test_failover_skips_a_drained_node(nodes: Nodes) -> None:
     drained = next(name for name in slot["replicas"] if name != leader)
     (other,) = made.keys() - {leader, drained}
     assert ctl(made[drained], "cluster", "drain", drained).returncode == 0
-    assert publish(made[leader], "t", "before").is_success
+    store(made[leader], "t", "before")
     made[leader].kill()
     until(lambda: publish(made[drained], "t", "after").is_success)
     until(lambda: leaders(made[drained]) == {other})
@@ -42,6 +43,7 @@ def test_failover_skips_a_drained_node(nodes: Nodes) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_a_stopping_node_retries_leadership_transfer(nodes: Nodes) -> None:
     made = start_three(nodes, "hesitant")
     store(made["one"], "t", "before")

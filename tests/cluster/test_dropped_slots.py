@@ -5,7 +5,7 @@ import pytest
 from tests.compat.cases import call, local_messages
 from tests.support.api.calls import ask, payloads
 from tests.support.cloud.queries import rows_of, settings_of
-from tests.support.nodes.sharded import SETTLE_S, make_node, start_sharded, until_settled
+from tests.support.nodes.sharded import SETTLE_S, start_sharded, until_settled
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
@@ -32,7 +32,7 @@ def grow_from_three_to_five(nodes, **settings):
             call(cluster[0], "POST", f"/v1/topics/{topic}/messages", content=text, headers=headers)
     full_bytes = 3 * COUNT * 20_000
     for name in ("n3", "n4"):
-        cluster.append(make_node(nodes, name, cluster[0], **settings))
+        cluster.append(nodes.make(name, cluster[0], **settings))
         cluster[-1].spawn()
     until_three_copies(cluster)
     until(lambda: 0.4 * full_bytes < used_bytes(cluster[:3]) < 0.85 * full_bytes)

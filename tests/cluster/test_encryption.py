@@ -5,6 +5,7 @@ import pytest
 from sprawl.client.sync import Client
 from tests.support.api.calls import DEADLINE_S, ask
 from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sharded import leader_first
 from tests.support.polling import until
 from tests.support.security.encryption import key_pair
 
@@ -15,6 +16,7 @@ def test_encrypted_messages_are_deduplicated_and_dead_lettered_after_failover(no
     second, third = nodes.start("two", first), nodes.start("three", first)
     until_all_vote(nodes.all)
     until(lambda: {m["replicas"] for m in ask(first, "/v1/cluster")["members"]} == {4096})
+    leader, second, third = leader_first([first, second, third], "t")
     pair = key_pair()
 
     def connect(node):
@@ -22,7 +24,7 @@ def test_encrypted_messages_are_deduplicated_and_dead_lettered_after_failover(no
 
     with connect(second) as client:
         receipt = client.publish("t", "secret", key="k", idempotency_key="once")
-    first.kill()
+    leader.kill()
     with connect(third) as client:
         assert client.publish("t", "secret", key="k", idempotency_key="once").id == receipt.id
         client.topics().put("s.dead")

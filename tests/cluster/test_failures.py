@@ -8,11 +8,11 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.api.cluster_status import replicas
 from tests.support.nodes.cluster import DISKLESS, Nodes, until_all_vote
 from tests.support.nodes.process import NodeProcess
-from tests.support.nodes.sharded import slot_rows, start_sharded
+from tests.support.nodes.sharded import leader_first, slot_rows, start_sharded
 from tests.support.polling import until
 
 
@@ -157,10 +157,10 @@ def test_a_follower_without_quorum_still_reports_status(nodes: Nodes) -> None:
     until(lambda: all(replicas(node) == {3} for node in (first, *others)))
     until_all_vote((first, *others))
     coordinator = ask(first, "/v1/slots")["slots"][0]["leader"]
-    left, *lost = sorted(
-        (first, *others), key=lambda node: ask(node, "/v1/node")["node_id"] == coordinator
-    )
-    assert publish(left, "t", "x").status_code == 201
+    _, *followers = cluster = leader_first([first, *others], "t")
+    left = next(node for node in followers if node.name != coordinator)
+    lost = [node for node in cluster if node is not left]
+    store(left, "t", "x")
     for node in lost:
         node.kill()
     rejected = until(lambda: _without_quorum(publish(left, "t", "y")))
@@ -188,7 +188,7 @@ def test_topics_with_a_live_leader_or_majority_stay_available_when_two_of_five_n
     first, *others = start_sharded(nodes, 5)
     topics = [f"t{number}" for number in range(60)]
     for topic in topics:
-        assert publish(first, topic, "before").is_success
+        store(first, topic, "before")
     table, dead = slot_rows(first), {node.name for node in others[:2]}
     rows = {topic: table[slot_of(topic, 0)] for topic in topics}
     hit = {topic for topic, row in rows.items() if dead < {*row["replicas"]}}

@@ -23,6 +23,7 @@ from tests.support.cloud import servers
 from tests.support.cloud.queries import BUCKET, settings_of
 from tests.support.cloud.tier import settings_of as s3_settings
 from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.nodes.sharded import slot_rows, until_settled
 from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 
@@ -95,6 +96,7 @@ def test_three_stale_copies_can_fork_and_the_newer_data_can_be_adopted(make, obj
         node.start()
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(first, "/v1/slots")["slots"]))
     until_all_vote(cluster)
+    until_settled(cluster)
     upload(first, "1", 1)
     for node in cluster:
         node.stop()
@@ -116,8 +118,8 @@ def test_three_stale_copies_can_fork_and_the_newer_data_can_be_adopted(make, obj
     until_cloud_state("fenced", *cluster)
     status = ctl(first, "tier", "status").stdout
     assert all(text in status for text in ("fenced", "tier fork", "tier restore"))
-    leads = {m["node_id"]: m["leads"] for m in ask(first, "/v1/cluster")["members"]}
-    follower, _, coordinator = sorted(cluster, key=lambda node: leads[node.name])
+    coordinator_id = until(lambda: slot_rows(first)[0]["leader"])
+    follower, _, coordinator = sorted(cluster, key=lambda node: node.name == coordinator_id)
     new_prefix = fork(follower)
     until_cloud_state("ok", *cluster)
     assert {cloud_status(node)["prefix"] for node in cluster} == {new_prefix} != {old_prefix}

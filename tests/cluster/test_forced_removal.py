@@ -2,8 +2,6 @@
 
 import json
 import shutil
-import subprocess
-import sys
 
 import httpx
 import pytest
@@ -11,7 +9,8 @@ import pytest
 from sprawl._native import slot_of
 from tests.support.api.calls import ask, payloads, retry_unavailable, store
 from tests.support.nodes.cluster import until_all_vote
-from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
+from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
@@ -25,9 +24,7 @@ def remove(node, name, query=""):
 
 
 def force(node, name):
-    command = [sys.executable, "-m", "sprawl.cli.ctl", "cluster", "remove", name, "--force"]
-    command += ["--yes", "-n", node.url, "-o", "json"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = run_ctl("cluster", "remove", name, "--force", "--yes", "-n", node.url, "-o", "json")
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
@@ -150,7 +147,7 @@ def test_slots_without_a_survivor_restart_empty_and_keep_their_metadata(nodes):
         assert (response.status_code, response.json()["code"]) == (410, "cursor_diverged")
 
     # With three nodes, the new one learns the metadata only from the slots' logs.
-    survivors.append(make_node(nodes, "n5", survivors[0]))
+    survivors.append(nodes.make("n5", survivors[0]))
     survivors[-1].spawn()
     until_settled(survivors)
     assert [ask(survivors[-1], f"/v1/topics/{topic}")["topic_id"] for topic in TOPICS] == topic_ids

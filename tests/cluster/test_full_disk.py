@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from tests.support.api.calls import ask, payloads, retry_unavailable, store
-from tests.support.nodes.sharded import make_node, partition_row, until_settled
+from tests.support.nodes.sharded import partition_row, until_settled
 from tests.support.polling import until
 
 TOPICS = [f"t.{number}" for number in range(12)]
@@ -36,7 +36,7 @@ def _fill(path):
 @pytest.mark.needs("small-mount")
 @pytest.mark.parametrize("count", [3, 4])
 def test_node_with_a_full_disk_forwards_requests_and_names_the_cause(volume, nodes, count):
-    cluster = [make_node(nodes, f"n{number}", *nodes.all[:1]) for number in range(count)]
+    cluster = [nodes.make(f"n{number}", *nodes.all[:1]) for number in range(count)]
     for node in cluster:
         node.spawn()
     until_settled(cluster)

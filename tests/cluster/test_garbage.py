@@ -20,9 +20,10 @@ from tests.fuzz.mutations import changed
 from tests.fuzz.targets import TARGETS
 from tests.models.link import Link
 from tests.models.link_frames import Frame, Kind
-from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.calls import ask, payloads, store
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import until_settled
 
 SECRET: Final = "a secret of the cluster"
 RING: Final = KeyRing([SECRET.encode()])
@@ -151,9 +152,10 @@ def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int
 def test_the_cluster_survives_malformed_peer_traffic(nodes: Nodes) -> None:
     first = nodes.make("one", SPRAWL_CLUSTER_SECRET=SECRET)
     # The test measures this node's memory.
-    first.fork_server = None
+    first.may_fork = False
     first.start()
     others = [nodes.start(name, first, SPRAWL_CLUSTER_SECRET=SECRET) for name in ("two", "three")]
+    until_settled([first, *others])
     cluster_id = ask(first, "/v1/cluster")["cluster_id"]
     rng, numbers = Random(6), count(1)
     sent: list[str] = []
@@ -163,7 +165,7 @@ def test_the_cluster_survives_malformed_peer_traffic(nodes: Nodes) -> None:
         members(first, cluster_id, rng, numbers)
         for node in (first, *others):
             sent.append(str(len(sent)))
-            assert publish(node, "t", sent[-1]).status_code == 201
+            store(node, "t", sent[-1])
         sizes.append(memory_bytes(first))
     log = first.log.read_text()
     assert "rejected: it has another cluster secret" in log

@@ -36,6 +36,7 @@ def remove(node: NodeProcess, name: str) -> httpx.Response:
     return httpx.post(f"{node.url}/v1/cluster/members/{name}:remove", timeout=60)
 
 
+@pytest.mark.no_failover
 def test_three_nodes_with_one_list_of_seeds_form_one_cluster(nodes: Nodes) -> None:
     names = ["n1", "n2", "n3"]
     made = [nodes.make(name) for name in names]
@@ -51,6 +52,7 @@ def test_three_nodes_with_one_list_of_seeds_form_one_cluster(nodes: Nodes) -> No
     assert len({ask(node, "/v1/cluster")["cluster_id"] for node in made}) == 1
 
 
+@pytest.mark.no_failover
 def test_nodes_that_list_only_each_other_as_seeds_form_one_cluster(nodes: Nodes) -> None:
     made = [nodes.make(name) for name in ("n1", "n2", "n3")]
     for node in made:
@@ -60,6 +62,7 @@ def test_nodes_that_list_only_each_other_as_seeds_form_one_cluster(nodes: Nodes)
     until(lambda: {tuple(sorted(members(node))) for node in made} == {("n1", "n2", "n3")})
 
 
+@pytest.mark.no_failover
 def test_a_node_responds_while_waiting_for_its_seed(nodes: Nodes) -> None:
     first = nodes.make("one")
     second = nodes.make("two", first)
@@ -78,7 +81,7 @@ def test_an_interrupted_bootstrap_completes_on_restart(
     nodes: Nodes,
 ) -> None:
     first = nodes.start("one")
-    assert publish(first, "t", "0").status_code == 201
+    store(first, "t", "0")
     first.kill()
     # Simulate a crash at this point, before any cluster state is written.
     (first.directory / "raft").mkdir()
@@ -145,7 +148,7 @@ def test_the_id_of_a_live_node_cannot_be_reused(nodes: Nodes) -> None:
     other = nodes.make("other", first, SPRAWL_NODE_ID="two", **DISKLESS)
     other.start("/health")
     until(lambda: "another node with the id two is running" in other.log.read_text())
-    assert publish(second, "t", "0").status_code == 201
+    store(second, "t", "0")
     second.kill()
     until(other.is_ready)
     assert payloads(other, "t") == ["0"]

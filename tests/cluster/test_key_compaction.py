@@ -19,6 +19,7 @@ from tests.support.api.compaction import (
 )
 from tests.support.api.tiers import flip_in_indexes, metric, tiers, to_disk
 from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sharded import leader_first
 from tests.support.polling import until
 
 
@@ -132,6 +133,7 @@ def test_replicas_agree_after_failover_and_a_stale_replica_resurrects_nothing(no
     first = start(nodes, "a")
     others = [start(nodes, name, first) for name in "bc"]
     until_all_vote([first, *others])
+    first, *others = leader_first([first, *others], "state")
     log = Changelog(first, tombstone_retention_s=0)
     log.write(first)
     until(lambda: crash_during_compaction(first, 4))
@@ -157,6 +159,7 @@ def test_a_reader_that_saw_a_value_gets_its_tombstone_after_a_failover(nodes):
     leader = start(nodes, "a")
     followers = [start(nodes, name, leader) for name in "bc"]
     until_all_vote([leader, *followers])
+    leader, *followers = leader_first([leader, *followers], "t")
     call(leader, "PUT", "topics/t", cleanup_policy="compact", tombstone_retention_s=0)
     for key, value in ((b"k", b"v" * 10_000), (b"k", None), (b"last", b"v")):
         send(leader, "t", encode_batch([(key, value, None, 1)]))
@@ -169,7 +172,8 @@ def test_a_reader_that_saw_a_value_gets_its_tombstone_after_a_failover(nodes):
         until(lambda node=node: has_compacted(node))
     assert [key for _, key, _ in read(leader, "t")] == ["k", "k", "last"]
     leader.kill()
-    until(lambda: ask(followers[0], "/v1/topics/t")["partitions"][0]["leader"] in {"b", "c"})
+    survivors = {node.name for node in followers}
+    until(lambda: ask(followers[0], "/v1/topics/t")["partitions"][0]["leader"] in survivors)
     assert read(followers[0], "t") == [(1, "k", None), (2, "last", "v")]
 
 

@@ -68,6 +68,7 @@ def test_kills_during_replacement_leave_a_bucket_that_restores(nodes, cloud, tmp
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_the_next_coordinator_finishes_a_replacement(nodes, cloud):
     first = start(nodes, "a", **cloud.settings)
     others = [start(nodes, name, first, **cloud.settings) for name in "bc"]
@@ -87,6 +88,7 @@ def test_the_next_coordinator_finishes_a_replacement(nodes, cloud):
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_an_emptied_segment_is_deleted_without_harming_an_offline_replica(nodes, cloud):
     settings = cloud.settings | {"NO_GRACE": "1"}
     first = start(nodes, "a", **settings)

@@ -57,6 +57,7 @@ class Publisher:
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_publishes_during_leadership_transfers_are_stored_once_and_in_order(
     three: list[NodeProcess],
 ) -> None:

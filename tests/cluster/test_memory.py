@@ -7,10 +7,11 @@ from collections.abc import Callable
 import pytest
 
 from tests.cluster.publisher import Publisher
-from tests.support.api.calls import ask, payloads, publish, store
-from tests.support.api.cluster_status import coordinator, replicas
+from tests.support.api.calls import ask, payloads, publish, retry_unavailable, store
+from tests.support.api.cluster_status import replicas
 from tests.support.nodes.cluster import DISKLESS, Nodes
 from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import leader_first, until_settled
 from tests.support.polling import until
 
 
@@ -39,14 +40,9 @@ def three(nodes: Nodes) -> list[NodeProcess]:
     for node in made:
         node.start()
     until(lambda: all(replicas(node) == {3} for node in made))
+    until_settled(made)
     store(first, "t", "before")
     return made
-
-
-def leader(three: list[NodeProcess]) -> NodeProcess:
-    """Return the leader of all slots."""
-    name = coordinator(three[0])
-    return next(node for node in three if node.node_id == name)
 
 
 def has_all(node: NodeProcess, publisher: Publisher) -> bool:
@@ -57,7 +53,7 @@ def has_all(node: NodeProcess, publisher: Publisher) -> bool:
 
 @pytest.mark.long
 def test_quorum_is_the_default_and_survives_leader_loss(three: list[NodeProcess]) -> None:
-    receipt = publish(three[1], "other", "0")
+    receipt = retry_unavailable(lambda: publish(three[1], "other", "0"))
     assert receipt.headers["Sprawl-Durability"] == "quorum"
     assert receipt.json()["durability"] == {
         "asked": "quorum",
@@ -71,7 +67,7 @@ def test_quorum_is_the_default_and_survives_leader_loss(three: list[NodeProcess]
     publisher = Publisher()
     for number in range(30):
         publisher.publish(three[number % 3])
-    killed = leader(three)
+    killed = leader_first(three, "t")[0]
     left = [node for node in three if node is not killed]
     killed.kill()
     began_s = time.monotonic()
@@ -120,7 +116,7 @@ def test_the_cluster_restarts_empty_when_all_nodes_lose_their_memory(
     publisher.sent.clear()
     publisher.publish(three[2])
     until(lambda: all(has_recovered(node) for node in three))
-    leader(three).kill()
+    leader_first(three, "t")[0].kill()
     left = [node for node in three if node.is_running()]
     publisher.publish(left[0])
     assert payloads(left[1], "t") == publisher.sent
@@ -152,7 +148,10 @@ def test_messages_from_before_a_join_stay_unreplicated_until_restart(
     first.stop()
     first.start()
     until(lambda: replicas(second) == {2})
-    assert publish(second, "t", "after").headers["Sprawl-Durability"] == "quorum"
+    assert (
+        retry_unavailable(lambda: publish(second, "t", "after")).headers["Sprawl-Durability"]
+        == "quorum"
+    )
     assert payloads(first, "t") == ["after"]
 
 

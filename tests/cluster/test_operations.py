@@ -16,7 +16,7 @@ from tests.compat.cases import RELEASES
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
 from tests.support.kafka.nodes import KafkaNodes, connect, http
-from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
 from tests.support.polling import until
 from tests.support.programs.child_process import ROOT
 
@@ -96,8 +96,8 @@ def exercise(cluster):
     assert not any("Traceback" in node.log.read_text() for node in cluster)
 
 
-def test_four_nodes(tmp_path, fork_server):
-    with closing(KafkaNodes(tmp_path, fork_server)) as nodes:
+def test_four_nodes(tmp_path):
+    with closing(KafkaNodes(tmp_path, no_failover=True)) as nodes:
         cluster = start_sharded(nodes, 4, SPRAWL_AUTO_CREATE_TOPICS="false")
         for node in cluster:
             administer(node, cluster[1])
@@ -108,10 +108,10 @@ def test_four_nodes(tmp_path, fork_server):
 @pytest.mark.needs("older-revision")
 def test_the_leader_runs_0_2_0(tmp_path):
     command = [str(ROOT / "scripts/older.sh"), RELEASES["0.2.0"]]
-    with closing(KafkaNodes(tmp_path, None)) as nodes:
+    with closing(KafkaNodes(tmp_path)) as nodes:
         release = Path(subprocess.check_output(command, text=True).strip())
-        old = make_node(nodes, "old")
-        cluster = [old, make_node(nodes, "new", old), make_node(nodes, "upgraded", old)]
+        old = nodes.make("old")
+        cluster = [old, nodes.make("new", old), nodes.make("upgraded", old)]
         old.root = release
         for node in cluster:
             node.start()

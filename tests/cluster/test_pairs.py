@@ -236,7 +236,7 @@ def test_the_survivor_can_be_forced_to_continue_if_the_leader_dies_during_remova
 ) -> None:
     leader = ask(pair[0], "/v1/cluster")["leader"]
     gone, left = pair if pair[0].node_id == leader else pair[::-1]
-    assert publish(left, "t", "a").status_code == 201
+    store(left, "t", "a")
     response = httpx.post(f"{gone.url}/v1/cluster/members/{leader}:remove", timeout=60)
     gone.kill()
     assert response.status_code == 200, response.text
@@ -250,7 +250,7 @@ def test_the_survivor_can_be_forced_to_continue_if_the_leader_dies_during_remova
 def test_the_follower_continues_after_the_leader_is_removed(pair: Pair, asked: int) -> None:
     leader = ask(pair[0], "/v1/cluster")["leader"]
     gone, left = pair if pair[0].node_id == leader else pair[::-1]
-    assert publish(left, "t", "a").status_code == 201
+    store(left, "t", "a")
     response = httpx.post(f"{pair[asked].url}/v1/cluster/members/{leader}:remove", timeout=60)
     assert response.status_code == 200, response.text
     until(lambda: publish(left, "t", "b").status_code == 201, timeout_s=10)
@@ -348,9 +348,10 @@ def test_a_node_that_lost_its_log_does_not_continue_alone(pair: Pair) -> None:
     assert read_all(node, "t") == (["here it is damaged"], [])
 
 
+@pytest.mark.no_failover
 def test_a_tier_move_evicts_from_memory_on_both_nodes(pair: Pair) -> None:
     for number in range(5):
-        assert publish(pair[1], "t", str(number)).status_code == 201
+        store(pair[1], "t", str(number))
     asked = {"topic": "t", "tier": "disk"}
     assert httpx.post(f"{pair[1].url}/store/tiers", json=asked, timeout=60).status_code == 200
     for node in pair:

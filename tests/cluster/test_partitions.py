@@ -128,6 +128,8 @@ def three(nodes: Nodes) -> list[NodeProcess]:
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
+@pytest.mark.no_failover
 def test_every_form_of_publishing_reaches_every_partition(three: list[NodeProcess]) -> None:
     made = httpx.put(
         f"{three[0].url}/v1/topics/{_TOPIC}", json={"partitions": _PARTITIONS}, timeout=_TIMEOUT_S

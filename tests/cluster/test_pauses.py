@@ -20,6 +20,7 @@ from tests.support.api.cluster_status import stored
 from tests.support.api.subscriptions import subscribe
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import leader_first
 from tests.support.nodes.three_nodes import start_three
 from tests.support.polling import until
 
@@ -84,6 +85,7 @@ def freeze(node: NodeProcess) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop, freeze])
+@pytest.mark.single_leader
 def test_proxied_readers_see_only_a_pause_during_failover(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
@@ -154,6 +156,7 @@ def batches(node: NodeProcess, path: str, go_on: threading.Event) -> Iterator[di
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop])
+@pytest.mark.single_leader
 def test_a_multi_partition_binary_websocket_survives_leader_loss(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
@@ -190,7 +193,7 @@ def test_a_multi_partition_binary_websocket_survives_leader_loss(
 
 def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
     made = start_three(nodes)
-    coordinator, other = made["one"], made["two"]
+    leader, other, _ = leader_first(list(made.values()), "t")
     until(lambda: publish(other, "t", "0").status_code < 300)
     # Make sure that the node knows the topic.
     until(lambda: stored(other))
@@ -199,7 +202,7 @@ def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
         for number in range(1, 40):
             if number == 20:
                 until(lambda: len(payloads(other, "t")) == 20)
-                assert coordinator.stop() == 0
+                assert leader.stop() == 0
             yield b'{"payload":"%d"}\n' % number
 
     headers = {"Content-Type": _LINES}
@@ -211,21 +214,22 @@ def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.no_failover
 def test_a_consumer_that_reads_nothing_is_disconnected_at_any_node(nodes: Nodes) -> None:
     made = start_three(nodes)
-    coordinator, other = made["one"], made["two"]
-    subscribe(coordinator, "t", on_full="disconnect", max_in_flight=8, lease_s=0.5)
+    owner, other, _ = leader_first(list(made.values()), "work")
+    subscribe(owner, "t", on_full="disconnect", max_in_flight=8, lease_s=0.5)
     for _ in range(8):
-        until(lambda: publish(coordinator, "t", "x" * 1_000_000).status_code < 300)
+        until(lambda: publish(owner, "t", "x" * 1_000_000).status_code < 300)
     path = "/v1/subscriptions/work"
     request = f"GET {path}:pull?max_bytes=16777216 HTTP/1.1\r\nHost: n\r\nAccept: {_EVENTS}\r\n\r\n"
     with create_connection(("127.0.0.1", other.port), timeout=DEADLINE_S) as stalled:
         stalled.sendall(request.encode())
-        until(lambda: ask(coordinator, path)["disconnected"])
+        until(lambda: ask(owner, path)["disconnected"])
         last = b""
         while data := stalled.recv(1 << 20):
             last = (last + data)[-1_000:]
             if last.endswith(b"\r\n0\r\n\r\n"):
                 break
     assert b'"code":"consumer_stalled"' in last
-    assert ask(coordinator, path)["disconnected"] == 1
+    assert ask(owner, path)["disconnected"] == 1

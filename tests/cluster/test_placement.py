@@ -4,7 +4,7 @@ import httpx
 import pytest
 
 from tests.support.api.calls import ask, payloads, store
-from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
 from tests.support.polling import until
 
 
@@ -12,6 +12,7 @@ def decommission(node, name, query=""):
     return httpx.post(f"{node.url}/v1/cluster/members/{name}:decommission{query}", timeout=60)
 
 
+@pytest.mark.no_failover
 def test_three_nodes_spread_leaders_and_cannot_be_decommissioned(nodes):
     first, *_ = start_sharded(nodes, 3)
     members = ask(first, "/v1/cluster")["members"]
@@ -25,7 +26,7 @@ def test_three_nodes_spread_leaders_and_cannot_be_decommissioned(nodes):
 def test_replicas_and_voters_span_all_zones(nodes):
     cluster = []
     for at in range(6):
-        cluster.append(make_node(nodes, f"n{at}", *cluster[:1], SPRAWL_ZONE="abc"[at // 2]))
+        cluster.append(nodes.make(f"n{at}", *cluster[:1], SPRAWL_ZONE="abc"[at // 2]))
         cluster[-1].spawn()
     until_settled(cluster)
     members = ask(cluster[0], "/v1/cluster")["members"]

@@ -17,6 +17,8 @@ from tests.support.polling import until
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
+@pytest.mark.no_failover
 def test_growth_and_dead_letters_across_leaders(nodes):
     for name in ("one", "two", "three"):
         node = nodes.make(name, *nodes.all[:1], SPRAWL_AUTO_CREATE_TOPICS="false")

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.long
 KEYS = "abcdefghijklmnop"
 
 
+@pytest.mark.no_failover
 def test_dead_letters_are_complete_and_listed(nodes):
     one, two, three, four = start_sharded(nodes, 4)
     scenarios.fail_again_after_seek(one, "seek")

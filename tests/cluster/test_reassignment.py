@@ -7,6 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.support.api.calls import payloads
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
@@ -77,12 +78,7 @@ class _Clients:
     def check(self) -> None:
         """Assert that every node returns the acknowledged messages once and in order."""
         for node, (topic, sent) in itertools.product(self.nodes, self.sent.items()):
-            url, found = f"{node.url}/v1/topics/{topic}/messages", list[str]()
-            page = self._http.get(f"{url}?limit=1000&from=earliest").json()
-            while page["messages"]:
-                found += [message["payload"] for message in page["messages"]]
-                page = self._http.get(f"{url}?limit=1000&from=cursor:{page['cursor']}").json()
-            assert found == sent
+            assert payloads(node, topic) == sent
 
 
 @pytest.fixture

@@ -11,23 +11,24 @@ import pytest
 
 from tests.cluster.corruption import corrupt_message, until_recovered
 from tests.cluster.publisher import Publisher
-from tests.support.api.calls import ask, payloads, publish, store
+from tests.support.api.calls import ask, payloads, publish, retry_unavailable, store
 from tests.support.api.cluster_status import coordinator, replicas, stored
 from tests.support.nodes.cluster import Nodes, until_all_vote
 from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import leader_first
 from tests.support.polling import until
 from tests.support.storage.payloads import payload_files
 
 
 @pytest.fixture
 def three(nodes: Nodes) -> list[NodeProcess]:
-    """Start three nodes that each replicate every slot."""
+    """Start three nodes that each replicate every slot, and list the leader of ``t`` first."""
     first = nodes.start("one")
     store(first, "t", "before")
     made = [first, nodes.start("two", first), nodes.start("three", first)]
     until(lambda: all(replicas(node) == {3} for node in made))
     until_all_vote(made)
-    return made
+    return made if nodes.single_leader else leader_first(made, "t")
 
 
 def live_coordinator(node: NodeProcess, killed: str) -> str | None:
@@ -36,8 +37,9 @@ def live_coordinator(node: NodeProcess, killed: str) -> str | None:
     return None if name == killed else name
 
 
+@pytest.mark.no_failover
 def test_a_publish_is_acked_once_a_majority_has_it(three: list[NodeProcess]) -> None:
-    receipt = publish(three[2], "t", "0")
+    receipt = retry_unavailable(lambda: publish(three[2], "t", "0"))
     assert receipt.headers["Sprawl-Durability"] == "quorum-disk"
     assert receipt.json()["durability"] == {
         "asked": "quorum-disk",
@@ -50,7 +52,7 @@ def test_a_publish_is_acked_once_a_majority_has_it(three: list[NodeProcess]) -> 
         topic = ask(node, "/v1/topics/t")
         assert topic["config"]["replicas"] == 3
         partition = topic["partitions"][0]
-        assert partition["leader"] == coordinator(node)
+        assert partition["leader"] == three[0].name
         assert len(partition["replicas"]) == len(partition["isr"]) == 3
 
 
@@ -87,9 +89,8 @@ def test_quorum_acks_precede_fsync_and_survive_leader_loss(three: list[NodeProce
         }
     strict = publish(three[0], "eager", "20", headers={"Sprawl-Durability": "quorum-disk"})
     assert strict.json()["durability"]["reached"] == "quorum-disk"
-    assert publish(three[0], "eager", "21").status_code == 201
-    by_name = {"one": three[0], "two": three[1], "three": three[2]}
-    leader = by_name[until(lambda: coordinator(three[0]))]
+    store(three[0], "eager", "21")
+    leader = leader_first(three, "eager")[0]
     leader.kill()
 
     def has(node: NodeProcess, topic: str, wanted: list[str]) -> bool:
@@ -117,7 +118,6 @@ def test_a_leader_crash_loses_nothing_acked_at_quorum(
             == "quorum"
         )
     )
-    by_name = {"one": three[0], "two": three[1], "three": three[2]}
     answered: dict[int, str] = {}
 
     def work(node: NodeProcess, name: str, is_over: threading.Event) -> None:
@@ -150,7 +150,7 @@ def test_a_leader_crash_loses_nothing_acked_at_quorum(
             at = max(found) + 1
 
     for life in range(2):
-        leader = by_name[until(lambda: coordinator(three[0]) or coordinator(three[1]))]
+        leader = leader_first(three, "load")[0]
         is_over = threading.Event()
         with ThreadPoolExecutor(6) as threads:
             names = [f"{life}-{client}" for client in range(6)]
@@ -177,9 +177,8 @@ def test_a_leader_crash_loses_nothing_acked_at_quorum(
 
 def test_repeated_leader_crashes_lose_nothing(three: list[NodeProcess]) -> None:
     publisher = Publisher()
-    by_name = {"one": three[0], "two": three[1], "three": three[2]}
     for _ in range(3):
-        leader = by_name[until(lambda: coordinator(three[0]))]
+        leader = leader_first(three, "t")[0]
         others = [node for node in three if node is not leader]
         for node in three * 5:
             publisher.publish(node)
@@ -195,12 +194,12 @@ def test_repeated_leader_crashes_lose_nothing(three: list[NodeProcess]) -> None:
 
 @pytest.mark.long
 def test_a_subscription_resumes_after_failover(three: list[NodeProcess]) -> None:
-    first, second, _ = three
+    first, second, _ = leader_first(three, "work")
     made = {"topics": ["work"], "from": "earliest"}
     url = f"{second.url}/v1/subscriptions/jobs"
     assert httpx.put(url, json=made, timeout=60).status_code == 201
     for number in range(4):
-        assert publish(second, "work", str(number)).status_code == 201
+        store(second, "work", str(number))
 
     def pull(node: NodeProcess) -> list[dict[str, str]]:
         url = f"{node.url}/v1/subscriptions/jobs:pull"
@@ -238,7 +237,7 @@ def test_the_cluster_recovers_after_all_nodes_are_killed(three: list[NodeProcess
 
 @pytest.mark.long
 def test_a_node_needed_for_quorum_cannot_be_removed(three: list[NodeProcess]) -> None:
-    one, two, three_ = three
+    one, three_, two = sorted(three, key=lambda node: node.name)
     three_.kill()
     assert Publisher().publish(one)
     until(lambda: "three" not in ask(one, "/v1/slots")["slots"][0]["isr"])
@@ -320,7 +319,7 @@ def test_restarted_nodes_replace_an_unresponsive_leader(three: list[NodeProcess]
 
 def test_a_follower_serves_reads_that_allow_it(three: list[NodeProcess]) -> None:
     first, second, _ = three
-    assert publish(second, "t", "late").status_code == 201
+    store(second, "t", "late")
 
     def shown() -> list[str]:
         found = ask(second, "/v1/topics/t/messages?read=follower")["messages"]
@@ -343,9 +342,8 @@ def test_a_replica_catches_up_from_disk_after_eviction(nodes: Nodes) -> None:
 
     def move_to_disk(node: NodeProcess) -> None:
         publisher.publish(node)
-        response = httpx.post(
-            f"{node.url}/store/tiers", json={"topic": "t", "tier": "disk"}, timeout=60
-        )
+        url, body = f"{node.url}/store/tiers", {"topic": "t", "tier": "disk"}
+        response = retry_unavailable(lambda: httpx.post(url, json=body, timeout=60))
         assert response.status_code == 200, response.text
 
     move_to_disk(first)
@@ -398,7 +396,7 @@ def test_a_log_older_than_its_retention_is_replicated(nodes: Nodes) -> None:
     for node in (second, third):
         publisher.publish(node)
         until(lambda: payloads(node, "t") == publisher.sent[-3:])  # noqa: B023
-    assert publish(second, "gone", "y").json()["offset"] > last
+    assert retry_unavailable(lambda: publish(second, "gone", "y")).json()["offset"] > last
     first.start()
     second.kill()
     publisher.publish(third)
@@ -424,7 +422,7 @@ def test_a_restart_keeps_what_retention_kept(three: list[NodeProcess]) -> None:
     until(lambda: all(node.is_ready() for node in three))
     # The current leader may not have reached the last one before it stopped.
     until(lambda: [payloads(node, "t") for node in three] == [publisher.sent[-3:]] * 3)
-    offset = publish(three[0], "t", "next").json()["offset"]
+    offset = retry_unavailable(lambda: publish(three[0], "t", "next")).json()["offset"]
     assert offset == len(publisher.sent)
 
 
@@ -512,6 +510,7 @@ def outrun(three: list[NodeProcess], publisher: Publisher) -> NodeProcess:
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_a_replica_that_is_too_far_behind_installs_a_snapshot(
     three: list[NodeProcess],
 ) -> None:
@@ -523,6 +522,7 @@ def test_a_replica_that_is_too_far_behind_installs_a_snapshot(
 
 
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_a_replica_installs_a_snapshot_while_needed_for_quorum(three: list[NodeProcess]) -> None:
     publisher, third = Publisher(), three[2]
     leader = outrun(three, publisher)

@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from tests.support.api.calls import ask, payloads, retry_unavailable
-from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
@@ -35,6 +35,7 @@ def written_bytes(node):
     return float(re.search(r"(?m)^sprawl_disk_commit_bytes_total (\S+)", text)[1])
 
 
+@pytest.mark.no_failover
 def test_six_nodes_write_three_copies_evenly(nodes):
     cluster, values = start_sharded(nodes, 6), ["x" * 32_768] * 512
     payload_bytes = sum(map(len, values))
@@ -51,7 +52,7 @@ def test_24_nodes_all_lead_accept_publishes_and_serve_reads(nodes):
     cluster, values = start_sharded(nodes, 6), [f"m{number:03}" for number in range(240)]
     # Starting all at once overloads a small machine, so that heartbeats time out.
     for first in range(6, 24, 3):
-        added = [make_node(nodes, f"n{at}", cluster[0]) for at in range(first, first + 3)]
+        added = [nodes.make(f"n{at}", cluster[0]) for at in range(first, first + 3)]
         for node in added:
             node.spawn()
         cluster += added

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.nodes.cluster import Nodes, until_all_vote
 from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
@@ -82,5 +82,5 @@ def test_a_secret_is_rotated_by_rolling_restart(nodes: Nodes) -> None:
             if other is node:
                 node.start()
             sent.append(f"{len(sent)} at {other.name}")
-            assert publish(other, "kept", sent[-1]).status_code == 201
+            store(other, "kept", sent[-1])
     assert payloads(three, "kept") == sent

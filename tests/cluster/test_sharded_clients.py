@@ -14,7 +14,7 @@ from tests.cluster.access.conftest import Secured
 from tests.support.api.calls import DEADLINE_S
 from tests.support.kafka.deployment import Member, eventually
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import make_node, until_settled
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 from tests.support.programs.push_receiver import OK, Receiver
 
@@ -25,14 +25,13 @@ VALUES = sorted(map(str, PARTITIONS))
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, fork_server):
+def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("clients")
     with ExitStack() as stack:
-        nodes = stack.enter_context(closing(Nodes(folder, fork_server)))
+        nodes = stack.enter_context(closing(Nodes(folder)))
         made = Secured(folder / "auth", stack.enter_context(httpx.Client(timeout=DEADLINE_S)))
         for number in range(5):
-            node = make_node(
-                nodes,
+            node = nodes.make(
                 f"n{number}",
                 *made.nodes[:1],
                 SPRAWL_AUTH_FILE=str(made.path),

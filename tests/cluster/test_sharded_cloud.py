@@ -12,7 +12,7 @@ from tests.support.api.calls import ask, payloads, store
 from tests.support.api.compaction import Changelog, compact, read
 from tests.support.cloud.queries import rows_of, settings_of
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("duckdb"), pytest.mark.timeout(600)]
@@ -64,9 +64,9 @@ def local_messages(node):
 
 
 @pytest.fixture(scope="module")
-def sharded(tmp_path_factory, fork_server):
+def sharded(tmp_path_factory):
     folder = tmp_path_factory.mktemp("sharded_cloud")
-    nodes = Nodes(folder, fork_server)
+    nodes = Nodes(folder)
     try:
         yield Sharded(nodes, folder / "objects")
     finally:
@@ -175,7 +175,7 @@ def test_a_new_node_serves_and_continues_uploaded_partitions(sharded):
     for topic in topics:
         store(node, topic, "before")
     sharded.upload(topics[0])
-    joiner = make_node(sharded.nodes, "n5", node, **sharded.settings)
+    joiner = sharded.nodes.make("n5", node, **sharded.settings)
     joiner.program = "compacting"
     joiner.start()
     sharded.cluster.append(joiner)

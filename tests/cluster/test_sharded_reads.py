@@ -15,7 +15,7 @@ from websockets.sync.client import connect
 from sprawl._native import cursor_decode, cursor_encode, decode_batches, slot_of
 from tests.support.api.calls import ask, payloads, retry_unavailable
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
@@ -26,8 +26,8 @@ BATCH = "application/x-sprawl-batch"
 
 
 @pytest.fixture(scope="module")
-def factory(tmp_path_factory, fork_server):
-    with closing(Nodes(tmp_path_factory.mktemp("reads"), fork_server)) as nodes:
+def factory(tmp_path_factory):
+    with closing(Nodes(tmp_path_factory.mktemp("reads"))) as nodes:
         yield nodes
 
 
@@ -258,7 +258,7 @@ def test_stream_continues_while_slots_move(factory, cluster):
     node = cluster[1]
     create(node, "moving")
     with stream(node, "moving", "from=earliest") as messages, ThreadPoolExecutor() as pool:
-        cluster.append(make_node(factory, "n5", cluster[0]))
+        cluster.append(factory.make("n5", cluster[0]))
         cluster[-1].spawn()
         settled, is_last = pool.submit(until_settled, cluster), False
         while not is_last:

@@ -12,15 +12,15 @@ from sprawl.delivery.groups.offsets import slot_of_group
 from tests.support.api.calls import ask, payloads, retry_unavailable, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
 from tests.support.nodes.cluster import Nodes, until_all_vote
-from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, fork_server):
-    nodes = Nodes(tmp_path_factory.mktemp("subscriptions"), fork_server)
+def cluster(tmp_path_factory):
+    nodes = Nodes(tmp_path_factory.mktemp("subscriptions"))
     try:
         yield start_sharded(nodes)
     finally:
@@ -177,7 +177,7 @@ def test_hold_starts_at_the_start_position_and_follows_acks(cluster):
 
 def test_progress_and_offsets_survive_a_join_and_a_failover(nodes):
     # A single node with existing subscriptions grows into the cluster.
-    first = make_node(nodes, "n0")
+    first = nodes.make("n0")
     first.start()
     names = [f"work{number}" for number in range(8)]
     call(first, "PUT", "/v1/topics/wide", {"partitions": 16}, 201)
@@ -201,7 +201,7 @@ def test_progress_and_offsets_survive_a_join_and_a_failover(nodes):
     cluster = [first]
     for size in (4, 5):
         while len(cluster) < size:
-            cluster.append(make_node(nodes, f"n{len(cluster)}", first))
+            cluster.append(nodes.make(f"n{len(cluster)}", first))
             cluster[-1].spawn()
         until_settled(cluster)
         consume_round(cluster[-1], f"size{size}-")

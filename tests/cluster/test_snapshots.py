@@ -9,7 +9,7 @@ from tests.cluster.corruption import corrupt_message, flip_values
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.cluster_status import starts
 from tests.support.nodes.cluster import until_both_replicate
-from tests.support.nodes.sharded import make_node, partition_row, start_sharded, until_settled
+from tests.support.nodes.sharded import partition_row, start_sharded, until_settled
 from tests.support.polling import until
 
 TOPICS = [f"t{number}" for number in range(30)]
@@ -53,18 +53,18 @@ def test_throttled_transfer_resumes_after_a_kill(nodes):
 
 @pytest.mark.long
 def test_joining_nodes_fetch_only_their_share(nodes):
-    first = make_node(nodes, "n0")
+    first = nodes.make("n0")
     first.start()
     for topic in TOPICS:
         store(first, topic, topic.ljust(100_000), headers={"Idempotency-Key": topic})
     first.kill()
     first.start()
-    others = [make_node(nodes, f"n{at}", first) for at in range(1, 5)]
+    others = [nodes.make(f"n{at}", first) for at in range(1, 5)]
     for node in others:
         node.spawn()
     until_settled([first, *others])
     assert [starts(first)[node.name] for node in others] == [1] * 4
-    last = make_node(nodes, "n5", first)
+    last = nodes.make("n5", first)
     last.spawn()
     until_settled([first, *others, last])
     share = sum("n5" in partition_row(last, topic)["replicas"] for topic in TOPICS)

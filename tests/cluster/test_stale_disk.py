@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from tests.cluster.publisher import Publisher
-from tests.support.api.calls import ask, payloads, publish
+from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.api.cluster_status import starts
 from tests.support.nodes.cluster import DISKLESS, Nodes, until_both_replicate
 from tests.support.nodes.process import NodeProcess
@@ -212,7 +212,7 @@ def test_a_pair_rejects_a_stale_disk_and_still_accepts_the_current_one(nodes: No
     until_both_replicate((one, two))
     copy = copy_of(two, one)
     until_both_replicate((one, two))
-    assert publish(one, "t", "0").status_code == 201
+    store(one, "t", "0")
     last = put_back(two, copy)
     for _ in range(2):
         two.spawn()
@@ -233,7 +233,7 @@ def test_a_stale_node_of_a_pair_resyncs_if_it_had_released_its_assignments(nodes
     until_both_replicate((one, two))
     copy = copy_of(two, one)
     until_both_replicate((one, two))
-    assert publish(one, "t", "0").status_code == 201
+    store(one, "t", "0")
     two.stop()
     put_back(two, copy)
     two.spawn()

@@ -110,6 +110,7 @@ def test_leases_and_acks_fail_over_with_their_partition(nodes: Nodes) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.no_failover
 def test_credit_seeks_and_updates_apply_across_all_leaders(nodes: Nodes) -> None:
     made = _begin(nodes, lease_s=600, dead_letter="letters")
     head, other = made["one"], made["two"]

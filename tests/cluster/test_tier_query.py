@@ -34,6 +34,7 @@ def redrive_one(node):
 @pytest.mark.long
 @pytest.mark.needs("duckdb")
 @pytest.mark.parametrize("size", [1, 4])
+@pytest.mark.no_failover
 def test_query_omits_removed_and_private_messages(nodes, tmp_path, size):
     objects = tmp_path / "objects"
     settings = settings_of(objects)

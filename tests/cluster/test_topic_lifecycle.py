@@ -18,6 +18,7 @@ from tests.support.api.topic_reads import (
     take,
 )
 from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sharded import leader_first
 from tests.support.polling import until
 
 
@@ -31,6 +32,7 @@ def test_growth_and_undelete_survive_a_failover(nodes):
     cluster = [first, nodes.start("two", first), nodes.start("three", first)]
     until(lambda: all(replicas(node) == {3} for node in cluster))
     until_all_vote(cluster)
+    leader, *survivors = cluster = leader_first(cluster, "wide")
     with httpx.Client(base_url=cluster[1].url, timeout=60) as http, ExitStack() as stack:
         resize(http, "orders", 4)
         http.put("/v1/subscriptions/s", json={"topics": ["orders"]}).raise_for_status()
@@ -45,14 +47,14 @@ def test_growth_and_undelete_survive_a_failover(nodes):
         before = publish_keyed(http, "wide", "a", 300)
         assert [take(stream, 300)[0] for stream in streams] == [before] * len(streams)
 
-        first.kill()
-        until(lambda: leaders(cluster[1:]) <= {"two", "three"})
+        leader.kill()
+        until(lambda: leaders(survivors) <= {node.name for node in survivors})
         until(lambda: http.get("/v1/topics/wide/messages").status_code == 200)
         after = publish_keyed(http, "wide", "b", 300)
         assert [take(stream, 300)[0] for stream in streams] == [after] * len(streams)
         assert read_pages(http, "wide")[0] == before + after
 
-        first.start()
+        leader.start()
         for node in cluster:
             assert (sorted(payloads(node, restored)), payloads(node, "orders")) == (old, new)
         assert drain(http, "s", 25) == new + old

@@ -22,7 +22,7 @@ from tests.support.polling import until
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
     """Start a leader of all slots and a follower that replicates them."""
-    nodes = Nodes(tmp_path_factory.mktemp("pair"))
+    nodes = Nodes(tmp_path_factory.mktemp("pair"), no_failover=True)
     first = nodes.start("one")
     made = first, nodes.start("two", first)
     until_both_replicate(made)

@@ -34,6 +34,7 @@ def publish_and_move(node: NodeProcess, topics: Iterable[str], payload: str) -> 
 @pytest.mark.needs("duckdb")
 @pytest.mark.timeout(300)
 @pytest.mark.long
+@pytest.mark.single_leader
 def test_each_leader_uploads_and_a_coordinator_without_its_store_steps_down(
     nodes: Nodes, tmp_path: Path
 ) -> None:

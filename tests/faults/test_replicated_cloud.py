@@ -28,7 +28,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 def test_each_message_is_in_the_bucket_once_after_all_kills(
     nodes: Nodes, tmp_path: Path, seed: int, program: str
 ) -> None:
-    cluster = Moving(nodes, tmp_path, seed, program, SPRAWL_SPREAD_LEADERS="true")
+    cluster = Moving(nodes, tmp_path, seed, program)
     draw = random.Random(seed)
     for _ in range(KILLS):
         cluster.publish(50)

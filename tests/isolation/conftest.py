@@ -9,9 +9,9 @@ from tests.support.kafka.nodes import KafkaNodes
 from tests.support.nodes.sharded import start_sharded
 
 
-def _run(count, tmp_path_factory, fork_server):
+def _run(count, tmp_path_factory):
     folder = tmp_path_factory.mktemp("isolation")
-    with closing(KafkaNodes(folder, fork_server)) as nodes:
+    with closing(KafkaNodes(folder, no_failover=count > 1)) as nodes:
         cluster = [nodes.start("a")] if count == 1 else start_sharded(nodes, count)
         with closing(Producers(cluster)) as producers:
             yield cluster, producers
@@ -20,13 +20,13 @@ def _run(count, tmp_path_factory, fork_server):
 
 
 @pytest.fixture(scope="package")
-def one_node(tmp_path_factory, fork_server):
-    yield from _run(1, tmp_path_factory, fork_server)
+def one_node(tmp_path_factory):
+    yield from _run(1, tmp_path_factory)
 
 
 @pytest.fixture(scope="package")
-def four_nodes(tmp_path_factory, fork_server):
-    yield from _run(4, tmp_path_factory, fork_server)
+def four_nodes(tmp_path_factory):
+    yield from _run(4, tmp_path_factory)
 
 
 def _histories(request, role):

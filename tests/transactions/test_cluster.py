@@ -7,7 +7,7 @@ import pytest
 from tests.support.api.calls import call, payloads
 from tests.support.api.transactions import commit
 from tests.support.nodes.cluster import DISKLESS
-from tests.support.nodes.sharded import make_node, start_sharded, until_settled
+from tests.support.nodes.sharded import start_sharded, until_settled
 
 PARTITIONS = 12
 
@@ -23,7 +23,7 @@ def spread(name):
 @pytest.mark.long
 def test_any_node_commits_once_also_concurrently_and_after_a_failover(nodes):
     cluster = start_sharded(nodes, 4, SPRAWL_ENABLE_AI="false")
-    proxy = make_node(nodes, "proxy", cluster[0], **DISKLESS)
+    proxy = nodes.make("proxy", cluster[0], **DISKLESS)
     proxy.start()
     everyone = [*cluster, proxy]
     call(proxy, "PUT", "topics/wide", partitions=PARTITIONS)

@@ -10,6 +10,7 @@ from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal, Quotas
 from tests.support.api.calls import retry_unavailable
 from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 
 ORDERS = ("orders.*",)
@@ -92,10 +93,10 @@ class Secured:
     params=[1, pytest.param(3, marks=pytest.mark.long)],
     ids=["one-node", "three-nodes"],
 )
-def secured(request, tmp_path_factory, fork_server):
+def secured(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("access")
     with ExitStack() as stack:
-        nodes = stack.enter_context(closing(Nodes(folder, fork_server)))
+        nodes = stack.enter_context(closing(Nodes(folder, no_failover=request.param > 1)))
         made = Secured(folder / "auth", stack.enter_context(httpx.Client(timeout=60)))
         settings = {"SPRAWL_AUTH_FILE": str(made.path)}
         if request.param > 1:
@@ -103,6 +104,8 @@ def secured(request, tmp_path_factory, fork_server):
         for number in range(request.param):
             made.nodes.append(nodes.start(f"n{number}", *made.nodes[:1], **settings))
         until(made.is_replicated)
+        if request.param > 1:
+            until_settled(made.nodes, made.headers("admin"))
         assert made.subscribe("owner", "team-a", "orders.eu").status_code == 201
         assert made.subscribe("admin", "secret-sub", "secret.pay").status_code == 201
         made.publish("orders.eu")

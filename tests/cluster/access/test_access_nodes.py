@@ -9,6 +9,7 @@ from sprawl.security.auth_file import revoke_token
 from tests.cluster.access.conftest import Secured
 from tests.cluster.access.raw_connections import dial, statuses
 from tests.support.nodes.process import StartFailed
+from tests.support.nodes.sharded import leader_first
 from tests.support.polling import until
 from tests.support.security.tls import TlsNode
 
@@ -53,6 +54,7 @@ def test_a_node_without_a_secret_accepts_no_peers(nodes, own):
 
 @pytest.mark.long
 @pytest.mark.parametrize("authenticating", ["leader", "proxy"])
+@pytest.mark.no_failover
 def test_rules_hold_if_either_node_of_a_forwarded_request_has_them(nodes, own, authenticating):
     for name in ("leader", "proxy"):
         rules = {"SPRAWL_AUTH_FILE": str(own.path)} if name == authenticating else {}
@@ -66,14 +68,12 @@ def test_rules_hold_if_either_node_of_a_forwarded_request_has_them(nodes, own, a
 
 
 @pytest.mark.long
-def test_a_certificate_identity_crosses_the_peer_link(nodes, own, tmp_path, fork_server):
+def test_a_certificate_identity_crosses_the_peer_link(nodes, own, tmp_path):
     own.path.write_text(own.path.read_text() + "certificate worker read=orders.*\n")
     settings = SECRET | {"SPRAWL_AUTH_FILE": str(own.path)}
     leader = nodes.start("leader", **settings)
     settings |= {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{leader.bind_port}"}
-    with TlsNode(
-        tmp_path, fork_server, SPRAWL_TLS_CLIENT_CA=tmp_path / "ca.crt", **settings
-    ) as proxy:
+    with TlsNode(tmp_path, SPRAWL_TLS_CLIENT_CA=tmp_path / "ca.crt", **settings) as proxy:
         proxy.start()
         context = proxy.ca.context()
         context.load_cert_chain(*proxy.ca.issue("worker"))
@@ -89,13 +89,18 @@ def test_a_stream_keeps_its_rights_across_a_failover(nodes, own):
     for name in "abc":
         own.nodes.append(nodes.start(name, *own.nodes, SPRAWL_AUTH_FILE=str(own.path), **SECRET))
     until(own.is_replicated)
+    own.nodes = leader_first(own.nodes, "orders.eu", own.headers("admin"))
+    leader = own.nodes[0]
     own.publish("orders.eu", "before")
     with own.websocket("consumer", "/v1/topics/orders.eu/messages", own.nodes[-1]) as stream:
         stream.send('{"credit":{"messages":10,"bytes":100000}}')
         assert "before" in stream.recv(30)
-        own.nodes[0].kill()
+        leader.kill()
         until(
-            lambda: own.ok("admin", "GET", "/v1/topics/orders.eu")["partitions"][0]["leader"] != "a"
+            lambda: (
+                own.ok("admin", "GET", "/v1/topics/orders.eu")["partitions"][0]["leader"]
+                != leader.name
+            )
         )
         own.publish("orders.eu", "after")
         assert "after" in stream.recv(30)

@@ -5,6 +5,7 @@ import pytest
 
 from sprawl.delivery.groups.offsets import group_subscription_name
 from tests.cluster.access.conftest import Secured
+from tests.support.nodes.sharded import leader_first
 from tests.support.polling import until
 
 SUB = "/v1/subscriptions/"
@@ -76,6 +77,8 @@ def test_the_creator_survives_a_replacement_and_a_crash(nodes, tmp_path, names):
         for name in names:
             own.nodes.append(nodes.start(name, *own.nodes, **settings))
         until(own.is_replicated)
+        if len(names) > 1:
+            own.nodes = leader_first(own.nodes, "jobs", own.headers("admin"))
         assert own.subscribe("consumer", "jobs", "orders.eu").status_code == 201
         assert own.subscribe("admin", "jobs", "orders.*").status_code == 200
         own.nodes[0].kill()

@@ -8,6 +8,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from tests.support.api.calls import ask, retry_unavailable
 from tests.support.nodes.cluster import Nodes, until_all_vote
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 
 
@@ -17,13 +18,17 @@ def start_cluster(nodes, *settings):
         nodes.start(f"n{number}", *nodes.all[:1], **own)
     until_all_vote(nodes.all)
     until(lambda: all(m["replicas"] == 4_096 for m in ask(nodes.all[0], "/v1/cluster")["members"]))
+    if len(nodes.all) >= 3:
+        until_settled(nodes.all)
     until(lambda: not any(ask(node, "/health")["problems"] for node in nodes.all))
     return nodes.all
 
 
 @pytest.fixture(scope="package", params=[1, 3], ids=["one-node", "three-nodes"])
 def cluster(request, tmp_path_factory):
-    with closing(Nodes(tmp_path_factory.mktemp("monitoring"))) as nodes:
+    with closing(
+        Nodes(tmp_path_factory.mktemp("monitoring"), no_failover=request.param > 1)
+    ) as nodes:
         yield start_cluster(nodes, *[{}] * request.param)
         assert not any("Traceback" in node.log.read_text() for node in nodes.all)
 

@@ -64,6 +64,7 @@ def test_hung_node_lost_quorum_and_recovery(nodes, doctor, capsys):
 
 
 @pytest.mark.long
+@pytest.mark.no_failover
 def test_nearly_full_disk_is_reported_through_a_proxy_node(nodes, doctor):
     first, *_ = start_cluster(nodes, {}, {}, {"SPRAWL_STORAGE_DISK_MAX_SIZE": "16MiB"})
     proxy = nodes.start("proxy", first, **DISKLESS)

@@ -5,26 +5,23 @@ import uuid
 import httpx
 import pytest
 
-from tests.support.api.calls import ask
 from tests.support.nodes.cluster import Nodes, until_all_vote
-from tests.support.polling import until
+from tests.support.nodes.sharded import until_settled
 from tests.support.programs.nginx import nginx_proxy
 
 
 @pytest.fixture(
     scope="module", params=[1, pytest.param(3, marks=pytest.mark.long)], ids=["single", "cluster"]
 )
-def node_urls(request, tmp_path_factory, fork_server):
+def node_urls(request, tmp_path_factory):
     """In the cluster each node leads a third of the slots, so most requests are forwarded."""
-    nodes = Nodes(tmp_path_factory.mktemp("interop"), fork_server)
+    nodes = Nodes(tmp_path_factory.mktemp("interop"), no_failover=request.param > 1)
     try:
         for name in "abc"[: request.param]:
-            node = nodes.make(name, *nodes.all[:1], SPRAWL_PUSH_ALLOW="127.0.0.1")
-            node.program = "spread" if request.param > 1 else "sprawl"
-            node.start()
+            nodes.start(name, *nodes.all[:1], SPRAWL_PUSH_ALLOW="127.0.0.1")
         if request.param > 1:
             until_all_vote(nodes.all)
-            until(lambda: all(m["leads"] > 1000 for m in ask(node, "/v1/cluster")["members"]))
+            until_settled(nodes.all)
         yield [node.url for node in nodes.all]
     finally:
         nodes.close()

@@ -15,12 +15,12 @@ def node(tmp_path_factory):
 
 
 @pytest.fixture(scope="package", params=[1, pytest.param(3, marks=pytest.mark.long)])
-def bootstrap(request, tmp_path_factory, fork_server, node):
+def bootstrap(request, tmp_path_factory, node):
     """The only node, or one of three."""
     if request.param == 1:
         yield node
     else:
-        with three_leaders(tmp_path_factory.mktemp("kafka"), fork_server) as nodes:
+        with three_leaders(tmp_path_factory.mktemp("kafka"), no_failover=True) as nodes:
             yield nodes[-1]
 
 

@@ -23,9 +23,9 @@ class KafkaNodes(Nodes):
 
 
 @contextmanager
-def three_leaders(directory, fork_server):
+def three_leaders(directory, *, no_failover=False):
     """Run three nodes that each lead a third of the slots."""
-    with closing(KafkaNodes(directory, fork_server)) as nodes:
+    with closing(KafkaNodes(directory, no_failover=no_failover)) as nodes:
         yield list(start_spread(nodes).values())
 
 

@@ -21,8 +21,8 @@ def start_sharded(
     nodes: Nodes, count: int = 5, program: str = "sprawl", **settings: str
 ) -> list[NodeProcess]:
     """Start the nodes n0, n1 and so on, and wait until they have settled."""
-    first = make_node(nodes, "n0", **settings)
-    cluster = [first, *(make_node(nodes, f"n{at}", first, **settings) for at in range(1, count))]
+    first = nodes.make("n0", **settings)
+    cluster = [first, *(nodes.make(f"n{at}", first, **settings) for at in range(1, count))]
     for node in cluster:
         node.program = program
         node.spawn()
@@ -48,12 +48,22 @@ def until_settled(cluster: Sequence[NodeProcess], headers: dict | None = None) -
         until(lambda node=node: node.is_ready() and is_settled(node), timeout_s=SETTLE_S)
 
 
-def slot_rows(node: NodeProcess) -> list[dict]:
+def slot_rows(node: NodeProcess, headers: dict | None = None) -> list[dict]:
     """Return each slot's ``leader``, ``replicas`` and ``epoch``, indexed by slot."""
-    rows = ask(node, "/v1/slots")["slots"]
+    rows = ask(node, "/v1/slots", headers=headers)["slots"]
     return [row for row in rows for _ in range(row["start"], row["end"])]
 
 
 def partition_row(node: NodeProcess, topic: str, partition: int = 0) -> dict:
     """Return the slot table entry of a partition."""
     return slot_rows(node)[slot_of(topic, partition)]
+
+
+def leader_first(
+    cluster: Sequence[NodeProcess], topic: str, headers: dict | None = None
+) -> list[NodeProcess]:
+    """Wait until three or more nodes have settled, and list the leader of partition 0 first."""
+    until_settled(cluster, headers)
+    slot = slot_of(topic, 0)
+    leader = until(lambda: slot_rows(cluster[0], headers)[slot]["leader"])
+    return sorted(cluster, key=lambda node: node.name != leader)

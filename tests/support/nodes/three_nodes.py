@@ -7,6 +7,7 @@ from sprawl.limits import SLOTS_COUNT
 from tests.support.api.calls import ask
 from tests.support.nodes.cluster import Nodes, until_all_vote
 from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 
 # In slot leadership order.
@@ -15,6 +16,9 @@ NAMES = ("one", "three", "two")
 
 def start_three(nodes: Nodes, program: str = "sprawl") -> dict[str, NodeProcess]:
     """Start three replicas. The first is the coordinator."""
+    if program == "spread":
+        # The default placement would undo the transfers of this program.
+        nodes.single_leader = True
     first = nodes.make("one")
     made = {"one": first} | {name: nodes.make(name, first) for name in ("two", "three")}
     for node in made.values():
@@ -22,6 +26,8 @@ def start_three(nodes: Nodes, program: str = "sprawl") -> dict[str, NodeProcess]
         node.start()
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(first, "/v1/slots")["slots"]))
     until_all_vote(made.values())
+    if not nodes.single_leader:
+        until_settled(list(made.values()))
     return made
 
 

@@ -1,0 +1,103 @@
+"""The timers that tests shorten or lengthen, in named profiles."""
+
+import sys
+from dataclasses import replace
+from importlib import import_module
+from itertools import cycle
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+
+# Constants by their path below ``sprawl``.
+PROFILES: Final = {
+    # Reassigns an offline node's replicas after two seconds instead of five minutes.
+    "fast-reassign": {"limits.REPLICA_REPLACE_TICKS": 20, "limits.REPLICA_STEP_TICKS": 1},
+    # Runs the janitor every second, even after a leader change, without a grace period.
+    "fast-janitor": {
+        "cloud.plan.planner.JANITOR_INTERVAL_S": 1,
+        "cloud.plan.planner.JANITOR_LATE_S": 1,
+        "cloud.commit.grace_periods.RELEASED_GRACE_S": 0,
+    },
+    # Steps down seconds after losing the bucket instead of a minute.
+    "fast-step-down": {
+        "cloud.connection.outage.CLOUD_OUTAGE_POLL_S": 1,
+        "cloud.connection.outage.CLOUD_LOCAL_OUTAGE_S": 1,
+    },
+    # Scrubs at startup instead of after a minute.
+    "scrub-at-start": {"log.recovery.scrub.SCRUB_START_S": 0},
+    # Reports persistent object store faults quickly. The worker timeout tolerates CPU starvation.
+    "short-cloud-timeouts": {
+        "limits.COLD_TIMEOUT_S": 3,
+        "limits.CLOUD_ACCESS_CHECK_TIMEOUT_S": 0.3,
+        "cloud.upload.builder.CLOUD_OBJECT_TIMEOUT_S": 3,
+        "cloud.connection.session.CLOUD_OPEN_TIMEOUT_S": 1,
+        "cloud.plan.planner.CLOUD_RETRY_S_MAX": 1,
+        "cloud.plan.planner.JANITOR_INTERVAL_S": 1,
+        "worker.host.WORKER_STUCK_S": 60,
+    },
+    # Waits long enough for an object store error to fail startup, even on a busy machine.
+    "blocking-cloud-check": {
+        "limits.CLOUD_REACH_TIMEOUT_S": 60,
+        "limits.CLOUD_ACCESS_CHECK_TIMEOUT_S": 60,
+        "limits.CLOUD_OPEN_TIMEOUT_S": 60,
+    },
+    # Starts serving before the object store responds, and waits an hour for it.
+    "long-cloud-timeouts": {
+        "limits.COLD_TIMEOUT_S": 3_600,
+        "limits.CLOUD_ACCESS_CHECK_TIMEOUT_S": 0.3,
+        "cloud.connection.session.CLOUD_OPEN_TIMEOUT_S": 3_600,
+    },
+    # Warns about missing peers after one second instead of thirty.
+    "lonely": {"cluster.membership.joining.discovery._NO_PEERS_WARNING_S": 1},
+}
+_STALL_S: Final = 10
+
+
+def apply_profile(name: str) -> None:
+    """Set the timers of one profile in this process."""
+    for path, value in PROFILES[name].items():
+        set_constant(path, value)
+
+
+def tolerate_stalls() -> None:
+    """Lengthen failure detection, so that a busy machine causes no election."""
+    from sprawl.cluster.control.engine import Timing
+    from sprawl.cluster.gossip import driver
+
+    raft = Timing(election_min_s=_STALL_S, election_max_s=2 * _STALL_S, fallback_s=_STALL_S)
+    set_constant("cluster.control.consensus.Timing", lambda: raft)
+    stall_ns = _STALL_S * SECOND_NS
+    for name in ("LAN", "LOCAL"):
+        gossip = replace(
+            getattr(driver, name), suspicion_min_ns=stall_ns, suspicion_max_ns=2 * stall_ns
+        )
+        set_constant(f"cluster.gossip.driver.{name}", gossip)
+    _reduce_link_heartbeats()
+    set_constant("limits.DISK_STUCK_S", _STALL_S)
+
+
+def _reduce_link_heartbeats() -> None:
+    """Skip most heartbeats. A longer interval would also delay polling the peers' health."""
+    from sprawl.cluster.links.links import Links
+    from sprawl.limits import LINK_HEARTBEAT_S, LINK_UNACKED_HEARTBEATS_MAX
+
+    send = Links.heartbeat
+    turns = cycle(range(round(_STALL_S / LINK_UNACKED_HEARTBEATS_MAX / LINK_HEARTBEAT_S)))
+
+    def heartbeat(self: Links) -> None:
+        if next(turns) == 0:
+            send(self)
+
+    Links.heartbeat = heartbeat  # type: ignore[method-assign]
+
+
+def set_constant(path: str, value: object) -> None:
+    """Replace an existing constant. A limit is also replaced wherever it was already imported."""
+    module_name, _, name = path.rpartition(".")
+    owner = import_module(f"sprawl.{module_name}")
+    original = getattr(owner, name)
+    setattr(owner, name, value)
+    if module_name == "limits":
+        for imported_name, module in list(sys.modules.items()):
+            if imported_name.startswith("sprawl.") and vars(module).get(name) is original:
+                setattr(module, name, value)
