@@ -13,17 +13,18 @@ comma-separated list of names, makes it fail instead.
 import contextlib
 import functools
 import gc
+import itertools
 import os
 import signal
 import ssl
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.needs import FINDERS
-from tests.support.nodes.fork_server import ForkServer
 from tests.support.system import shared_memory
 
 # Show the operands when an assertion fails in a helper, as pytest does in test modules.
@@ -64,14 +65,6 @@ def _collect_garbage() -> Iterator[None]:
     gc.collect()
 
 
-@pytest.fixture(scope="session")
-def fork_server() -> Iterator[ForkServer]:
-    """Provide the fork server, which starts nodes without repeating their imports."""
-    made = ForkServer()
-    yield made
-    made.close()
-
-
 @functools.cache
 def _reason_missing(name: str) -> str | None:
     """Return installation advice if the requirement ``name`` is missing, otherwise None."""
@@ -88,10 +81,24 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     config.addinivalue_line("markers", f"needs(*names): requires these of: {', '.join(FINDERS)}")
     config.addinivalue_line("markers", "long: runs in make test-long, not in make test")
+    config.addinivalue_line("markers", "single_leader: the first of the nodes leads every slot")
+    config.addinivalue_line("markers", "no_failover: the nodes have long election timeouts")
     if "PYTEST_XDIST_WORKER" not in os.environ:
         stack = contextlib.ExitStack()
         stack.enter_context(shared_memory.cleanup())
         config.add_cleanup(stack.close)
+
+
+class _Directory(pytest.Package):
+    """A package without ``__init__.py``. In a plain directory, package scope is session scope."""
+
+    def setup(self) -> None:
+        pass
+
+
+def pytest_collect_directory(path: Path, parent: pytest.Collector) -> pytest.Collector:
+    """Stop the nodes of a ``scope="package"`` fixture when the run leaves its directory."""
+    return _Directory.from_parent(parent, path=path)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -103,7 +110,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
                     f"{item.nodeid} needs {sorted(unknown)}; known: {sorted(FINDERS)}"
                 )
     config.hook.pytest_deselected(items=[item for item in items if not _is_selected(item)])
-    items[:] = filter(_is_selected, items)
+    # Keep each directory together in the random order, so that its shared nodes start once.
+    by_directory = defaultdict(list)
+    for item in filter(_is_selected, items):
+        by_directory[item.path.parent].append(item)
+    items[:] = itertools.chain.from_iterable(by_directory.values())
 
 
 def _is_selected(item: pytest.Item) -> bool:

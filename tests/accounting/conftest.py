@@ -7,10 +7,9 @@ import pytest
 
 from tests.support.kafka.nodes import KafkaNodes
 from tests.support.nodes.cluster import Nodes, close_and_report
-from tests.support.nodes.fork_server import ForkServer
 
 
 @pytest.fixture
-def nodes(tmp_path: Path, fork_server: ForkServer) -> Iterator[Nodes]:
+def nodes(tmp_path: Path) -> Iterator[Nodes]:
     """Nodes with Kafka listeners, because only a Kafka producer can leave a transaction open."""
-    yield from close_and_report(KafkaNodes(tmp_path, fork_server), tmp_path)
+    yield from close_and_report(KafkaNodes(tmp_path), tmp_path)

@@ -110,14 +110,14 @@ def test_manual_program_compiles_and_prints_the_documented_output(project, compi
 
 
 @JAVASCRIPT
-def test_the_environment_configures_tls_and_a_token_file(project, tmp_path, fork_server):
+def test_the_environment_configures_tls_and_a_token_file(project, tmp_path):
     token = create_token(tmp_path / "auth.conf", Principal(name="app", publish=("t",)))
     (tmp_path / "token").write_text(token + "\n")
     program = """
         import { Client } from "sprawl-client";
         console.log((await Client.fromEnv().call("GET", "/v1/whoami")).name);
     """
-    with TlsNode(tmp_path, fork_server, SPRAWL_AUTH_FILE=tmp_path / "auth.conf") as node:
+    with TlsNode(tmp_path, SPRAWL_AUTH_FILE=tmp_path / "auth.conf") as node:
         node.start()
         environment = os.environ | {
             "SPRAWL_URL": node.url,

@@ -10,11 +10,10 @@ from tests.support.programs.in_process_ctl import sprawlctl
 __all__ = ["sprawlctl"]  # fixtures
 
 
-def test_a_new_directory_warns_about_stopped_siblings_only(nodes, fork_server, tmp_path):
+def test_a_new_directory_warns_about_stopped_siblings_only(nodes, tmp_path):
     def start():
         port = free_port()
         node = NodeProcess(tmp_path / "data" / str(port), tmp_path / f"{port}.log", bind_port=port)
-        node.fork_server = fork_server
         nodes.all.append(node)
         node.start()
         return node

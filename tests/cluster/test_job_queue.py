@@ -16,8 +16,8 @@ pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, fork_server):
-    with closing(Nodes(tmp_path_factory.mktemp("jobs"), fork_server)) as nodes:
+def cluster(tmp_path_factory):
+    with closing(Nodes(tmp_path_factory.mktemp("jobs"))) as nodes:
         started = start_sharded(nodes, 4, SPRAWL_ENABLE_AI="false")
         yield started
         for node in started:

@@ -13,8 +13,8 @@ pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, fork_server):
-    nodes = Nodes(tmp_path_factory.mktemp("metadata"), fork_server)
+def cluster(tmp_path_factory):
+    nodes = Nodes(tmp_path_factory.mktemp("metadata"))
     try:
         yield start_sharded(nodes)
     finally:

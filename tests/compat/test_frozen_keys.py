@@ -24,7 +24,7 @@ def test_envelope_opens_with_the_rotated_key_file(expected, tmp_path):
     assert keys.decrypt(keys.encrypt("card 5555")) == b"card 5555"
 
 
-def test_tokens_keep_exactly_their_rights(expected, tmp_path, fork_server):
+def test_tokens_keep_exactly_their_rights(expected, tmp_path):
     subscription = {"topics": ["orders.eu"]}
     requests = [
         ("admin", "PUT", "/v1/topics/audit.eu", {}, 201),
@@ -40,7 +40,7 @@ def test_tokens_keep_exactly_their_rights(expected, tmp_path, fork_server):
         ("grafana", "GET", "/metrics", None, 200),
         ("grafana", "GET", "/v1/topics/orders.eu/messages", None, 403),
     ]
-    with closing(Nodes(tmp_path, fork_server)) as nodes:
+    with closing(Nodes(tmp_path)) as nodes:
         node = nodes.start("n0", SPRAWL_AUTH_FILE=str(tmp_path / "auth.conf"))
         for name, method, path, body, status in requests:
             headers = {"Authorization": f"Bearer {expected['tokens'][name]}"}

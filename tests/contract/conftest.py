@@ -7,7 +7,6 @@ import httpx
 import pytest
 
 from tests.support.api.tiers import START, Start
-from tests.support.nodes.fork_server import ForkServer
 from tests.support.nodes.process import NodeProcess
 
 
@@ -27,23 +26,21 @@ def http(node: NodeProcess) -> Iterator[httpx.Client]:
 
 
 @pytest.fixture
-def own_http(tmp_path: Path, fork_server: ForkServer) -> Iterator[httpx.Client]:
+def own_http(tmp_path: Path) -> Iterator[httpx.Client]:
     """Yield a client for a dedicated node, so that only this test affects its counters."""
     with NodeProcess(tmp_path / "own", tmp_path / "own.log") as node:
-        node.fork_server = fork_server
         node.start()
         with httpx.Client(base_url=node.url, timeout=60) as client:
             yield client
 
 
 @pytest.fixture
-def start(tmp_path: Path, fork_server: ForkServer) -> Iterator[Start]:
+def start(tmp_path: Path) -> Iterator[Start]:
     """Yield a function that starts a node with the given settings for this test."""
     nodes: list[NodeProcess] = []
 
     def begin(**settings: str) -> NodeProcess:
         node = NodeProcess(tmp_path / "data", tmp_path / "log", START | settings)
-        node.fork_server = fork_server
         nodes.append(node)
         node.start()
         return node

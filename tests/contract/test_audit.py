@@ -18,7 +18,7 @@ MUTATING = [
 
 
 @pytest.fixture(scope="module")
-def audited(tmp_path_factory, fork_server):
+def audited(tmp_path_factory):
     folder = tmp_path_factory.mktemp("audit")
     settings = {
         "SPRAWL_LOG_LEVEL": "error",
@@ -26,7 +26,6 @@ def audited(tmp_path_factory, fork_server):
         "SPRAWL_AUDIT_FILE": str(folder / "audit"),
     }
     with NodeProcess(folder / "data", folder / "log", settings) as node:
-        node.fork_server = fork_server
         node.start()
         yield node
 

@@ -295,15 +295,13 @@ def test_blocking_publishes_from_threads_survive_a_restart(start):
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_blocking_publishes_use_tls_and_do_not_share_a_connection_after_a_fork(
-    tmp_path, fork_server
-):
+def test_blocking_publishes_use_tls_and_do_not_share_a_connection_after_a_fork(tmp_path):
     def publish(count):
         for n in range(count):
             assert not client.publish("t", str(n)).is_duplicate
         assert client._publisher._connections
 
-    with TlsNode(tmp_path, fork_server) as node:
+    with TlsNode(tmp_path) as node:
         node.start()
         with sync.Client(node.url, ca_file=node.ca.file, tries_max=1) as client:
             publish(40)

@@ -1,8 +1,6 @@
 """Legacy predictor routes, with models trained on a real node's load."""
 
 import json
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +12,7 @@ import pytest
 from tests.contract.predictor_calls import PATIENCE_S, await_predictor
 from tests.support.api.tiers import Start
 from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sprawlctl import run_ctl
 
 RESOURCES = ["cpu", "memory", "disk", "network", "message_rate"]
 ERROR_FIELDS = ["error", "code", "status", "retryable", "outcome"]
@@ -168,10 +167,7 @@ def test_cli_plots_next_hour(http: httpx.Client, node: NodeProcess) -> None:
     deadline = time.monotonic() + PATIENCE_S
 
     def ctl(*words: str) -> list[str]:
-        command = [sys.executable, "-m", "sprawl.cli.ctl", "ai", *words, "-n", node.url]
-        while (
-            ended := subprocess.run(command, check=False, capture_output=True, text=True)
-        ).returncode:
+        while (ended := run_ctl("ai", *words, "-n", node.url)).returncode:
             # Retry, because the predictor may be short of CPU time.
             assert time.monotonic() < deadline, ended.stderr
         return ended.stdout.split("\n")

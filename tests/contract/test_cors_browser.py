@@ -52,17 +52,13 @@ def trust_flag(cert):
 
 
 @pytest.mark.needs("chromium", "chromedriver", "selenium")
-def test_only_a_listed_origin_can_use_fetch_eventsource_and_websocket(
-    tmp_path, fork_server, page_port
-):
+def test_only_a_listed_origin_can_use_fetch_eventsource_and_websocket(tmp_path, page_port):
     listed, unlisted = f"http://localhost:{page_port}", f"http://127.0.0.1:{page_port}"
     auth_file = tmp_path / "auth.conf"
     token = create_token(auth_file, Principal(name="app", publish=("a", "b"), read=("a", "b")))
     [example] = blocks_of((ROOT / "docs/reference/tls.md").read_text(), "js")
     with (
-        TlsNode(
-            tmp_path, fork_server, SPRAWL_AUTH_FILE=auth_file, SPRAWL_CORS_ORIGINS=listed
-        ) as node,
+        TlsNode(tmp_path, SPRAWL_AUTH_FILE=auth_file, SPRAWL_CORS_ORIGINS=listed) as node,
         node.http(headers={"Authorization": f"Bearer {token}"}) as backend,
         open_browser(tmp_path / "profile", trust_flag(node.cert)) as browser,
     ):

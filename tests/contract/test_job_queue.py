@@ -24,10 +24,9 @@ from tests.support.programs.push_receiver import Receiver, answer
 
 
 @pytest.fixture(scope="module")
-def broker(tmp_path_factory, fork_server):
+def broker(tmp_path_factory):
     folder = tmp_path_factory.mktemp("jobs")
     with NodeProcess(folder / "data", folder / "log", {"SPRAWL_PUSH_ALLOW": "127.0.0.1"}) as node:
-        node.fork_server = fork_server
         node.start()
         yield node
         assert "Traceback" not in node.log.read_text()

@@ -1,8 +1,6 @@
 """Redrive and purge of dead letters on a real node."""
 
 import json
-import subprocess
-import sys
 
 import httpx
 import pytest
@@ -11,6 +9,7 @@ from sprawl.client.sync import Client
 from sprawl.errors import Conflict, InvalidRequest, NotFound
 from tests.support.api.queues import Queue, broker, fail, failed_queue, keys_of
 from tests.support.api.tiers import WAIT_S, ask, offsets, post, put, read, to_disk
+from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
 __all__ = ["broker"]  # fixtures
@@ -28,8 +27,7 @@ def client(node):
 
 
 def sprawlctl(node, *arguments):
-    command = [sys.executable, "-m", "sprawl.cli.ctl", *arguments, "-n", node.url, "-o", "json"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=WAIT_S)
+    done = run_ctl(*arguments, "-n", node.url, "-o", "json")
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 

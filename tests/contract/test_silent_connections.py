@@ -65,8 +65,8 @@ def test_an_oversize_body_gets_its_response(shared, path, is_chunked):
     assert status_of(HTTPConnection("127.0.0.1", shared.port, 60), "POST", path, body) == 413
 
 
-def test_an_oversize_body_gets_its_response_through_tls_and_cors(tmp_path, fork_server):
-    with TlsNode(tmp_path, fork_server, SPRAWL_CORS_ORIGINS="https://app.example") as node:
+def test_an_oversize_body_gets_its_response_through_tls_and_cors(tmp_path):
+    with TlsNode(tmp_path, SPRAWL_CORS_ORIGINS="https://app.example") as node:
         node.start()
         connection = HTTPSConnection("127.0.0.1", node.port, timeout=60, context=node.ca.context())
         assert status_of(connection, "POST", "/v1/topics/t/messages", OVERSIZE) == 413

@@ -23,8 +23,8 @@ from tests.support.security.tls import Authority, TlsNode
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory, fork_server):
-    with TlsNode(tmp_path_factory.mktemp("tls"), fork_server) as node:
+def server(tmp_path_factory):
+    with TlsNode(tmp_path_factory.mktemp("tls")) as node:
         node.start()
         yield node
         with node.connect_tcp(), node.connect():
@@ -148,9 +148,9 @@ def test_renewal_keeps_connections_and_the_last_good_pair(server):
         assert read_all(old).startswith(b"HTTP/1.1 200")
 
 
-def test_client_certificate_is_required_without_an_auth_file(tmp_path, fork_server, attempts):
+def test_client_certificate_is_required_without_an_auth_file(tmp_path, attempts):
     clients = Authority(tmp_path, "clients")
-    with TlsNode(tmp_path, fork_server, SPRAWL_TLS_CLIENT_CA=clients.file) as node:
+    with TlsNode(tmp_path, SPRAWL_TLS_CLIENT_CA=clients.file) as node:
         node.start()
 
         def publish(cert=None, key=None):
@@ -168,13 +168,11 @@ def test_client_certificate_is_required_without_an_auth_file(tmp_path, fork_serv
         assert len(attempts) == 4
 
 
-def test_certificate_or_token_selects_the_rights(tmp_path, fork_server):
+def test_certificate_or_token_selects_the_rights(tmp_path):
     (rules := tmp_path / "auth.conf").write_text("certificate app publish=a\n")
     token = create_token(rules, Principal(name="other", publish=("b",)))
     clients = Authority(tmp_path, "clients")
-    with TlsNode(
-        tmp_path, fork_server, SPRAWL_TLS_CLIENT_CA=clients.file, SPRAWL_AUTH_FILE=rules
-    ) as node:
+    with TlsNode(tmp_path, SPRAWL_TLS_CLIENT_CA=clients.file, SPRAWL_AUTH_FILE=rules) as node:
         node.start()
 
         def status(topic, cert=None, key=None, token=None):
@@ -194,8 +192,8 @@ def test_certificate_or_token_selects_the_rights(tmp_path, fork_server):
         assert node.log.read_text().count("outcome=denied") == 4, "a denial was retried"
 
 
-def test_handshakes_count_against_the_connection_limit(tmp_path, fork_server):
-    with TlsNode(tmp_path, fork_server, SPRAWL_CONNECTIONS_MAX=2) as node, node.http() as http:
+def test_handshakes_count_against_the_connection_limit(tmp_path):
+    with TlsNode(tmp_path, SPRAWL_CONNECTIONS_MAX=2) as node, node.http() as http:
         node.start()
         with contextlib.ExitStack() as stack:
             idle = [

@@ -12,8 +12,8 @@ def plain_metrics_url(https):
     return f"http://127.0.0.1:{https.get('/status').json()['health_port']}/metrics"
 
 
-def test_names_are_hidden_if_the_node_requires_a_client_certificate(tmp_path, fork_server):
-    with TlsNode(tmp_path, fork_server, SPRAWL_TLS_CLIENT_CA=tmp_path / "ca.crt") as node:
+def test_names_are_hidden_if_the_node_requires_a_client_certificate(tmp_path):
+    with TlsNode(tmp_path, SPRAWL_TLS_CLIENT_CA=tmp_path / "ca.crt") as node:
         node.start()
         context = node.ca.context()
         context.load_cert_chain(*node.ca.issue("app"))
@@ -26,10 +26,10 @@ def test_names_are_hidden_if_the_node_requires_a_client_certificate(tmp_path, fo
                 assert (plain.status_code, "payroll" in plain.text) == (200, False)
 
 
-def test_an_unencrypted_token_is_reported_once(tmp_path, fork_server):
+def test_an_unencrypted_token_is_reported_once(tmp_path):
     token = create_token(tmp_path / "auth", Principal("prometheus", monitor=True))
     headers = {"Authorization": f"Bearer {token}", "Connection": "close"}
-    with TlsNode(tmp_path, fork_server, SPRAWL_AUTH_FILE=tmp_path / "auth") as node:
+    with TlsNode(tmp_path, SPRAWL_AUTH_FILE=tmp_path / "auth") as node:
         node.start()
         with node.http(headers=headers) as https:
             url = plain_metrics_url(https)

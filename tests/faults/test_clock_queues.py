@@ -27,7 +27,6 @@ def test_jobs_are_not_delivered_early_once_the_clock_is_corrected(tmp_path):
     }
     set_clock(clock, 0)
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings) as node:
-        node.fork_server = None
         node.start()
         queue = Queue(node, "jobs", lease_s=10_800)
         queue.publish("leased", "x")

@@ -14,8 +14,8 @@ from tests.support.programs.push_receiver import OK, Receiver
 pytestmark = pytest.mark.long
 
 
-def test_push_delivers_only_committed_messages(tmp_path, fork_server):
-    with closing(KafkaNodes(tmp_path, fork_server)) as nodes:
+def test_push_delivers_only_committed_messages(tmp_path):
+    with closing(KafkaNodes(tmp_path)) as nodes:
         cluster = [nodes.start("a", SPRAWL_PUSH_ALLOW="127.0.0.0/8")]
         with closing(Producers(cluster)) as producers, Receiver(lambda _: OK) as receiver:
             history = History(cluster, producers)

@@ -34,8 +34,8 @@ SIZES = pytest.mark.parametrize("count", [1, 4])
 
 
 @pytest.fixture
-def nodes(tmp_path, fork_server):
-    with closing(KafkaNodes(tmp_path, fork_server)) as made:
+def nodes(tmp_path):
+    with closing(KafkaNodes(tmp_path)) as made:
         yield made
     for log in tmp_path.glob("*.log"):
         assert "Traceback" not in log.read_text()

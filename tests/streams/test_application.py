@@ -24,7 +24,7 @@ RIGHTS = {
 class SecureNode(TlsNode):
     """A node with TLS, a Kafka listener and a token for each entry of ``RIGHTS``."""
 
-    def __init__(self, directory, fork_server):
+    def __init__(self, directory):
         auth_file = directory / "auth.conf"
         create = [sys.executable, "-m", "sprawl.cli.ctl", "token", "create", "--file", auth_file]
         self.tokens = {
@@ -32,14 +32,12 @@ class SecureNode(TlsNode):
             for name, rights in RIGHTS.items()
         }
         self.kafka_port = free_port()
-        super().__init__(
-            directory, fork_server, SPRAWL_AUTH_FILE=auth_file, SPRAWL_KAFKA_PORT=self.kafka_port
-        )
+        super().__init__(directory, SPRAWL_AUTH_FILE=auth_file, SPRAWL_KAFKA_PORT=self.kafka_port)
 
 
 @pytest.fixture(scope="module")
-def secure(tmp_path_factory, fork_server):
-    with SecureNode(tmp_path_factory.mktemp("secure"), fork_server) as node:
+def secure(tmp_path_factory):
+    with SecureNode(tmp_path_factory.mktemp("secure")) as node:
         node.start()
         yield node
 

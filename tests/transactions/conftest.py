@@ -13,8 +13,8 @@ __all__ = ["nodes"]
 
 
 @pytest.fixture(scope="package")
-def node(tmp_path_factory, fork_server):
-    with closing(KafkaNodes(tmp_path_factory.mktemp("node"), fork_server)) as started:
+def node(tmp_path_factory):
+    with closing(KafkaNodes(tmp_path_factory.mktemp("node"))) as started:
         shared = started.start("n0", SPRAWL_ENABLE_AI="false", SPRAWL_LOG_FORMAT="json")
         yield shared
         assert "Traceback" not in shared.log.read_text()

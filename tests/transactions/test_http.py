@@ -172,7 +172,7 @@ def test_a_read_after_the_response_sees_concurrent_transactions(node, topics):
 
 
 @pytest.fixture(scope="module")
-def restricted(tmp_path_factory, fork_server):
+def restricted(tmp_path_factory):
     """Yield a node with limits, and with a token for each of ``RULES`` that equals its name."""
     folder = tmp_path_factory.mktemp("restricted")
     (auth_file := folder / "auth.conf").write_text(
@@ -181,7 +181,7 @@ def restricted(tmp_path_factory, fork_server):
             for name, rights in RULES.items()
         )
     )
-    with closing(Nodes(folder, fork_server)) as nodes:
+    with closing(Nodes(folder)) as nodes:
         node = nodes.start(
             "n0",
             SPRAWL_AUTH_FILE=str(auth_file),

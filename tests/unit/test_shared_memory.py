@@ -5,9 +5,8 @@ from tests.support.nodes.process import NodeProcess
 from tests.support.system import shared_memory
 
 
-def test_table_is_removed_only_after_its_node_is_killed(tmp_path, fork_server):
+def test_table_is_removed_only_after_its_node_is_killed(tmp_path):
     with NodeProcess(tmp_path / "data", tmp_path / "log") as node:
-        node.fork_server = fork_server
         node.start()
         table = (node.directory / "log" / TABLE_NAME).resolve()
         assert (table in shared_memory.list_tables()) == MEMORY.is_dir()

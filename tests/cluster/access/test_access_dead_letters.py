@@ -1,11 +1,9 @@
 """Dead letters and their redriven copies do not cross from one application to another."""
 
-import subprocess
-import sys
-
 import pytest
 
 from sprawl.security.principal import Principal
+from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
 
@@ -63,8 +61,7 @@ def test_a_redrive_does_not_deliver_a_removed_topic(secured):
 
 def test_edit_explains_a_hidden_dead_letter_topic(secured):
     assert secured.subscribe("admin", "team-edit", "orders.eu", dead_letter="secret.dlq").is_success
-    command = [sys.executable, "-m", "sprawl.cli.ctl", "subscription", "edit", "team-edit"]
-    command += ["--lease=5s", "-n", secured.nodes[-1].url, "--token", secured.tokens["owner"]]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    connection = ("-n", secured.nodes[-1].url, "--token", secured.tokens["owner"])
+    done = run_ctl("subscription", "edit", "team-edit", "--lease=5s", *connection)
     assert done.returncode == 4
     assert "publish to its dead-letter topic" in done.stderr

@@ -1,12 +1,11 @@
 """Indirect routes to a forbidden topic are closed, and ordinary applications still work."""
 
 import json
-import subprocess
-import sys
 
 import pytest
 
 from sprawl.client.sync import Client
+from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
 SUB = "/v1/subscriptions/"
@@ -171,8 +170,9 @@ def test_minimal_rights_run_a_work_queue(secured):
     url, tokens = secured.nodes[-1].url, secured.tokens
     with Client(url, token=tokens["producer"]) as client, client.producer() as producer:
         producer.publish("orders.jobs", b"one")
-    command = [sys.executable, "-m", "sprawl.cli.ctl", "pub", "orders.jobs", "two"]
-    subprocess.run([*command, "-n", url, "--token", tokens["producer"]], check=True)
+    run_ctl(
+        "pub", "orders.jobs", "two", "-n", url, "--token", tokens["producer"]
+    ).check_returncode()
     with (
         Client(url, token=tokens["consumer"]) as client,
         client.subscription("jobs", topics=["orders.jobs"], from_="earliest") as jobs,

@@ -1,12 +1,10 @@
 """Ignored input is reported by every node, whether it serves or forwards the request."""
 
-import subprocess
-import sys
-
 import pytest
 from websockets.sync.client import connect
 
 from sprawl.client import Client
+from tests.support.nodes.sprawlctl import run_ctl
 
 BATCH = {"Content-Type": "application/vnd.sprawl.messages+json"}
 NDJSON = {"Content-Type": "application/x-ndjson"}
@@ -117,7 +115,7 @@ async def test_client_logs_each_warning_once(node_urls, topic, caplog):
 
 def test_sprawlctl_prints_warnings_to_stderr(node_urls, topic):
     arguments = ["-n", node_urls[0], "topic", "create", topic, "--replicas=2", "-o", "raw"]
-    command = [sys.executable, "-m", "sprawl.cli.ctl", *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=120)
+    done = run_ctl(*arguments)
+    assert done.returncode == 0, done.stderr
     assert done.stdout == f"{topic}\n"
     assert subjects(done.stderr.splitlines()) == ["Sprawl warning: field replicas"]

@@ -199,8 +199,8 @@ def test_they_survive_a_crash_and_a_backup(nodes, tmp_path):
 
 
 @pytest.mark.long
-def test_four_nodes_replicate_them_and_count_in_sync_replicas(tmp_path, fork_server):
-    nodes = KafkaNodes(tmp_path, fork_server)
+def test_four_nodes_replicate_them_and_count_in_sync_replicas(tmp_path):
+    nodes = KafkaNodes(tmp_path)
     try:
         cluster = {one.name: one for one in start_sharded(nodes, 4)}
         first = cluster["n0"]

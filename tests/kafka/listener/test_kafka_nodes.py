@@ -129,7 +129,7 @@ def test_a_full_memory_tier_slows_a_producer_without_errors(tmp_path):
 
 
 @pytest.mark.long
-def test_a_retry_after_failover_is_not_duplicated(tmp_path, fork_server):
+def test_a_retry_after_failover_is_not_duplicated(tmp_path):
     first, second = (batch(b"x", producer=(7, 0, sequence)) for sequence in (0, 1))
 
     def produce_at_leader(nodes, records):
@@ -144,7 +144,7 @@ def test_a_retry_after_failover_is_not_duplicated(tmp_path, fork_server):
                 return None if result.error_code else (node, result.base_offset)
         return None
 
-    with three_leaders(tmp_path, fork_server) as nodes:
+    with three_leaders(tmp_path) as nodes:
         leader, _ = until(lambda: produce_at_leader(nodes, first))
         others = [node for node in nodes if node is not leader]
         with connect(others[0]) as wire:

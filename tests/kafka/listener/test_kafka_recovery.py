@@ -16,8 +16,8 @@ pytestmark = pytest.mark.long
 
 
 @pytest.fixture
-def nodes(tmp_path, fork_server):
-    with closing(KafkaNodes(tmp_path, fork_server)) as created:
+def nodes(tmp_path):
+    with closing(KafkaNodes(tmp_path)) as created:
         yield created
 
 

@@ -26,7 +26,7 @@ def max_versions(node):
 @pytest.mark.needs("older-revision")
 def test_topic_ids_and_transactions_are_off_while_a_member_runs_0_2_0(tmp_path):
     command = [str(ROOT / "scripts/older.sh"), RELEASES["0.2.0"]]
-    with closing(KafkaNodes(tmp_path, None)) as nodes:
+    with closing(KafkaNodes(tmp_path)) as nodes:
         old = nodes.make("old")
         old.root = Path(subprocess.check_output(command, text=True).strip())
         old.start()

@@ -1,18 +1,14 @@
 """Helpers for tests of ``sprawlctl backup``."""
 
 import json
-import subprocess
-import sys
 
 from tests.support.api.calls import ask
+from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
 
 def sprawlctl(*words, status=0, **options):
-    command = [sys.executable, "-m", "sprawl.cli.ctl", *map(str, words)]
-    done = subprocess.run(
-        command, capture_output=True, encoding="utf-8", check=False, timeout=180, **options
-    )
+    done = run_ctl(*words, **options)
     assert done.returncode == status, done.stderr
     assert "Traceback" not in done.stderr, done.stderr
     return done

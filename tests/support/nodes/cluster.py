@@ -7,7 +7,6 @@ import httpx
 import pytest
 
 from tests.support.api.calls import ask
-from tests.support.nodes.fork_server import ForkServer
 from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
 
@@ -17,25 +16,31 @@ DISKLESS = {"SPRAWL_STORAGE_DISK_ENABLED": "false"}
 
 
 class Nodes:
-    """Creates nodes by name and cleans them up after the test."""
+    """Creates nodes by name and cleans them up after the test.
 
-    def __init__(self, folder: Path, fork_server: ForkServer | None = None) -> None:
+    Attributes:
+        single_leader: The first node keeps leading all slots, so a test knows which node to stop.
+        no_failover: The test needs no failure detection, so the nodes tolerate a busy machine.
+    """
+
+    def __init__(
+        self, folder: Path, *, single_leader: bool = False, no_failover: bool = False
+    ) -> None:
         self._folder = folder
-        self._fork_server = fork_server
+        self.single_leader = single_leader
+        self.no_failover = no_failover
         self.all: list[NodeProcess] = []
 
     def make(self, name: str, *seeds: NodeProcess, **settings: str) -> NodeProcess:
-        """Create a node without starting it.
-
-        The first node keeps leading all slots, so that a scenario knows which node to stop.
-        ``tests.support.nodes.sharded`` starts clusters that spread their leaders.
-        """
+        """Create a node without starting it."""
+        if self.single_leader:
+            settings = {"SPRAWL_SPREAD_LEADERS": "false", **settings}
         if seeds:
             named = ",".join(f"127.0.0.1:{node.bind_port}" for node in seeds)
             settings = {"SPRAWL_CLUSTER_SEEDS": named, **settings}
-        settings = {"SPRAWL_NODE_ID": name, "SPRAWL_SPREAD_LEADERS": "false", **settings}
+        settings = {"SPRAWL_NODE_ID": name, **settings}
         node = NodeProcess(self._folder / name, self._folder / f"{name}.log", settings)
-        node.fork_server = self._fork_server
+        node.tolerates_stalls = self.no_failover
         self.all.append(node)
         return node
 
@@ -52,8 +57,11 @@ class Nodes:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path, fork_server: ForkServer) -> Iterator[Nodes]:
-    yield from close_and_report(Nodes(tmp_path, fork_server), tmp_path)
+def nodes(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Nodes]:
+    """Provide ``Nodes``, with the options that the test has as markers."""
+    marker = request.node.get_closest_marker
+    options = {name: marker(name) is not None for name in ("single_leader", "no_failover")}
+    yield from close_and_report(Nodes(tmp_path, **options), tmp_path)
 
 
 def close_and_report(made: Nodes, folder: Path) -> Iterator[Nodes]:

@@ -1,4 +1,4 @@
-"""Fork nodes from preloaded parent processes, because imports dominate startup time.
+"""Fork nodes and commands from preloaded parent processes, because imports dominate startup time.
 
 A ``Forked`` process behaves like a ``Popen``, and its pid is not reused before it reports the exit.
 Consecutive nodes come from different parents, so their string hashes differ. Parents exit with the
@@ -7,10 +7,12 @@ process that started them.
 Do not use this for tests that depend on import order or measure startup or memory.
 """
 
+import atexit
 import gc
 import itertools
 import json
 import os
+import runpy
 import select
 import signal
 import socket
@@ -25,12 +27,11 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 _ROOT: Final = Path(__file__).resolve().parents[3]
-_PARENTS_COUNT: Final = 5
-"""One parent per node of the largest test cluster."""
+_PARENTS_COUNT: Final = 2
 _NUMBER: Final = struct.Struct("i")
-_PARENT: Final = (
-    "from tests.support.nodes.fork_server import serve; exec(serve(), {'__name__': '__main__'})"
-)
+_PARENT: Final = "from tests.support.nodes.fork_server import serve; serve()"
+# Prefixes of the variables that the loader or the interpreter reads at startup.
+_STARTUP_VARIABLES: Final = ("LD_", "PYTHON", "LANG", "LC_", "TZ", "MALLOC_")
 _IMPORTED: Final = (
     "ctypes",
     "uvloop",
@@ -41,33 +42,55 @@ _IMPORTED: Final = (
     "sprawl.edge.server",
     "sprawl.log.startup",
     "sprawl.delivery.push.manager",
+    "sprawl.node.wiring.build",
+    "sprawl.node.wiring.replica_storage",
+    "sprawl.broker.local_broker",
+    "sprawl.cloud.tier",
+    "sprawl.kafka.server",
+    "sprawl.predictor.predictor",
+    "sprawl.cli.ctl",
 )
 
+# Taken at import, so that the parents do not inherit the variables of the test that starts them.
+_PARENT_ENV: Final = os.environ | {"PYTHONPATH": str(_ROOT)}
+_parents: dict[int, tuple[subprocess.Popen[bytes], socket.socket]] = {}
+_turns = itertools.cycle(range(_PARENTS_COUNT))
+_lock = threading.Lock()
 
-class ForkServer:
-    """A pool of lazily started parent processes."""
 
-    def __init__(self) -> None:
-        self._parents: dict[int, tuple[subprocess.Popen[bytes], socket.socket]] = {}
-        self._turns = itertools.cycle(range(_PARENTS_COUNT))
-        self._lock = threading.Lock()
+def supports(env: Mapping[str, str]) -> bool:
+    """Return whether a forked process with these variables behaves like a new interpreter."""
+    changed = (name for name, value in env.items() if _PARENT_ENV.get(name) != value)
+    # The system libraries of macOS are not fork-safe.
+    return sys.platform == "linux" and not any(n.startswith(_STARTUP_VARIABLES) for n in changed)
 
-    def start(self, command: Sequence[str], env: Mapping[str, str], stderr: BinaryIO) -> "Forked":
-        """Runs ``python -c code arguments…`` in the root of the checkout, without stdout."""
-        line, its_line = socket.socketpair()
-        with its_line, self._lock:
-            turn = next(self._turns)
-            if turn not in self._parents:
-                self._parents[turn] = _begin_parent()
-            socket.send_fds(self._parents[turn][1], [b"."], [its_line.fileno(), stderr.fileno()])
-        line.sendall(json.dumps([command, dict(env)]).encode() + b"\n")
-        return Forked(command, line)
 
-    def close(self) -> None:
-        """Stop the parents, leaving their nodes running."""
-        for process, orders in self._parents.values():
-            orders.close()
-            process.wait()
+def start(
+    command: Sequence[str],
+    env: Mapping[str, str],
+    *,
+    cwd: Path,
+    stdin: BinaryIO | None = None,
+    stdout: BinaryIO | None = None,
+    stderr: BinaryIO,
+) -> "Forked":
+    """Run ``python -c CODE``, ``python -m MODULE`` or ``python SCRIPT``, with any arguments."""
+    line, its_line = socket.socketpair()
+    with its_line, Path(os.devnull).open("r+b") as null, _lock:
+        turn = next(_turns)
+        if turn not in _parents:
+            _parents[turn] = _begin_parent()
+        files = (its_line, stdin or null, stdout or null, stderr)
+        socket.send_fds(_parents[turn][1], [b"."], [file.fileno() for file in files])
+    line.sendall(json.dumps([command, dict(env), str(cwd)]).encode() + b"\n")
+    return Forked(command, line)
+
+
+@atexit.register
+def _stop_parents() -> None:
+    for process, orders in _parents.values():
+        orders.close()
+        process.wait()
 
 
 class Forked:
@@ -128,15 +151,19 @@ def _begin_parent() -> tuple[subprocess.Popen[bytes], socket.socket]:
         process = subprocess.Popen(
             [sys.executable, "-c", _PARENT],
             cwd=_ROOT,
-            env=os.environ | {"PYTHONPATH": str(_ROOT)},
+            env=_PARENT_ENV,
             stdin=its_orders,
             stdout=subprocess.DEVNULL,
         )
     return process, orders
 
 
-def serve() -> str:
-    """Serve fork requests until stdin closes. Return only in a child, with the code to run."""
+def serve() -> None:
+    """Serve fork requests until stdin closes. Return only in a child, after its program ends."""
+    from sprawl.node.process.runtime import block_test_libraries
+
+    block_test_libraries()
+    gc.disable()
     orders = socket.socket(fileno=os.dup(0))
     with Path(os.devnull).open("rb") as nothing:
         os.dup2(nothing.fileno(), 0)
@@ -145,11 +172,13 @@ def serve() -> str:
     assert threading.active_count() == 1, "a fork would lose a thread that an import began"
     # A garbage collection would trigger copy-on-write of every page in each node.
     gc.freeze()
+    gc.enable()
     watchers: list[int] = []
-    while descriptors := socket.recv_fds(orders, 1, 2)[1]:
+    while descriptors := socket.recv_fds(orders, 1, 4)[1]:
         if (watcher := os.fork()) == 0:
             orders.close()
-            return _fork_node(*descriptors)
+            _run_program(_fork_child(*descriptors))
+            return
         watchers = [pid for pid in (*watchers, watcher) if not os.waitpid(pid, os.WNOHANG)[0]]
         for descriptor in descriptors:
             os.close(descriptor)
@@ -158,21 +187,35 @@ def serve() -> str:
     os._exit(0)
 
 
-def _fork_node(line_descriptor: int, stderr: int) -> str:
-    """Fork and return in the node. The calling process becomes its watcher."""
-    os.dup2(stderr, 2)
-    os.close(stderr)
+def _fork_child(line_descriptor: int, *streams: int) -> list[str]:
+    """Fork, and return the command in the child. The calling process becomes its watcher."""
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+        os.close(stream)
     with socket.socket(fileno=line_descriptor) as line:
         with line.makefile("rb") as lines:
-            command, env = json.loads(lines.readline())
+            command, env, cwd = json.loads(lines.readline())
         if pid := os.fork():
             _watch(pid, line)
     os.environ.clear()
     os.environ.update(env)
-    _, _, code, *arguments = command
+    os.chdir(cwd)
+    return command
+
+
+def _run_program(command: list[str]) -> None:
     # A node restarts itself by re-executing this command line.
-    sys.orig_argv, sys.argv = command, ["-c", *arguments]
-    return str(code)
+    sys.orig_argv = command
+    match command[1:]:
+        case ["-c", code, *arguments]:
+            sys.argv = ["-c", *arguments]
+            exec(code, {"__name__": "__main__"})
+        case ["-m", *argv]:
+            sys.argv = argv
+            runpy.run_module(argv[0], run_name="__main__")
+        case argv:
+            sys.argv = argv
+            runpy.run_path(argv[0], run_name="__main__")
 
 
 def _watch(pid: int, line: socket.socket) -> None:

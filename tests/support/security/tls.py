@@ -37,14 +37,13 @@ class Authority:
 class TlsNode(NodeProcess):
     """A node that serves HTTPS with a certificate from its own CA."""
 
-    def __init__(self, folder, fork_server, **settings):
+    def __init__(self, folder, **settings):
         self.ca = Authority(folder)
         self.cert, self.key = self.ca.issue("server")
         settings |= {"SPRAWL_TLS_CERT": self.cert, "SPRAWL_TLS_KEY": self.key}
         super().__init__(
             folder / "data", folder / "node.log", {k: str(v) for k, v in settings.items()}
         )
-        self.fork_server = fork_server
 
     @property
     def url(self):

@@ -10,6 +10,7 @@ import pytest
 from sprawl.cli.ctl.legacy.subscribe import _unsubscribe
 from sprawl.client import Client
 from tests.support.fakes.flaky_server import FlakyServer, problem
+from tests.support.nodes.sprawlctl import run_ctl
 
 
 @pytest.fixture
@@ -20,14 +21,8 @@ async def node() -> AsyncIterator[FlakyServer]:
 
 async def ctl(*arguments: str, stdin: bytes = b"") -> tuple[int, str, str]:
     """Run ``sprawlctl`` and return its exit status, stdout and stderr."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "sprawl.cli.ctl", *arguments,
-        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )  # fmt: skip
-    out, err = await process.communicate(stdin)
-    assert process.returncode is not None
-    return process.returncode, out.decode(), err.decode()
+    done = await asyncio.to_thread(run_ctl, *arguments, stdin=stdin)
+    return done.returncode, done.stdout, done.stderr
 
 
 async def test_publish_sends_one_payload_exactly(node: FlakyServer) -> None:

@@ -13,6 +13,7 @@ from sprawl.model import start_of
 from sprawl.settings.table import TABLE
 from tests.models import segment
 from tests.models.bucket import CLUSTER, FolderBucket, filled
+from tests.support.nodes.sprawlctl import run_ctl
 
 SECRETS = {"MINIO_ACCESS_KEY": "key-of-nobody", "MINIO_SECRET_KEY": "secret-of-nobody"}
 
@@ -25,11 +26,7 @@ def tier(
         for name, value in os.environ.items()
         if not name.startswith(("SPRAWL_", "MINIO_"))
     }
-    return subprocess.run(
-        [sys.executable, "-m", "sprawl.cli.ctl", "tier", *arguments],
-        capture_output=True, text=True, check=False, timeout=60, cwd=cwd,
-        env=environment | {"PYTHONPATH": os.pathsep.join(sys.path)} | variables,
-    )  # fmt: skip
+    return run_ctl("tier", *arguments, env=environment | variables, cwd=cwd)
 
 
 def test_bucket_options_match_the_node_settings() -> None:

@@ -1,1 +1,85 @@
-"""Entry points that patch a node before it starts. ``process.py`` lists them by name."""
+"""The programs that a test node can run: the product, and entry points that patch it first."""
+
+from pathlib import Path
+from typing import Final
+
+from tests.support.nodes.variants import timers
+
+_ROOT: Final = Path(__file__).resolve().parents[4]
+_MAIN: Final = "from sprawl.cli.node import main; raise SystemExit(main())"
+_TRANSFERRING: Final = f"from {__name__}.transferring import transfer; raise SystemExit(transfer())"
+_SPREAD: Final = f"from {__name__}.transferring import spread; raise SystemExit(spread())"
+
+
+def _patched(patch: str, main: str = _MAIN) -> list[str]:
+    return ["-c", f"{patch}; {main}"]
+
+
+def _with_timers(profile: str, main: str = _MAIN) -> list[str]:
+    return _patched(f"from {__name__} import timers; timers.apply_profile({profile!r})", main)
+
+
+def tolerating_stalls(program: list[str]) -> list[str]:
+    """Return the arguments that run a program with long failure detection timeouts."""
+    assert program[0] == "-c", f"{program} must call timers.tolerate_stalls() itself"
+    return _patched(f"from {__name__} import timers; timers.tolerate_stalls()", program[1])
+
+
+# The interpreter's arguments, by program name.
+PROGRAMS: Final = {
+    "sprawl": ["-c", _MAIN],
+    **{profile: _with_timers(profile) for profile in timers.PROFILES},
+    # Transfers slot leadership continuously.
+    "transferring": ["-c", _TRANSFERRING],
+    "transferring-fast-janitor": _with_timers("fast-janitor", _TRANSFERRING),
+    # Each of three nodes leads a third of the slots.
+    "spread": ["-c", _SPREAD],
+    "spread-fast-step-down": _with_timers("fast-step-down", _SPREAD),
+    # Compacts keys in small steps, and can crash between them.
+    "compacting": ["-m", "tests.support.nodes.variants.compacting"],
+    # The wall clock is a day ahead.
+    "ahead": _patched(
+        "import time; from sprawl.clock import SystemClock; "
+        "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000)"
+    ),
+    # As above, but does not step down because of the skew.
+    "ahead-without-step-down": _patched(
+        "import time; from sprawl.clock import SystemClock; "
+        "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000); "
+        "from sprawl.cluster.membership import peer_monitor; peer_monitor.CLOCK_STEP_S_MAX = 1e9"
+    ),
+    # Drops outgoing gossip once it knows two peers.
+    "muted": _patched(
+        "from sprawl.cluster.gossip import Gossip; write = Gossip._write; "
+        "Gossip._write = lambda self, *what: len(self.members()) > 2 or write(self, *what)"
+    ),
+    # Ignores the first request to step down, as if a transfer were in progress.
+    "hesitant": _patched(
+        "from sprawl.cluster.replication.leadership.policy import Leadership as R; leave = R.step_down; "
+        "R.step_down = lambda _: setattr(R, 'step_down', leave) or True"
+    ),
+    # Holds back replication acks, or rejects the link to one peer.
+    "impaired": [str(_ROOT / "tests/support/nodes/variants/impaired.py")],
+    # Applies one Raft entry per tick.
+    "slow-replay": ["-m", "tests.support.nodes.variants.slow_replay"],
+    # Crashes while resyncing from a stale disk.
+    "resync-crash": ["-m", "tests.support.nodes.variants.resync_crash"],
+    # Uses an unsupported peer protocol version.
+    "later": _patched(
+        "from sprawl.cluster.links.hello import Hello; "
+        "Hello.__init__.__defaults__ = (False, (5, 5), 8)"
+    ),
+    # Delays, drops, duplicates and reorders gossip.
+    "lossy-gossip": ["-m", "tests.support.nodes.variants.lossy_gossip"],
+    # Crashes after an upload's manifest records are durable, before applying them.
+    "half-recorded": ["-m", "tests.support.nodes.variants.half_recorded"],
+    # Leaves every upload but the first uncommitted.
+    "stalled-commit": ["-m", "tests.support.nodes.variants.stalled_commit"],
+    # Write and open the frozen data in tests/compat.
+    "release": [str(_ROOT / "tests/compat/release_node.py")],
+    # The "compacting" variant under the name that it has in the source tree of 0.2.0.
+    "release-compacting": ["-m", "tests.cluster.compacting_node"],
+    "isolated": ["-m", "tests.compat.isolated_node"],
+    "planted": ["-m", "tests.faults.planted_node"],
+    "model": ["-m", "tests.faults.model_node"],
+}

@@ -60,5 +60,6 @@ def spread() -> int:
     return run(_Spread)
 
 
-if __name__ == "__main__":
-    raise SystemExit(run(_RandomTransfers))
+def transfer() -> int:
+    """Run a node that transfers leadership continuously."""
+    return run(_RandomTransfers)
