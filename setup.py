@@ -27,6 +27,7 @@ from setuptools.command.build_ext import build_ext
 ROOT = Path(__file__).resolve().parent
 SBOMS = ROOT / "build" / "sboms"
 CARGO_MANIFEST = tomllib.loads((ROOT / "native" / "Cargo.toml").read_text("utf-8"))
+PROFILE = os.environ.get("SPRAWL_BUILD_PROFILE", "release")
 RUST_FLOOR = (1, 85)
 NO_RUST = """\
 sprawl-node needs Rust >= 1.85 to build its native part ({found}). Install it:
@@ -63,6 +64,13 @@ def require_rust() -> None:
 class BuildExt(build_ext):
     """Builds Cython modules as usual and hands Rust ones to maturin."""
 
+    def build_extensions(self) -> None:
+        # Cargo takes the longest, so the C compiler uses the CPU time that it leaves.
+        self.parallel = self.parallel or 2
+        if shutil.which("nice"):
+            self.compiler.compiler_so = ["nice", "-n", "7", *self.compiler.compiler_so]
+        super().build_extensions()
+
     def build_extension(self, ext: Extension) -> None:
         target = Path(self.get_ext_fullpath(ext.name))
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -80,7 +88,7 @@ class BuildExt(build_ext):
             return
         require_rust()
         env = {"CARGO_TARGET_DIR": str(ROOT / "build" / "cargo")} | os.environ
-        profile = "dev" if self.debug else os.environ.get("SPRAWL_BUILD_PROFILE", "release")
+        profile = "dev" if self.debug else PROFILE
         # `python -m maturin` does not work inside pip's isolated build.
         maturin = shutil.which("maturin") or str(Path(sys.executable).with_name("maturin"))
         with tempfile.TemporaryDirectory() as out:
@@ -124,9 +132,12 @@ class BdistWheel(bdist_wheel):
 
 # These flags follow CFLAGS on the command line, so -O2 would override a requested -O0.
 OPTIMIZE = [] if "-O0" in os.environ.get("CFLAGS", "").split() else ["-O2"]
+DEBUG_INFO = [] if PROFILE == "profiling" else ["-g0"]
 HOT = [
     Extension(
-        f"sprawl._hot.{path.stem}", [str(path.relative_to(ROOT))], extra_compile_args=OPTIMIZE
+        f"sprawl._hot.{path.stem}",
+        [str(path.relative_to(ROOT))],
+        extra_compile_args=OPTIMIZE + DEBUG_INFO,
     )
     for path in sorted((ROOT / "sprawl" / "_hot").glob("*.pyx"))
 ]
@@ -134,13 +145,13 @@ HOT = [
 setup(
     version=CARGO_MANIFEST["workspace"]["package"]["version"],
     ext_modules=[
+        MaturinExtension("sprawl._native", "native"),
         *cythonize(
             HOT,
             build_dir="build/cython",
             language_level=3,
             annotate=bool(os.environ.get("SPRAWL_ANNOTATE")),
         ),
-        MaturinExtension("sprawl._native", "native"),
     ],
     cmdclass={"build_ext": BuildExt, "bdist_wheel": BdistWheel},
 )

@@ -5,6 +5,8 @@
 #   scripts/bench.sh micro                 microbenchmarks
 set -euo pipefail
 here=$(dirname "$0")
+# Published figures are those of the wheels.
+export SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-release}
 "$here/setup.sh" dev
 . "$here/lib.sh"
 if [ "${1:-}" = micro ]; then

@@ -7,6 +7,7 @@
 #   SPRAWL_FAULTS_SEED=N            repeat a run
 set -euo pipefail
 here=$(dirname "$0")
+export SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-checked}
 "$here/setup.sh" dev
 . "$here/lib.sh"
 export SPRAWL_FAULTS=${SPRAWL_FAULTS:-long}

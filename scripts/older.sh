@@ -1,13 +1,20 @@
 #!/usr/bin/env bash
-# Builds REVISION in build/older for mixed-version tests and prints its directory. Needs .venv.
+# Builds REVISION for mixed-version tests and prints its directory. Needs .venv. The result stays in
+# the user's cache, which all checkouts share.
 #
 # The build is barely optimised, because these tests measure no speed. It has its own cargo cache:
 # both trees have the same crates, so with a shared cache each would replace the other's output.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 revision=$(git rev-parse --verify "$1^{commit}")
-folder=$PWD/build/older/${revision:0:8}
 python=$PWD/$VENV/bin/python
+abi=$("$python" -c 'import sysconfig; print(sysconfig.get_config_var("SOABI"))')
+folder=${XDG_CACHE_HOME:-$HOME/.cache}/sprawl/${revision:0:8}-$abi
+mkdir -p "${folder%/*}"
+if command -v flock >/dev/null; then # parallel tests wait for one build
+  exec 9>"$folder.lock"
+  flock 9
+fi
 if [ ! -e "$folder/built" ]; then
   say "building $revision"
   rm -rf "$folder"
@@ -16,8 +23,8 @@ if [ ! -e "$folder/built" ]; then
   (
     cd "$folder"
     unset SPRAWL_NATIVE_PREBUILT
-    export CARGO_TARGET_DIR=$folder/build/cargo SPRAWL_BUILD_PROFILE=edit CFLAGS=-O0
-    export CARGO_PROFILE_EDIT_OPT_LEVEL=1 CARGO_PROFILE_EDIT_INCREMENTAL=false
+    export CARGO_TARGET_DIR=$folder/build/cargo SPRAWL_BUILD_PROFILE=edit CFLAGS='-O0 -g0'
+    export CARGO_PROFILE_EDIT_OPT_LEVEL=1 CARGO_PROFILE_EDIT_INCREMENTAL=false CARGO_PROFILE_EDIT_LTO=off
     "$python" setup.py --quiet build_ext --inplace
     rm -rf build
   ) >&2

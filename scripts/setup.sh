@@ -9,14 +9,19 @@ set -euo pipefail
 
 set_name=${1:-run}
 locks=requirements/$set_name.lock
+build_log=build/extensions.log
+
+step() { say "$(printf '%d:%02d' $((SECONDS / 60)) $((SECONDS % 60))) $1"; }
 
 if ! "$VENV/bin/python" -c "import sys; sys.exit(sys.version_info[:2] < (3, $PYTHON_FLOOR))" 2>/dev/null; then
   python=$(find_python)
   require_python_parts "$python"
   require_compiler
   require_rust
-  say "environment $VENV with $("$python" --version)"
-  "$python" -m venv --clear "$VENV"
+  step "creating $VENV with $("$python" --version)"
+  # The build repeats a failed download, and reports its error.
+  { cargo fetch --locked --manifest-path native/Cargo.toml --target "$(rustc --print host-tuple)" || true; } >/dev/null 2>&1 |
+    "$python" -m venv --clear "$VENV"
 fi
 
 # The dev set includes the run set, so `make run` after `make test` installs nothing.
@@ -31,8 +36,8 @@ case "$installed" in
 *) lacks_packages=yes ;;
 esac
 
-profile=${SPRAWL_BUILD_PROFILE:-release}
-built="$profile $(hash_of setup.py pyproject.toml native sprawl/_hot)"
+export SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-local}
+built="$SPRAWL_BUILD_PROFILE $(hash_of setup.py pyproject.toml native sprawl/_hot)"
 extensions_present() { ls sprawl/_native.*.so >/dev/null 2>&1 && [ -x "$VENV/bin/sprawl" ]; }
 lacks_build=
 if [ "$built" != "$(cat "$VENV/built.stamp" 2>/dev/null || true)" ] || ! extensions_present; then
@@ -42,29 +47,43 @@ if [ "$built" != "$(cat "$VENV/built.stamp" 2>/dev/null || true)" ] || ! extensi
 fi
 
 install() { # LOCK
-  # shellcheck disable=SC2046 # no option, or one
-  "$VENV/bin/python" -m pip install --disable-pip-version-check --no-deps --require-hashes \
-    $( [ -t 2 ] || echo --quiet ) -r "$1"
+  local output
+  output=$("$VENV/bin/python" -m pip install --disable-pip-version-check --no-deps --require-hashes --quiet -r "$1" 2>&1) ||
+    die "$output" "pip could not install $1"
 }
 install_packages() {
   [ -n "$lacks_packages" ] || return 0
+  step "installing the packages in $locks"
   install "$locks"
   echo "$wanted" >"$VENV/installed.stamp"
 }
+report_build_steps() { # reads the output of the build
+  local line
+  while IFS= read -r line; do
+    case $line in
+    *Blocking*"waiting for file lock on"*directory*) step "waiting for another cargo process" ;;
+    *Compiling*" sprawl-core "*) step "compiling the engine" ;;
+    *Compiling*" sprawl-native "*) step "compiling the Python bindings" ;;
+    esac
+  done
+}
 build_extensions() {
   [ -n "$lacks_build" ] || return 0
-  say "building both extensions (profile $profile; the first time takes a minute or two)"
-  "$VENV/bin/python" setup.py --quiet build_ext --inplace
+  step "compiling the Cython modules and Rust dependencies (profile $SPRAWL_BUILD_PROFILE; output in $build_log)"
+  mkdir -p build
+  "$VENV/bin/python" setup.py --quiet build_ext --inplace 2>&1 | tee "$build_log" | report_build_steps ||
+    die "$(cat "$build_log")" "the extensions could not be built"
 }
 
 if [ -n "$lacks_packages" ]; then
-  say "installing requirements/build.lock and $locks"
+  step "installing the build tools"
   install requirements/build.lock
 fi
 # Run both concurrently. A pipeline delivers Ctrl-C to both and waits for both.
 install_packages >&2 | build_extensions
 
 if [ -n "$lacks_build" ]; then
+  step "installing sprawl and sprawlctl into $VENV/bin"
   # Install metadata and entry points, reusing the extensions just built.
   native=$("$VENV/bin/python" -c 'import sysconfig; print("sprawl/_native" + sysconfig.get_config_var("EXT_SUFFIX"))')
   SPRAWL_NATIVE_PREBUILT=$native "$VENV/bin/python" -m pip install --disable-pip-version-check --quiet \

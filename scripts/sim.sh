@@ -5,6 +5,7 @@
 # results; T passes extra options.
 set -euo pipefail
 here=$(dirname "$0")
+export SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-checked}
 "$here/setup.sh" dev
 . "$here/lib.sh"
 first=${FIRST:-$((RANDOM * 32768 + RANDOM))}

@@ -254,7 +254,7 @@ def make_setup() -> str | None:
     done = [python.parents[1] / name for name in ("installed.stamp", "built.stamp")]
     if not all(path.exists() for path in (python, *done)):
         return None
-    profile = os.environ.get("SPRAWL_BUILD_PROFILE", "release")
+    profile = os.environ.get("SPRAWL_BUILD_PROFILE", "local")
     installed = _stamp("requirements/run.lock", "requirements/build.lock")
     built = f"{profile} {_stamp('setup.py', 'pyproject.toml', 'native', 'sprawl/_hot')}"
     is_done = done[0].read_text().startswith(installed) and done[1].read_text().strip() == built
