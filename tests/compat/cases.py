@@ -11,8 +11,10 @@ from tests.support.cloud.queries import settings_of
 from tests.support.ports import free_port
 
 FROZEN = Path(__file__).with_name("frozen")
-RELEASES = {"0.1.0": "7a31de9f", "0.2.0": "2f444edf"}
+RELEASES = {"0.1.0": "7a31de9f", "0.2.0": "2f444edf", "0.3.0": "b15e5b0a"}
 """The git revision of each release."""
+DEADLINE_S = 3_600
+"""The length of the frozen delays, retry waits, schedule intervals and transaction timeouts."""
 
 
 @dataclass(frozen=True)
@@ -37,6 +39,11 @@ class Case:
     @property
     def archive(self):
         return FROZEN / f"{self.id}.tar.xz"
+
+    @property
+    def has_deadlines(self):
+        """Whether the case has the state of ``jobs.py`` and ``transactions.py``."""
+        return self.release not in ("0.1.0", "0.2.0")
 
     def settings(self, folder):
         settings = {"SPRAWL_ENABLE_AI": "false", "SPRAWL_ADVERTISE_ADDR": "127.0.0.1"}
@@ -77,6 +84,10 @@ CASES = (
     Case("4-killed-floors", 4, 6, killed=True, hook="floors", release="0.2.0"),
     Case("4-mid-compaction", 4, 6, killed=True, hook="compaction", release="0.2.0"),
     Case("4-cloud", 4, 6, cloud=True, backup=True, release="0.2.0"),
+    Case("1-clean-cloud", 1, 7, cloud=True, release="0.3.0"),
+    Case("1-killed", 1, 7, killed=True, release="0.3.0"),
+    Case("4-clean-cloud", 4, 7, cloud=True, backup=True, release="0.3.0"),
+    Case("4-killed", 4, 7, killed=True, release="0.3.0"),
 )
 
 

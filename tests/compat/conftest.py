@@ -1,15 +1,10 @@
-"""Fixtures for the tests that run an earlier release."""
-
-import subprocess
-from pathlib import Path
+"""Fixtures for the compatibility tests."""
 
 import pytest
 
-from tests.compat.cases import RELEASES
+from tests.compat.builds import release
+from tests.support.programs.in_process_ctl import sprawlctl
 
+__all__ = ["release", "sprawlctl"]
 
-@pytest.fixture(scope="session")
-def release():
-    """Return the built source tree of the previous release."""
-    command = [str(Path(__file__).resolve().parents[2] / "scripts/older.sh"), RELEASES["0.2.0"]]
-    return Path(subprocess.check_output(command, text=True).strip())
+pytest.register_assert_rewrite("tests.compat.jobs", "tests.compat.transactions")

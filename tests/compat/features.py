@@ -8,6 +8,7 @@ import time
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from sprawl._native import encode_batch
+from sprawl.clock import SECOND_NS, SystemClock
 from tests.compat.cases import call, pull, read
 from tests.compat.deployment import assert_matches
 from tests.support.kafka.brokers import committed_offsets
@@ -114,7 +115,7 @@ def check_features(node, expected):
     assert_matches(_dead_letters(node), expected["dead_letters"], "dead letters")
     assert {message["payload"] for message in pull(node, 2, "mail")} == {"pending", "redriven"}
     assert committed_offsets(_broker(node), "analytics", "clicks") == _OFFSETS
-    if time.time() < expected["due_s"] - 86_400:
+    if SystemClock.now_ns() / SECOND_NS < expected["due_s"] - 86_400:
         assert [message["payload"] for message in pull(node, 1, "timer")] == ["soon"]
         for name in ("mail", "timer"):
             assert not call(node, "POST", f"/v1/subscriptions/{name}:pull", {})["messages"]

@@ -1,6 +1,8 @@
 """Write ``frozen/VERSION`` by running a release.
 
-    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 2f444edf)" (CASE | large-log | names | keys)...
+    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh b15e5b0a)" TARGET...
+
+A target is the name of a case, ``names``, ``contexts``, ``keys`` or ``large-log``.
 
 Each archive holds the data directories, the bucket and backup if any, and ``expected.json``, which records
 what the release served. Run this to add a case, never to make a failing test pass.
@@ -9,12 +11,14 @@ what the release served. Run this to add a case, never to make a failing test pa
 import json
 import os
 import re
+import shutil
 import signal
 import ssl
 import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -22,8 +26,10 @@ import httpx
 
 from sprawl.log.store.log_store import FORMAT_STATE
 from sprawl.log.store.state_store import decode_counter, first_states
+from tests.compat import jobs, transactions
 from tests.compat.cases import (
     CASES,
+    DEADLINE_S,
     FROZEN,
     LARGE_LOG,
     RELEASES,
@@ -35,6 +41,7 @@ from tests.compat.cases import (
 )
 from tests.compat.features import write_features
 from tests.compat.http_names import http_names, kafka_names, start_sampled_node
+from tests.compat.javascript_names import javascript_names
 from tests.compat.resource_names import resource_names
 from tests.support.api.compaction import compact, crash_during_compaction
 from tests.support.nodes.cluster import Nodes
@@ -59,11 +66,14 @@ def _start(case, nodes, folder, release):
 
 
 def _grow(case, nodes, folder, release, count):
-    """Start nodes of 0.2.0 until there are ``count``."""
+    """Start nodes of 0.2.0 or later until there are ``count``."""
     for number in range(len(nodes.all), count):
         node = make_node(nodes, f"n{number}", *nodes.all[:1], **case.settings(folder))
         # The release's own test program compacts recent messages, and can crash while it does.
         node.root, node.program = release, "release-compacting"
+        if case.has_deadlines:
+            node.program = "release"
+            node.settings["SPRAWL_TRANSACTION_MAX_TIMEOUT_S"] = str(DEADLINE_S)
         node.spawn()
     if count > 1:
         until_settled(nodes.all)
@@ -71,9 +81,9 @@ def _grow(case, nodes, folder, release, count):
     return nodes.all[0]
 
 
-def _run(release, *arguments, cwd=None):
+def _run(release, *arguments, cwd=None, **variables):
     """Run Python with the release's modules, and return its output."""
-    variables = os.environ | {"PYTHONPATH": str(release)}
+    variables = os.environ | variables | {"PYTHONPATH": str(release)}
     command = [sys.executable, *map(str, arguments)]
     return subprocess.check_output(command, env=variables, cwd=cwd or release, text=True)
 
@@ -174,7 +184,9 @@ def _stop(case, nodes):
 
 def _portable(entry):
     """Drop file ownership, and the link to the reader table in shared memory."""
-    return None if entry.issym() else entry.replace(uid=0, gid=0, uname="", gname="", deep=False)
+    entry.uid = entry.gid = 0
+    entry.uname = entry.gname = ""
+    return None if entry.issym() else entry
 
 
 def _pack(folder, expected, name):
@@ -201,7 +213,10 @@ def _compact_keys(nodes):
 
 def _run_later_release(case, nodes, folder, release):
     first = _grow(case, nodes, folder, release, case.nodes - (case.hook == "floors"))
-    expected = {"features": write_features(first), **_populate(case, nodes.all)}
+    expected = {"features": write_features(first)}
+    if case.has_deadlines:
+        expected |= {"jobs": jobs.write(first), "transactions": transactions.write_ended(nodes.all)}
+    expected |= _populate(case, nodes.all)
     if case.hook == "compaction":
         assert any(crash_during_compaction(node, 2) for node in nodes.all)
     else:
@@ -217,6 +232,8 @@ def _run_later_release(case, nodes, folder, release):
             lambda: all(first_states(node.directory, [b"floor:"])[0] for node in old),
             timeout_s=SETTLE_S,
         )
+    if case.has_deadlines:
+        expected["transactions"] |= transactions.write_open(nodes.all)
     if case.backup:
         _run(
             release, "-m", "sprawl.cli.ctl", "backup", "create", folder / "backup", "-n", first.url
@@ -238,6 +255,7 @@ def freeze_case(case, nodes, folder, release):
     run = _run_first_release if case.release == "0.1.0" else _run_later_release
     expected, first = run(case, nodes, folder, release), nodes.all[0]
     _stop(case, nodes.all)
+    expected["stopped_ns"] = time.time_ns()
     if case.hook == "quarantine":
         _quarantine(nodes.all[1])
     assert case.diskless or _log_format(first) == case.log_format, _log_format(first)
@@ -285,6 +303,31 @@ def freeze_keys(folder, release, version):
     _pack(folder, {"tokens": tokens, "envelope": envelope}, FROZEN / version / "keys.tar.xz")
 
 
+def freeze_contexts(folder, release, version):
+    """Freeze a selected context with every field, and another with a token of ``auth.conf``."""
+
+    def ctl(line):
+        arguments = ("-m", "sprawl.cli.ctl", *line.split())
+        return _run(release, *arguments, cwd=folder, XDG_CONFIG_HOME=str(folder / "config")).strip()
+
+    token = ctl("token create shop --file auth.conf --publish orders")
+    ctl(f"context save local -n http://127.0.0.1:8080 --token {token}")
+    # A context stores only the paths of its TLS files, but they must be valid when it is saved.
+    with tempfile.TemporaryDirectory() as tls:
+        request = "req -x509 -newkey ed25519 -nodes -subj /CN=shop -keyout tls.key -out tls.crt"
+        subprocess.run(["openssl", *request.split()], cwd=tls, check=True)
+        shutil.copy(f"{tls}/tls.crt", f"{tls}/ca.crt")
+        ctl(
+            "context save prod -n https://n1.example.com:8080,https://n2.example.com:8080 "
+            f"--select --description Zürich --token {token} "
+            f"--ca-file {tls}/ca.crt --cert-file {tls}/tls.crt --key-file {tls}/tls.key"
+        )
+    expected = {name: json.loads(ctl(f"context show {name} -o json")) for name in ("local", "prod")}
+    for details in expected.values():
+        del details["path"]
+    _pack(folder, expected, FROZEN / version / "contexts.tar.xz")
+
+
 def freeze_names(nodes, release, version):
     def write(file, lines):
         (FROZEN / version / file).write_text("\n".join(sorted(set(lines))) + "\n")
@@ -297,6 +340,8 @@ def freeze_names(nodes, release, version):
     if version != "0.1.0":
         write("kafka-names.txt", kafka_names(node))
         write("resource-names.txt", resource_names(release))
+    if (release / "clients/js").exists():
+        write("javascript-names.txt", javascript_names(release, implied=False))
 
 
 def main(release, *names):
@@ -307,12 +352,15 @@ def main(release, *names):
     release = Path(release).resolve()
     (version,) = (version for version, revision in RELEASES.items() if revision == release.name)
     cases = {case.name: case for case in CASES if case.release == version}
+    (FROZEN / version).mkdir(exist_ok=True)
     for name in names:
         with tempfile.TemporaryDirectory() as folder, closing(Nodes(Path(folder))) as nodes:
             if name == "names":
                 freeze_names(nodes, release, version)
             elif name == "large-log":
                 freeze_large_log(nodes, Path(folder), release)
+            elif name == "contexts":
+                freeze_contexts(Path(folder), release, version)
             elif name == "keys":
                 freeze_keys(Path(folder), release, version)
             else:

@@ -30,6 +30,14 @@ _READS = (
 )
 # Routes that 0.1.0 does not have.
 _LATER_READS = "/v1/consumer-groups /v1/whoami /v1/subscriptions/s/dead-letters"
+# Routes that 0.3.0 added.
+_JOB_REQUESTS = (
+    ("POST", "/v1/transactions", {"messages": [{"topic": "t", "payload": "text"}]}),
+    ("GET", "/v1/transactions", None),
+    ("PUT", "/v1/schedules/yearly", {"topic": "t", "cron": "@yearly", "payload": "text"}),
+    ("GET", "/v1/schedules/yearly", None),
+    ("GET", "/v1/schedules", None),
+)
 _API_VERSIONS = 18
 
 
@@ -90,7 +98,10 @@ def http_names(node, version):
     for name, schema in schemas.items():
         yield from _properties(schemas, schema, f"schema {name}")
     reads = _READS if version == "0.1.0" else f"{_READS} {_LATER_READS}"
-    for method, path, body in (*_REQUESTS, *(("GET", path, None) for path in reads.split())):
+    requests = [*_REQUESTS, *(("GET", path, None) for path in reads.split())]
+    if version not in ("0.1.0", "0.2.0"):
+        requests += _JOB_REQUESTS
+    for method, path, body in requests:
         response = call(node, method, path, body, headers={"Accept": "application/json"})
         yield from _fields(response, f"field {method} {path} ")
     metrics = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)

@@ -2,14 +2,18 @@
 
 Frozen directories record the ports of their peers, which any process may own by now. Those
 addresses are treated as unreachable, so the nodes have to find each other through their seeds.
+
+``COMPAT_CLOCK_OFFSET_NS`` is added to the wall clock.
 """
 
 import os
 import signal
 import sys
+import time
 from unittest.mock import patch
 
 from sprawl.cli.node import main
+from sprawl.clock import SystemClock
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.links.links import Links
 from sprawl.errors import ConnectionFailed
@@ -41,7 +45,9 @@ def _write_to_seed(self, data, address):
 if __name__ == "__main__":
     if point := os.environ.get("COMPAT_KILL_AT"):
         patch(_KILL_POINTS[point], lambda *_: os.kill(os.getpid(), signal.SIGKILL)).start()
+    offset_ns = int(os.environ.get("COMPAT_CLOCK_OFFSET_NS", "0"))
     with (
+        patch.object(SystemClock, "now_ns", staticmethod(lambda: time.time_ns() + offset_ns)),
         patch.object(Links, "_open", _open_to_seed),
         patch.object(Gossip, "_write", _write_to_seed),
         patch("sprawl.portable.boot_id", return_value=os.environ["COMPAT_BOOT_ID"]),

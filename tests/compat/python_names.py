@@ -5,15 +5,32 @@ A compatible change only adds lines. The generator also runs this file against t
 
 import inspect
 import pkgutil
+import re
 import sys
 from importlib import import_module
 from importlib.util import find_spec
+from pathlib import Path
+from typing import is_typeddict
 
 import click
 
 from sprawl import client, errors
 from sprawl.cli.ctl.app import root
 from sprawl.settings.table import IGNORED, TABLE
+
+# A client module that is newer than 0.2.0 is private, except for these classes, which the documented
+# methods accept or return.
+_PUBLIC_CLASSES = {
+    "sprawl.client.cancellation": ("Cancellation", "SubscriptionCancellation"),
+    "sprawl.client.schedules": (
+        "ScheduleDetails",
+        "ScheduleOptions",
+        "ScheduleSummary",
+        "Schedules",
+    ),
+    "sprawl.client.sync_schedules": ("Schedules",),
+    "sprawl.client.transaction": ("BlockingTransaction", "Transaction"),
+}
 
 
 def _commands(command, path):
@@ -71,6 +88,22 @@ def _definition(value, path, implied):
                     yield from _signature(member, f"{path}.{name}", implied)
 
 
+def _members(value, path, implied):
+    """Describe a class that only the client instantiates, including its inherited members."""
+    yield path
+    for name in value.__annotations__ if is_typeddict(value) else dir(value):
+        if not name.startswith("_") or name in ("__aenter__", "__enter__", "__bool__"):
+            yield f"{path}.{name}"
+            if inspect.isfunction(member := getattr(value, name, None)):
+                yield from _signature(member, f"{path}.{name}", implied)
+
+
+def _fully_pinned_modules():
+    """Return the client modules of 0.2.0, in which every definition is pinned."""
+    names = (Path(__file__).with_name("frozen") / "0.2.0/python-names.txt").read_text()
+    return set(re.findall(r"^sprawl\.client\.[a-z_]+", names, re.MULTILINE))
+
+
 def python_names(*, implied):
     """Yield the lines. ``implied`` adds re-exports, base class members and stricter signatures."""
     for error in errors.REGISTRY.values():
@@ -82,7 +115,13 @@ def python_names(*, implied):
     yield from (f"variable {name}" for name in IGNORED)
     yield from _commands(root, "sprawlctl")
     submodules = pkgutil.iter_modules(client.__path__, "sprawl.client.")
+    pinned = {errors.__name__, client.__name__, *_fully_pinned_modules()}
     for module in (errors, client, *(import_module(one.name) for one in submodules)):
+        yield from (f"{module.__name__} exports {name}" for name in getattr(module, "__all__", ()))
+        for name in _PUBLIC_CLASSES.get(module.__name__, ()):
+            yield from _members(getattr(module, name), f"{module.__name__}.{name}", implied)
+        if not implied and module.__name__ not in pinned:
+            continue
         for name, value in vars(module).items():
             if name.startswith("_") or not (inspect.isclass(value) or inspect.isfunction(value)):
                 continue

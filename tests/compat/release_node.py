@@ -1,16 +1,17 @@
-"""Run a node of the release for the generator. The private names below are those of 7a31de9f.
+"""Run a node of 0.1.0 or 0.3.0 for the generator. The private names below are the release's.
 
 ``COMPAT_HOOK`` selects a state that is hard to reach by timing. No hook changes an encoding.
 """
 
 import asyncio
 import os
+import runpy
 import sys
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
 
-from sprawl import limits
+from sprawl import errors, limits
 
 
 def _suspend_after(module, class_name, method, when=lambda: True):
@@ -50,8 +51,22 @@ def _report_feature_level():
     owner._set_feature_level = reported
 
 
-if __name__ == "__main__":
-    assert Path(limits.__file__).is_relative_to(Path.cwd()), "the release was not imported"
+def _drop_http_commits(*keys):
+    """Leave the HTTP transactions with these idempotency keys open, as if their node had failed."""
+    publisher = import_module("sprawl.broker.atomic_publish.publisher")
+    publisher.HTTP_TRANSACTION_TIMEOUT_S = int(os.environ["SPRAWL_TRANSACTION_MAX_TIMEOUT_S"])
+    dropped = {publisher._transactional_id("", key) for key in keys}
+    original = publisher.Transactions.commit
+
+    async def commit(self, transactional_id, *arguments):
+        if transactional_id in dropped:
+            raise errors.Unavailable("commit dropped by hook")
+        return await original(self, transactional_id, *arguments)
+
+    publisher.Transactions.commit = commit
+
+
+def _run_first_release():
     limits.REPLICA_STEP_TICKS = 1
     _report_feature_level()
     boot_id = SimpleNamespace(read_text=lambda: os.environ["COMPAT_BOOT_ID"])
@@ -66,3 +81,12 @@ if __name__ == "__main__":
         case "unsharded":
             _defer_subscription_upgrade("older_than_parts")
     sys.exit(import_module("sprawl.cli.node").main())
+
+
+if __name__ == "__main__":
+    assert Path(limits.__file__).is_relative_to(Path.cwd()), "the release was not imported"
+    if Path.cwd().name == "7a31de9f":
+        _run_first_release()
+    else:
+        _drop_http_commits("http-aborted", "http-open")
+        runpy.run_module("tests.support.nodes.variants.compacting", run_name="__main__")

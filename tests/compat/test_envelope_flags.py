@@ -1,13 +1,12 @@
 """0.2.0 rejects a log entry that has flags, so none exists while such a node can be a member."""
 
-import subprocess
 from contextlib import closing
 from pathlib import Path
 
 import httpx
 import pytest
 
-from tests.compat.cases import RELEASES
+from tests.compat.builds import with_release
 from tests.support.api.calls import ask, payloads
 from tests.support.kafka.extended_records import produce
 from tests.support.kafka.nodes import KafkaNodes, http
@@ -15,18 +14,17 @@ from tests.support.kafka.wire import batch
 from tests.support.nodes.cluster import until_both_replicate
 from tests.support.polling import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(1_800),
+    pytest.mark.needs("older-revision"),
+    with_release("0.2.0"),
+]
 
 _ROOT = Path(__file__).resolve().parents[2]
 _ENVELOPE_BYTES, _FLAGS_AT, _PLAIN = 64, 22, 1
 # The leader changes only the bytes before this position of a batch.
 _MAGIC_AT = 16
-
-
-@pytest.fixture(scope="module")
-def release():
-    command = [str(_ROOT / "scripts/older.sh"), RELEASES["0.2.0"]]
-    return Path(subprocess.check_output(command, text=True).strip())
 
 
 def _stored_flags(node, produced):
@@ -51,8 +49,8 @@ def _assert_cannot_join(nodes, release, seed):
 
 def test_flags_start_when_the_last_member_is_upgraded(release, tmp_path):
     with closing(KafkaNodes(tmp_path)) as nodes:
-        first = nodes.make("first")
-        second = nodes.make("second", first)
+        first = nodes.make("first", SPRAWL_SPREAD_LEADERS="false")
+        second = nodes.make("second", first, SPRAWL_SPREAD_LEADERS="false")
         for node in (first, second):
             node.root = release
             node.start()
@@ -83,7 +81,7 @@ def test_flags_start_when_the_last_member_is_upgraded(release, tmp_path):
         _assert_cannot_join(nodes, release, first)
 
 
-def test_the_previous_release_cannot_join_a_new_node(release, tmp_path):
+def test_0_2_0_cannot_join_a_new_node(release, tmp_path):
     with closing(KafkaNodes(tmp_path)) as nodes:
         new = nodes.start("new")
         http(new, "PUT", "/v1/topics/t", json={})

@@ -1,6 +1,5 @@
 """Data that 0.2.0 cannot read is accepted only after the whole cluster is upgraded."""
 
-import subprocess
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -8,14 +7,19 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.compat.cases import RELEASES
+from tests.compat.builds import with_release
 from tests.support.api.calls import retry_unavailable
 from tests.support.kafka.extended_records import MANY, ODD, fetch_all, produce, raw_batch
 from tests.support.kafka.nodes import KafkaNodes, connect, http
 from tests.support.nodes.cluster import until_both_replicate
 from tests.support.polling import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(1_800),
+    pytest.mark.needs("older-revision"),
+    with_release("0.2.0"),
+]
 
 _ROOT = Path(__file__).resolve().parents[2]
 _CONFIG = {"kafka": {"hints": {"segment.ms": "1"}}}
@@ -32,13 +36,12 @@ def _job_queue_responses(node):
         yield retry_unavailable(partial(httpx.request, method, node.url + path, json=body))
 
 
-def test_extended_batches_and_new_settings_wait_for_the_upgrade(tmp_path):
-    command = [str(_ROOT / "scripts/older.sh"), RELEASES["0.2.0"]]
+def test_extended_batches_and_new_settings_wait_for_the_upgrade(release, tmp_path):
     with closing(KafkaNodes(tmp_path)) as nodes:
-        old = nodes.make("old")
-        old.root = Path(subprocess.check_output(command, text=True).strip())
+        old = nodes.make("old", SPRAWL_SPREAD_LEADERS="false")
+        old.root = release
         old.start()
-        new = nodes.start("new", old)
+        new = nodes.start("new", old, SPRAWL_SPREAD_LEADERS="false")
         until_both_replicate((new, old))
         # The restart moves leadership to the new node.
         assert old.stop() == 0

@@ -2,12 +2,15 @@
 
 import json
 import signal
+import time
 from contextlib import closing
 
 import pytest
 
+from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.log.store.files.layout import ADOPTED_FILE_NUMBER, file_name
-from tests.compat.cases import CASES, call, local_messages, pull, read
+from tests.compat import jobs, transactions
+from tests.compat.cases import CASES, DEADLINE_S, call, local_messages, pull, read
 from tests.compat.deployment import (
     assert_matches,
     assert_readable,
@@ -20,7 +23,6 @@ from tests.compat.features import check_features, check_messages
 from tests.compat.old_logs import file_contents
 from tests.support.api.compaction import compact
 from tests.support.cloud.queries import settings_of
-from tests.support.cloud.tier import restored
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
 from tests.support.nodes.sprawlctl import ctl_offline
@@ -39,9 +41,36 @@ def _parameters(cases):
 
 
 @pytest.fixture
-def expected(case, tmp_path):
-    """Unpack the case and return what the release served from it."""
-    return unpack(case.archive, tmp_path)
+def expected(case, tmp_path, monkeypatch):
+    """Unpack the case and return what the release served from it.
+
+    For a case with deadlines, the clock resumes when the release stopped, whatever today's date is.
+    """
+    served = unpack(case.archive, tmp_path)
+    if case.has_deadlines:
+        _set_clock(monkeypatch, served["stopped_ns"])
+    return served
+
+
+def _set_clock(monkeypatch, now_ns):
+    """Set the wall clock of the ``sprawlctl`` fixture, and of the nodes that start from now on."""
+    offset_ns = now_ns - time.time_ns()
+    monkeypatch.setenv("COMPAT_CLOCK_OFFSET_NS", str(offset_ns))
+    monkeypatch.setattr(SystemClock, "now_ns", staticmethod(lambda: time.time_ns() + offset_ns))
+
+
+@pytest.fixture
+def run_offline(sprawlctl, monkeypatch):
+    """Return a function that runs ``sprawlctl`` with a node's settings, and requires success."""
+
+    def run(settings, *arguments):
+        with monkeypatch.context() as patch:
+            for name, value in settings.items():
+                patch.setenv(name, value)
+            result = sprawlctl(*map(str, arguments))
+        assert result.status == 0, result.err
+
+    return run
 
 
 @pytest.fixture
@@ -91,6 +120,12 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
         assert_readable(nodes[0], expected)
 
     node = nodes[-1]
+    if case.has_deadlines:
+        jobs.check_pending(node, expected["jobs"])
+        jobs.check_idempotency_keys(node, expected["jobs"])
+        transactions.check_ended(nodes, expected["transactions"])
+        transactions.check_open_can_commit(nodes, expected["transactions"])
+
     ids = {message["id"] for messages in expected["messages"].values() for message in messages}
     if case.cloud:
         call(node, "POST", "/store/tiers", {"topic": "orders", "tier": "cloud"})
@@ -123,6 +158,16 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
     assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
 
 
+@pytest.mark.parametrize("case", _parameters(one for one in CASES if one.has_deadlines))
+def test_jobs_become_due_and_open_transactions_time_out(expected, nodes, monkeypatch):
+    _set_clock(monkeypatch, expected["stopped_ns"] + int(2.5 * DEADLINE_S) * SECOND_NS)
+    start(nodes)
+    jobs.check_due(nodes[-1], expected["jobs"], periods=2)
+    transactions.check_open_are_hidden(nodes)
+    transactions.check_open_cannot_commit(nodes, expected["transactions"])
+    assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
+
+
 @pytest.mark.parametrize("case", _parameters(one for one in CASES if one.level == 7))
 def test_migration_to_another_placement_survives_kills(expected, nodes):
     """Zones assign slots to nodes that pruned them. Each node dies at another step of a drop."""
@@ -152,11 +197,12 @@ def test_migration_to_another_placement_survives_kills(expected, nodes):
 
 @pytest.mark.long
 @pytest.mark.parametrize("case", _parameters(one for one in CASES if one.cloud and not one.hook))
-def test_bucket_alone_restores_the_uploaded_messages(expected, nodes, tmp_path):
+def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_path, run_offline):
     node = nodes[0]
     node.directory.rename(tmp_path / "lost")
     del node.settings["SPRAWL_NODE_ID"]
-    restored(settings_of(tmp_path / "objects"), node.directory, node.bind_port)
+    target = ("--path", node.directory, "--bindPort", node.bind_port)
+    run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
     node.start()
     for topic, messages in expected["messages"].items():
         uploaded = [one for one in messages if one["id"] in expected["before_cursors"]]
@@ -164,11 +210,14 @@ def test_bucket_alone_restores_the_uploaded_messages(expected, nodes, tmp_path):
         assert_matches(read(node, topic, allow_gaps=True)[0], uploaded, topic)
     if "features" in expected:
         check_messages(node, expected["features"])
+    if case.has_deadlines:
+        transactions.check_messages(node, expected["transactions"])
+        jobs.check_pending(node, expected["jobs"])
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("case", _parameters(one for one in CASES if one.backup))
-def test_backup_restores_messages_and_progress(case, expected, tmp_path):
+def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_offline):
     settings, backup = case.settings(tmp_path / "new"), str(tmp_path / "backup")
     (tmp_path / "new").mkdir()
     before = file_contents(tmp_path / "backup")
@@ -176,13 +225,18 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path):
         node = cluster.make("restored", **settings)
         target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
         for arguments in (("verify", backup), ("restore", backup, *target)):
-            result = ctl_offline(settings, "backup", *arguments)
-            assert result.returncode == 0, result.stderr
+            run_offline(settings, "backup", *arguments)
+        node.program = "isolated"
         node.start()
         for topic, messages in expected["messages"].items():
             assert_matches(read(node, topic)[0], messages, topic)
         pending = pending_ids(expected)
         assert sorted(message["id"] for message in pull(node, len(pending))) == pending
         check_features(node, expected["features"])
+        if case.has_deadlines:
+            jobs.check_pending(node, expected["jobs"])
+            jobs.check_idempotency_keys(node, expected["jobs"])
+            transactions.check_ended([node], expected["transactions"])
+            transactions.check_open_are_hidden([node])
         _until_imported(tmp_path / "new")
     assert file_contents(tmp_path / "backup") == before

@@ -1,4 +1,4 @@
-"""The importer converts the logs of both releases without losing or changing a byte."""
+"""The importer converts the logs of 0.1.0 and 0.2.0 without losing or changing a byte."""
 
 import asyncio
 import errno
@@ -22,6 +22,7 @@ from sprawl.upgrade.lmdb_log import relocation
 from sprawl.upgrade.lmdb_log.importer import adopted_file, import_log
 from sprawl.upgrade.lmdb_log.relocation import remaining_bytes, stage_step
 from sprawl.upgrade.lmdb_log.tree import DataFile
+from tests.compat.builds import with_release
 from tests.compat.cases import CASES, FROZEN, LARGE_LOG, large_log_payloads
 from tests.compat.deployment import spawn, unpack
 from tests.compat.old_logs import (
@@ -99,6 +100,7 @@ def _corrupt_ranges(store):
             case, id=case.id, marks=[pytest.mark.long] * (case.nodes > 1 and case.hook != "floors")
         )
         for case in CASES
+        if case.log_format < 7
     ],
 )
 def test_every_frozen_log_keeps_its_bytes_indexes_and_states(case, tmp_path):
@@ -369,7 +371,8 @@ def test_node_serves_all_messages_and_deletes_the_old_file(node, folder, state):
 
 @pytest.mark.long
 @pytest.mark.needs("older-revision")
-def test_previous_release_rejects_an_imported_log_unchanged(node, release):
+@with_release("0.2.0")
+def test_0_2_0_rejects_an_imported_log_unchanged(node, release):
     spawn([node])
     until(node.is_ready)
     assert node.stop() == 0

@@ -1,4 +1,4 @@
-"""``sprawlctl backup create`` works between this version and the previous release."""
+"""``sprawlctl backup create`` works between this version and 0.2.0, which has backup format 1."""
 
 import json
 import os
@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import encode_batch
+from tests.compat.builds import with_release
 from tests.compat.cases import call, pull
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import payloads, store
@@ -19,7 +20,12 @@ from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import make_node, until_settled
 from tests.support.polling import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(1_800),
+    pytest.mark.needs("older-revision"),
+    with_release("0.2.0"),
+]
 
 _ROOT = Path(__file__).resolve().parents[2]
 _TOPICS = [f"jobs-{number}" for number in range(8)]

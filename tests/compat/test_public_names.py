@@ -9,9 +9,17 @@ import sprawl
 from sprawl.edge.endpoints import ENDPOINTS
 from tests.compat.cases import FROZEN, RELEASES
 from tests.compat.http_names import http_names, kafka_names, start_sampled_node
+from tests.compat.javascript_names import javascript_names
 from tests.compat.python_names import python_names
 from tests.compat.resource_names import resource_names
 from tests.support.nodes.cluster import Nodes
+
+_ROOT = Path(__file__).resolve().parents[2]
+
+
+def _releases_since(first):
+    versions = list(RELEASES)
+    return versions[versions.index(first) :]
 
 
 def _assert_present(version, file, current):
@@ -42,5 +50,12 @@ def test_since_is_the_first_release_with_the_endpoint():
     }
 
 
-def test_custom_resources_and_chart_values():
-    _assert_present("0.2.0", "resource-names.txt", resource_names(Path(__file__).parents[2]))
+@pytest.mark.parametrize("version", _releases_since("0.2.0"))
+def test_custom_resources_and_chart_values(version):
+    _assert_present(version, "resource-names.txt", resource_names(_ROOT))
+
+
+@pytest.mark.needs("javascript-client")
+@pytest.mark.parametrize("version", _releases_since("0.3.0"))
+def test_javascript_exports_methods_arguments_and_options(version):
+    _assert_present(version, "javascript-names.txt", javascript_names(_ROOT, implied=True))

@@ -1,4 +1,4 @@
-"""A cluster of the previous release is upgraded one node at a time, as docs/upgrading.md says."""
+"""A cluster of an earlier release is upgraded one node at a time, as docs/upgrading.md says."""
 
 import re
 from base64 import urlsafe_b64decode
@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.cases import call, pull
+from tests.compat.builds import with_release
+from tests.compat.cases import RELEASES, call, pull
 from tests.compat.traffic import Traffic
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.cluster_status import coordinator
+from tests.support.api.transactions import commit
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
@@ -20,7 +22,6 @@ from tests.support.ports import free_port
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
 
 _ROOT = Path(__file__).resolve().parents[2]
-_PREVIOUS = "0.2.0"
 # What a node logs when it cannot understand a peer.
 _MISUNDERSTOOD = re.compile(
     r"Traceback|is down: (invalid|malformed|unknown|no handler)|invalid Raft frames|does not know type"
@@ -57,10 +58,30 @@ def _administer(cluster, step, *, has_bucket):
         until(lambda: _uploaded_count(cluster) > before)
 
 
+def _use_transactions_and_schedules(cluster, step):
+    """Commit, cancel and schedule through each node, and see the result through the next one."""
+    for node, other in zip(cluster, [*cluster[1:], cluster[0]], strict=True):
+        name = f"atomic-{node.name}-{step}"
+        call(node, "PUT", f"/v1/topics/{name}", {"partitions": 4})
+        call(node, "PUT", f"/v1/subscriptions/{name}", {"topics": [name], "from": "earliest"})
+        messages = [{"topic": name, "partition": at, "payload": str(at)} for at in range(4)]
+        receipts = commit(node, messages, name)
+        assert [one["id"] for one in commit(other, messages, name)] == [
+            one["id"] for one in receipts
+        ]
+        assert call(node, "POST", f"/v1/messages/{receipts[0]['id']}:cancel", {})["cancelled"]
+        assert sorted(one["payload"] for one in pull(other, 3, name)) == ["1", "2", "3"]
+        call(node, "PUT", f"/v1/schedules/{name}", {"topic": name, "every_s": 1, "payload": "tick"})
+        assert pull(other, 1, name)[0]["payload"] == "tick"
+        for kind in ("schedules", "subscriptions"):
+            call(other, "DELETE", f"/v1/{kind}/{name}")
+
+
 def _uploaded_count(cluster):
     return sum(ask(node, "/v1/tiers")["tiers"][2]["messages"] for node in cluster)
 
 
+@with_release("0.3.0", "0.2.0")
 @pytest.mark.parametrize(
     ("count", "has_bucket"),
     [pytest.param(3, False, id="three-nodes"), pytest.param(4, True, id="sharded-with-bucket")],
@@ -85,6 +106,8 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
             _until_healthy(cluster)
             traffic.wait_for_progress()
             _administer(cluster, step, has_bucket=has_bucket)
+            if release.name != RELEASES["0.2.0"] or node is cluster[-1]:
+                _use_transactions_and_schedules(cluster, step)
         traffic.finish()
 
     for node in cluster:
@@ -92,6 +115,7 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
         assert not list(filter(_MISUNDERSTOOD.search, lines)), node.name
 
 
+@with_release("0.2.0")
 def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, nodes):
     """A leader can stop between storing a dead letter and settling its message."""
     for number in range(3):
@@ -121,9 +145,10 @@ def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, n
     assert payloads(old, "work.dead") == 32 * ["first copy"]
 
 
+@with_release("0.2.0")
 @pytest.mark.parametrize("has_new_coordinator", [False, True])
 def test_first_subscription_is_created_during_the_upgrade(release, nodes, has_new_coordinator):
-    """The previous release writes the layout markers only with its first subscription."""
+    """Version 0.2.0 writes the layout markers only with its first subscription."""
     for number in range(3):
         node = make_node(nodes, f"n{number}", *nodes.all[:1])
         node.root = release
@@ -144,7 +169,7 @@ def test_first_subscription_is_created_during_the_upgrade(release, nodes, has_ne
     if has_new_coordinator:
         for node in followers:
             restart(node, _ROOT)
-        # An upgraded node takes over slot 0 from a node that returns with the previous release.
+        # An upgraded node takes over slot 0 from a node that returns with 0.2.0.
         restarts = [(last, release), (last, _ROOT)]
     names = []
     for step, (restarted, root) in enumerate(restarts):
