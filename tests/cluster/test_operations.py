@@ -1,10 +1,8 @@
 """Kafka administration, dead letters and redrives through nodes that do not lead their topics."""
 
-import subprocess
 from contextlib import closing
 from datetime import timedelta
 from itertools import count
-from pathlib import Path
 
 import pytest
 
@@ -12,13 +10,14 @@ from sprawl._native import slot_of
 from sprawl.client.sync import Client
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.topic_ids import topic_uuid
-from tests.compat.cases import RELEASES
+from tests.compat.builds import release, with_release
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
 from tests.support.kafka.nodes import KafkaNodes, connect, http
 from tests.support.nodes.sharded import make_node, slot_rows, start_sharded, until_settled
 from tests.support.polling import until
-from tests.support.programs.child_process import ROOT
+
+__all__ = ["release"]
 
 pytestmark = pytest.mark.long
 
@@ -106,10 +105,9 @@ def test_four_nodes(tmp_path, fork_server):
 
 @pytest.mark.timeout(1_800)
 @pytest.mark.needs("older-revision")
-def test_the_leader_runs_0_2_0(tmp_path):
-    command = [str(ROOT / "scripts/older.sh"), RELEASES["0.2.0"]]
+@with_release("0.2.0")
+def test_the_leader_runs_0_2_0(release, tmp_path):
     with closing(KafkaNodes(tmp_path, None)) as nodes:
-        release = Path(subprocess.check_output(command, text=True).strip())
         old = make_node(nodes, "old")
         cluster = [old, make_node(nodes, "new", old), make_node(nodes, "upgraded", old)]
         old.root = release

@@ -1,16 +1,18 @@
 """Row N6: an attempted rolling upgrade from the release, completed by restarting all nodes."""
 
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.upgrade.lmdb_log.importer import import_log
+from tests.compat.builds import release, with_release
 from tests.faults.cluster import Cluster
 from tests.support.needs import OLDER
 from tests.support.storage.files import held_offsets
+
+__all__ = ["release"]
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
@@ -21,15 +23,15 @@ _ADVICE = "stop all nodes, upgrade the older ones, then start them all"
 
 
 @pytest.mark.N6
+@pytest.mark.long
 @pytest.mark.needs("older-revision")
+@with_release("0.1.0")
 @pytest.mark.parametrize("program", ["sprawl"])
 def test_mixed_versions_reject_each_other_and_keep_their_data(
-    cluster: Cluster, tmp_path: Path
+    release: Path, cluster: Cluster, tmp_path: Path
 ) -> None:
-    command = [str(_ROOT / "scripts/older.sh"), OLDER]
-    built = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
     for node in cluster.nodes:
-        node.root = Path(built.stdout.strip())
+        node.root = release
     cluster.begin(spreads_leaders=False, group="readers")
     cluster.wait_for(_ACKS)
     upgraded = cluster.draw.choice(cluster.nodes)

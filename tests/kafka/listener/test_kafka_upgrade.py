@@ -1,18 +1,18 @@
 """The API versions of a cluster that is being upgraded."""
 
-import subprocess
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
-from tests.compat.cases import RELEASES
+from tests.compat.builds import release, with_release
 from tests.support.kafka.nodes import KafkaNodes, connect, kafka_port
 from tests.support.kafka.transactions import Transactor
 from tests.support.kafka.wire import FETCH, PRODUCE
 from tests.support.polling import until
 from tests.support.programs.child_process import ROOT
+
+__all__ = ["release"]
 
 
 def max_versions(node):
@@ -24,11 +24,11 @@ def max_versions(node):
 @pytest.mark.long
 @pytest.mark.timeout(1_800)
 @pytest.mark.needs("older-revision")
-def test_topic_ids_and_transactions_are_off_while_a_member_runs_0_2_0(tmp_path):
-    command = [str(ROOT / "scripts/older.sh"), RELEASES["0.2.0"]]
+@with_release("0.2.0")
+def test_topic_ids_and_transactions_are_off_while_a_member_runs_0_2_0(release, tmp_path):
     with closing(KafkaNodes(tmp_path, None)) as nodes:
         old = nodes.make("old")
-        old.root = Path(subprocess.check_output(command, text=True).strip())
+        old.root = release
         old.start()
         new = nodes.make("new", old)
         new.start()
