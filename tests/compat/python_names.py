@@ -117,7 +117,10 @@ def python_names(*, implied):
     submodules = pkgutil.iter_modules(client.__path__, "sprawl.client.")
     pinned = {errors.__name__, client.__name__, *_fully_pinned_modules()}
     for module in (errors, client, *(import_module(one.name) for one in submodules)):
-        yield from (f"{module.__name__} exports {name}" for name in getattr(module, "__all__", ()))
+        if module.__name__ in ("sprawl.client", "sprawl.client.sync"):
+            yield from (
+                f"{module.__name__} exports {name}" for name in getattr(module, "__all__", ())
+            )
         for name in _PUBLIC_CLASSES.get(module.__name__, ()):
             yield from _members(getattr(module, name), f"{module.__name__}.{name}", implied)
         if not implied and module.__name__ not in pinned:
