@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from sprawl import __version__
 from tests.support.nodes.launcher import Launcher, Running, until_serving
 from tests.support.ports import free_ports
 
@@ -152,7 +153,7 @@ def test_help_is_on_stdout_with_0(sprawl: Command, flag: str) -> None:
 
 
 def test_version_and_print_config_are_on_stdout_with_0(sprawl: Command) -> None:
-    assert sprawl.run("-version")[:2] == (0, "sprawl 0.3.0\n")
+    assert sprawl.run("-version")[:2] == (0, f"sprawl {__version__}\n")
     status, out, err = sprawl.run("-printConfig", "-bindPort=7950", MINIO_SECRET_KEY="hunter2")
     assert (status, err) == (0, "")
     assert "bindPort = 7950  # flag -bindPort\n" in out
