@@ -1,3 +1,4 @@
+import { BrokerClock } from "./broker-clock.js";
 import { badAnswer, closed, describeError, invalid, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
 import type { TokenSource } from "./token.js";
@@ -5,6 +6,8 @@ import type { HttpResponse, Transport } from "./transport.js";
 
 // Longer than a node's publish timeout, so that its 504 arrives first.
 const RESPONSE_TIMEOUT_MS = 20_000;
+// The Date header has whole seconds, and a server may cache it for another one.
+const DATE_TOLERANCE_MS = 2_000;
 const BACKOFF_MS = 50;
 const BACKOFF_MS_MAX = 5_000;
 
@@ -25,6 +28,7 @@ export interface CallOptions {
 
 /** Sends idempotent requests, with retries and failover. */
 export class Caller {
+  readonly clock = new BrokerClock();
   readonly #urls: string[];
   readonly #sleepers = new Set<() => void>();
   #preferred = 0;
@@ -86,11 +90,11 @@ export class Caller {
     }
   }
 
-  /** Makes one attempt. */
+  /** Makes one attempt. A binary body needs a transport with `sendBinary`. */
   async send<T>(
     method: string,
     url: string,
-    body: string | undefined,
+    body: string | Uint8Array | undefined,
     leftMs: number,
     { headers: given, waitMs = 0, signal }: CallOptions,
   ): Promise<T> {
@@ -99,10 +103,13 @@ export class Caller {
     const token = await this.token.get();
     if (token) headers.Authorization = `Bearer ${token}`;
     const timeoutMs = Math.ceil(Math.max(1, Math.min(leftMs, waitMs + RESPONSE_TIMEOUT_MS)));
+    const sentMs = Date.now();
     let response: HttpResponse;
     signal?.throwIfAborted();
     try {
-      response = await this.transport.send({ method, url, headers, body, timeoutMs, signal });
+      response = await (body instanceof Uint8Array
+        ? this.transport.sendBinary!({ method, url, headers, body, timeoutMs, signal })
+        : this.transport.send({ method, url, headers, body, timeoutMs, signal }));
     } catch (cause) {
       signal?.throwIfAborted();
       const detail = `request to ${new URL(url).origin} failed: ${describeError(cause).message}`;
@@ -111,6 +118,7 @@ export class Caller {
         { cause },
       );
     }
+    if (response.date) this.clock.observe(response.date, sentMs, DATE_TOLERANCE_MS);
     if (response.status === 401) this.token.invalidate();
     if (response.status >= 300) throw errorOf(response);
     try {

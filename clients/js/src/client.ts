@@ -1,8 +1,9 @@
 import { Caller, segment } from "./caller.js";
+import { Dispatcher } from "./dispatcher.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
 import { Producer } from "./producer.js";
 import type { ProducerOptions } from "./producer.js";
-import { Publisher } from "./publisher.js";
+import { Publisher, toFields } from "./publisher.js";
 import type { Outgoing, Publishable, PublishOptions, Receipt } from "./publisher.js";
 import { Reader } from "./reader.js";
 import type { ReadOptions } from "./reader.js";
@@ -34,6 +35,7 @@ export interface Cancellation {
 export class Client {
   readonly #caller: Caller;
   readonly #publisher: Publisher;
+  readonly #dispatcher: Dispatcher;
   readonly #busyProducers = new Set<Producer>();
   readonly #workers = new Set<Worker>();
 
@@ -45,11 +47,13 @@ export class Client {
     checkRange("timeoutMs", timeoutMs, 1);
     this.#caller = new Caller(urls, new TokenSource(token), transport, timeoutMs);
     this.#publisher = new Publisher(this.#caller);
+    this.#dispatcher = new Dispatcher(this.#publisher);
   }
 
   /** Publishes one message, and resolves once it is acknowledged. A retry stores no second copy. */
   async publish(topic: string, message: Publishable, options: PublishOptions = {}): Promise<Receipt> {
-    const [result] = await this.#publisher.publish(topic, [this.#publisher.encode(message)], options);
+    const encoded = this.#publisher.encode(toFields(message));
+    const [result] = await this.#publisher.publish(topic, [encoded], options);
     if (result instanceof SprawlError) throw result;
     return result!;
   }
@@ -65,7 +69,7 @@ export class Client {
     options: PublishOptions = {},
   ): Promise<Receipt[]> {
     if (!Array.isArray(messages)) throw new TypeError("messages must be an array");
-    const encoded = messages.map((message) => this.#publisher.encode(message));
+    const encoded = messages.map((message) => this.#publisher.encode(toFields(message)));
     const results = await this.#publisher.publish(topic, encoded, options);
     const first = results.find((result) => result instanceof SprawlError);
     if (first) throw new SprawlError({ ...first.problem, outcome: first.outcome, results });
@@ -74,7 +78,7 @@ export class Client {
 
   /** Creates a producer, which collects single messages into batches. */
   producer(options: ProducerOptions = {}): Producer {
-    const producer: Producer = new Producer(this.#publisher, options, (isBusy) => {
+    const producer: Producer = new Producer(this.#dispatcher, options, (isBusy) => {
       if (isBusy) this.#busyProducers.add(producer);
       else this.#busyProducers.delete(producer);
     });
@@ -129,7 +133,12 @@ export class Client {
   /** Sends a request to any JSON route that is safe to retry, such as `PUT /v1/schedules/NAME`. */
   async call<T = unknown>(method: string, path: string, body?: unknown): Promise<T> {
     if (!path.startsWith("/")) throw invalid(`path "${path}" must start with /`);
-    return this.#caller.call<T>(method, path, { body });
+    try {
+      return await this.#caller.call<T>(method, path, { body });
+    } finally {
+      const topic = /^\/v1\/topics\/([^/:?]+)(?:$|[:?])/.exec(path)?.[1];
+      if (topic && method !== "GET") this.#dispatcher.invalidateMetadata(topic);
+    }
   }
 
   /** Stops the workers, flushes the producers and closes all connections. */

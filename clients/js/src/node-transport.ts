@@ -17,7 +17,8 @@ export class NodeTransport implements Transport {
     this.#https = new https.Agent({ ...options, ...tls });
   }
 
-  send({ method, url, headers, body, timeoutMs, signal }: HttpRequest): Promise<HttpResponse> {
+  send(given: HttpRequest<string | Uint8Array>): Promise<HttpResponse> {
+    const { method, url, headers, body, timeoutMs, signal } = given;
     return new Promise((resolve, reject) => {
       const isTls = url.startsWith("https:");
       const options = { method, headers, signal, agent: isTls ? this.#https : this.#http };
@@ -34,6 +35,7 @@ export class NodeTransport implements Transport {
           resolve({
             status: response.statusCode ?? 0,
             retryAfter: response.headers["retry-after"],
+            date: response.headers.date,
             body: Buffer.concat(chunks).toString(),
           });
         });
@@ -43,6 +45,10 @@ export class NodeTransport implements Transport {
       request.on("error", fail);
       request.end(body);
     });
+  }
+
+  sendBinary(request: HttpRequest<Uint8Array>): Promise<HttpResponse> {
+    return this.send(request);
   }
 
   close(): void {

@@ -1,6 +1,11 @@
 import { segment } from "./caller.js";
+import type { Dispatcher } from "./dispatcher.js";
 import { checkRange, closed, SprawlError } from "./errors.js";
-import type { Publishable, Publisher, PublishOptions, Receipt } from "./publisher.js";
+import { toFields } from "./publisher.js";
+import type { MessageFields, Publishable, PublishOptions, Receipt } from "./publisher.js";
+import { toRecord } from "./record-batch.js";
+import type { BatchRecord } from "./record-batch.js";
+import type { Delivery } from "./topic-sender.js";
 
 export interface ProducerOptions extends Pick<PublishOptions, "durability"> {
   /** Time that a batch waits for more messages. The default is 5. */
@@ -9,28 +14,58 @@ export interface ProducerOptions extends Pick<PublishOptions, "durability"> {
   maxPending?: number;
 }
 
-interface Pending {
-  encoded: string;
-  resolve(receipt: Receipt): void;
-  reject(error: unknown): void;
+/** The messages of one topic that were published within one linger time. */
+interface Batch {
+  readonly deliveries: Delivery[];
+  onResult(error?: unknown): void;
 }
 
-/** Collects messages into batches. It sends one batch per topic at a time, which keeps order. */
+class PendingMessage implements Delivery {
+  readonly record: BatchRecord | undefined;
+  readonly receipt: Promise<Receipt>;
+  #resolve!: (receipt: Receipt) => void;
+  #reject!: (error: unknown) => void;
+
+  constructor(
+    readonly fields: MessageFields,
+    readonly batch: Batch,
+  ) {
+    this.record = toRecord(fields);
+    this.receipt = new Promise((resolve, reject) => {
+      this.#resolve = resolve;
+      this.#reject = reject;
+    });
+  }
+
+  resolve(receipt: Receipt): void {
+    this.#resolve(receipt);
+    this.batch.onResult();
+  }
+
+  reject(error: unknown): void {
+    this.receipt.catch(() => {}); // The application may ignore the promise.
+    this.#reject(error);
+    this.batch.onResult(error);
+  }
+}
+
+/** Collects messages into batches. The messages of a partition are stored once, in call order. */
 export class Producer {
-  readonly #publisher: Publisher;
-  readonly #options: PublishOptions;
+  readonly #dispatcher: Dispatcher;
+  readonly #durability: PublishOptions["durability"];
   readonly #lingerMs: number;
   readonly #maxPending: number;
-  readonly #queues = new Map<string, Pending[]>();
-  readonly #pending = new Set<Promise<void>>();
+  readonly #openBatches = new Map<string, Batch>();
+  readonly #pendingBatches = new Set<Promise<void>>();
   readonly #onBusy: (isBusy: boolean) => void;
+  #pendingCount = 0;
   #firstError: unknown;
   #isClosed = false;
 
   /** @internal */
-  constructor(publisher: Publisher, options: ProducerOptions, onBusy: (isBusy: boolean) => void) {
-    this.#publisher = publisher;
-    this.#options = { durability: options.durability };
+  constructor(dispatcher: Dispatcher, options: ProducerOptions, onBusy: (isBusy: boolean) => void) {
+    this.#dispatcher = dispatcher;
+    this.#durability = options.durability;
     this.#lingerMs = checkRange("lingerMs", options.lingerMs ?? 5, 0);
     this.#maxPending = checkRange("maxPending", options.maxPending ?? 100_000, 1);
     this.#onBusy = onBusy;
@@ -43,26 +78,22 @@ export class Producer {
    */
   publish(topic: string, message: Publishable): Promise<Receipt> {
     if (this.#isClosed) throw closed("producer");
-    if (this.#pending.size >= this.#maxPending) {
+    if (this.#pendingCount >= this.#maxPending) {
       const detail = `the producer has ${this.#maxPending} pending messages; await flush()`;
       throw new SprawlError({ code: "queue_full", detail, retryable: true });
     }
-    segment(topic, "topic name");
-    const encoded = this.#publisher.encode(message);
-    const receipt = new Promise<Receipt>((resolve, reject) => {
-      const queue = this.#queues.get(topic) ?? this.#open(topic);
-      queue.push({ encoded, resolve, reject });
-    });
-    const done: Promise<void> = receipt
-      .catch((error: unknown) => (this.#firstError ??= error))
-      .then(() => void this.#pending.delete(done));
-    this.#pending.add(done);
-    return receipt;
+    if (!this.#openBatches.has(topic)) segment(topic, "topic name");
+    const fields = toFields(message);
+    const batch = this.#openBatches.get(topic) ?? this.#openBatch(topic);
+    const pending = new PendingMessage(fields, batch);
+    batch.deliveries.push(pending);
+    this.#pendingCount++;
+    return pending.receipt;
   }
 
   /** Waits for the earlier messages. Rejects with the first failure since the last flush. */
   async flush(): Promise<void> {
-    await Promise.all(this.#pending);
+    await Promise.all(this.#pendingBatches);
     const error = this.#firstError;
     this.#firstError = undefined;
     if (error !== undefined) throw error;
@@ -74,28 +105,29 @@ export class Producer {
     return this.flush();
   }
 
-  #open(topic: string): Pending[] {
-    const queue: Pending[] = [];
-    this.#queues.set(topic, queue);
+  #openBatch(topic: string): Batch {
+    let remaining: number;
+    let complete: () => void;
+    const done = new Promise<void>((resolve) => (complete = resolve));
+    const batch: Batch = {
+      deliveries: [],
+      onResult: (error) => {
+        this.#firstError ??= error;
+        this.#pendingCount--;
+        if (--remaining) return;
+        this.#pendingBatches.delete(done);
+        this.#onBusy(this.#pendingCount > 0);
+        complete();
+      },
+    };
+    this.#openBatches.set(topic, batch);
+    this.#pendingBatches.add(done);
     this.#onBusy(true);
-    setTimeout(() => void this.#send(topic, queue), this.#lingerMs);
-    return queue;
-  }
-
-  async #send(topic: string, queue: Pending[]): Promise<void> {
-    while (queue.length) {
-      const batch = queue.splice(0);
-      try {
-        const messages = batch.map((one) => one.encoded);
-        (await this.#publisher.publish(topic, messages, this.#options)).forEach((result, at) => {
-          if (result instanceof SprawlError) batch[at]!.reject(result);
-          else batch[at]!.resolve(result);
-        });
-      } catch (error) {
-        for (const one of batch) one.reject(error);
-      }
-    }
-    this.#queues.delete(topic);
-    this.#onBusy(this.#queues.size > 0);
+    setTimeout(() => {
+      this.#openBatches.delete(topic);
+      remaining = batch.deliveries.length;
+      this.#dispatcher.submit(topic, this.#durability, batch.deliveries.splice(0));
+    }, this.#lingerMs);
+    return batch;
   }
 }

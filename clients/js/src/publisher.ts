@@ -17,7 +17,7 @@ export interface Outgoing {
   delayMs?: number;
   /** When they get it, instead of `delayMs`. */
   at?: Date | string;
-  /** Deduplicates the message within the topic's window. Generated if omitted. */
+  /** Deduplicates the message within the topic's window. */
   idempotencyKey?: string;
 }
 
@@ -41,12 +41,61 @@ export interface PublishOptions {
   signal?: AbortSignal;
 }
 
+/** A copy of a message, in the units of the HTTP API. A node validates the `unknown` fields. */
+export interface MessageFields {
+  data: string | Uint8Array | undefined;
+  /** JSON text. */
+  json: string | undefined;
+  key: unknown;
+  headers: unknown;
+  ttlS: number | undefined;
+  delayS: number | undefined;
+  at: unknown;
+  idempotencyKey: unknown;
+}
+
 export type Result = Receipt | SprawlError;
 
 const FIELDS = ["data", "json", "key", "headers", "ttlMs", "delayMs", "at", "idempotencyKey"];
-const BATCH_MESSAGES_MAX = 1_000;
+export const BATCH_MESSAGES_MAX = 1_000;
 // A character takes at most three bytes, and a node accepts a body of 16 MiB.
-const BATCH_LENGTH_MAX = 1024 * 1024;
+export const BATCH_LENGTH_MAX = 1024 * 1024;
+
+/** Validates and copies a message, so that the caller can reuse its objects and buffers. */
+export function toFields(given: Publishable): MessageFields {
+  const message = typeof given === "string" || given instanceof Uint8Array ? { data: given } : given;
+  const unknown = Object.keys(message ?? {}).find((name) => !FIELDS.includes(name));
+  if (unknown !== undefined) {
+    throw new TypeError(`unknown message field "${unknown}"; pass { json: value } to send JSON`);
+  }
+  const { data, json, key, headers, ttlMs, delayMs, at, idempotencyKey }: Outgoing = message ?? {};
+  if ((data === undefined) === (json === undefined)) {
+    throw new TypeError("a message needs either data or json");
+  }
+  if (data !== undefined && typeof data !== "string" && !(data instanceof Uint8Array)) {
+    throw new TypeError("data must be a string or a Uint8Array; pass json to send a value");
+  }
+  // JSON would turn NaN into null.
+  if (![ttlMs ?? 0, delayMs ?? 0].every(Number.isFinite)) {
+    throw new TypeError("ttlMs and delayMs must be finite numbers");
+  }
+  return {
+    data: data instanceof Uint8Array ? new Uint8Array(data) : data,
+    json: json === undefined ? undefined : JSON.stringify(json),
+    key: toJsonValue(key),
+    headers: toJsonValue(headers),
+    ttlS: ttlMs === undefined ? undefined : Math.ceil(ttlMs / 1000),
+    delayS: delayMs === undefined ? undefined : delayMs / 1000,
+    at: at instanceof Date ? at.toISOString() : toJsonValue(at),
+    idempotencyKey: toJsonValue(idempotencyKey),
+  };
+}
+
+/** Returns a value as a node reads it from JSON, where `toJSON` applies and null means absent. */
+function toJsonValue(value: unknown): unknown {
+  if (value === undefined || typeof value === "string") return value;
+  return JSON.parse(JSON.stringify(value) ?? "null") ?? undefined;
+}
 
 /** Publishes JSON batches. Every message has an idempotency key, so a retry stores no copy. */
 export class Publisher {
@@ -55,35 +104,19 @@ export class Publisher {
 
   constructor(readonly caller: Caller) {}
 
-  /** Validates a message and returns its JSON text. */
-  encode(given: Publishable): string {
-    const message = typeof given === "string" || given instanceof Uint8Array ? { data: given } : given;
-    const unknown = Object.keys(message ?? {}).find((name) => !FIELDS.includes(name));
-    if (unknown !== undefined) {
-      throw new TypeError(`unknown message field "${unknown}"; pass { json: value } to send JSON`);
-    }
-    const { data, json, key, headers, ttlMs, delayMs, at, idempotencyKey }: Outgoing = message ?? {};
-    if ((data === undefined) === (json === undefined)) {
-      throw new TypeError("a message needs either data or json");
-    }
-    if (data !== undefined && typeof data !== "string" && !(data instanceof Uint8Array)) {
-      throw new TypeError("data must be a string or a Uint8Array; pass json to send a value");
-    }
-    // JSON would turn NaN into null.
-    if (![ttlMs ?? 0, delayMs ?? 0].every(Number.isFinite)) {
-      throw new TypeError("ttlMs and delayMs must be finite numbers");
-    }
-    return JSON.stringify({
+  /** Returns the JSON text of a message. */
+  encode({ data, json, key, headers, ttlS, delayS, at, idempotencyKey }: MessageFields): string {
+    const text = JSON.stringify({
       payload: typeof data === "string" ? data : undefined,
       base64: data instanceof Uint8Array ? toBase64(data) : undefined,
-      json,
       key,
       headers,
-      ttl_s: ttlMs === undefined ? undefined : Math.ceil(ttlMs / 1000),
-      delay_s: delayMs === undefined ? undefined : delayMs / 1000,
-      at: at instanceof Date ? at.toISOString() : at,
+      ttl_s: ttlS,
+      delay_s: delayS,
+      at,
       idempotency_key: idempotencyKey ?? this.#keyPrefix + (this.#keysCount++).toString(36),
     });
+    return json === undefined ? text : `{"json":${json},${text.slice(1)}`;
   }
 
   /** Publishes encoded messages in order, and returns the receipt or error of each. */

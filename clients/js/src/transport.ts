@@ -1,8 +1,8 @@
-export interface HttpRequest {
+export interface HttpRequest<Body = string> {
   method: string;
   url: string;
   headers: Record<string, string>;
-  body?: string;
+  body?: Body;
   timeoutMs: number;
   signal?: AbortSignal;
 }
@@ -10,12 +10,16 @@ export interface HttpRequest {
 export interface HttpResponse {
   status: number;
   retryAfter?: string | null;
+  /** The `Date` header. */
+  date?: string | null;
   body: string;
 }
 
 /** Sends one HTTP request. It rejects if there is no complete response in time. */
 export interface Transport {
   send(request: HttpRequest): Promise<HttpResponse>;
+  /** Sends a binary body. Without this method, producers send JSON with idempotency keys. */
+  sendBinary?(request: HttpRequest<Uint8Array>): Promise<HttpResponse>;
   /** Closes all connections. */
   close?(): void;
 }
@@ -24,7 +28,8 @@ export interface Transport {
 export class FetchTransport implements Transport {
   readonly #requests = new Set<AbortController>();
 
-  async send({ method, url, headers, body, timeoutMs, signal }: HttpRequest): Promise<HttpResponse> {
+  async send(given: HttpRequest<string | Uint8Array>): Promise<HttpResponse> {
+    const { method, url, headers, body, timeoutMs, signal } = given;
     const controller = new AbortController();
     const abort = () => controller.abort();
     const timeout = () => controller.abort(new Error(`no response within ${timeoutMs} ms`));
@@ -35,17 +40,22 @@ export class FetchTransport implements Transport {
       const response = await fetch(url, {
         method,
         headers,
-        body,
+        body: body as BodyInit | undefined,
         signal: controller.signal,
         cache: "no-store",
       });
       const retryAfter = response.headers.get("Retry-After");
-      return { status: response.status, retryAfter, body: await response.text() };
+      const date = response.headers.get("Date");
+      return { status: response.status, retryAfter, date, body: await response.text() };
     } finally {
       clearTimeout(timer);
       signal?.removeEventListener("abort", abort);
       this.#requests.delete(controller);
     }
+  }
+
+  sendBinary(request: HttpRequest<Uint8Array>): Promise<HttpResponse> {
+    return this.send(request);
   }
 
   close(): void {
