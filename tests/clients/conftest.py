@@ -4,7 +4,13 @@ import subprocess
 
 import pytest
 
+from tests.support.ports import free_port
 from tests.support.programs.shell import ROOT
+
+
+@pytest.fixture(scope="module")
+def page_port():
+    return free_port()
 
 
 @pytest.fixture(scope="session")

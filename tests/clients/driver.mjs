@@ -1,5 +1,5 @@
 // Performs the steps of a scenario with the JavaScript client, in Node.js or in a browser.
-// PythonDriver in drivers.py has the same methods, and documents the handler.
+// PythonDriver in drivers.py has the methods of the shared scenarios, and documents the handler.
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const fromHex = (hex) => Uint8Array.from(hex.match(/../g) ?? [], (pair) => parseInt(pair, 16));
@@ -17,6 +17,11 @@ function describe(message) {
   return { id, key, headers, content_type: contentType, hex: toHex(message.data) };
 }
 
+function describeResult(result) {
+  const { code, status, retryable, outcome, message } = result;
+  return result instanceof Error ? { code, status, retryable, outcome, message } : result;
+}
+
 export class Driver {
   constructor(Client) {
     this.Client = Client;
@@ -30,9 +35,9 @@ export class Driver {
     }
   }
 
-  open(urls, tokens) {
+  open(urls, tokens, timeoutMs = 120_000) {
     const token = tokens ? () => (tokens.length > 1 ? tokens.shift() : tokens[0]) : undefined;
-    this.client = new this.Client(urls, { token, timeoutMs: 120_000 });
+    this.client = new this.Client(urls, { token, timeoutMs });
     this.log = [];
     this.stopFollowing = new AbortController();
   }
@@ -49,6 +54,35 @@ export class Driver {
 
   async publish_batch(topic, messages) {
     return (await this.client.publishBatch(topic, messages.map(outgoing))).map(({ id }) => id);
+  }
+
+  // Returns the receipt or error of each message, as the next two methods do.
+  async publish_json(topic, messages) {
+    const receipts = this.client.publishBatch(topic, messages.map(outgoing));
+    return (await receipts.catch((error) => error.problem.results)).map(describeResult);
+  }
+
+  produce(topic, messages, options) {
+    const producer = this.client.producer(options);
+    return Promise.all(messages.map((one) => producer.publish(topic, outgoing(one)).catch(describeResult)));
+  }
+
+  async produce_separately(topic, messages) {
+    return (await Promise.all(messages.map((one) => this.produce(topic, [one])))).flat();
+  }
+
+  async produce_from_new_clients(url, token, topic, messages) {
+    const receipts = [];
+    for (const message of messages) {
+      const client = new this.Client(url, { token });
+      receipts.push(await client.producer({ lingerMs: 0, durability: "memory" }).publish(topic, message));
+      await client.close();
+    }
+    return receipts;
+  }
+
+  call(method, path, body) {
+    return this.client.call(method, path, body);
   }
 
   start_producer(topic, count, keys) {

@@ -9,11 +9,16 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import pytest
+
 from sprawl.client import Client, Outgoing
 from sprawl.client.background import BackgroundLoop
 from sprawl.errors import SprawlError
 from tests.support.programs.browser import open_browser
 from tests.support.programs.shell import ROOT
+
+JAVASCRIPT = pytest.mark.needs("javascript-client")
+BROWSER = [JAVASCRIPT, pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
 
 
 class DriverError(Exception):

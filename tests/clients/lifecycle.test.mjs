@@ -69,3 +69,56 @@ test("the old token stays in use if its renewal times out", async (context) => {
   context.mock.timers.tick(20_000);
   assert.deepEqual([await renewal, results], ["old", []]);
 });
+
+async function readAll(client, topic) {
+  const messages = [];
+  for await (const message of client.read(topic, { follow: false })) messages.push(message);
+  return messages;
+}
+
+test("a producer copies a message at the call, and applies toJSON", async (context) => {
+  const client = connect(context);
+  const message = { data: Buffer.from("a"), key: { toJSON: () => "k" }, headers: { at: new Date(0) } };
+  const receipt = client.producer().publish("copied", message);
+  message.data.fill(0);
+  message.headers.at = "changed";
+  await receipt;
+  const [{ text, key, headers }] = await readAll(client, "copied");
+  assert.deepEqual([text, key, headers], ["a", "k", { at: "1970-01-01T00:00:00.000Z" }]);
+});
+
+test("each producer has its own capacity and errors, and close flushes it", async (context) => {
+  const client = connect(context);
+  const [failing, other] = [client.producer({ maxPending: 1 }), client.producer()];
+  failing.publish("shared", { data: "", at: "tomorrow" });
+  assert.throws(() => failing.publish("shared", ""), { code: "queue_full" });
+  other.publish("shared", "a");
+  await other.flush();
+  await assert.rejects(failing.flush(), { code: "invalid_member" });
+  failing.publish("shared", "b");
+  await client.close();
+  assert.deepEqual((await readAll(connect(context), "shared")).map(({ text }) => text), ["a", "b"]);
+});
+
+test("a transport without sendBinary gets only text", async () => {
+  const bodies = [];
+  const send = async ({ url, method, headers, body }) => {
+    bodies.push(typeof body);
+    const response = await fetch(url, { method, headers, body });
+    return { status: response.status, body: await response.text() };
+  };
+  const client = new Client(process.env.SPRAWL_URL, { transport: { send } });
+  const { offset } = await client.producer().publish("text", Uint8Array.of(255));
+  assert.deepEqual([offset, bodies], [0, ["string"]]);
+});
+
+for (const days of [-1, 1]) {
+  test(`messages have the node's time if the local clock is off by ${days} day`, async (context) => {
+    const { now } = Date;
+    context.mock.method(Date, "now", () => now() + days * 86_400_000);
+    const client = connect(context);
+    const receipt = await client.producer().publish(`clock${days}`, "");
+    const [{ timestamp }] = await readAll(client, `clock${days}`);
+    assert.ok(Math.abs(timestamp - new Date(receipt.timestamp)) < 60_000);
+  });
+}

@@ -1,4 +1,4 @@
-"""The JavaScript client's tests that need Node.js's garbage collector or its mock timers."""
+"""The JavaScript client's tests that need Node.js's garbage collector or its mocks."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ from sprawl.testing import Node
 
 @pytest.mark.needs("javascript-client")
 @pytest.mark.usefixtures("compiled_client")
-def test_worker_and_token_lifecycle(tmp_path):
+def test_worker_producer_and_token_lifecycle(tmp_path):
     command = ["node", "--expose-gc", Path(__file__).with_name("lifecycle.test.mjs")]
     with Node(tmp_path) as node:
         environment = os.environ | {"SPRAWL_URL": node.url}

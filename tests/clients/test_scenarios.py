@@ -9,17 +9,16 @@ from sprawl.client.sync import Client
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from sprawl.testing import Cluster, Node
-from tests.clients.drivers import DriverError, browser_driver, node_driver, python_driver
+from tests.clients.drivers import (
+    BROWSER,
+    JAVASCRIPT,
+    DriverError,
+    browser_driver,
+    node_driver,
+    python_driver,
+)
 from tests.support.ports import free_port
 from tests.support.programs.child_process import wait_for
-
-JAVASCRIPT = pytest.mark.needs("javascript-client")
-BROWSER = [JAVASCRIPT, pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
-
-
-@pytest.fixture(scope="module")
-def page_port():
-    return free_port()
 
 
 @pytest.fixture(scope="module")
