@@ -5,7 +5,7 @@
 //! header with that name. A relative delay is kept as given, which makes a retried publish identical
 //! to the first one.
 
-use crate::edge::time_format::{parse_duration, parse_rfc3339};
+use crate::time_format::{parse_duration, parse_rfc3339};
 
 /// Starts a value that is a number of seconds or a duration, counted from the append time.
 pub const DELAY_PREFIX: &str = "sprawl-delay=";

@@ -16,7 +16,7 @@ use sprawl_core::disk;
 use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::encode_cache::EncodeCache;
 use sprawl_core::edge::read::reader::Filter;
-use sprawl_core::edge::time_format::Clock;
+use sprawl_core::time_format::Clock;
 use sprawl_core::envelope::{
     Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION,
 };

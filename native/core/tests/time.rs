@@ -1,6 +1,6 @@
 //! Spellings of a time that the API accepts and rejects.
 
-use sprawl_core::edge::time_format::parse_rfc3339;
+use sprawl_core::time_format::parse_rfc3339;
 
 #[test]
 fn spellings_of_one_instant_agree() {

@@ -11,7 +11,7 @@
 //! distance from the minimum in that many bits, least significant bit first.
 
 use super::Entry;
-use crate::delivery::leb128;
+use crate::leb128;
 use crate::limits::READ_PARTITIONS_MAX;
 
 const BLOCK_LEN: usize = 32;

@@ -5,7 +5,7 @@
 //! ranges, however many records are pending. After a restore, those ranges are read again.
 
 use super::due_index::{Due, DueIndex};
-use super::leb128;
+use crate::leb128;
 use std::collections::BTreeSet;
 use std::ops::Range;
 

@@ -3,7 +3,7 @@
 //! The record accompanies a progress record. Times are rounded up to the second, so a lease is
 //! never shortened, and repeated round trips do not extend it further.
 
-use super::leb128;
+use crate::leb128;
 use xxhash_rust::xxh3::xxh3_64;
 
 const VERSION: u8 = 1;

@@ -9,7 +9,6 @@ pub mod ack_id;
 mod delay_schedule;
 mod due_index;
 mod lease_record;
-pub(crate) mod leb128;
 pub mod progress;
 mod ready_queue;
 mod shard_scope;

@@ -31,7 +31,6 @@ mod routing;
 mod server;
 mod state;
 pub mod stats;
-pub mod time_format;
 
 pub use auth_state::{Credential, Denied, Verdict};
 pub use connection::{Connection, PendingRead, RequestPhase, Step};

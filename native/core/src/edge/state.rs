@@ -9,7 +9,7 @@ use super::request::exchange::Exchange;
 use super::request::warnings::Warnings;
 use super::stats::PublishLatency;
 use super::stats::Stats;
-use super::time_format::Clock;
+use crate::time_format::Clock;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::{

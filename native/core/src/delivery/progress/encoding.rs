@@ -2,7 +2,8 @@
 
 use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
-use crate::delivery::{lease_record, leb128};
+use crate::delivery::lease_record;
+use crate::leb128;
 use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,7 @@ use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::edge::read::page::{Page, Want};
-use crate::edge::time_format::Clock;
+use crate::time_format::Clock;
 use crate::limits::PULL_PARTITIONS_MAX;
 use crate::log::Log;
 use std::collections::BTreeSet;

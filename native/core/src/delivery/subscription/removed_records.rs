@@ -11,7 +11,7 @@ use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode::Form;
 use crate::edge::read::encode_cache::EncodeCache;
-use crate::edge::time_format::Clock;
+use crate::time_format::Clock;
 use crate::log::{Log, LOST_TAIL_OFFSETS};
 use std::ops::Range;
 

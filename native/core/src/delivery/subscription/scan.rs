@@ -13,7 +13,7 @@ use crate::edge::read::encode::{self, Form, Origin};
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::edge::read::page::{Page, Want};
 use crate::edge::read::reader::Filter;
-use crate::edge::time_format::Clock;
+use crate::time_format::Clock;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::{expiry_ns, given_ttl_s};

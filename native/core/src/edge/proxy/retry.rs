@@ -8,7 +8,7 @@ use crate::edge::read::encode::Form;
 use crate::edge::read::query_params::Fetch;
 use crate::edge::read::reader::Reader;
 use crate::edge::request::route::{route, wanted_form, FastRoute};
-use crate::edge::time_format::Clock;
+use crate::time_format::Clock;
 use crate::http::head;
 use crate::http::response;
 use crate::http::{Head, Known, Method};

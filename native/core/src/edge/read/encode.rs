@@ -2,7 +2,7 @@
 
 use crate::batch::RecordRef;
 use crate::delay::is_delay_header;
-use crate::edge::time_format::Clock;
+use crate::time_format::Clock;
 use crate::http::response::{chunk, write_number};
 use crate::ids::topic_id_text;
 use crate::json::{is_embeddable, write_string};

@@ -5,7 +5,7 @@ use super::encode::Form;
 use super::reader::{is_pattern, Checkpoints, Filter, Reader};
 use super::reader_partition::{check_size, position_at, Check, ReadPosition};
 use crate::cursor;
-use crate::edge::time_format::{parse_duration, parse_rfc3339};
+use crate::time_format::{parse_duration, parse_rfc3339};
 use crate::http::query;
 use crate::limits::{
     FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX, READ_PARTITIONS_MAX, RECORD_HEADERS_COUNT_MAX,

@@ -13,7 +13,7 @@ use super::reader_partition::{check_size, position_at, Check, ReadPosition};
 use crate::arena::Slice;
 use crate::batch::{self, Builder, RecordRef};
 use crate::cursor;
-use crate::edge::time_format::Clock;
+use crate::time_format::Clock;
 use crate::envelope::ENVELOPE_LEN;
 use crate::http::response::write_number;
 use crate::limits::{READ_GAPS_MAX, READ_SCAN_BYTES_MAX};

@@ -3,7 +3,7 @@
 use super::exchange::Exchange;
 use super::route::{is_media_type, MESSAGES_JSON, NDJSON};
 use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
-use crate::edge::time_format::parse_whole_seconds;
+use crate::time_format::parse_whole_seconds;
 use crate::http::known_headers::record_header_name;
 use crate::http::{query, Head, Known};
 use crate::json::ndjson::LineFormat;
