@@ -1,4 +1,4 @@
-//! Tests of cloud tier accounting. Randomized uploads and crashes are in `tests/durable.rs`.
+//! Tests of cloud tier accounting. Randomized uploads and crashes are in `tests/integration/durable.rs`.
 
 use super::*;
 use crate::disk::{self, ExpiryEntry};

@@ -1,4 +1,4 @@
-//! Edge cases of the log. Randomized tests are in `tests/log.rs`.
+//! Edge cases of the log. Randomized tests are in `tests/integration/log.rs`.
 
 pub(super) mod cloud_totals;
 mod oldest_record;

@@ -1,4 +1,4 @@
-//! Tests of retention holds in all tiers. Randomized consumers are in `tests/subscription.rs`.
+//! Tests of retention holds in all tiers. Randomized consumers are in `tests/integration/subscription.rs`.
 
 use crate::log::tests::cloud_totals::{
     batch, empty, forever, handle, range, sync, topic, two_tiers, ID, SECOND,

@@ -3,9 +3,7 @@
 //! A pull returns only deliverable records, and all of them unless it hits a limit. Dead records
 //! stay listed until settled. With a hold, retention deletes only settled records.
 
-#[path = "subscription/delays.rs"]
 mod delays;
-#[path = "subscription/queue_model.rs"]
 mod queue_model;
 
 use proptest::prelude::*;

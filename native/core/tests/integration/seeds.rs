@@ -3,29 +3,29 @@
 use std::fs;
 use std::path::Path;
 
-#[path = "../../fuzz/src/batch.rs"]
+#[path = "../../../fuzz/src/batch.rs"]
 mod batch;
-#[path = "../../fuzz/src/connection.rs"]
+#[path = "../../../fuzz/src/connection.rs"]
 mod connection;
-#[path = "../../fuzz/src/cursor.rs"]
+#[path = "../../../fuzz/src/cursor.rs"]
 mod cursor;
-#[path = "../../fuzz/src/disk.rs"]
+#[path = "../../../fuzz/src/disk.rs"]
 mod disk;
-#[path = "../../fuzz/src/envelope.rs"]
+#[path = "../../../fuzz/src/envelope.rs"]
 mod envelope;
-#[path = "../../fuzz/src/http_chunked.rs"]
+#[path = "../../../fuzz/src/http_chunked.rs"]
 mod http_chunked;
-#[path = "../../fuzz/src/http_head.rs"]
+#[path = "../../../fuzz/src/http_head.rs"]
 mod http_head;
-#[path = "../../fuzz/src/json_publish.rs"]
+#[path = "../../../fuzz/src/json_publish.rs"]
 mod json_publish;
-#[path = "../../fuzz/src/kafka.rs"]
+#[path = "../../../fuzz/src/kafka.rs"]
 mod kafka;
-#[path = "../../fuzz/src/log_file.rs"]
+#[path = "../../../fuzz/src/log_file.rs"]
 mod log_file;
-#[path = "../../fuzz/src/replica.rs"]
+#[path = "../../../fuzz/src/replica.rs"]
 mod replica;
-#[path = "../../fuzz/src/trie.rs"]
+#[path = "../../../fuzz/src/trie.rs"]
 mod trie;
 
 /// Runs `target` over its files, each also cut short and with a byte changed.
