@@ -4,5 +4,5 @@
 mod entry;
 mod key_index;
 
-pub(crate) use entry::{compact_entry, expand};
+pub(crate) use entry::compact_entry;
 pub use key_index::{KeyIndex, ScanSummary};

@@ -2,11 +2,11 @@
 
 use crate::batch::RecordRef;
 use crate::delay::is_delay_header;
-use crate::time_format::Clock;
 use crate::http::response::{chunk, write_number};
 use crate::ids::topic_id_text;
 use crate::json::{is_embeddable, write_string};
 use crate::limits::RECORD_HEADERS_COUNT_MAX;
+use crate::time_format::Clock;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
 //! Reads messages from the log and encodes them. HTTP reads, Kafka fetches and subscriptions share
 //! this code. Start at [`reader::Reader`].
 
+mod compacted;
 pub mod divergence;
 pub mod encode;
 pub mod encode_cache;

@@ -1,9 +1,9 @@
 //! Batches of one partition that were read from disk, cloud storage or another node for a reader.
 
+use super::compacted;
 use super::hidden_ranges::{entry_offsets, write_placeholders, HiddenRanges};
 use crate::arena::Slice;
 use crate::batch;
-use crate::compaction;
 use crate::envelope::{Envelope, ENVELOPE_LEN, FLAG_PLAIN, KIND_BATCH};
 use crate::log::{Batch, Partition};
 use std::borrow::Cow;
@@ -117,7 +117,7 @@ impl Page {
             }
             if header.is_compacted() && header.original_count() == i64::from(envelope.records_count) {
                 for (envelope, base, run) in
-                    compaction::expand(&envelope, stored).map_err(|error| error.to_string())?
+                    compacted::expand(&envelope, stored).map_err(|error| error.to_string())?
                 {
                     if base + u64::from(envelope.records_count) > want.offset {
                         expanded_bytes += run.len();

@@ -5,7 +5,6 @@ use super::encode::Form;
 use super::reader::{is_pattern, Checkpoints, Filter, Reader};
 use super::reader_partition::{check_size, position_at, Check, ReadPosition};
 use crate::cursor;
-use crate::time_format::{parse_duration, parse_rfc3339};
 use crate::http::query;
 use crate::limits::{
     FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX, READ_PARTITIONS_MAX, RECORD_HEADERS_COUNT_MAX,
@@ -13,6 +12,7 @@ use crate::limits::{
 use crate::log::name_hash;
 use crate::log::{Log, Start};
 use crate::problem::{Code, Problem};
+use crate::time_format::{parse_duration, parse_rfc3339};
 use crate::trie::{pattern_matches, valid_pattern};
 
 /// The default `limit` of a page.
