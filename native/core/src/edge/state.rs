@@ -9,7 +9,6 @@ use super::request::exchange::Exchange;
 use super::request::warnings::Warnings;
 use super::stats::PublishLatency;
 use super::stats::Stats;
-use crate::time_format::Clock;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::{
@@ -19,6 +18,7 @@ use crate::limits::{
 use crate::log::stricter_mark;
 use crate::log::Log;
 use crate::problem::{Outcome, Problem};
+use crate::time_format::Clock;
 
 /// A node's log and the state that all of its connections share.
 pub struct Edge {

@@ -18,12 +18,12 @@ use serde_json::value::RawValue;
 use super::scan::{is_depth_within, pointer, Name, Scalar};
 use super::{base64, strip_bom};
 use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
-use crate::time_format::parse_rfc3339;
 use crate::limits::{
     BATCH_RECORDS_MAX, CONTENT_TYPE_BYTES_MAX, DELAY_S_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX,
     KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,
 };
 use crate::problem::{Code, Problem};
+use crate::time_format::parse_rfc3339;
 
 /// Headers of a record, in the order sent.
 pub type RecordHeaders<'a> = Vec<(Cow<'a, str>, Cow<'a, str>)>;

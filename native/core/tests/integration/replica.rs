@@ -16,7 +16,6 @@ use sprawl_core::disk;
 use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::encode_cache::EncodeCache;
 use sprawl_core::edge::read::reader::Filter;
-use sprawl_core::time_format::Clock;
 use sprawl_core::envelope::{
     Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION,
 };
@@ -31,6 +30,7 @@ use sprawl_core::log::{
 };
 use sprawl_core::problem::Code;
 use sprawl_core::slot_table::{SlotEntry, SlotTable, NO_LEADER};
+use sprawl_core::time_format::Clock;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, LazyLock};

@@ -15,11 +15,11 @@ use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::encode_cache::EncodeCache;
 use sprawl_core::edge::read::page::{Page, Want};
 use sprawl_core::edge::read::reader::Filter;
-use sprawl_core::time_format::Clock;
 use sprawl_core::limits::READ_SCAN_BYTES_MAX;
 use sprawl_core::log::Config;
 use sprawl_core::log::{Log, NewRecord, Options, Setup};
 use sprawl_core::slot_table::SlotTable;
+use sprawl_core::time_format::Clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -9,9 +9,9 @@ use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::edge::read::page::{Page, Want};
-use crate::time_format::Clock;
 use crate::limits::PULL_PARTITIONS_MAX;
 use crate::log::Log;
+use crate::time_format::Clock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -11,8 +11,8 @@ use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode::Form;
 use crate::edge::read::encode_cache::EncodeCache;
-use crate::time_format::Clock;
 use crate::log::{Log, LOST_TAIL_OFFSETS};
+use crate::time_format::Clock;
 use std::ops::Range;
 
 const DRY_RUN: PullRequest =

@@ -8,12 +8,12 @@ use crate::edge::read::encode::Form;
 use crate::edge::read::query_params::Fetch;
 use crate::edge::read::reader::Reader;
 use crate::edge::request::route::{route, wanted_form, FastRoute};
-use crate::time_format::Clock;
 use crate::http::head;
 use crate::http::response;
 use crate::http::{Head, Known, Method};
 use crate::json::strip_bom;
 use crate::limits::LEADER_PAUSE_NS;
+use crate::time_format::Clock;
 use serde_json::Value;
 
 /// Returns true for a subscription pull.

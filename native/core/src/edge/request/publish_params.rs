@@ -3,7 +3,6 @@
 use super::exchange::Exchange;
 use super::route::{is_media_type, MESSAGES_JSON, NDJSON};
 use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
-use crate::time_format::parse_whole_seconds;
 use crate::http::known_headers::record_header_name;
 use crate::http::{query, Head, Known};
 use crate::json::ndjson::LineFormat;
@@ -12,6 +11,7 @@ use crate::log::Level;
 use crate::log::Producer;
 use crate::log::{Expect, Options};
 use crate::problem::{Code, Problem};
+use crate::time_format::parse_whole_seconds;
 
 /// The `Sprawl-Delay` of a batch whose records carry their own delays. It has no effect here, but makes
 /// older nodes report delays as unsupported instead of the batch as invalid.
