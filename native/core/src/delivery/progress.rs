@@ -19,6 +19,7 @@ mod cross_partition_waits;
 mod delayed;
 mod encoding;
 mod inspect;
+mod invariants;
 mod key_order;
 mod open_record;
 mod replay;
@@ -370,6 +371,11 @@ impl Progress {
 
     /// Adds an open record that is not held.
     fn enter(&mut self, offset: u64, open: Open) {
+        debug_assert!(offset < self.next, "record {offset} was not scanned");
+        debug_assert!(
+            !self.open.contains_key(&offset) && !self.held.contains_key(&offset),
+            "record {offset} is already open"
+        );
         self.count_in(offset, open.status);
         self.open.insert(offset, open);
     }
@@ -405,6 +411,7 @@ impl Progress {
         }
         let open = self.open.get_mut(&offset).expect("only an open record has a status");
         let (before, size) = (std::mem::replace(&mut open.status, status), open.size);
+        debug_assert!(!self.ready.contains(&offset), "record {offset} is still in the ready set");
         self.release(before, size);
         self.count_in(offset, status);
     }

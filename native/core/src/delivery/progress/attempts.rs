@@ -10,6 +10,7 @@ impl Progress {
     pub fn deliver(&mut self, offset: u64, until_ns: i64, consumer: u32) -> Attempts {
         assert!(self.ready.remove(&offset), "record {offset} is ready");
         let open = self.open.get_mut(&offset).expect("a ready record is open");
+        debug_assert_eq!(open.status, Status::Ready, "record {offset} is not deliverable");
         open.attempts.delivered = open.attempts.delivered.saturating_add(1);
         open.status = Status::InFlight { until_ns, consumer };
         self.leased_count += 1;
@@ -239,6 +240,7 @@ impl Progress {
                 self.set_status(*offset, Status::Ready);
             }
         }
+        self.check_invariants();
         over.iter().filter(|(_, is_lease)| *is_lease).count()
     }
 

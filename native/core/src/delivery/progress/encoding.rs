@@ -98,6 +98,7 @@ impl Progress {
     }
 
     fn write(&self, policy: &Policy, listed: &[(u64, Saved)]) -> Vec<u8> {
+        self.check_invariants();
         let end = self.next.max(self.resumed.end);
         // Without key order, records are settled in any order and all open ones are listed.
         let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };

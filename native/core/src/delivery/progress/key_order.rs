@@ -51,6 +51,7 @@ impl Progress {
             return false;
         };
         let before = std::mem::replace(&mut newest.offset, offset);
+        debug_assert!(before < offset, "record {offset} is held by the later record {before}");
         newest.held_count += 1;
         self.find(before).expect("the newest of a key is open").later = offset;
         self.due_ns = self.due_ns.min(open.status.until_ns());

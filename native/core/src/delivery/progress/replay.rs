@@ -159,6 +159,7 @@ impl Progress {
     /// Clamps freshly decoded state to the partition's `end`, so that later appends count as new.
     #[must_use]
     pub fn up_to(mut self, end: u64) -> Self {
+        debug_assert!(self.open.is_empty(), "the replay has already started");
         self.resumed.listed.split_off(&end);
         self.cancelled.split_off(&end);
         self.resumed.end = self.resumed.end.min(end);

@@ -13,11 +13,11 @@ use crate::edge::read::encode::{self, Form, Origin};
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::edge::read::page::{Page, Want};
 use crate::edge::read::reader::Filter;
-use crate::time_format::Clock;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::{expiry_ns, given_ttl_s};
 use crate::log::{Batch, Log, LOST_TAIL_OFFSETS};
+use crate::time_format::Clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -528,6 +528,10 @@ impl Scan<'_> {
         self.note_expiry(batch, record, offset);
         let source = &mut *self.source;
         let before = self.out.len();
+        debug_assert!(
+            source.progress.is_below_lease_limit(self.policy),
+            "leasing record {offset} exceeds the in-flight limit"
+        );
         let attempts = source.progress.deliver(offset, self.until_ns, self.request.consumer);
         self.unwritten = self.unwritten.max(Unwritten::Delivered);
         let until_ms = self.until_ns.div_euclid(MS_NS);

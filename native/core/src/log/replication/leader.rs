@@ -46,6 +46,7 @@ impl Replication {
             while stream.held.front().is_some_and(|held| held.lsn < memory_lsn) {
                 stream.held.pop_front();
             }
+            stream.check_invariants(slot);
             let Role::Leading(followers) = &mut stream.role else { continue };
             let Some(follower) = followers.iter_mut().find(|follower| follower.peer == peer) else {
                 continue;
@@ -53,6 +54,10 @@ impl Replication {
             follower.is_send_queued = false;
             let Some(from) = follower.next else { continue };
             let end = self.ends.next(slot);
+            debug_assert!(
+                follower.end.max(follower.synced) <= end,
+                "slot {slot}: follower {peer} is ahead of the leader"
+            );
             let first = stream.held.front().map_or(end, |held| held.sequence);
             if from < first {
                 follower.next = None;
@@ -211,6 +216,7 @@ impl Replication {
 
     /// Makes the current tick's responses wait for the slot's newest envelope.
     pub(super) fn await_newest(&mut self, slot: u16, disk: &DiskTier) {
+        debug_assert!(self.check_leads(slot).is_ok(), "slot {slot}: only the leader assigns sequences");
         let (Some(commits), Some(replicas)) = (&disk.commits, &mut self.replicas) else { return };
         let tick = commits.tick();
         let newest = replicas.stream(slot).and_then(|stream| stream.uncommitted.back_mut());

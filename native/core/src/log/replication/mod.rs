@@ -8,7 +8,7 @@
 //! See `docs/design/replication.md` and Ongaro 2014.
 //!
 //! Start with `replicas` for the state of a slot, then read `leader`, `follower` and `apply`.
-//! `dispatcher` connects them to the peers.
+//! `dispatcher` connects them to the peers, and `invariants` checks the state in debug builds.
 
 pub(super) mod apply;
 pub(super) mod cluster_features;
@@ -16,6 +16,7 @@ pub(super) mod dispatcher;
 pub(super) mod epochs;
 pub(super) mod follower;
 pub(super) mod freshness;
+mod invariants;
 pub(super) mod leader;
 pub(super) mod leadership;
 pub(super) mod metadata;

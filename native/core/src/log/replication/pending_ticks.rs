@@ -14,8 +14,14 @@ impl Ticks {
         self.0.front().map_or(u64::MAX, |(tick, _)| tick - 1)
     }
 
+    /// Returns the tick of each outstanding envelope, in ascending order.
+    pub fn outstanding(&self) -> impl Iterator<Item = u64> + '_ {
+        self.0.iter().flat_map(|&(tick, count)| (0..count).map(move |_| tick))
+    }
+
     /// Adds one outstanding envelope to `tick`, which must be the newest.
     pub fn add(&mut self, tick: u64) {
+        debug_assert!(self.0.back().is_none_or(|(last, _)| *last <= tick), "tick {tick} is not the newest");
         match self.0.back_mut() {
             Some((last, count)) if *last == tick => *count += 1,
             _ => self.0.push_back((tick, 1)),
@@ -39,6 +45,7 @@ impl Ticks {
             return;
         }
         let at = self.0.partition_point(|(other, _)| *other < tick);
+        debug_assert!(self.0[at].0 == tick && self.0[at].1 > 0, "tick {tick} has no outstanding envelope");
         self.0[at].1 -= 1;
         while self.0.front().is_some_and(|(_, count)| *count == 0) {
             self.0.pop_front();

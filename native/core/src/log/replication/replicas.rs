@@ -244,7 +244,7 @@ pub(crate) struct Replicas {
     /// Ticks waiting for envelopes to commit.
     pub(super) uncommitted: Ticks,
     /// Ticks waiting for envelopes to reach the memory of a majority.
-    awaiting_majority: Ticks,
+    pub(super) awaiting_majority: Ticks,
     /// The newest tick with a `quorum` response.
     quorum_tick: u64,
     /// Ticks whose envelopes were truncated, each with whether a majority had received it. Their
@@ -350,6 +350,11 @@ impl Replicas {
     /// Drops the truncations covered by a window ending at `end_lsn`, and the locations of
     /// envelopes evicted below `memory_lsn`.
     pub fn sealed(&mut self, end_lsn: u64, memory_lsn: u64) {
+        debug_assert_eq!(
+            self.settled_lsn(end_lsn),
+            end_lsn,
+            "a window has an uncommitted envelope, or lacks a truncation marker"
+        );
         while self.truncations.front().is_some_and(|(_, end)| *end <= end_lsn) {
             self.truncations.pop_front();
         }
@@ -360,6 +365,7 @@ impl Replicas {
                 stream.held.shrink_to(2 * stream.held.len());
             }
         }
+        self.check_invariants();
     }
 
     /// Tracks a newly appended envelope and queues it for the followers.
@@ -372,8 +378,13 @@ impl Replicas {
         if !matches!(stream.role, Role::Leaderless) {
             self.awaited_bytes += u64::from(held.length);
         }
+        debug_assert!(
+            stream.held.back().is_none_or(|last| last.lsn + u64::from(last.length) <= held.lsn),
+            "slot {slot}: envelope {sequence} is not at the end of the log"
+        );
         stream.held.push_back(held);
         stream.uncommitted.push_back(open);
+        stream.check_invariants(slot);
         self.unsynced.push_back(Unsynced { end_lsn, slot, next: sequence + 1 });
         if let Role::Leading(followers) = &mut stream.role {
             for follower in followers.iter_mut().filter(|follower| follower.next.is_some()) {
@@ -434,6 +445,7 @@ impl Replicas {
     ) {
         let Some(stream) = self.stream(slot) else { return };
         let Some(to) = stream.majority() else { return };
+        debug_assert!(to <= ends.next(slot), "slot {slot}: the majority at {to} is ahead of the leader");
         if ends.first_of(slot, stream.epoch).is_some_and(|first| first < to) {
             self.commit(slot, to, updates);
         }
@@ -471,6 +483,10 @@ impl Replicas {
         if to <= stream.committed {
             return;
         }
+        debug_assert!(
+            stream.majority().is_none_or(|synced| to <= synced),
+            "slot {slot}: the leader commits up to {to} before a majority has synced"
+        );
         stream.committed = to;
         while stream.uncommitted.front().is_some_and(|open| open.sequence < to) {
             let Some(&held) = stream.uncommitted_locations().next() else { break };
@@ -488,6 +504,7 @@ impl Replicas {
             }
             finish_creation(&mut self.pending_creations, open.creates_topic);
         }
+        stream.check_invariants(slot);
         if let Role::Leading(followers) = &mut stream.role {
             for follower in followers.iter_mut().filter(|follower| !follower.is_watermark_queued) {
                 follower.is_watermark_queued = true;

@@ -103,6 +103,7 @@ impl Replication {
                     (stream.may_have_lost_acked, stream.is_behind) = (false, true);
                 }
             }
+            stream.check_invariants(slot);
             replicas.awaited_bytes += stream.awaited_bytes();
             (0..waits).for_each(|_| replicas.wait_for(tick));
             replicas.restore_quorum_waits(slot, &self.ends);
@@ -174,6 +175,7 @@ impl Replication {
     /// exchanged again.
     pub fn lose_peer(&mut self, peer: u16) {
         let Some(replicas) = &mut self.replicas else { return };
+        replicas.check_invariants();
         replicas.peers.remove(&peer);
         let mut led = Vec::new();
         for (slot, stream) in (0_u16..).zip(&mut replicas.streams) {

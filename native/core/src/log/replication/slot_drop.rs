@@ -32,6 +32,7 @@ impl Replication {
         let Some(stream) = replicas.stream(slot) else { return };
         (stream.committed, stream.synced, stream.unreplicated_end, stream.initial_end) = (0, 0, 0, 0);
         (stream.held, stream.is_behind) = (VecDeque::new(), true);
+        stream.check_invariants(slot);
     }
 }
 

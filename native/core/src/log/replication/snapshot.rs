@@ -169,6 +169,7 @@ impl Storage {
             (stream.committed, stream.synced) = (replication.ends.next(*slot), replication.ends.next(*slot));
             // Only a disk read detects the sequence gaps, which must not be shipped to a follower.
             stream.held.clear();
+            stream.check_invariants(*slot);
         }
     }
 

@@ -18,7 +18,15 @@ const CARRY_SHARE: u64 = 4;
 impl Log {
     /// Truncates a slot from sequence `from` and appends a truncation marker.
     pub(super) fn truncate(&mut self, slot: u16, from: u64) {
+        debug_assert!(self.replication.check_leads(slot).is_err(), "slot {slot}: a leader truncates its log");
         let first_lsn = self.roll_back(slot, from);
+        debug_assert!(
+            self.replication
+                .stream_of(slot)
+                .and_then(|it| it.held.back())
+                .is_none_or(|last| last.sequence < from),
+            "slot {slot}: truncation from {from} includes a committed envelope"
+        );
         self.storage.append_truncation(slot, from, &mut self.replication);
         self.replication.track_truncation(first_lsn, &self.storage.memory);
     }
@@ -215,6 +223,7 @@ impl Storage {
         let stream = replication.replicas.as_deref_mut().and_then(|replicas| replicas.stream(slot));
         let stream = stream.expect("the slot has uncommitted envelopes");
         let at = stream.held.partition_point(|other| other.sequence < held.sequence);
+        debug_assert_eq!(stream.held[at].lsn, held.lsn, "slot {slot}: the wrong envelope is relocated");
         stream.held[at].lsn = lsn;
     }
 }
@@ -254,6 +263,7 @@ impl Replication {
             replicas.unsynced.retain(|unsynced| unsynced.slot != slot || unsynced.next <= from);
             if let Some(stream) = replicas.stream(slot) {
                 stream.synced = stream.synced.min(from);
+                stream.check_invariants(slot);
             }
         }
     }
