@@ -1,14 +1,19 @@
-"""An asyncio event loop on the virtual clock. An exception in a callback fails the run."""
+"""An event loop on the virtual clock. An exception in a callback, or a panic, fails the run."""
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeGuard
 
 from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
 
 if TYPE_CHECKING:
     from tests.sim.host import Host
+
+
+def is_panic(error: BaseException | None) -> TypeGuard[BaseException]:
+    """Return whether an error is a Rust panic, which is no ``Exception`` and cannot be imported."""
+    return type(error).__name__ == "PanicException"
 
 
 class Loop(asyncio.AbstractEventLoop):
@@ -42,6 +47,10 @@ class Loop(asyncio.AbstractEventLoop):
     def _run(self, handle: asyncio.TimerHandle) -> None:
         if not handle.cancelled():
             self.within(handle._run)
+            # A task stores its exception, which the code that awaits it may discard.
+            task = getattr(handle._callback, "__self__", None)
+            if isinstance(task, asyncio.Task) and is_panic(task._exception):
+                task.result()
 
     def within(self, act: Callable[[], Any]) -> Any:
         """Call a function with this loop set as the running loop."""
@@ -75,5 +84,6 @@ class Loop(asyncio.AbstractEventLoop):
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         # The tasks of a crashed process never retrieve their exceptions.
         is_running = self._host.world.hosts.get(self._host.name) is self._host
-        if is_running and isinstance(error := context.get("exception"), Exception):
+        error = context.get("exception")
+        if is_panic(error) or (is_running and isinstance(error, Exception)):
             raise error

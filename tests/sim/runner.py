@@ -174,14 +174,22 @@ class _Library:
 def run_scenario(
     seed: int, scenario: Callable[["World"], Result], names: Sequence[str] = ""
 ) -> Result:
-    """Run a scenario on a new ``World`` and clean up. Call ``begin`` first."""
+    """Run a scenario on a new ``World`` and clean up. Call ``begin`` first.
+
+    A panic raises AssertionError, like any other violation.
+    """
     from sprawl.log.store.reader_table import ReaderTable
+    from tests.sim.loop import is_panic
     from tests.sim.world import World
 
     with _folder() as folder:
         world = World(seed, folder, names)
         try:
             return scenario(world)
+        except BaseException as error:
+            if is_panic(error):
+                raise AssertionError(f"panic in native code: {error}") from error
+            raise
         finally:
             _library.release_all()
             for shelf in world.shelves:
