@@ -297,7 +297,7 @@ class BucketReader:
 
     def read(self, offset: int) -> None:
         """Read up to 1,000 messages of the largest topic, starting at ``offset``."""
-        topic_id = max(self._segments, key=lambda segment: segment[0][5])[0][0]
+        topic_id = max(self._segments, key=lambda segment: segment[0].records)[0].topic_id
         for (found_id, partition, _, first, last, *_), manifest, footer in self._segments:
             if found_id == topic_id and first <= offset <= last:
                 place = manifest.locate(topic_id, partition, offset, 0, 0, 0)

@@ -3,6 +3,8 @@
 An *envelope* is a log entry: a 64-byte header and a record batch. An *LSN* is a byte position in
 the local log, and a *window* is a sealed, indexed range of it. A *tick* is one event loop
 iteration, and a *mark* is the tick number that a response waits on for durability.
+
+Long tuples are named in ``sprawl.native_types``, unless they are created per message or per batch.
 """
 
 import os
@@ -10,6 +12,25 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar, Literal, Self, TypeAlias, TypedDict, final
 
 from sprawl.broker.engine import Stats, StoredMessage, TopicInfo, TopicSummary
+from sprawl.native_types import (
+    CloudSpan,
+    CompactedPartition,
+    DeliveryGap,
+    Extent,
+    KafkaOffsets,
+    KafkaSearchStep,
+    LastBatch,
+    LogEntry,
+    PartitionOverRetention,
+    PartitionTransaction,
+    PendingDeadLetter,
+    ProducerState,
+    ProduceVerification,
+    ReadRequest,
+    RecordState,
+    ReplicaPosition,
+    ResizedBatch,
+)
 
 __version__: str
 
@@ -82,11 +103,10 @@ def encode_envelope(
 
 def decode_envelopes(
     data: bytes,
-) -> tuple[list[tuple[int, int, int, int, int, int, int, int, int, bytes]], int]:
+) -> tuple[list[LogEntry], int]:
     """Return the complete envelopes at the start of ``data`` and the number of bytes consumed.
 
-    Each is (kind, slot, epoch, partition, sequence, topic_id, append_ns, expiry_ns, records_count,
-    batch). Raises SprawlError (``invalid_batch``) for malformed input.
+    Raises SprawlError (``invalid_batch``) for malformed input.
     """
 
 def slot_of(name: str, partition: int) -> int:
@@ -127,10 +147,6 @@ _Buffer: TypeAlias = bytes | memoryview | Slice
 # base offset, window-relative LSN, bytes of envelope and batch, records, append time
 _PartitionEntry: TypeAlias = tuple[int, int, int, int, int]
 
-# A page request: topic id, partition, offset, start time (0 to use the offset), first in-memory
-# offset, records needed (0 for a full page)
-_Want: TypeAlias = tuple[int, int, int, int, int, int]
-
 class _WindowHeader(TypedDict):
     first_lsn: int
     end_lsn: int
@@ -155,8 +171,8 @@ def parse_file_header(page: _Buffer) -> tuple[int, int, int, int] | None:
 def encode_extent(kind: int, offset: int, lsn: int, spans: Sequence[tuple[int, int]]) -> bytes:
     """Encode a marker or an adopted extent, given each span's (kind, length). Raises ValueError."""
 
-def parse_extent(value: _Buffer) -> tuple[int, int, int, int, int, int] | None:
-    """Return an extent's (kind, file, offset, LSN, end LSN, size in the file); None if corrupt."""
+def parse_extent(value: _Buffer) -> Extent | None:
+    """Decode an extent header, or return None if it is corrupt."""
 
 def extent_spans(value: _Buffer) -> list[tuple[int, int]]:
     """Return the (kind, length) of each span of an extent, or [] if its header is corrupt."""
@@ -432,11 +448,10 @@ def entries_of_slots(
     Each is (window-relative LSN, bytes, slot, topic id, partition, base offset, records).
     """
 
-def last_entries(value: _Buffer) -> list[tuple[int, int, int, int, int, int]]:
+def last_entries(value: _Buffer) -> list[LastBatch]:
     """Return each partition's last batch in an index value. Raises LogDamaged.
 
-    Each is (topic id, partition, slot, base offset, records, append time). The final partition may
-    continue in the next value.
+    The final partition may continue in the next value.
     """
 
 def find_sequences(
@@ -822,14 +837,8 @@ class Replicas:
     def lose_peer(self, peer: int) -> None:
         """Reset replication with a peer after messages may have been lost."""
 
-    def positions(
-        self, slots: Sequence[int] | None = None
-    ) -> list[tuple[int, int, int, int, int, int]]:
-        """Return this node's log position in ``slots``, or in all replicated slots.
-
-        Each is (slot, current epoch, last envelope's epoch, end sequence, synced sequence, high
-        watermark).
-        """
+    def positions(self, slots: Sequence[int] | None = None) -> list[ReplicaPosition]:
+        """Return this node's log position in ``slots``, or in all replicated slots."""
 
     def slots_awaiting_commit(self) -> list[tuple[int, int]]:
         """Return (slot, high watermark) of the slots that have synced entries beyond it."""
@@ -1277,12 +1286,8 @@ class Engine:
     def expire(self) -> bool:
         """Run one bounded TTL pass. Return True if a backlog remains, which pauses ``overdue``."""
 
-    def overdue(self, count_max: int) -> list[tuple[tuple[int, int], int, int, int, int, int, int]]:
-        """Return partitions whose disk or cloud data exceeds retention, in round-robin order.
-
-        Each is ((topic id, partition), start offset, first in-memory offset, age cutoff, excess
-        bytes, excess records, end of cloud data).
-        """
+    def overdue(self, count_max: int) -> list[PartitionOverRetention]:
+        """Return partitions whose disk or cloud data exceeds retention, in round-robin order."""
 
     def retire(
         self,
@@ -1309,10 +1314,10 @@ class Engine:
     ) -> int | None:
         """Compute ``last_expiry`` for a batch from its index entries alone."""
 
-    def retire_cloud(self, spans: Sequence[_PartitionRange]) -> bool:
+    def retire_cloud(self, spans: Sequence[CloudSpan]) -> bool:
         """Apply retention to one partition's cloud ranges. Return True if more may follow."""
 
-    def skip_cloud_ranges(self, spans: Sequence[_PartitionRange]) -> None:
+    def skip_cloud_ranges(self, spans: Sequence[CloudSpan]) -> None:
         """Advance start offsets past whole cloud ranges, even if they are still readable."""
 
     def take_oldest_lookups(
@@ -1398,18 +1403,16 @@ class Engine:
         Return False, without a change, if its cloud-only range is no longer ``offsets``.
         """
 
-    def compacted_partitions(
-        self, now_ns: int
-    ) -> list[tuple[tuple[int, int], tuple[int, int], int, int, int, int, int, int | None]]:
-        """Return the fields of every ``sprawl.log.compaction.plan.Partition``."""
+    def compacted_partitions(self, now_ns: int) -> list[CompactedPartition]:
+        """Return the partitions of topics that have, or once had, a compacting policy."""
 
     def recount_stored(
         self,
-        resized: Sequence[tuple[int, int, int, int, int, int]],
+        resized: Sequence[ResizedBatch],
         before: TtlIndex,
         after: TtlIndex,
     ) -> None:
-        """Update the disk totals after compaction; see ``sprawl.log.compaction.plan.Resized``."""
+        """Update the disk totals after compaction."""
 
     def is_known(self, topic_id: int) -> bool:
         """Return whether a topic exists, or is deleted but not yet purged."""
@@ -1567,7 +1570,7 @@ class Engine:
 
     def message(
         self, topic_id: str, partition: int, offset: int, page: Page | None = None
-    ) -> StoredMessage | _Want | Literal["hidden"] | None:
+    ) -> StoredMessage | ReadRequest | Literal["hidden"] | None:
         """Return a message, or a page request if it was evicted; call again with that ``page``.
 
         Returns None if there is no such message, and ``hidden`` for a transaction marker or a
@@ -1667,20 +1670,11 @@ class LogTransactions:
     ) -> list[tuple[int, int]]:
         """Return the parts of a range whose locally stored records were aborted."""
 
-    def producers(self, topic_id: int, partition: int) -> list[tuple[int, int, int, int, int, int]]:
-        """List a partition's producers, with -1 for a missing value.
+    def producers(self, topic_id: int, partition: int) -> list[ProducerState]:
+        """List a partition's producers."""
 
-        Each is (id, epoch, last sequence, last append in ms, coordinator epoch, first open offset).
-        """
-
-    def open_transactions(
-        self, led_only: bool = True
-    ) -> list[tuple[int, str, int, int, int, int, int, int]]:
-        """List the open transactions, oldest first.
-
-        Each is (topic id, topic name, partition, producer id, epoch, first offset, start in ns,
-        coordinator epoch or -1).
-        """
+    def open_transactions(self, led_only: bool = True) -> list[PartitionTransaction]:
+        """List the open transactions, oldest first."""
 
     def is_stable(self, partition_index_value: _Buffer) -> bool:
         """Return whether all batches of a section 1 value are below their last stable offset."""
@@ -1931,7 +1925,7 @@ class Reader:
     """A log reader that returns messages already encoded in one response format."""
 
     @property
-    def remote_wants(self) -> list[_Want]:
+    def remote_wants(self) -> list[ReadRequest]:
         """The pages or time lookups to request from other nodes. Empty if ``want`` is local."""
 
     @property
@@ -1955,7 +1949,7 @@ class Reader:
     keep_alive: bool
     messages: int
     more: bool
-    want: _Want | None
+    want: ReadRequest | None
     """The page that must be loaded from disk or cloud before the next pull, if any."""
 
     def feed(self, page: Page) -> None:
@@ -1984,9 +1978,6 @@ class Reader:
 
         The reader has ``ended`` if this exceeds the limits of one read.
         """
-
-# topic id, partition, offset, attempts, whether a consumer terminated it
-_Dead: TypeAlias = tuple[int, int, int, int, bool]
 
 @final
 class PartitionStats:
@@ -2098,7 +2089,7 @@ class Subscription:
     more: bool
     """Whether the last pull stopped at a limit."""
 
-    want: _Want | None
+    want: ReadRequest | None
     """The disk read that the next pull needs, if any."""
 
     def __new__(
@@ -2131,11 +2122,8 @@ class Subscription:
         - ``drops_oldest``: at ``in_flight_max``, a new record displaces the oldest open one.
         """
 
-    def take_gaps(self) -> list[tuple[int, int, int, int, str]]:
-        """Take the unreported gaps as (topic id, partition, start, exclusive end, reason).
-
-        The reason is ``dropped``, ``retention``, ``damaged`` or ``lost_tail``.
-        """
+    def take_gaps(self) -> list[DeliveryGap]:
+        """Take the unreported gaps."""
 
     def seek(self, start: str, now_ns: int) -> None:
         """Move all partitions, or those in a cursor, to a read's ``from`` position.
@@ -2327,19 +2315,17 @@ class Subscription:
     def take_stalled(self) -> list[int]:
         """Take the consumer id of each lease that the last ``expire`` ended in a full partition."""
 
-    def dead(self, count_max: int) -> list[_Dead]:
+    def dead(self, count_max: int) -> list[PendingDeadLetter]:
         """Return up to ``count_max`` records that are waiting to be dead-lettered."""
 
     def message_state(
         self, partition_id: tuple[int, int], offset: int, key: bytes | None
-    ) -> tuple[str, int, int, int | None, list[int]] | None:
+    ) -> RecordState | None:
         """Return a message's delivery state, or None if its partition is not served here.
 
-        The result is (state, attempts, end of the lease or delay, blocking offset, earlier offsets
-        whose keys are unknown after a restore). The state is ``unread``, ``full`` (unread, and the
-        partition is at its limit), ``ready``, ``leased``, ``retry``, ``held``, ``fenced``,
-        ``suspect``, ``dead``, ``settled``, ``cancelled`` or ``retry_limit`` (unread, behind too
-        many retries).
+        Its name is ``unread``, ``full`` (unread, and the partition is at its limit), ``ready``,
+        ``leased``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
+        ``cancelled`` or ``retry_limit`` (unread, behind too many retries).
         """
 
     def count_unread_delayed(self, now_ns: int) -> int:
@@ -2409,7 +2395,7 @@ class PageLoader:
 
     def load(
         self,
-        want: _Want,
+        want: ReadRequest,
         end: int,
         entries: Sequence[tuple[int, int]],
         base_offsets: Sequence[int],
@@ -2443,7 +2429,7 @@ class Page:
 
     def __new__(
         cls,
-        want: _Want,
+        want: ReadRequest,
         end: int,
         parts: Sequence[_Buffer],
         gaps: Sequence[tuple[int, int]],
@@ -2507,7 +2493,7 @@ class RemoteReads:
 
     def offset_at(
         self, key: _PartitionKey, ns: int, searched_end: int | None
-    ) -> int | _Want | None:
+    ) -> int | ReadRequest | None:
         """Return the first offset appended at or after ``ns``, or the page to search first.
 
         ``searched_end`` is the end of such a page that had no match.
@@ -2515,7 +2501,7 @@ class RemoteReads:
 
     def read(
         self, key: _PartitionKey, offset: int, records: int, bytes_max: int
-    ) -> tuple[bytes, int, list[tuple[int, int]]] | _Want | None:
+    ) -> tuple[bytes, int, list[tuple[int, int]]] | ReadRequest | None:
         """Return an exported page of committed records, a page to load, or None if out of range."""
 
     def committed(self, page: Page) -> Page | None:
@@ -2538,7 +2524,6 @@ class Slice:
     def __len__(self) -> int: ...
 
 _Cover: TypeAlias = tuple[int, int, int, int]
-_PartitionRange: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int]
 
 def write_progress(subscriptions: Sequence[Subscription], all: bool, now_ns: int) -> None:
     """Append changed progress to ``$sys.subscriptions``. Does nothing without a disk tier.
@@ -2587,14 +2572,10 @@ class SegmentManifest:
     checksums: list[tuple[int, int, int]]
     part: tuple[int, int]
     covers: list[_Cover]
-    partitions: list[_PartitionRange]
+    partitions: list[CloudSpan]
     def __new__(cls, data: _Buffer) -> SegmentManifest: ...
-    def partition(self, topic_id: int, partition: int) -> _PartitionRange | None:
-        """Return a partition's range in this segment, or None.
-
-        The fields are topic id, partition, slot, first offset, last offset, records, oldest ns,
-        newest ns, original log bytes, and last expiry in ns (0 for never).
-        """
+    def partition(self, topic_id: int, partition: int) -> CloudSpan | None:
+        """Return a partition's range in this segment, or None."""
 
     def empty_part(self, slot: int) -> bytes:
         """Encode a part of this manifest that has no partitions."""
@@ -2611,7 +2592,7 @@ class SegmentManifest:
         ``obsolete`` has results of ``KeyIndex.obsolete_offsets`` by partition. Raises LogDamaged.
         """
 
-    def spans(self, topic_id: int, partition: int) -> list[_PartitionRange]:
+    def spans(self, topic_id: int, partition: int) -> list[CloudSpan]:
         """Split a partition's range into spans by expiry second, in offset order."""
 
     def slots(self, bytes_max: int) -> list[tuple[int, list[bytes]]]:
@@ -2699,20 +2680,13 @@ class KafkaConnection:
         list[int],
         tuple[str, str] | None,
         str | None,
-        int
-        | str
-        | bytes
-        | KafkaFetch
-        | tuple[str, int, int, int, list[tuple[int, int, int]]]
-        | None,
+        int | str | bytes | KafkaFetch | ProduceVerification | None,
     ]:
         """Process ``data[:size]``. Return responses, commit sequences, denial, rejection and step.
 
         A denial is an action and a topic, and a rejection describes an invalid batch. The step is
         None to wait for input, True to wait for a commit, nanoseconds to pause, a request or Fetch
-        to respond to, or the reason to close. A tuple asks for a check with a transaction
-        coordinator: the transactional id, producer id, epoch, Produce version, and the topic id,
-        number and slot of each partition.
+        to respond to, a check to make with a transaction coordinator, or the reason to close.
         """
 
     def reject_verification(self, code: int, message: str) -> None:
@@ -2762,7 +2736,7 @@ class KafkaFetch:
     def confirm_leadership(self) -> None:
         """Report offsets beyond the log as out of range, instead of as a possible leader change."""
 
-    def wants(self) -> list[tuple[int, tuple[int, int, int, int, int, int]]]:
+    def wants(self) -> list[tuple[int, ReadRequest]]:
         """List the reads from lower tiers, each with an index for ``feed``."""
 
     def feed(self, index: int, page: Page | None) -> None:
@@ -2797,7 +2771,7 @@ class KafkaEpochSearch:
         """Do bounded work. Return the error code, epoch and end offset once they are known."""
 
     @property
-    def want(self) -> tuple[int, int, int, int, int, int] | None:
+    def want(self) -> ReadRequest | None:
         """The read from a lower tier that the next step needs."""
 
     def feed(self, page: Page) -> None:
@@ -2822,22 +2796,14 @@ class KafkaOffsetSearch:
     @staticmethod
     def partition_offsets(
         engine: object, topic: str, partition: int, *, is_read_committed: bool = False
-    ) -> tuple[int, tuple[int, int], int, int, int]:
-        """Return an error code, the topic id and epoch, and three offsets of a partition.
+    ) -> KafkaOffsets:
+        """Return the offsets of a partition, or an error code."""
 
-        They are the log start offset, the end of the cloud-only records, and the high watermark or
-        the last stable offset.
-        """
-
-    def step(self, now_ns: int) -> tuple[int, int, int, tuple[int, int], bool]:
-        """Do bounded work.
-
-        Return an error code, the next offset, the bytes read, the step's largest timestamp with its
-        offset, and whether the search has ended.
-        """
+    def step(self, now_ns: int) -> KafkaSearchStep:
+        """Do bounded work."""
 
     @property
-    def want(self) -> tuple[int, int, int, int, int, int] | None:
+    def want(self) -> ReadRequest | None:
         """The page that the next step needs."""
 
     def feed(self, page: Page) -> None:

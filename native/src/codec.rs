@@ -11,6 +11,7 @@ use sprawl_core::ids::{self, MessageId, Position};
 use sprawl_core::problem::{Code, Problem};
 
 use crate::errors::to_py;
+use crate::named_tuples::LogEntry;
 
 /// Input size from which work runs without the GIL.
 const RELEASE_FROM: usize = 64 * 1024;
@@ -251,29 +252,27 @@ fn invalid_envelope(error: &sprawl_core::envelope::EnvelopeError, at: usize) -> 
     to_py(Problem::new(Code::InvalidBatch, format!("envelope at byte {}: {}", at + error.at, error.reason)))
 }
 
-type PyEnvelope<'py> = (u8, u16, u32, u16, u64, u64, i64, i64, u32, Bound<'py, PyBytes>);
-
 /// Decodes the complete envelopes at the start of `data`, and returns them with the number of bytes
 /// consumed.
 #[pyfunction]
-fn decode_envelopes<'py>(py: Python<'py>, data: &[u8]) -> PyResult<(Vec<PyEnvelope<'py>>, usize)> {
+fn decode_envelopes(py: Python<'_>, data: &[u8]) -> PyResult<(Vec<LogEntry>, usize)> {
     let (mut out, mut at) = (Vec::new(), 0);
     while let Some((found, length)) =
         Envelope::check(&data[at..]).map_err(|error| invalid_envelope(&error, at))?
     {
         let batch = PyBytes::new(py, &data[at + ENVELOPE_LEN..at + length]);
-        out.push((
-            found.kind,
-            found.slot,
-            found.epoch,
-            found.partition,
-            found.sequence,
-            found.topic_id,
-            found.append_ns,
-            found.expiry_ns,
-            found.records_count,
-            batch,
-        ));
+        out.push(LogEntry {
+            kind: found.kind,
+            slot: found.slot,
+            epoch: found.epoch,
+            partition: found.partition,
+            sequence: found.sequence,
+            topic_id: found.topic_id,
+            append_ns: found.append_ns,
+            expiry_ns: found.expiry_ns,
+            records_count: found.records_count,
+            batch: batch.unbind(),
+        });
         at += length;
     }
     Ok((out, at))

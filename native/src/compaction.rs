@@ -2,28 +2,9 @@
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use sprawl_core::compaction::{self, ScanSummary};
-use sprawl_core::log::CompactedPartition;
 
 use crate::errors::to_py;
 use crate::reader::Page;
-
-pub type PyPartition = ((u64, u16), (u16, u16), u64, u64, u64, i64, i64, Option<u64>);
-/// Topic id, partition, base offset, record count, old length and new length of a batch.
-pub type PyResized = (u64, u16, u64, u32, u32, u32);
-
-pub fn to_partition(partition: CompactedPartition) -> PyPartition {
-    let CompactedPartition {
-        id,
-        slots,
-        start_offset,
-        end,
-        cloud_end,
-        cutoff_ns,
-        tombstone_cutoff_ns,
-        max_lag_s,
-    } = partition;
-    (id, slots, start_offset, end, cloud_end, cutoff_ns, tombstone_cutoff_ns, max_lag_s)
-}
 
 #[pyclass(module = "sprawl._native")]
 pub struct KeyIndex {

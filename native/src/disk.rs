@@ -7,6 +7,7 @@ use sprawl_core::disk::{self, Corruption, Header, KeyEntry, Pair, PartitionEntri
 
 use crate::codec::released;
 use crate::errors::to_py;
+use crate::named_tuples::LastBatch;
 use crate::slice::{Slice, View};
 
 fn corrupt(corruption: Corruption) -> PyErr {
@@ -205,14 +206,19 @@ fn entries_of_slots(value: View, slots: disk::SlotBits) -> PyResult<Vec<PyNamed>
         .collect())
 }
 
-type PyLast = (u64, u16, u16, u64, u32, i64);
-
 #[pyfunction]
-fn last_entries(value: View) -> PyResult<Vec<PyLast>> {
+fn last_entries(value: View) -> PyResult<Vec<LastBatch>> {
     let entries = PartitionEntries::open(&value).map_err(corrupt)?.last_of_each();
     Ok(entries
         .into_iter()
-        .map(|last| (last.topic_id, last.partition, last.slot, last.base, last.records, last.append_ns))
+        .map(|last| LastBatch {
+            topic_id: last.topic_id,
+            partition: last.partition,
+            slot: last.slot,
+            base: last.base,
+            records: last.records,
+            append_ns: last.append_ns,
+        })
         .collect())
 }
 

@@ -2,7 +2,8 @@
 use crate::access::Grant;
 use crate::codec::released;
 use crate::engine::Engine;
-use crate::reader::{want_tuple, Page, WantTuple};
+use crate::named_tuples::{KafkaOffsets, KafkaSearchStep, ProduceVerification, ReadRequest};
+use crate::reader::{read_request, Page};
 use crate::slice::Slice;
 use crate::socket_io::{commit_buffer, offer_buffer, with_received, write_available};
 use pyo3::prelude::*;
@@ -51,10 +52,14 @@ impl KafkaConnection {
             Step::More => py.None(),
             Step::Blocked => true.into_py_any(py)?,
             Step::Pause(ns) => ns.into_py_any(py)?,
-            Step::Verify(it) => {
-                (it.transactional_id, it.producer.0, it.producer.1, it.version, it.partitions)
-                    .into_py_any(py)?
+            Step::Verify(it) => ProduceVerification {
+                transactional_id: it.transactional_id,
+                producer_id: it.producer.0,
+                producer_epoch: it.producer.1,
+                version: it.version,
+                partitions: it.partitions,
             }
+            .into_py_any(py)?,
             Step::Request(bytes) => PyBytes::new(py, &bytes).into_py_any(py)?,
             Step::Fetch(inner) => KafkaFetch { engine: self.engine.clone_ref(py), inner }.into_py_any(py)?,
             Step::Close(reason) => reason.into_py_any(py)?,
@@ -144,9 +149,9 @@ impl KafkaFetch {
         self.inner.confirm_leadership();
     }
 
-    fn wants(&self) -> Vec<(usize, WantTuple)> {
+    fn wants(&self) -> Vec<(usize, ReadRequest)> {
         let wants = self.inner.wants(&mut self.engine.get().lock().edge);
-        wants.iter().map(|(index, want)| (*index, want_tuple(want))).collect()
+        wants.iter().map(|(index, want)| (*index, read_request(want))).collect()
     }
 
     fn feed(&mut self, index: usize, page: Option<&Page>) {
@@ -175,12 +180,6 @@ impl KafkaFetchResponse {
         })
     }
 }
-
-/// An error code, the topic id and epoch, the log start offset, the end of the cloud-only records
-/// and the end for the isolation level.
-type Offsets = (i16, (u64, u32), u64, u64, u64);
-/// An error code and the fields of `Scanned`.
-type Scanned = (i16, u64, usize, (i64, i64), bool);
 
 fn isolation(is_read_committed: bool) -> Isolation {
     if is_read_committed {
@@ -221,29 +220,52 @@ impl KafkaOffsetSearch {
 
     #[staticmethod]
     #[pyo3(signature = (engine, topic, partition, *, is_read_committed=false))]
-    fn partition_offsets(engine: &Engine, topic: &str, partition: i32, is_read_committed: bool) -> Offsets {
+    fn partition_offsets(
+        engine: &Engine,
+        topic: &str,
+        partition: i32,
+        is_read_committed: bool,
+    ) -> KafkaOffsets {
         match kafka::PartitionOffsets::new(
             &mut engine.lock().edge,
             topic,
             partition,
             isolation(is_read_committed),
         ) {
-            Ok(it) => (0, it.history, it.earliest, it.cloud_end, it.latest),
-            Err(code) => (code as i16, (0, 0), 0, 0, 0),
+            Ok(it) => KafkaOffsets {
+                error_code: 0,
+                history: it.history,
+                earliest: it.earliest,
+                cloud_end: it.cloud_end,
+                latest: it.latest,
+            },
+            Err(code) => KafkaOffsets { error_code: code as i16, ..KafkaOffsets::default() },
         }
     }
 
-    fn step(&mut self, now_ns: i64) -> Scanned {
+    fn step(&mut self, now_ns: i64) -> KafkaSearchStep {
         let edge = &mut self.engine.get().lock().edge;
         match self.inner.as_mut().map_err(|code| *code).and_then(|search| search.step(edge, now_ns)) {
-            Ok(it) => (0, it.end, it.bytes, it.largest, it.is_done),
-            Err(code) => (code as i16, 0, 0, (-1, -1), true),
+            Ok(it) => KafkaSearchStep {
+                error_code: 0,
+                end: it.end,
+                read_bytes: it.bytes,
+                largest: it.largest,
+                is_done: it.is_done,
+            },
+            Err(code) => KafkaSearchStep {
+                error_code: code as i16,
+                end: 0,
+                read_bytes: 0,
+                largest: (-1, -1),
+                is_done: true,
+            },
         }
     }
 
     #[getter]
-    fn want(&self) -> Option<WantTuple> {
-        self.inner.as_ref().ok()?.reader.want(&self.engine.get().lock().edge.log).as_ref().map(want_tuple)
+    fn want(&self) -> Option<ReadRequest> {
+        self.inner.as_ref().ok()?.reader.want(&self.engine.get().lock().edge.log).as_ref().map(read_request)
     }
 
     fn feed(&mut self, page: &Page) {
@@ -277,14 +299,14 @@ impl KafkaEpochSearch {
     }
 
     #[getter]
-    fn want(&self) -> Option<WantTuple> {
+    fn want(&self) -> Option<ReadRequest> {
         self.inner
             .as_ref()
             .ok()?
             .reader
             .want_few(&self.engine.get().lock().edge.log, 1)
             .as_ref()
-            .map(want_tuple)
+            .map(read_request)
     }
 
     fn feed(&mut self, page: &Page) {

@@ -21,6 +21,7 @@ mod journal;
 mod kafka;
 mod link;
 mod log_files;
+mod named_tuples;
 mod page_loader;
 mod partition_info;
 mod reader;
@@ -92,6 +93,7 @@ mod _native {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        super::named_tuples::import_classes(module.py())?;
         super::codec::register(module)?;
         super::disk::register(module)?;
         super::journal::register(module)?;

@@ -1,7 +1,8 @@
 //! Reads a page of batches from the log files in one call without the GIL.
 use crate::commits::locked;
 use crate::log_files::{os_error, DirectReader, ExtentReader};
-use crate::reader::{want_of, Page, WantTuple};
+use crate::named_tuples::ReadRequest;
+use crate::reader::{want_of, Page};
 use pyo3::prelude::*;
 use sprawl_core::arena::{Chunk, Slice, Tail};
 use sprawl_core::edge::read::page::{self, Want};
@@ -33,7 +34,7 @@ impl PageLoader {
     #[pyo3(signature = (want, end, entries, base_offsets, reader, *, is_direct=false))]
     fn load(
         &self,
-        want: WantTuple,
+        want: ReadRequest,
         end: u64,
         entries: Vec<EntryRange>,
         base_offsets: Vec<u64>,

@@ -1,4 +1,5 @@
 //! Bindings of log readers, which return encoded response bytes.
+use crate::named_tuples::ReadRequest;
 use crate::slice::{Slice, View};
 use crate::state::{EngineState, Shared};
 use pyo3::exceptions::PyValueError;
@@ -16,15 +17,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Minimum batch size for zero-copy sends. Below it, one copy is cheaper than three buffers.
 const LEASE_BYTES: usize = 32 * 1024;
 
-/// A page request: topic id, partition, offset, start time (0 to use the offset), end offset, and
-/// records needed (0 for a full page).
-pub type WantTuple = (u64, u16, u64, i64, u64, u64);
-
-pub fn want_tuple(want: &Want) -> WantTuple {
-    (want.topic_id, want.partition, want.offset, want.since_ns, want.end, want.records)
+pub fn read_request(want: &Want) -> ReadRequest {
+    let Want { topic_id, partition, offset, since_ns, end, records } = *want;
+    ReadRequest { topic_id, partition, offset, since_ns, end, records }
 }
 
-pub fn want_of((topic_id, partition, offset, since_ns, end, records): WantTuple) -> Want {
+pub fn want_of(request: ReadRequest) -> Want {
+    let ReadRequest { topic_id, partition, offset, since_ns, end, records } = request;
     Want { topic_id, partition, offset, since_ns, end, records }
 }
 
@@ -201,10 +200,10 @@ impl Reader {
     }
 
     #[getter]
-    fn want(&self) -> Option<WantTuple> {
+    fn want(&self) -> Option<ReadRequest> {
         let inner = self.engine.lock();
         let want = self.lock().waiting.want(&inner.edge.log)?;
-        Some(want_tuple(&want))
+        Some(read_request(&want))
     }
 
     fn feed(&self, page: &Page) {
@@ -213,11 +212,11 @@ impl Reader {
     }
 
     #[getter]
-    fn remote_wants(&self) -> Vec<WantTuple> {
+    fn remote_wants(&self) -> Vec<ReadRequest> {
         let inner = self.engine.lock();
         let waiting = &self.lock().waiting;
         let messages_max = if waiting.streams { u64::MAX } else { waiting.messages_max };
-        waiting.reader.remote_wants(&inner.edge.log, messages_max).iter().map(want_tuple).collect()
+        waiting.reader.remote_wants(&inner.edge.log, messages_max).iter().map(read_request).collect()
     }
 
     #[getter]
@@ -317,7 +316,7 @@ impl Page {
     #[pyo3(signature = (want, end, parts, gaps, *, is_cold = false))]
     fn new(
         py: Python<'_>,
-        want: WantTuple,
+        want: ReadRequest,
         end: u64,
         parts: Vec<View>,
         gaps: Vec<(u64, u64)>,

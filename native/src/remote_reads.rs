@@ -1,7 +1,8 @@
 //! Bindings for reads between nodes: the serving side and the state of remote partitions.
 use crate::engine::Engine;
+use crate::named_tuples::ReadRequest;
 use crate::partition_info::partition_info;
-use crate::reader::{self, export_page, want_tuple, PyPage, WantTuple};
+use crate::reader::{self, export_page, read_request, PyPage};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use sprawl_core::edge::read::page::{Page, Want};
@@ -19,7 +20,7 @@ type PyOffsets = (u32, u64, u64, u64, u64, u64, i64, i64);
 enum Stored<'py> {
     Offset(u64),
     Page(PyPage<'py>),
-    Evicted(WantTuple),
+    Evicted(ReadRequest),
 }
 
 fn keys(log: &Log, handles: Vec<u32>) -> Vec<Key> {
@@ -164,7 +165,7 @@ impl RemoteReads {
             }
             let (offset, end) = (local.start_offset(), local.memory_start());
             let want = Want { topic_id: key.0, partition: key.1, offset, since_ns, end, records: 1 };
-            Some(Stored::Evicted(want_tuple(&want)))
+            Some(Stored::Evicted(read_request(&want)))
         })
     }
 
@@ -181,7 +182,10 @@ impl RemoteReads {
             let local = Some(log.partition(handle))
                 .filter(|local| (local.start_offset()..local.last_stable_offset()).contains(&offset))?;
             if log.storage.disk.has_disk() && offset < local.memory_start() {
-                return Some(Stored::Evicted((key.0, key.1, offset, 0, local.memory_start(), records)));
+                let end = local.memory_start();
+                let request =
+                    ReadRequest { topic_id: key.0, partition: key.1, offset, since_ns: 0, end, records };
+                return Some(Stored::Evicted(request));
             }
             let (bytes, end) = log.partitions().copy_entries(
                 handle,

@@ -2,6 +2,7 @@
 use crate::dispatcher::Dispatcher;
 use crate::engine::Engine;
 use crate::errors::to_py;
+use crate::named_tuples::ReplicaPosition;
 use crate::slice::View;
 use crate::snapshots::SlotSnapshots;
 use pyo3::prelude::*;
@@ -10,8 +11,6 @@ use sprawl_core::log::{AssignedRole, CatchUpRead, StateRecord};
 use sprawl_core::problem::Code;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Slot, current epoch, last envelope's epoch, end sequence, synced sequence and high watermark.
-type PyPosition = (u16, u32, u32, u64, u64, u64);
 /// Partitions to wake, whether to report positions, whether memory was full, and errors by slot.
 type PyOutcome = (Vec<u32>, bool, bool, Vec<(u16, String, bool)>);
 type PyWant = (u16, u64, u64);
@@ -146,7 +145,7 @@ impl Replicas {
     }
 
     #[pyo3(signature = (slots = None))]
-    fn positions(&self, slots: Option<Vec<u16>>) -> Vec<PyPosition> {
+    fn positions(&self, slots: Option<Vec<u16>>) -> Vec<ReplicaPosition> {
         let log = &self.engine.get().lock().edge.log;
         let positions = if let Some(mut slots) = slots {
             slots.sort_unstable();
@@ -155,7 +154,17 @@ impl Replicas {
         } else {
             log.replication.positions()
         };
-        positions.iter().map(|s| (s.slot, s.epoch, s.last, s.end, s.synced, s.committed)).collect()
+        positions
+            .iter()
+            .map(|it| ReplicaPosition {
+                slot: it.slot,
+                epoch: it.epoch,
+                last_epoch: it.last,
+                end: it.end,
+                synced: it.synced,
+                committed: it.committed,
+            })
+            .collect()
     }
 
     fn slots_awaiting_commit(&self) -> Vec<(u16, u64)> {

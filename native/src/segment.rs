@@ -10,6 +10,7 @@ use sprawl_core::segment::{
 
 use crate::codec::released;
 use crate::errors::to_py;
+use crate::named_tuples::CloudSpan;
 use crate::slice::{Slice, View};
 
 fn to_py_error(error: SegmentError) -> PyErr {
@@ -22,18 +23,24 @@ fn to_covers(covers: &[Cover]) -> Vec<PyCover> {
     covers.iter().map(|cover| (cover.slot, cover.epoch, cover.first, cover.last)).collect()
 }
 
-pub type PyRange = (u64, u16, u16, u64, u64, u32, i64, i64, u64, i64);
-
-fn to_range(range: &PartitionRange) -> PyRange {
-    let PartitionRange { topic_id, partition, slot, first, last, count, oldest_ns, newest_ns, .. } = *range;
-    let (log_bytes, last_expiry_ns) = (range.log_bytes, range.last_expiry_ns);
-    (topic_id, partition, slot, first, last, count, oldest_ns, newest_ns, log_bytes, last_expiry_ns)
+fn to_range(range: &PartitionRange) -> CloudSpan {
+    CloudSpan {
+        topic_id: range.topic_id,
+        partition: range.partition,
+        slot: range.slot,
+        first: range.first,
+        last: range.last,
+        records: range.count,
+        oldest_ns: range.oldest_ns,
+        newest_ns: range.newest_ns,
+        log_bytes: range.log_bytes,
+        expiry_ns: range.last_expiry_ns,
+    }
 }
 
 /// Reverses [`to_range`]. The row number is not preserved.
-pub fn from_range(range: PyRange) -> PartitionRange {
-    let (topic_id, partition, slot, first, last, count, oldest_ns, newest_ns, log_bytes, last_expiry_ns) =
-        range;
+pub fn from_range(range: CloudSpan) -> PartitionRange {
+    let CloudSpan { topic_id, partition, slot, first, last, oldest_ns, newest_ns, log_bytes, .. } = range;
     PartitionRange {
         topic_id,
         first,
@@ -42,8 +49,8 @@ pub fn from_range(range: PyRange) -> PartitionRange {
         oldest_ns,
         newest_ns,
         log_bytes,
-        last_expiry_ns,
-        count,
+        last_expiry_ns: range.expiry_ns,
+        count: range.records,
         partition,
         slot,
     }
@@ -155,15 +162,15 @@ impl SegmentManifest {
     }
 
     #[getter]
-    fn partitions(&self) -> Vec<PyRange> {
+    fn partitions(&self) -> Vec<CloudSpan> {
         self.inner.partitions.iter().map(to_range).collect()
     }
 
-    fn partition(&self, topic_id: u64, partition: u16) -> Option<PyRange> {
+    fn partition(&self, topic_id: u64, partition: u16) -> Option<CloudSpan> {
         self.inner.partition(topic_id, partition).map(to_range)
     }
 
-    fn spans(&self, topic_id: u64, partition: u16) -> Vec<PyRange> {
+    fn spans(&self, topic_id: u64, partition: u16) -> Vec<CloudSpan> {
         let index = self.inner.find(topic_id, partition);
         index.map_or_else(Vec::new, |index| self.inner.spans(index).iter().map(to_range).collect())
     }

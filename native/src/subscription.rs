@@ -1,7 +1,8 @@
 //! Python bindings for subscriptions. Each call handles a batch of messages or acknowledgements.
 use crate::engine::Engine;
 use crate::errors::to_py;
-use crate::reader::{want_tuple, Page, WantTuple};
+use crate::named_tuples::{DeliveryGap, RecordState, PendingDeadLetter, ReadRequest};
+use crate::reader::{read_request, Page};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
@@ -110,12 +111,6 @@ fn slot_bits(py: Python<'_>, slots: impl IntoIterator<Item = u16>) -> Bound<'_, 
 
 /// Slot, partition, progress and leases.
 type PySnapshot<'py> = (u16, PartitionId, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
-
-/// Topic id, partition, offset, attempts, and whether a consumer terminated the record.
-type PyDead = (u64, u16, u64, u16, bool);
-
-/// The fields of a `RecordState`.
-type PyRecordState = (&'static str, u16, i64, Option<u64>, Vec<u64>);
 
 /// The fields of a [`KeyReport`].
 type PyKeyReport = (u64, Vec<u16>, i64, Vec<(i64, u64)>);
@@ -560,8 +555,8 @@ impl Subscription {
     }
 
     #[getter]
-    fn want(&self) -> Option<WantTuple> {
-        self.lock().subscription.want().as_ref().map(want_tuple)
+    fn want(&self) -> Option<ReadRequest> {
+        self.lock().subscription.want().as_ref().map(read_request)
     }
 
     fn feed(&self, page: &Page) {
@@ -679,10 +674,14 @@ impl Subscription {
         self.lock().subscription.due_ns()
     }
 
-    fn dead(&self, count_max: usize) -> Vec<PyDead> {
+    fn dead(&self, count_max: usize) -> Vec<PendingDeadLetter> {
         let dead = self.lock().subscription.dead(count_max);
-        let tuple = |dead: core::Dead| {
-            (dead.topic_id, dead.partition, dead.offset, dead.attempts, dead.cause == Cause::Terminated)
+        let tuple = |dead: core::Dead| PendingDeadLetter {
+            topic_id: dead.topic_id,
+            partition: dead.partition,
+            offset: dead.offset,
+            attempts: dead.attempts,
+            is_terminated: dead.cause == Cause::Terminated,
         };
         dead.into_iter().map(tuple).collect()
     }
@@ -692,9 +691,15 @@ impl Subscription {
         partition_id: PartitionId,
         offset: u64,
         key: Option<&[u8]>,
-    ) -> Option<PyRecordState> {
+    ) -> Option<RecordState> {
         let state = self.lock().subscription.state_of(partition_id, offset, key)?;
-        Some((state.name, state.attempts, state.until_ns, state.blocker, state.unreplayed))
+        Some(RecordState {
+            name: state.name,
+            attempts: state.attempts,
+            until_ns: state.until_ns,
+            blocker: state.blocker,
+            unreplayed: state.unreplayed,
+        })
     }
 
     fn count_unread_delayed(&self, now_ns: i64) -> u64 {
@@ -850,7 +855,15 @@ impl Subscription {
         self.lock().subscription.totals().dropped
     }
 
-    fn take_gaps(&self) -> Vec<(u64, u16, u64, u64, &'static str)> {
-        self.lock().subscription.take_gaps()
+    fn take_gaps(&self) -> Vec<DeliveryGap> {
+        let gaps = self.lock().subscription.take_gaps().into_iter();
+        gaps.map(|(topic_id, partition, start, end, reason)| DeliveryGap {
+            topic_id,
+            partition,
+            start,
+            end,
+            reason,
+        })
+        .collect()
     }
 }

@@ -9,7 +9,7 @@ from sprawl._hot.timing import NodeTime
 from sprawl._native import Page
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.interfaces import OpenStream, RequestHandler, Throttle
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 
 @disjoint_base
 class Listener:

@@ -11,7 +11,7 @@ from typing import Protocol
 from sprawl._native import Page
 from sprawl.errors import Timeout, Unavailable
 from sprawl.log.index.windows import KeyMatches
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 
 FindKey = Callable[[str, int], Awaitable[KeyMatches | None]]
 """Searches the next log windows below a position for an idempotency key.

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Literal, NotRequired, Protocol, TypedDict
 
 from sprawl._native import LogTransactions, Page, Slice
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 
 
 class TierUsage(TypedDict):

@@ -7,10 +7,10 @@ from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindKey
 from sprawl.cloud.pressure.throttle import PublishThrottle
 from sprawl.cloud.stats import CloudStats
-from sprawl.log.blocking_transactions import OpenTransaction
 from sprawl.log.stats import DiskStats
+from sprawl.native_types import PartitionTransaction
 
-BlockingTransactions = Callable[[], Awaitable[Sequence[OpenTransaction]]]
+BlockingTransactions = Callable[[], Awaitable[Sequence[PartitionTransaction]]]
 """Returns the open transactions that keep a nearly full log from freeing space."""
 
 

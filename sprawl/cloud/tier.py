@@ -54,8 +54,9 @@ from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
-from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
+from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
+from sprawl.native_types import ReadRequest
 from sprawl.worker.work import SPARE, CpuShare
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -453,7 +454,7 @@ class CloudTier:
         The coordinator can delete an expired segment before this node applies the deletion. Return
         False if the range should still exist.
         """
-        topic_id, partition, *_ = cold.request
+        topic_id, partition = cold.request.partition_id
         manifest = SegmentManifest(cold.found.manifest_part)
         ((slot, *_),) = manifest.covers
         now_ns = self._now_ns()

@@ -17,7 +17,8 @@ from sprawl.kafka.errors import ProtocolError
 from sprawl.kafka.login import Login
 from sprawl.kafka.reads.fetch import complete_fetch
 from sprawl.kafka.reads.read_ahead import ReadAhead
-from sprawl.kafka.transactions.producer_api import ProduceVerification, verify_produce
+from sprawl.kafka.transactions.producer_api import verify_produce
+from sprawl.native_types import ProduceVerification
 from sprawl.security.logins import Credential
 from sprawl.security.rights import forbidden
 
@@ -225,7 +226,7 @@ class Connection(asyncio.BufferedProtocol):
                 )
             case bytes():
                 self._start_request_task(self._dispatcher.respond(step, self._login))
-            case tuple():
+            case ProduceVerification():
                 self._start_request_task(
                     verify_produce(self._services.broker, self._login, self._native, step)
                 )

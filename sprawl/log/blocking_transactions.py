@@ -5,26 +5,27 @@ from collections.abc import Callable
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS
 from sprawl.limits import TRANSACTION_BLOCKING_S_MAX
-
-OpenTransaction = tuple[int, str, int, int, int, int, int, int]
-"""A row of ``LogTransactions.open_transactions``."""
+from sprawl.native_types import PartitionTransaction
 
 
-def old_transactions(engine: Engine, now_ns: int) -> dict[tuple[int, int, int], OpenTransaction]:
+def old_transactions(
+    engine: Engine, now_ns: int
+) -> dict[tuple[int, int, int], PartitionTransaction]:
     """Return the open transactions of all local replicas, except those likely to end soon.
 
     Each key is a topic id, a partition and the transaction's first offset there.
     """
     started_by_ns = now_ns - TRANSACTION_BLOCKING_S_MAX * SECOND_NS
-    found = {}
-    for row in engine.transactions.open_transactions(led_only=False):
-        topic_id, _, partition, _, _, first_offset, started_ns, _ = row
-        if started_ns <= started_by_ns:
-            found[topic_id, partition, first_offset] = row
-    return found
+    return {
+        (one.topic_id, one.partition, one.first_offset): one
+        for one in engine.transactions.open_transactions(led_only=False)
+        if one.started_ns <= started_by_ns
+    }
 
 
-async def blocking_memory_tier(engine: Engine, now_ns: Callable[[], int]) -> list[OpenTransaction]:
+async def blocking_memory_tier(
+    engine: Engine, now_ns: Callable[[], int]
+) -> list[PartitionTransaction]:
     """Return the blocking transactions of a log without a disk tier."""
     old = old_transactions(engine, now_ns())
     return [row for position, row in old.items() if engine.blocks_memory_tier(*position)]

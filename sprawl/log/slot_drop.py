@@ -135,7 +135,7 @@ class SlotDropper:
             self._replicas.set_dropping([])
 
     def _slot_end_sequences(self, slots: Sequence[int] | None) -> dict[int, int]:
-        return {slot: end for slot, _, _, end, *_ in self._replicas.positions(slots)}
+        return {one.slot: one.end for one in self._replicas.positions(slots)}
 
     def unblock_sealing(self) -> bool:
         """Re-append uncommitted entries, so that sealing needs no quorum. False if it must wait."""

@@ -25,13 +25,13 @@ from sprawl.log.pruning import Pruning
 from sprawl.log.read.lookups import LogLookups
 from sprawl.log.read.oldest_message import OldestMessageTimes
 from sprawl.log.read.page_reader import PageCallback, PageReader, ReadCloud
-from sprawl.log.read.pages import ReadRequest
 from sprawl.log.recovery.restore import RecoveredLog
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.seal.sealer import WindowSealer
 from sprawl.log.slot_drop import SlotDropper
 from sprawl.log.stats import DiskStats
 from sprawl.log.store.boot_records import boot_state
+from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 # The memory tier holds at least this many windows, so that it always has something to evict.

@@ -109,5 +109,5 @@ def test_uploads_overtake_the_backup_of_a_single_node(
     sprawlctl("tier", "verify", *bucket_options(objects))
     stored_count = sum(acknowledged.values()) + len(_TOPICS)
     manifests = map(Path.read_bytes, objects.glob(f"{BUCKET}/sprawl/*/{MANIFESTS_PREFIX}*/*"))
-    counts = [one[5] for manifest in manifests for one in SegmentManifest(manifest).partitions]
+    counts = [one.records for manifest in manifests for one in SegmentManifest(manifest).partitions]
     assert sum(counts) == stored_count, "the bucket has each message once"

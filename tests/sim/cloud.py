@@ -456,7 +456,7 @@ class Cloud:
     def lead(self) -> None:
         """Tell the tier that this node has become the coordinator."""
         if self._tier is not None:
-            epochs = sum(position[1] for position in self._host.log.positions())
+            epochs = sum(position.epoch for position in self._host.log.positions())
             self._loop.within(partial(self._tier.lead, epochs))
 
     def follow(self) -> None:

@@ -27,7 +27,7 @@ from sprawl.delivery.subscriptions import manager
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import NotFound, Timeout, Unavailable
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 from sprawl.upgrade.subscription_records import UnprefixedRecords
 from tests.sim import slots
 from tests.sim.calls import Calls

@@ -23,8 +23,8 @@ from sprawl._native import (
     state_pack,
 )
 from sprawl.log.checkpoint.records import subscription_records
-from sprawl.log.read.pages import ReadRequest
 from sprawl.model import slot_bits, slots_of
+from sprawl.native_types import ReadRequest
 from tests.models.envelope import FLAG_CONTROL, HEAD, REST, flags_of
 
 if TYPE_CHECKING:

@@ -165,7 +165,7 @@ class Oracle:
             f"{host.name} holds {held_bytes} bytes"
         )
         stands = host.log.positions()
-        marks = tuple([position[5] for position in stands])
+        marks = tuple([position.committed for position in stands])
         before = self._marks.get(host, marks)
         if marks == before and host in self._marks:
             return

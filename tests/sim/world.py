@@ -679,7 +679,7 @@ class World(Net):
             return False
         logs = ([host.disk.slots[at] for host in self.replicas(at)] for at in range(slots.COUNT))
         return all(same.count(same[0]) == len(same) for same in logs) and all(
-            position[3] == position[4] == position[5]
+            position.end == position.synced == position.committed
             for host in storage_nodes
             for position in host.log.positions()
         )

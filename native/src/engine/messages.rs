@@ -1,7 +1,7 @@
 //! Looks up single messages.
 use super::{id_text, Engine};
 use crate::errors::to_py;
-use crate::reader::{want_tuple, Page};
+use crate::reader::{read_request, Page};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use sprawl_core::edge::{Edge, Lookup};
@@ -41,7 +41,7 @@ impl Engine {
     }
 }
 
-/// Looks up a record and returns it as a dict, or returns a page request tuple if it was evicted.
+/// Looks up a record and returns it as a dict, or returns a `ReadRequest` if it was evicted.
 /// For a hidden offset without a record, returns the string `hidden`.
 fn stored<'py>(
     py: Python<'py>,
@@ -54,7 +54,7 @@ fn stored<'py>(
     let page = page.map(|page| &*page.inner);
     let (found, hidden_by) = match edge.look_up(handle, offset, page, now_ns).map_err(to_py)? {
         Lookup::Found(found, hidden_by) => (found, hidden_by),
-        Lookup::OnDisk(want) => return Ok(Some(want_tuple(&want).into_pyobject(py)?.into_any())),
+        Lookup::OnDisk(want) => return Ok(Some(read_request(&want).into_pyobject(py)?.into_any())),
         Lookup::Hidden => return Ok(Some("hidden".into_pyobject(py)?.into_any())),
         Lookup::Unknown => return Ok(None),
     };

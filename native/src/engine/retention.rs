@@ -1,15 +1,13 @@
 //! Applies TTLs and retention limits to the disk and cloud tiers.
 use super::{cloud_range, Engine};
 use crate::errors::to_py;
+use crate::named_tuples::{CloudSpan, PartitionOverRetention};
 use crate::reader::Page;
-use crate::segment::{from_range, PyRange};
+use crate::segment::from_range;
 use crate::slice::View;
 use crate::ttl_index::TtlIndex;
 use pyo3::prelude::*;
 use sprawl_core::log::{OverLimitPartition, StoredBatch, Tier};
-
-/// The fields of [`OverLimitPartition`] in order, with topic id and partition as a pair.
-type PyOverdue = ((u64, u16), u64, u64, i64, u64, u64, u64);
 
 /// Base offset, records, length, append time.
 type PyStored = (u64, u32, u32, i64);
@@ -45,13 +43,18 @@ impl Engine {
         self.lock().edge.log.remove_acknowledged(partition_id.0, partition_id.1, offset);
     }
 
-    fn overdue(&self, count_max: usize) -> Vec<PyOverdue> {
+    fn overdue(&self, count_max: usize) -> Vec<PartitionOverRetention> {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
         let found = log.overdue(count_max, log.now_ns());
-        let describe = |o: OverLimitPartition| {
-            let partition_id = (o.topic_id, o.partition);
-            (partition_id, o.start_offset, o.end, o.before_ns, o.bytes, o.records, o.cloud_end)
+        let describe = |it: OverLimitPartition| PartitionOverRetention {
+            partition: (it.topic_id, it.partition),
+            start_offset: it.start_offset,
+            memory_offset: it.end,
+            cutoff_ns: it.before_ns,
+            excess_bytes: it.bytes,
+            excess_records: it.records,
+            cloud_end: it.cloud_end,
         };
         found.into_iter().map(describe).collect()
     }
@@ -65,12 +68,12 @@ impl Engine {
         }
     }
 
-    fn retire_cloud(&self, spans: Vec<PyRange>) -> bool {
+    fn retire_cloud(&self, spans: Vec<CloudSpan>) -> bool {
         let ranges: Vec<_> = spans.into_iter().map(|span| cloud_range(&from_range(span))).collect();
         self.lock().edge.log.retire_cloud(&ranges)
     }
 
-    fn skip_cloud_ranges(&self, spans: Vec<PyRange>) {
+    fn skip_cloud_ranges(&self, spans: Vec<CloudSpan>) {
         let ranges: Vec<_> = spans.into_iter().map(|span| cloud_range(&from_range(span))).collect();
         self.lock().edge.log.skip_cloud_ranges(&ranges);
     }

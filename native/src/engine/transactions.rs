@@ -1,6 +1,7 @@
 //! Transactional writes, and the transaction state of partitions.
 use super::Engine;
 use crate::errors::to_py;
+use crate::named_tuples::{PartitionTransaction, ProducerState};
 use crate::slice::View;
 use crate::state::EngineState;
 use pyo3::prelude::*;
@@ -13,10 +14,6 @@ use std::sync::Arc;
 
 /// Topic id, leader epoch, offset.
 pub(super) type PyGuard = (u64, u32, u64);
-/// Producer id, epoch, last sequence, last append in ms, coordinator epoch, first open offset.
-type PyProducer = (i64, i16, i32, i64, i64, i64);
-/// Topic id, topic name, partition, producer id, epoch, first offset, start in ns, coordinator epoch.
-type PyOpen = (u64, String, u16, i64, i16, u64, i64, i64);
 /// Slot, topic id, partition, offset ranges.
 type PyForgotten = (u16, u64, u16, Vec<(u64, u64)>);
 
@@ -137,50 +134,41 @@ impl LogTransactions {
         Ok(bounds(log.partition(find_partition(log, topic_id, partition)?).aborted_ranges(start..end)))
     }
 
-    fn producers(&self, topic_id: u64, partition: u16) -> PyResult<Vec<PyProducer>> {
+    fn producers(&self, topic_id: u64, partition: u16) -> PyResult<Vec<ProducerState>> {
         let log = &self.state.lock().edge.log;
         let producers = log.partition(find_partition(log, topic_id, partition)?).describe_producers();
-        let described = producers.into_iter().map(|it| {
-            let coordinator_epoch = it.coordinator_epoch.map_or(-1, i64::from);
-            let open_offset = it.open_offset.map_or(-1, |offset| offset as i64);
-            let last_sequence = it.last_sequence.unwrap_or(-1);
-            (
-                it.producer_id,
-                it.producer_epoch,
-                last_sequence,
-                it.last_append_ms,
-                coordinator_epoch,
-                open_offset,
-            )
+        let described = producers.into_iter().map(|it| ProducerState {
+            producer_id: it.producer_id,
+            producer_epoch: it.producer_epoch,
+            last_sequence: it.last_sequence.unwrap_or(-1),
+            last_append_ms: it.last_append_ms,
+            coordinator_epoch: it.coordinator_epoch.map_or(-1, i64::from),
+            open_offset: it.open_offset.map_or(-1, |offset| offset as i64),
         });
         Ok(described.collect())
     }
 
     #[pyo3(signature = (led_only=true))]
-    fn open_transactions(&self, led_only: bool) -> Vec<PyOpen> {
+    fn open_transactions(&self, led_only: bool) -> Vec<PartitionTransaction> {
         let log = &self.state.lock().edge.log;
         let is_listed = |handle: &u32| !led_only || log.leadership().leads(*handle, log.partitions());
-        let mut found: Vec<PyOpen> = Vec::new();
+        let mut found: Vec<PartitionTransaction> = Vec::new();
         for partition in
             log.partitions().transactional_handles().filter(is_listed).map(|at| log.partition(at))
         {
             let topic = log.topics().get(partition.topic);
-            found.extend(partition.open_transactions().map(|it| {
-                let (name, coordinator_epoch) =
-                    (topic.name_str().into(), it.coordinator_epoch.map_or(-1, i64::from));
-                (
-                    topic.id,
-                    name,
-                    partition.number,
-                    it.producer_id,
-                    it.producer_epoch,
-                    it.first_offset,
-                    it.started_ns,
-                    coordinator_epoch,
-                )
+            found.extend(partition.open_transactions().map(|it| PartitionTransaction {
+                topic_id: topic.id,
+                topic: topic.name_str().into(),
+                partition: partition.number,
+                producer_id: it.producer_id,
+                producer_epoch: it.producer_epoch,
+                first_offset: it.first_offset,
+                started_ns: it.started_ns,
+                coordinator_epoch: it.coordinator_epoch.map_or(-1, i64::from),
             }));
         }
-        found.sort_by_key(|(.., started_ns, _)| *started_ns);
+        found.sort_by_key(|it| it.started_ns);
         found
     }
 

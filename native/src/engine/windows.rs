@@ -1,7 +1,7 @@
 //! Measures, cleans, compacts and deletes sealed windows, one index value at a time.
 use super::Engine;
-use crate::compaction::{to_partition, PyPartition, PyResized};
 use crate::errors::to_py;
+use crate::named_tuples::{CompactedPartition, ResizedBatch};
 use crate::slice::View;
 use crate::ttl_index::TtlIndex;
 use pyo3::prelude::*;
@@ -136,18 +136,28 @@ impl Engine {
         log.topics().find_id(topic_id).is_some_and(|topic| log.topics().may_have_compacted(topic))
     }
 
-    fn compacted_partitions(&self, now_ns: i64) -> Vec<PyPartition> {
+    fn compacted_partitions(&self, now_ns: i64) -> Vec<CompactedPartition> {
         let log = &self.lock().edge.log;
         log.retention
             .compacted_partitions(now_ns, &log.storage, &log.replication)
             .into_iter()
-            .map(to_partition)
+            .map(|it| CompactedPartition {
+                id: it.id,
+                slots: it.slots,
+                start_offset: it.start_offset,
+                end: it.end,
+                cloud_end: it.cloud_end,
+                cutoff_ns: it.cutoff_ns,
+                tombstone_cutoff_ns: it.tombstone_cutoff_ns,
+                max_lag_s: it.max_lag_s,
+                is_overdue: false,
+            })
             .collect()
     }
 
-    fn recount_stored(&self, resized: Vec<PyResized>, before: &TtlIndex, after: &TtlIndex) {
+    fn recount_stored(&self, resized: Vec<ResizedBatch>, before: &TtlIndex, after: &TtlIndex) {
         let log = &mut self.lock().edge.log;
-        for (topic_id, partition, base, records, length, new_length) in resized {
+        for ResizedBatch { topic_id, partition, base, records, length, new_length } in resized {
             let batch = StoredBatch { topic_id, partition, base, records, length, append_ns: 0, end_lsn: 0 };
             log.storage.partitions.recount_stored(
                 &batch,

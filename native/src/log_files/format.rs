@@ -1,7 +1,9 @@
 //! Bindings of the headers of log files and extents.
+use crate::named_tuples;
 use crate::slice::View;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use sprawl_core::disk::extent::{Extent, ExtentKind, FileHeader, Span, SpanKind};
 
 fn extent_kind(code: u8) -> PyResult<ExtentKind> {
@@ -42,9 +44,17 @@ pub(super) fn parse_value(value: &[u8]) -> Option<Extent> {
 }
 
 #[pyfunction]
-fn parse_extent(value: View) -> Option<(u8, u64, u64, u64, u64, u64)> {
+fn parse_extent(py: Python<'_>, value: View) -> Option<named_tuples::Extent> {
     let extent = parse_value(&value)?;
-    Some((extent.kind as u8, extent.file, extent.offset, extent.lsn, extent.end_lsn(), extent.file_len()))
+    Some(named_tuples::Extent {
+        kind: extent.kind as u8,
+        file_number: extent.file,
+        offset: extent.offset,
+        lsn: extent.lsn,
+        end_lsn: extent.end_lsn(),
+        file_bytes: extent.file_len(),
+        value: PyBytes::new(py, &value).unbind(),
+    })
 }
 
 #[pyfunction]

@@ -35,16 +35,13 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import DEAD_LETTERS_AT_ONCE
+from sprawl.native_types import PendingDeadLetter
 
 _log: Final = logging.getLogger("sprawl.delivery")
 _LOG_INTERVAL_NS: Final = 60 * SECOND_NS
 _SCAN_INTERVAL_S: Final = 1.0
 # Subscriptions scanned per event loop iteration.
 _SCAN_BATCH: Final = 100
-
-
-PendingDeadLetter = tuple[int, int, int, int, bool]
-"""A pending dead letter: topic id, partition, offset, attempts, and whether it was terminated."""
 
 
 class DeadLetterWriter:
@@ -96,7 +93,7 @@ class DeadLetterWriter:
         self, live: LiveSubscription, dead: PendingDeadLetter
     ) -> RejectedLetter | None:
         """Store one dead letter and settle its message, or return why it was rejected."""
-        topic_id, partition, offset, attempts, is_terminated = dead
+        topic_id, partition, offset = dead.topic_id, dead.partition, dead.offset
         place, target = (topic_id, partition, offset), live.config.dead_letter
         generation = live.native.dead_generation(*place)
         if generation is None or live.is_closed or live.native.is_ahead(*place):
@@ -136,9 +133,9 @@ class DeadLetterWriter:
             dead_letter_headers(
                 found,
                 path,
-                cause="terminated" if is_terminated else "max_attempts",
+                cause="terminated" if dead.is_terminated else "max_attempts",
                 reason=live.failure_reasons.get(place, ""),
-                attempts=attempts,
+                attempts=dead.attempts,
                 subscription=live.name,
             ),
             content_type=found.stored["content_type"],

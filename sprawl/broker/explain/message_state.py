@@ -69,7 +69,7 @@ async def state_of(
     live.expire_leases()
     if (native := live.native.message_state(place, request.offset, key)) is None:
         return MessageState("missing")
-    name, attempts, until_ns, blocker, unreplayed = native
+    name, until_ns, blocker = native.name, native.until_ns, native.blocker
     if (header := _missing_header(live, found)) is not None:
         return MessageState("filtered", detail=header)
     if (due_ns := found.stored["due_ns"]) is not None:
@@ -77,16 +77,16 @@ async def state_of(
             name = "unread"
         if name in {"unread", "full", "retry_limit", "retry"} and due_ns > live.now_ns():
             name, until_ns = "delayed", due_ns
-    for offset in unreplayed:
+    for offset in native.unreplayed:
         if await _has_key(engine, disk, f"{prefix}-{offset}", key):
             earlier = live.native.message_state(place, offset, key)
-            if earlier is not None and earlier[0] != "settled":
+            if earlier is not None and earlier.name != "settled":
                 name, blocker = "held", offset
                 break
             name = "unread"
     return MessageState(
         name,
-        attempts=attempts,
+        attempts=native.attempts,
         until_ns=until_ns,
         blocker=None if blocker is None else f"{prefix}-{blocker}",
         detail=live.failure_reasons.get((*place, request.offset), ""),

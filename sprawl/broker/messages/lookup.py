@@ -19,6 +19,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, StoredMessage
 from sprawl.errors import Expired, NotFound, Unavailable
 from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, OFFSET_MAX
+from sprawl.native_types import ReadRequest
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -203,7 +204,7 @@ async def read_at(
     tier: Literal["memory", "disk", "cloud"] = "memory"
     try:
         stored = engine.message(*position)
-        if isinstance(stored, tuple):
+        if isinstance(stored, ReadRequest):
             page = await disk.page(stored)
             tier = "cloud" if page.is_cold else "disk"
             stored = engine.message(*position, page)
@@ -216,6 +217,6 @@ async def read_at(
     if stored == "hidden":
         # A caller that knows of a message at this offset treats it as removed.
         raise _HiddenOffsetError(f"message {message_id[:64]!r} has expired", code="message_expired")
-    assert not isinstance(stored, tuple), "the page must contain the requested offset"
+    assert not isinstance(stored, ReadRequest), "the page must contain the requested offset"
     topic_id, partition, offset = position
     return FoundMessage(f"{topic_id}-{partition}-{offset}", partition, offset, tier, stored)

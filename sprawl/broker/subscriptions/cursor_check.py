@@ -85,10 +85,9 @@ def _open_reader(engine: Engine, topic: str, entry: CursorEntry, now_ns: int) ->
 
 async def _rewind_offset(reader: Reader, disk: DiskWaits, now_ns: int) -> int | None:
     """Return the offset that ``reader`` rewinds to because the log was restored, or None."""
-    if (want := reader.want) is not None:
-        _, _, _, since_ns, *_ = want
-        if since_ns:  # The check looks up a time. Any other request only loads messages.
-            reader.feed(await disk.page(want))
+    # The check looks up a time. Any other request only loads messages.
+    if (want := reader.want) is not None and want.since_ns:
+        reader.feed(await disk.page(want))
     for line in (reader.pull(1, 0, now_ns) or b"").splitlines():
         match orjson.loads(line):
             case {"gap": {"reason": "restored", "to": int(offset)}}:

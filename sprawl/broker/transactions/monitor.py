@@ -47,22 +47,13 @@ class OrphanMonitor:
         """Return the open transactions in the slots that this node serves."""
         found = [
             OpenTransaction(
-                TopicPartition(topic_id, number, slot_of(topic, number)),
-                Producer(producer_id, epoch),
-                first_offset,
-                started_ns,
-                max(0, coordinator_epoch),
+                TopicPartition(one.topic_id, one.partition, slot_of(one.topic, one.partition)),
+                Producer(one.producer_id, one.producer_epoch),
+                one.first_offset,
+                one.started_ns,
+                max(0, one.coordinator_epoch),
             )
-            for (
-                topic_id,
-                topic,
-                number,
-                producer_id,
-                epoch,
-                first_offset,
-                started_ns,
-                coordinator_epoch,
-            ) in self._slots.engine.transactions.open_transactions()
+            for one in self._slots.engine.transactions.open_transactions()
         ]
         for one in self._groups.pending.one_per_transaction():
             producer = Producer(one.producer_id, one.producer_epoch)

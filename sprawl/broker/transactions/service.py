@@ -193,7 +193,9 @@ class Transactions:
         while True:
             await asyncio.sleep(_SPACE_CHECK_INTERVAL_S)
             with suppress(SprawlError):
-                for producer in {Producer(*one[3:5]) for one in await blocking()}:
+                for producer in {
+                    Producer(one.producer_id, one.producer_epoch) for one in await blocking()
+                }:
                     with suppress(SprawlError):
                         await self.abort_producer(producer, reason)
 

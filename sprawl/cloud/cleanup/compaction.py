@@ -14,13 +14,14 @@ from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import MIB
 from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.log.catalogue.segments import Catalogue, CloudRange
-from sprawl.log.compaction.plan import Partition, PartitionId, Plan, require_page
+from sprawl.log.compaction.plan import PartitionId, Plan, require_page
 from sprawl.log.store.read_pool import RunInPool
+from sprawl.native_types import CompactedPartition
 
 _log: Final = logging.getLogger("sprawl.log")
 _REQUEST_BYTES: Final = 8 * MIB
 
-_Ranges = list[tuple[Partition, CloudRange]]
+_Ranges = list[tuple[CompactedPartition, CloudRange]]
 
 
 class SegmentRewriter:
@@ -47,10 +48,10 @@ class SegmentRewriter:
 
     async def prepare(
         self,
-        partitions: Sequence[Partition],
+        partitions: Sequence[CompactedPartition],
         *,
         is_requested: bool,  # noqa: ARG002 - the same offsets qualify either way
-    ) -> list[Partition]:
+    ) -> list[CompactedPartition]:
         """Limit ``partitions`` to the bucket, so that a restore from it has every key."""
         await self._recount_cloud_totals(partitions)
         if not self._is_writable():
@@ -110,7 +111,7 @@ class SegmentRewriter:
                 await peers.revise(msgspec.msgpack.encode((key, obsolete[first:end])))
                 first, size = end, 0
 
-    async def _recount_cloud_totals(self, partitions: Sequence[Partition]) -> None:
+    async def _recount_cloud_totals(self, partitions: Sequence[CompactedPartition]) -> None:
         counted = {}
         for partition in partitions:
             version = partition.cloud_end, self._catalogue.changes
@@ -124,15 +125,17 @@ class SegmentRewriter:
                 counted[partition.id] = version
         self._state_at_last_recount = counted
 
-    def _cloud_totals(self, partition: Partition) -> list[tuple[int, int, int]]:
+    def _cloud_totals(self, partition: CompactedPartition) -> list[tuple[int, int, int]]:
         """Sum a partition's cloud-only data as (expiry time, records, bytes)."""
         totals: dict[int, tuple[int, int]] = {}
         spans = self._catalogue.spans(partition.slots[0], *partition.id, partition.start_offset)
-        for *_, first, last, records, _, _, size, expiry_ns in spans:
-            inside = min(
-                records, min(last + 1, partition.cloud_end) - max(first, partition.start_offset)
+        for span in spans:
+            first, end = (
+                max(span.first, partition.start_offset),
+                min(span.last + 1, partition.cloud_end),
             )
-            if inside > 0:
-                known = totals.get(expiry_ns, (0, 0))
-                totals[expiry_ns] = known[0] + inside, known[1] + size * inside // records
+            if (inside := min(span.records, end - first)) > 0:
+                records, size = totals.get(span.expiry_ns, (0, 0))
+                size += span.log_bytes * inside // span.records
+                totals[span.expiry_ns] = records + inside, size
         return [(expiry_ns, *total) for expiry_ns, total in totals.items()]

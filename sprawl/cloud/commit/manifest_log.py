@@ -39,7 +39,9 @@ class ManifestLog:
     def led_epochs(self) -> dict[int, int]:
         """Return the slots that this node serves as leader, with their epochs."""
         slots = self._engine.led_slots()
-        return dict.fromkeys(slots, 0) | {one[0]: one[1] for one in self._replica_positions(slots)}
+        return dict.fromkeys(slots, 0) | {
+            one.slot: one.epoch for one in self._replica_positions(slots)
+        }
 
     def invalidate(self, slots: Iterable[int]) -> None:
         """Record that ``slots`` may have records that only sealing will apply."""
@@ -67,7 +69,7 @@ class ManifestLog:
         stale = [
             s for s, epoch in epochs.items() if self._inherited_until.get(s, (-1, 0))[0] != epoch
         ]
-        ends = {slot: end for slot, _, _, end, _, _ in self._replica_positions(stale)}
+        ends = {one.slot: one.end for one in self._replica_positions(stale)}
         clock = asyncio.get_running_loop().time
         until_s = clock() + _CATCH_UP_S
         while (uncommitted := self._uncommitted_slots(ends)) and clock() < until_s:  # noqa: ASYNC110
@@ -93,9 +95,7 @@ class ManifestLog:
 
     def _uncommitted_slots(self, ends: Mapping[int, int]) -> set[int]:
         return {
-            slot
-            for slot, *_, committed in self._replica_positions([*ends])
-            if committed < ends[slot]
+            one.slot for one in self._replica_positions([*ends]) if one.committed < ends[one.slot]
         }
 
     async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
@@ -105,17 +105,17 @@ class ManifestLog:
         have been appended by then.
         """
         slots, end_lsn = [slot for slot, _ in recorded], 0
-        epochs = {slot: epoch for slot, epoch, *_ in self._replica_positions(slots)}
+        epochs = {one.slot: one.epoch for one in self._replica_positions(slots)}
         for number, (slot, records) in enumerate(recorded, 1):
             end_lsn = self._engine.record_manifests(slot, records, self._now_ns())
             if number % _SLOTS_PER_TURN == 0:
                 # Let publishes run between groups of slots.
                 await asyncio.sleep(0)
-        ends = {slot: end for slot, _, _, end, _, _ in self._replica_positions(slots)}
+        ends = {one.slot: one.end for one in self._replica_positions(slots)}
         await self._disk.wait_until_synced(end_lsn)
         while True:
             # A new leader may have replaced the entries with its own.
-            if {slot: epoch for slot, epoch, *_ in self._replica_positions(slots)} != epochs:
+            if {one.slot: one.epoch for one in self._replica_positions(slots)} != epochs:
                 raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
             if not self._uncommitted_slots(ends):
                 return

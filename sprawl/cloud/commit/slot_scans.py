@@ -66,11 +66,11 @@ def find_expired(engine: Engine, parts: Sequence[SegmentManifest], now_ns: int) 
     found = ExpiryScan()
     kept: set[tuple[int, int]] = set()
     for manifest in parts:
-        for topic_id, partition, _, _, last, _, since_ns, _, _, expiry_ns in manifest.partitions:
-            if not engine.is_needed(topic_id, partition, last + 1):
+        for span in manifest.partitions:
+            place = span.partition_id
+            if not engine.is_needed(*place, span.last + 1):
                 continue
-            place = topic_id, partition
-            if place not in kept and 0 < engine.kept_until(since_ns, expiry_ns) < now_ns:
+            if place not in kept and 0 < engine.kept_until(span.oldest_ns, span.expiry_ns) < now_ns:
                 found.ranges.append((manifest, *place))
             else:
                 kept.add(place)

@@ -219,7 +219,9 @@ class BucketSession:
         if self._predecessor_history_id:
             return
         ends = {
-            slot: (last, end - 1) for slot, _, last, end, *_ in self._replica_positions() if end > 0
+            one.slot: (one.last_epoch, one.end - 1)
+            for one in self._replica_positions()
+            if one.end > 0
         }
         if not await self.check_writable():
             try:

@@ -11,9 +11,7 @@ from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.windows import Window, Windows
 from sprawl.log.store.log_store import LogStore
-
-ReplicaPosition = tuple[int, int, int, int, int, int]
-"""Slot, current epoch, last entry's epoch, and the appended, synced and committed end sequences."""
+from sprawl.native_types import ReplicaPosition
 
 Records = Sequence[tuple[bytes, bytes | None]]
 """Keys and values for ``$sys.manifest``. A value of None is a tombstone."""

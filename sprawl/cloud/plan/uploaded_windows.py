@@ -14,12 +14,13 @@ from sprawl._native import Engine, last_entries
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.window_queries import INTERNAL_TOPIC_ID_MAX
 from sprawl.errors import LogDamaged
-from sprawl.log.catalogue.segments import Catalogue, CloudRange, CloudSpan
+from sprawl.log.catalogue.segments import Catalogue, CloudRange
 from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.cleanup.retention import indexed_expiry
 from sprawl.log.index.windows import Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Pruned
+from sprawl.native_types import CloudSpan
 
 _PARTITIONS_SECTION: Final = 1
 _SECTION_KEY_STRUCT: Final = struct.Struct(">QB")
@@ -148,7 +149,9 @@ class UploadedWindows:
             last = max((one.last for one in below), default=-1)
             # The log start offset must not skip live data in the bucket.
             if last < end - 1 and not self._has_live_range(place, below, now_ns):
-                yield (*place, slot, last + 1, end - 1, end - 1 - last, 0, 0, 0, 1)
+                yield CloudSpan(
+                    *place, slot, first=last + 1, last=end - 1, records=end - 1 - last, expiry_ns=1
+                )
 
     def _is_still_covered(self, window: Window) -> bool:
         """Return whether a log window still counts as uploaded after the segment list changed.
@@ -216,10 +219,10 @@ class UploadedWindows:
         section = _SECTION_KEY_STRUCT.pack(window.first_lsn, _PARTITIONS_SECTION)
         # A partition can continue in the next index value. Its last entry wins.
         ends = {
-            (slot, (topic_id, partition)): base + records
+            (last.slot, last.partition_id): last.end
             for _, value in self._log_store.index.items(section)
-            for topic_id, partition, slot, base, records, _ in last_entries(value)
-            if topic_id > INTERNAL_TOPIC_ID_MAX
+            for last in last_entries(value)
+            if last.topic_id > INTERNAL_TOPIC_ID_MAX
         }
         return [(*where, end) for where, end in sorted(ends.items())]
 

@@ -149,6 +149,8 @@ class WindowQueries:
             first_lsn.to_bytes(8, "big") + _PARTITIONS_SECTION
         ):
             found |= {
-                (one[0], one[2]) for one in last_entries(value) if one[0] > INTERNAL_TOPIC_ID_MAX
+                (one.topic_id, one.slot)
+                for one in last_entries(value)
+                if one.topic_id > INTERNAL_TOPIC_ID_MAX
             }
         return found

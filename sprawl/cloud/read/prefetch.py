@@ -14,7 +14,8 @@ from sprawl._native import SegmentManifest
 from sprawl.cloud.read.messages import ByteRange
 from sprawl.limits import COLD_PREFETCH_BYTES, COLD_READER_IDLE_S, COLD_READERS_MAX
 from sprawl.log.catalogue.segments import CloudRange
-from sprawl.log.read.pages import CloudReadRequest, ReadRequest
+from sprawl.log.read.pages import CloudReadRequest
+from sprawl.native_types import ReadRequest
 
 # A reader's read-ahead is at most this multiple of the bytes that it has read.
 _GROWTH_FACTOR: Final = 4
@@ -65,9 +66,11 @@ class Prefetcher:
     async def on_page(self, cold: CloudReadRequest, end: int, size: int) -> None:
         """Record that a read of ``cold`` returned ``size`` bytes up to ``end``, and prefetch."""
         request, now_s = cold.request, asyncio.get_running_loop().time()
-        first = max(request[2], cold.found.first)
-        of_partition = (one for one in self._readers if one.request[:2] == request[:2])
-        reader = next((one for one in of_partition if one.first < request[2] <= one.end), None)
+        first = max(request.offset, cold.found.first)
+        of_partition = (
+            one for one in self._readers if one.request.partition_id == request.partition_id
+        )
+        reader = next((one for one in of_partition if one.first < request.offset <= one.end), None)
         if reader is None:
             if len(self._readers) >= COLD_READERS_MAX:
                 self._release_row_groups(self._readers.pop(0))
@@ -94,14 +97,14 @@ class Prefetcher:
         return bool(self._readers)
 
     async def _prefetch_ahead(self, reader: _Reader) -> None:
-        topic_id, partition, _, _, local_first, _ = reader.request
+        (topic_id, partition), local_first = reader.request.partition_id, reader.request.end
         while self._wants_more(reader):
             offset = max(reader.end, reader.requested_end)
             if offset >= local_first:
                 return
             if reader.segment is None or not reader.segment.first <= offset <= reader.segment.last:
                 reader.segment = await self._find_segment(
-                    (topic_id, partition, offset, 0, local_first, 0)
+                    ReadRequest(topic_id, partition, offset, since_ns=0, end=local_first, records=0)
                 )
                 if reader.segment is None or reader not in self._readers:
                     return

@@ -31,8 +31,9 @@ from sprawl.limits import (
 )
 from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.index.corruption import CorruptRange
-from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
+from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
+from sprawl.native_types import ReadRequest
 from sprawl.worker.frames import Body
 from sprawl.worker.host import URGENT
 
@@ -138,10 +139,11 @@ class CloudReader:
                 break
             await self._read_segment(following, found)
             is_cut = found.end < min(following.end, following.found.last + 1)
-            is_enough = 0 < want[5] <= found.records
-            if is_cut or is_enough or found.end >= want[4] or found.size >= DISK_PAGE_BYTES:
+            is_enough = 0 < want.records <= found.records
+            if is_cut or is_enough or found.end >= want.end or found.size >= DISK_PAGE_BYTES:
                 break
-            rest = (want[0], want[1], found.end, 0, want[4], want[5] and want[5] - found.records)
+            records_left = want.records and want.records - found.records
+            rest = want._replace(offset=found.end, since_ns=0, records=records_left)
             left = DISK_PAGE_BYTES - found.size
             following = await self._run_in_pool(partial(self._locate_next_data, rest, left))
         self._start_task(self._prefetcher.on_page(cold, found.end, found.size))
@@ -195,15 +197,15 @@ class CloudReader:
         self, cold: CloudReadRequest, bytes_max: int, bypass_cache: bool
     ) -> tuple[Body, int, int]:
         """Read log entries from one segment. Return them, their end offset and the record count."""
-        topic_id, partition, offset, since_ns, _, records_max = cold.request
-        first = max(offset, cold.found.first)
+        want = cold.request
+        first = max(want.offset, cold.found.first)
         request = PageRequest(
             prefix=self._prefix.path,
-            topic_id=topic_id,
-            partition=partition,
+            topic_id=want.topic_id,
+            partition=want.partition,
             offset=first,
-            since_ns=since_ns,
-            records_max=records_max,
+            since_ns=want.since_ns,
+            records_max=want.records,
             bytes_max=bytes_max,
             bypass_cache=bypass_cache,
         )
@@ -297,13 +299,15 @@ def _page_of(want: ReadRequest, found: _PageBuilder) -> Page:
         return Page(want, found.end, parts, found.gaps, is_cold=True)
     except ValueError as error:
         # Row groups are verified before decoding, so this is disk corruption or a bug.
-        raise LogDamaged(f"topic id {want[0]:x}, partition {want[1]}: {error}") from error
+        raise LogDamaged(
+            f"topic id {want.topic_id:x}, partition {want.partition}: {error}"
+        ) from error
 
 
 def _report_corrupt_range(cold: CloudReadRequest, error: SprawlError) -> CorruptRange:
-    topic_id, partition, offset, *_ = cold.request
+    topic_id, partition = cold.request.partition_id
     end = min(cold.found.last + 1, cold.end)
-    first = max(offset, cold.found.first)
+    first = max(cold.request.offset, cold.found.first)
     _log.error(
         "corrupt segment: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
         topic_id,

@@ -183,10 +183,10 @@ class _UploadedRanges:
         if known != parts:
             return False
         self._parts_and_newest_ns_by_build[cover] = parts, max(newest_ns, manifest.newest_ns)
-        for topic_id, partition, _, first, last, *_ in manifest.partitions:
-            place = topic_id, partition
-            self.starts[place] = min(self.starts.get(place, first), first)
-            self.ends[place] = max(self.ends.get(place, 0), last + 1)
+        for span in manifest.partitions:
+            place = span.partition_id
+            self.starts[place] = min(self.starts.get(place, span.first), span.first)
+            self.ends[place] = max(self.ends.get(place, 0), span.last + 1)
         return True
 
     def covers(self) -> list[str]:

@@ -294,12 +294,12 @@ class _ManifestDatabase:
             "insert into ranges values (?, ?, ?, ?)",
             (
                 (
-                    _PARTITION_KEY.pack(topic_id, partition),
-                    _OFFSET_STRUCT.pack(first),
-                    _OFFSET_STRUCT.pack(last),
+                    _PARTITION_KEY.pack(*span.partition_id),
+                    _OFFSET_STRUCT.pack(span.first),
+                    _OFFSET_STRUCT.pack(span.last),
                     key,
                 )
-                for topic_id, partition, _, first, last, *_ in manifest.partitions
+                for span in manifest.partitions
             ),
         )
 

@@ -160,5 +160,5 @@ class RaftGroup:
         replicas = self._log.replicas
         replicas.rest([(slot, 0) for slot in range(SLOTS_COUNT)], self._now_ns())
         await self._log.inherit()
-        unused = 1 + max(last_epoch for _, _, last_epoch, *_ in replicas.positions())
+        unused = 1 + max(one.last_epoch for one in replicas.positions())
         return max(unused, recovery_epoch(self._now_ns()))

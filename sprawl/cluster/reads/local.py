@@ -7,7 +7,7 @@ from sprawl._native import Page, RemoteReads
 from sprawl.cluster.reads.messages import STALE, Describe, Offsets, Result, Target
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BYTES
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 
 ReadPage = Callable[[ReadRequest], Awaitable[Page | None]]
 """Reads a page from the disk or cloud tier. Returns None if that fails."""
@@ -84,11 +84,11 @@ class LocalPartitions:
         match self._native.read(target.key, target.offset, target.records, bytes_max):
             case None:
                 return None
-            case (entries, end, gaps):
-                return entries, end, gaps
-            case want:
+            case ReadRequest() as want:
                 page = self._native.committed(await self._load_page(want))
                 return None if page is None else page.export()
+            case exported:
+                return exported
 
     async def _load_page(self, want: ReadRequest) -> Page:
         page = None if self._read_page is None else await self._read_page(want)

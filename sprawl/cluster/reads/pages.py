@@ -11,7 +11,7 @@ from sprawl._native import Page, Reader
 from sprawl.cluster.reads.messages import Key, Result, Target
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.cluster.reads.watermarks import Start, Watermarks
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -51,7 +51,7 @@ class RemotePages:
         """
         if not isinstance(reader, Reader) or not (wants := reader.remote_wants):
             return False
-        new = {want[:2]: want for want in wants if want not in self._in_flight}
+        new = {want.partition_id: want for want in wants if want not in self._in_flight}
         for node_id, targets in self._partitions.route(map(_target, new.values())).items():
             task = self._start(self._request(node_id, targets, new))
             self._in_flight.update((new[target.key], _Fetch(task)) for target in targets)
@@ -66,10 +66,9 @@ class RemotePages:
         for target, result in zip(targets, results, strict=True):
             want = wants[target.key]
             fetch = self._in_flight.pop(want)
-            *_, known_end, _ = want
             if result is not None:
                 self._partitions.native.apply(target.key, result.offsets)
-            if result is None or result.offsets.last_stable < known_end:
+            if result is None or result.offsets.last_stable < want.end:
                 self._watermarks.fail(target.key)
                 continue
             try:
@@ -80,7 +79,7 @@ class RemotePages:
                 fetch.result = result
             except ValueError as error:
                 _log.error(
-                    "node %s sent a corrupt page of topic id %x: %s", node_id, want[0], error
+                    "node %s sent a corrupt page of topic id %x: %s", node_id, want.topic_id, error
                 )
                 self._watermarks.fail(target.key)
         self._wake()
@@ -90,12 +89,10 @@ class RemotePages:
     ) -> None:
         await asyncio.wait({fetch.task for fetch in fetches.values()})
         is_lookup = False
-        for (topic_id, partition, _, since_ns, *_), fetch in fetches.items():
-            is_lookup = since_ns != 0
+        for want, fetch in fetches.items():
+            is_lookup = want.since_ns != 0
             if is_lookup and (result := fetch.result) is not None:
-                reader.feed_offset(
-                    (topic_id, partition), result.at_time, result.offsets.last_stable
-                )
+                reader.feed_offset(want.partition_id, result.at_time, result.offsets.last_stable)
         if not is_lookup:
             reader.feed_remote([fetch.page for fetch in fetches.values() if fetch.page is not None])
         elif any(fetch.result is None for fetch in fetches.values()):
@@ -105,7 +102,6 @@ class RemotePages:
 
 
 def _target(want: ReadRequest) -> Target:
-    topic_id, partition, offset, since_ns, _, records = want
-    if since_ns:
-        return Target((topic_id, partition), at_ns=since_ns)
-    return Target((topic_id, partition), offset=offset, records=records)
+    if want.since_ns:
+        return Target(want.partition_id, at_ns=want.since_ns)
+    return Target(want.partition_id, offset=want.offset, records=want.records)

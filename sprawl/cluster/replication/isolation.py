@@ -27,7 +27,7 @@ class SlotIsolation:
         """Update the isolated slots. The caller must then fail any abandoned requests."""
         assignments, before = self._context.assignments, self._isolated
         positions = self._log.positions([slot for slot in before if slot in assignments.led])
-        self._isolated = {slot for slot, _, _, end, _, committed in positions if committed < end}
+        self._isolated = {one.slot for one in positions if one.committed < one.end}
         stalled = self._stalled_slots()
         if lost := stalled.difference(assignments.led):
             # No successor may ever report the outcome of what this node appended as their leader.

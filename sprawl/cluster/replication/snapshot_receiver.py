@@ -134,7 +134,7 @@ class SnapshotReceiver:
                 slot,
             )
         positions = self._replica_log.positions([slot])
-        self.require((slot, epoch, committed) for _, epoch, *_, committed in positions)
+        self.require((slot, one.epoch, one.committed) for one in positions)
 
     def admit(self, node_id: str, request: Request) -> Page | None:
         """On the source, prepare to serve a request, or return a page that rejects it."""
@@ -295,8 +295,10 @@ class SnapshotReceiver:
         """Stop following, fetch the first page, and only then discard the local data."""
         context, slots = self._context, sorted(transfer.slots)
         before = dict(context.witnessed)
-        for slot, _, last_epoch, end, *_ in self._replica_log.positions(slots):
-            context.witnessed[slot] = max((last_epoch, end), before.get(slot, (0, 0)))
+        for one in self._replica_log.positions(slots):
+            context.witnessed[one.slot] = max(
+                (one.last_epoch, one.end), before.get(one.slot, (0, 0))
+            )
         self._set_installing(slots, is_installing=True)
         try:
             page = yield from self._fetch_page(transfer)

@@ -60,10 +60,11 @@ class SnapshotSources:
     def _discard_stale_notices(self) -> None:
         """Forget required snapshots of earlier epochs, or of entries that have arrived after all."""
         noticed, self.required = self.required, {}
-        for slot, epoch, *_, committed in self._log.positions(list(noticed)):
-            if slot not in self._context.assignments.stored or epoch != noticed[slot][0]:
+        for position in self._log.positions(list(noticed)):
+            slot = position.slot
+            if slot not in self._context.assignments.stored or position.epoch != noticed[slot][0]:
                 continue
-            if committed <= noticed[slot][1]:
+            if position.committed <= noticed[slot][1]:
                 self.required[slot] = noticed[slot]
             else:
                 self._refetch_slots.add(slot)
@@ -99,7 +100,7 @@ class SnapshotSources:
             key: found for key, found in self._rejections.items() if found[0] > context.ticks
         }
         slots = self.replaceable().difference(busy)
-        written = {slot for slot, _, _, end, *_ in self._log.positions(list(slots)) if end}
+        written = {one.slot for one in self._log.positions(list(slots)) if one.end}
         planned: dict[tuple[str, Mode, bool], set[int]] = {}
         for group in context.assignments.groups if slots else ():
             is_assigned = context.me in group.replicas

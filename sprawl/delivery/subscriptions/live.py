@@ -27,6 +27,7 @@ from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX
 from sprawl.model import Slots
+from sprawl.native_types import DeliveryGap
 from sprawl.predictor.loss import Loss
 
 NEVER_NS: Final = (1 << 63) - 1
@@ -262,7 +263,7 @@ class LiveSubscription:
             limiter.spend(self.native.messages)
         gaps = self.native.take_gaps()
         batch = PulledBatch(
-            data, self.native.messages, tuple(_describe_gap(*gap) for gap in gaps) if gaps else ()
+            data, self.native.messages, tuple(map(_describe_gap, gaps)) if gaps else ()
         )
         if self.config.ack == "none":
             self.native.ack_all(options.consumer)
@@ -644,8 +645,6 @@ class LiveSubscription:
         self._awaiting_credit.clear()
 
 
-def _describe_gap(
-    topic_id: int, partition: int, start: int, end: int, reason: str
-) -> dict[str, object]:
-    place = {"topic_id": topic_id_text(topic_id), "partition": partition}
-    return {**place, "from": start, "to": end, "reason": reason}
+def _describe_gap(gap: DeliveryGap) -> dict[str, object]:
+    place = {"topic_id": topic_id_text(gap.topic_id), "partition": gap.partition}
+    return {**place, "from": gap.start, "to": gap.end, "reason": gap.reason}

@@ -13,7 +13,7 @@ from sprawl._native import Page
 from sprawl.cluster.reads.interfaces import Listener as ReadListener
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.errors import SprawlError
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 from sprawl.security.principal import Principal
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]

@@ -33,10 +33,10 @@ async def complete_fetch(
         page = await read.future
         fetch.feed(index, page)
         if page is not None and not page.is_cold:
-            from_disk[want[:2]] = read
+            from_disk[want.partition_id] = read
     response = fetch.respond(connection, services.broker.view.now_ns())
     for _, following in fetch.wants() if from_disk else ():
-        pages.prefetch(following, from_disk.get(following[:2]))
+        pages.prefetch(following, from_disk.get(following.partition_id))
     return response
 
 

@@ -72,22 +72,22 @@ async def _resolve(
     if wanted < 0 and call.version < _VERSION_MIN.get(wanted, call.version + 1):
         raise Rejected(ErrorCode.unsupported_version)
     is_read_committed = getattr(call.request, "isolation_level", 0) != 0
-    code, history, earliest, cloud_end, latest = KafkaOffsetSearch.partition_offsets(
+    offsets = KafkaOffsetSearch.partition_offsets(
         call.node.engine, topic, partition, is_read_committed=is_read_committed
     )
-    if code:
-        raise Rejected(ErrorCode(code))
+    if offsets.error_code:
+        raise Rejected(ErrorCode(offsets.error_code))
     boundaries = {
-        _LATEST_TIMESTAMP: latest,
-        _EARLIEST_TIMESTAMP: earliest,
-        _EARLIEST_LOCAL: max(earliest, cloud_end),
-        _LATEST_TIERED: cloud_end - 1,
+        _LATEST_TIMESTAMP: offsets.latest,
+        _EARLIEST_TIMESTAMP: offsets.earliest,
+        _EARLIEST_LOCAL: max(offsets.earliest, offsets.cloud_end),
+        _LATEST_TIERED: offsets.cloud_end - 1,
     }
     if wanted in boundaries:
         return -1, boundaries[wanted]
-    with indexes.use((history, partition, is_read_committed)) as index:
-        index.trim(earliest)
-        search = TimeSearch(call.node, topic, partition, latest, index, is_read_committed)
+    with indexes.use((offsets.history, partition, is_read_committed)) as index:
+        index.trim(offsets.earliest)
+        search = TimeSearch(call.node, topic, partition, offsets.latest, index, is_read_committed)
         if wanted == _MAX_TIMESTAMP:
             return await search.find_largest()
         return await search.find_first(wanted, budget)

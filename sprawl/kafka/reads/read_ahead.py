@@ -13,7 +13,8 @@ from sprawl.limits import (
     KAFKA_READ_AHEAD_BYTES_MAX,
     KAFKA_READ_AHEAD_S,
 )
-from sprawl.log.read.pages import LARGE_PAGE, ReadRequest
+from sprawl.log.read.pages import LARGE_PAGE
+from sprawl.native_types import ReadRequest
 
 _Position = tuple[int, int, int]
 """Topic id, partition and offset."""
@@ -53,18 +54,18 @@ class ReadAhead:
         ``previous`` is the partition's read for the previous response. The consumer is then likely
         to stay on the partition, so its page is kept if it has the offset, and a large one follows.
         """
-        topic_id, partition, offset, _, end, _ = want
         page = None if previous is None else previous.future.result()
-        if previous is not None and page is not None and offset < page.end:
-            self._keep(want[:3], previous, page.size_bytes)
-            if page.end < end:
-                self._start((topic_id, partition, page.end, 0, end, 0), is_large=True)
+        if previous is not None and page is not None and want.offset < page.end:
+            self._keep(_position_of(want), previous, page.size_bytes)
+            if page.end < want.end:
+                self._start(want._replace(offset=page.end, since_ns=0, records=0), is_large=True)
         else:
             self._start(want, is_large=page is not None)
 
     def page(self, want: ReadRequest) -> PageRead:
         """Take the prefetched page if it is recent enough, or else start a read."""
-        if want[:3] in self._pending and (read := self._take(want[:3])).is_reusable:
+        position = _position_of(want)
+        if position in self._pending and (read := self._take(position)).is_reusable:
             return read
         return self._read(want)
 
@@ -73,15 +74,18 @@ class ReadAhead:
             self._add(position, read, size_bytes)
 
     def _start(self, want: ReadRequest, *, is_large: bool) -> None:
-        if (pending := self._pending.get(want[:3])) is not None:
+        position = _position_of(want)
+        if (pending := self._pending.get(position)) is not None:
             # Renew its expiry, because a slow consumer may still be on the previous page.
-            self._add(want[:3], self._take(want[:3]), pending.size_bytes)
+            self._add(position, self._take(position), pending.size_bytes)
             return
         # Large pages leave room for the ordinary pages of other consumers.
         if is_large and self._free_bytes >= 2 * DISK_LARGE_PAGE_BYTES:
-            self._add(want[:3], self._read((*want[:5], LARGE_PAGE)), DISK_LARGE_PAGE_BYTES)
+            self._add(
+                position, self._read(want._replace(records=LARGE_PAGE)), DISK_LARGE_PAGE_BYTES
+            )
         elif self._free_bytes >= DISK_PAGE_BYTES:
-            self._add(want[:3], self._read(want), DISK_PAGE_BYTES)
+            self._add(position, self._read(want), DISK_PAGE_BYTES)
 
     def _add(self, position: _Position, read: PageRead, size_bytes: int) -> None:
         expiry = asyncio.get_running_loop().call_later(KAFKA_READ_AHEAD_S, self._take, position)
@@ -99,3 +103,7 @@ class ReadAhead:
         read: asyncio.Future[Page | None] = asyncio.get_running_loop().create_future()
         self._read_page(want, lambda page: None if read.done() else read.set_result(page))
         return PageRead(read, started_s)
+
+
+def _position_of(want: ReadRequest) -> _Position:
+    return want.topic_id, want.partition, want.offset

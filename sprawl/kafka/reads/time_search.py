@@ -104,12 +104,12 @@ class TimeSearch:
         scanned = Span(start, start, 0, NO_RECORD)
         while True:
             await asyncio.sleep(0)
-            code, end, size, largest, is_done = search.step(node.view.now_ns())
-            if code:
-                raise Rejected(ErrorCode(code))
-            step = Span(scanned.end, end, size, largest)
+            result = search.step(node.view.now_ns())
+            if result.error_code:
+                raise Rejected(ErrorCode(result.error_code))
+            step = Span(scanned.end, result.end, result.read_bytes, result.largest)
             scanned = scanned.join(step)
-            if not on_step(step) or is_done:
+            if not on_step(step) or result.is_done:
                 return scanned.largest
             if (want := search.want) is not None:
                 try:

@@ -131,15 +131,18 @@ def _producers_of(call: Call, topic: str, partition: TopicPartition | None) -> F
         return error_fields(error.code)
     except SprawlError as error:
         return error_fields(error_code(error), error.detail)
-    names = (
-        "producer_id",
-        "producer_epoch",
-        "last_sequence",
-        "last_timestamp",
-        "coordinator_epoch",
-        "current_txn_start_offset",
-    )
-    return {"active_producers": [dict(zip(names, row, strict=True)) for row in rows]}
+    producers = [
+        {
+            "producer_id": row.producer_id,
+            "producer_epoch": row.producer_epoch,
+            "last_sequence": row.last_sequence,
+            "last_timestamp": row.last_append_ms,
+            "coordinator_epoch": row.coordinator_epoch,
+            "current_txn_start_offset": row.open_offset,
+        }
+        for row in rows
+    ]
+    return {"active_producers": producers}
 
 
 async def write_txn_markers(call: Call) -> Fields:

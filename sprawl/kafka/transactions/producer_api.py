@@ -22,6 +22,7 @@ from sprawl.kafka.transactions.errors import (
     require_valid_id,
     verification_error,
 )
+from sprawl.native_types import ProduceVerification
 from sprawl.security import rights
 
 _log: Final = logging.getLogger("sprawl.kafka")
@@ -33,9 +34,6 @@ _FENCED_VERSION: Final = 2
 _END_EPOCH_BUMP_VERSION: Final = 5
 _PRODUCE_ADDS_VERSION: Final = 12
 _PRODUCE_ABORTABLE_VERSION: Final = 11
-
-ProduceVerification = tuple[str, int, int, int, list[tuple[int, int, int]]]
-"""A transactional id, producer id, epoch, Produce version, and (topic id, partition, slot) list."""
 
 
 async def init_producer_id(call: Call) -> Fields:
@@ -135,10 +133,10 @@ async def verify_produce(
     node: LocalBroker, login: Login, connection: KafkaConnection, wanted: ProduceVerification
 ) -> bytes:
     """Check a transaction's first batches with its coordinator, and let the Produce continue."""
-    name, producer_id, epoch, version, partitions = wanted
+    name, version = wanted.transactional_id, wanted.version
     request = VerifyParticipants(
-        Producer(producer_id, epoch),
-        Participants(tuple(TopicPartition(*one) for one in partitions)),
+        Producer(wanted.producer_id, wanted.producer_epoch),
+        Participants(tuple(TopicPartition(*one) for one in wanted.partitions)),
         adds_participants=version >= _PRODUCE_ADDS_VERSION,
         # No Kafka producer has an empty id, so the coordinator rejects it.
         transactional_id="" if name.startswith(HTTP_ID_PREFIX) else name,

@@ -40,12 +40,10 @@ from sprawl.log.catalogue.manifest_records import (
 from sprawl.log.index.windows import Window, newest_sequences
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter
+from sprawl.native_types import CloudSpan
 
 _SlotManifests = tuple[tuple[SegmentManifest, bytes], ...]
 """The manifests of a slot, each parsed and encoded."""
-
-CloudSpan = tuple[int, int, int, int, int, int, int, int, int, int]
-"""Cloud records that expire together, as returned by ``SegmentManifest.spans``."""
 
 
 class CloudRange(Struct, frozen=True):
@@ -196,8 +194,11 @@ class Catalogue:
                 manifest = SegmentManifest(decode_manifest_state(name, bytes(value))[1])
                 for partition, end in tuple(left.items()):
                     if (listed := manifest.partition(*partition)) is not None:
-                        uploaded[partition] = uploaded.get(partition, (listed[3],))[0], listed[4]
-                        if listed[4] >= end - 1:
+                        uploaded[partition] = (
+                            uploaded.get(partition, (listed.first,))[0],
+                            listed.last,
+                        )
+                        if listed.last >= end - 1:
                             del left[partition]
                 found = states.seek_ge(name + b"\0", prefix)
         return uploaded
@@ -245,33 +246,32 @@ class Catalogue:
         for manifest, part in self._manifests_of_slot(slot):
             found = manifest.partition(topic_id, partition)
             if found is not None:
-                _, _, _, first, last, records, oldest_ns, newest_ns, log_bytes, expiry_ns = found
                 yield CloudRange(
                     manifest.key,
                     part,
-                    first,
-                    last,
-                    records,
-                    log_bytes,
-                    oldest_ns,
-                    newest_ns,
-                    expiry_ns,
+                    found.first,
+                    found.last,
+                    found.records,
+                    found.log_bytes,
+                    found.oldest_ns,
+                    found.newest_ns,
+                    found.expiry_ns,
                 )
 
     def last_offset(self, slot: int, topic_id: int, partition: int) -> int:
         """Return a partition's highest offset in the cloud, or -1 if it has none."""
         for manifest, _ in reversed(self._manifests_of_slot(slot)):
             if (found := manifest.partition(topic_id, partition)) is not None:
-                return found[4]
+                return found.last
         return -1
 
     def spans(self, slot: int, topic_id: int, partition: int, offset: int) -> Iterator[CloudSpan]:
         """Yield a partition's spans of records that expire together, from ``offset`` upwards."""
         for manifest, _ in self._manifests_of_slot(slot):
             found = manifest.partition(topic_id, partition)
-            if found is not None and found[4] >= offset:
+            if found is not None and found.last >= offset:
                 yield from (
-                    span for span in manifest.spans(topic_id, partition) if span[4] >= offset
+                    span for span in manifest.spans(topic_id, partition) if span.last >= offset
                 )
 
     def manifest_parts(self, slot: int | None = None) -> Iterator[tuple[bytes, SegmentManifest]]:

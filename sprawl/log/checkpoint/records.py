@@ -311,11 +311,11 @@ def internal_offset_states(store: LogStore, window: Window) -> dict[bytes, bytes
     newest = {name: decode_counter(name, value) for name, value in store.state.items(prefix)}
     states: dict[bytes, bytes] = {}
     for value in store.index.values(window.first_lsn, Section.PARTITIONS):
-        for topic_id, partition, _slot, base, records, _at in last_entries(value):
-            name = _START_OFFSET_STATE + _PARTITION_KEY.pack(topic_id, partition)
-            if topic_id <= INTERNAL_ID_MAX and base + records > newest.get(name, 0):
-                newest[name] = base + records
-                states[name] = encode_counter(base + records)
+        for last in last_entries(value):
+            name = _START_OFFSET_STATE + _PARTITION_KEY.pack(*last.partition_id)
+            if last.topic_id <= INTERNAL_ID_MAX and last.end > newest.get(name, 0):
+                newest[name] = last.end
+                states[name] = encode_counter(last.end)
     return states
 
 

@@ -15,7 +15,6 @@ from msgspec import Struct
 from sprawl._native import Engine
 from sprawl.errors import LogDamaged
 from sprawl.limits import CLEAN_CHECKS_MAX, DELETED_WINDOWS_MAX, RETIRE_RANGES_MAX
-from sprawl.log.catalogue.segments import CloudSpan
 from sprawl.log.checkpoint.records import cleaned_state
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.cleanup.retention import indexed_expiry
@@ -25,6 +24,7 @@ from sprawl.log.recovery.lost_entries import DELETED_CORRUPT_STATE
 from sprawl.log.store.index_store import Section, section_key
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Corruption, Pruned
+from sprawl.native_types import CloudSpan
 
 _log: Final = logging.getLogger("sprawl.log")
 

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from sprawl._native import last_entries
 from sprawl.limits import DISK_CLEAN_PERCENT, DISK_REJECT_PERCENT
-from sprawl.log.blocking_transactions import OpenTransaction, old_transactions
+from sprawl.log.blocking_transactions import old_transactions
 from sprawl.log.cleanup.cleaning import WindowCleaner
 from sprawl.log.cleanup.deletion import FindLostSpans, WindowDeleter
 from sprawl.log.cleanup.disk_limit import DiskLimit
@@ -22,6 +22,7 @@ from sprawl.log.index.windows import Window, reporting_index_corruption
 from sprawl.log.open_log import OpenLog, log_task_failure
 from sprawl.log.pruning import Pruning
 from sprawl.log.seal.sealer import WindowSealer
+from sprawl.native_types import PartitionTransaction
 
 _log: Final = logging.getLogger("sprawl.log")
 # Polling interval while waiting for a snapshot transfer to finish.
@@ -69,7 +70,7 @@ class LogMaintenance:
         elif (shortfall := self.limit.shortfall_bytes(self.forecast_bytes())) >= 0:
             self.make_room(ahead_bytes=shortfall + 1)
 
-    async def blocking_transactions(self) -> list[OpenTransaction]:
+    async def blocking_transactions(self) -> list[PartitionTransaction]:
         """Return the open transactions that keep the oldest window on a nearly full disk.
 
         Aborting them lets the window be uploaded or deleted. Other nodes may lead their partitions.
@@ -89,9 +90,9 @@ class LogMaintenance:
     def _end_offsets(self, window: Window) -> dict[tuple[int, int], int]:
         with reporting_index_corruption(window):
             return {
-                (topic_id, partition): base + records
+                last.partition_id: last.end
                 for value in self._log.windows.partition_values(window)
-                for topic_id, partition, _, base, records, _ in last_entries(value)
+                for last in last_entries(value)
             }
 
     def maintain_early(self) -> None:

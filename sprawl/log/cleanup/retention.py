@@ -6,7 +6,6 @@ knows which records have expired. This module finds their oldest batches on disk
 
 import asyncio
 from functools import partial
-from typing import NamedTuple
 
 from sprawl._native import Engine, TtlIndex
 from sprawl.limits import (
@@ -17,21 +16,7 @@ from sprawl.limits import (
 )
 from sprawl.log.index.windows import BatchSummary, IndexedBatch, Windows
 from sprawl.log.open_log import OpenLog
-
-
-class PartitionOverRetention(NamedTuple):
-    """A partition that exceeds its retention limits."""
-
-    partition: tuple[int, int]
-    """Topic id and partition number."""
-    start_offset: int
-    memory_offset: int
-    """The first offset in memory."""
-    cutoff_ns: int
-    excess_bytes: int
-    excess_records: int
-    cloud_end: int
-    """The offset below which data is only in the cloud, or 0."""
+from sprawl.native_types import CloudSpan, PartitionOverRetention
 
 
 async def apply_retention(log: OpenLog) -> None:
@@ -41,7 +26,7 @@ async def apply_retention(log: OpenLog) -> None:
     while has_more:
         has_more = log.engine.expire()
         await asyncio.sleep(0)
-    for overdue in map(PartitionOverRetention._make, log.engine.overdue(RETIRE_PARTITIONS_MAX)):
+    for overdue in log.engine.overdue(RETIRE_PARTITIONS_MAX):
         if overdue.cloud_end and log.has_cloud:
             await _retire_from_cloud(log, overdue)
         else:
@@ -55,13 +40,12 @@ async def _retire_from_cloud(log: OpenLog, overdue: PartitionOverRetention) -> N
     while spans := await log.pool.run(partial(log.locator.cloud_spans, *partition, offset)):
         if not log.engine.retire_cloud(spans):
             return
-        _, _, _, _, last, *_ = spans[-1]
-        offset = last + 1
+        offset = spans[-1].last + 1
     if offset < overdue.cloud_end:
         # The leader deleted the rest from the cloud while it was still in a local window, so no
         # tier has it now.
         log.engine.skip_cloud_ranges(
-            [(*partition, 0, offset, overdue.cloud_end - 1, 0, 0, 0, 0, 0)]
+            [CloudSpan(*partition, slot=0, first=offset, last=overdue.cloud_end - 1)]
         )
 
 

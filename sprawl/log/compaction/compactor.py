@@ -16,7 +16,6 @@ from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizo
 from sprawl.log.compaction.max_lag import MaxLagEvictor
 from sprawl.log.compaction.plan import (
     CleanOffset,
-    Partition,
     PartitionId,
     PeerCleanOffsets,
     Plan,
@@ -26,6 +25,7 @@ from sprawl.log.compaction.plan import (
 )
 from sprawl.log.open_log import OpenLog
 from sprawl.model import Slots
+from sprawl.native_types import CompactedPartition
 
 _log: Final = logging.getLogger("sprawl.log")
 _FINAL_PASS_STATE: Final = b"compacted"
@@ -80,9 +80,9 @@ class Compactor:
         # The clean offsets that other replicas are waiting for this one to reach.
         self._awaited_offsets: dict[PartitionId, int] = {}
 
-    def partitions(self) -> list[Partition]:
+    def partitions(self) -> list[CompactedPartition]:
         """List the partitions of all topics that have, or once had, a compacting policy."""
-        return [Partition(*one) for one in self._engine.compacted_partitions(self._now_ns())]
+        return self._engine.compacted_partitions(self._now_ns())
 
     def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
         """Return this replica's clean offset for each partition that a peer asks about.
@@ -147,7 +147,9 @@ class Compactor:
             ]
             await self._compact_due(partitions, is_requested=False)
 
-    async def _compact_due(self, partitions: Sequence[Partition], *, is_requested: bool) -> None:
+    async def _compact_due(
+        self, partitions: Sequence[CompactedPartition], *, is_requested: bool
+    ) -> None:
         """Run the passes that ``partitions`` need. The caller holds the lock."""
         if self.rewriter is None or not (partitions or self._last_scan_by_partition):
             return
@@ -204,7 +206,7 @@ class Compactor:
                 self._last_scan_by_partition.clear()
         await self._put_states({_FINAL_PASS_STATE: b"1"})
 
-    def _needs_full_pass(self, partition: Partition, horizon: Horizon | None) -> bool:
+    def _needs_full_pass(self, partition: CompactedPartition, horizon: Horizon | None) -> bool:
         last = self._last_scan_by_partition.get(partition.id)
         if last is None or _expired_offset(partition, horizon):
             return True
@@ -221,7 +223,7 @@ class Compactor:
             last.is_clean and last.end >= partition.end
         )
 
-    async def _has_doubled(self, partition: Partition) -> bool:
+    async def _has_doubled(self, partition: CompactedPartition) -> bool:
         """Return whether the partition has as many new, old enough records as it had keys."""
         last = self._last_scan_by_partition[partition.id]
         offset = max(partition.start_offset, last.end + last.keys - 1, last.end)
@@ -234,7 +236,7 @@ class Compactor:
     async def _run_pass(
         self,
         rewriter: Rewriter,
-        partitions: Sequence[Partition],
+        partitions: Sequence[CompactedPartition],
         horizons: dict[PartitionId, Horizon],
         *,
         is_full: bool,
@@ -298,7 +300,7 @@ class Compactor:
         return offset
 
     async def _start_horizons(
-        self, partitions: Sequence[Partition], horizons: dict[PartitionId, Horizon]
+        self, partitions: Sequence[CompactedPartition], horizons: dict[PartitionId, Horizon]
     ) -> None:
         """Start the retention of the tombstones whose older records no replica has any more."""
         ready = [
@@ -320,6 +322,6 @@ class Compactor:
                 horizons[one.id] = Horizon(min(offset, last.clean_offset), self._now_ns())
 
 
-def _expired_offset(partition: Partition, horizon: Horizon | None) -> int:
+def _expired_offset(partition: CompactedPartition, horizon: Horizon | None) -> int:
     """Return the offset below which the retention of tombstones has ended."""
     return horizon.offset if horizon and horizon.since_ns <= partition.tombstone_cutoff_ns else 0

@@ -16,11 +16,12 @@ from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import COMPACTION_REPLICA_AGE_S, DISK_PAGE_BYTES, RETIRE_BATCHES_MAX
 from sprawl.log.cleanup.cleaning import Reclaimable, merge_adjacent
 from sprawl.log.cleanup.maintenance import LogMaintenance
-from sprawl.log.compaction.plan import Partition, Plan, Resized
+from sprawl.log.compaction.plan import Plan
 from sprawl.log.index.windows import PartitionBatch, Window
 from sprawl.log.open_log import OpenLog
 from sprawl.log.store.payloads import Cleaned
 from sprawl.model import ALL_SLOTS, Slots
+from sprawl.native_types import CompactedPartition, ResizedBatch
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -40,8 +41,8 @@ class WindowRewriter:
         self._end_lsn = 0
 
     async def prepare(
-        self, partitions: Sequence[Partition], *, is_requested: bool
-    ) -> list[Partition]:
+        self, partitions: Sequence[CompactedPartition], *, is_requested: bool
+    ) -> list[CompactedPartition]:
         """Limit ``partitions`` to evicted windows that no peer is likely to ask for."""
         self._end_lsn, slots = self._engine.tail_lsn(), ALL_SLOTS
         end_lsn = urgent_end_lsn = self._end_lsn
@@ -64,7 +65,9 @@ class WindowRewriter:
         ]
         return await self._run_in_pool(lambda: [self._clamp_partition_end(*one) for one in allowed])
 
-    def _clamp_partition_end(self, partition: Partition, end_lsn: int) -> Partition:
+    def _clamp_partition_end(
+        self, partition: CompactedPartition, end_lsn: int
+    ) -> CompactedPartition:
         for window in self._windows.all:
             if (
                 window.end_lsn > end_lsn
@@ -104,13 +107,13 @@ class WindowRewriter:
 
     def _compact_entries(
         self, window: Window, plan: Plan
-    ) -> tuple[dict[int, bytes], list[Resized]]:
+    ) -> tuple[dict[int, bytes], list[ResizedBatch]]:
         """Return the new bytes of a window's changed entries by position, and their sizes.
 
         This includes the entries that an interrupted rewrite changed without updating the index.
         """
         replaced: dict[int, bytes] = {}
-        resized: list[Resized] = []
+        resized: list[ResizedBatch] = []
         if all(
             self._windows.first_offset_in(window, *partition) is None
             for partition in plan.partitions
@@ -129,7 +132,9 @@ class WindowRewriter:
                 if len(data) < length:
                     saved += length - len(data)
                     replaced[lsn] = data
-                    resized.append((topic_id, partition, base, records, length, len(data)))
+                    resized.append(
+                        ResizedBatch(topic_id, partition, base, records, length, len(data))
+                    )
         return (replaced, resized) if plan.is_worthwhile(saved, total) else ({}, [])
 
     def _compacted_topic_entries(self, window: Window) -> Iterator[list[PartitionBatch]]:
@@ -172,7 +177,7 @@ class WindowRewriter:
         return Reclaimable(window, kept, replaced)
 
 
-def _is_urgent(partition: Partition) -> bool:
+def _is_urgent(partition: CompactedPartition) -> bool:
     """Return whether the maximum lag leaves no time to wait until windows are old."""
     lag_s = partition.max_lag_s
     return partition.is_overdue or (lag_s is not None and lag_s <= COMPACTION_REPLICA_AGE_S)

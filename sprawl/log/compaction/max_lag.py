@@ -5,7 +5,8 @@ from typing import Any, Final, cast
 
 from sprawl._native import Engine, SlotSnapshots, topic_id_text
 from sprawl.clock import SECOND_NS
-from sprawl.log.compaction.plan import Partition, PartitionId
+from sprawl.log.compaction.plan import PartitionId
+from sprawl.native_types import CompactedPartition
 
 _SEGMENT_MS: Final = "segment.ms"
 # A larger `segment.ms` is taken for a choice of file size, which does not justify full passes.
@@ -27,7 +28,9 @@ class MaxLagEvictor:
         # Per partition, a time and an offset below which all records had left memory by then.
         self._evicted: dict[PartitionId, tuple[int, int]] = {}
 
-    def apply_segment_ms(self, partitions: Sequence[Partition]) -> list[Partition]:
+    def apply_segment_ms(
+        self, partitions: Sequence[CompactedPartition]
+    ) -> list[CompactedPartition]:
         """Lower each partition's maximum lag to its topic's ``segment.ms``, if that is small."""
         if not partitions:
             return []
@@ -44,7 +47,7 @@ class MaxLagEvictor:
             for one in partitions
         ]
 
-    def find_overdue(self, partitions: Sequence[Partition]) -> set[PartitionId]:
+    def find_overdue(self, partitions: Sequence[CompactedPartition]) -> set[PartitionId]:
         """Return the partitions whose oldest record in memory may have reached the maximum lag."""
         previous, self._evicted = self._evicted, {}
         overdue = set()

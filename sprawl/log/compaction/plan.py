@@ -2,17 +2,14 @@
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from sprawl._native import KeyIndex, Page
 from sprawl.errors import Unavailable
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import CompactedPartition, ReadRequest
 
 PartitionId = tuple[int, int]
 """Topic id and partition number."""
-
-Resized = tuple[int, int, int, int, int, int]
-"""A batch's topic id, partition, base offset, record count, old length and new length."""
 
 CleanOffset = tuple[int, int, int, int]
 """Topic id, partition, slot, and an offset below which no tombstone has an older record."""
@@ -23,35 +20,15 @@ PeerCleanOffsets = Callable[[Sequence[CleanOffset]], Awaitable[Sequence[int]]]
 ReadPage = Callable[[ReadRequest], Awaitable[Page | None]]
 
 
-class Partition(NamedTuple):
-    """A partition of a topic that has, or once had, a compacting policy."""
-
-    id: PartitionId
-    slots: tuple[int, int]
-    """The slots of the partition and of its topic's record."""
-    start_offset: int
-    end: int
-    """The offsets ``[start_offset, end)`` may be compacted. 0 suspends compaction."""
-    cloud_end: int
-    cutoff_ns: int
-    """Later records are within the minimum compaction lag."""
-    tombstone_cutoff_ns: int
-    """Tombstone retention that began by this time has ended."""
-    max_lag_s: int | None = None
-    """The longest time between two full passes, if the topic limits it."""
-    is_overdue: bool = False
-    """Whether records were just evicted because they reached the maximum lag."""
-
-
 @dataclass(frozen=True, slots=True)
 class Plan:
     """The keys that a scan found, and the partitions that have obsolete records."""
 
     index: KeyIndex
-    partitions: Mapping[PartitionId, Partition]
+    partitions: Mapping[PartitionId, CompactedPartition]
     is_full: bool
     """Whether to remove every obsolete record, however little space that frees."""
-    list_partitions: Callable[[], Sequence[Partition]]
+    list_partitions: Callable[[], Sequence[CompactedPartition]]
     read: ReadPage
 
     def is_worthwhile(self, obsolete: int, total: int) -> bool:
@@ -76,8 +53,8 @@ class Rewriter(Protocol):
     """Removes obsolete records from one tier."""
 
     async def prepare(
-        self, partitions: Sequence[Partition], *, is_requested: bool
-    ) -> list[Partition]:
+        self, partitions: Sequence[CompactedPartition], *, is_requested: bool
+    ) -> list[CompactedPartition]:
         """Limit ``partitions`` to the offsets that this node can compact now."""
 
     async def rewrite(self, plan: Plan) -> None:
@@ -86,7 +63,7 @@ class Rewriter(Protocol):
 
 async def require_page(read: ReadPage, partition: PartitionId, offset: int, end: int) -> Page:
     """Read the first page of the offsets ``[offset, end)``. Raises Unavailable."""
-    page = await read((*partition, offset, 0, end, 0))
+    page = await read(ReadRequest(*partition, offset, since_ns=0, end=end, records=0))
     if page is None or page.end <= offset:
         raise Unavailable(
             f"cannot read offset {offset} of topic id {partition[0]:x}", retry_after_s=1

@@ -74,7 +74,7 @@ def manifest_record_items(
 def cloud_partitions(records: Iterable[tuple[int, Record]]) -> set[tuple[int, int]]:
     """Return the (topic id, partition) pairs that manifest records mention."""
     parts = (part for _, (key, part) in records if len(key) == MANIFEST_PART_KEY.size)
-    return {found[:2] for part in parts for found in SegmentManifest(part).partitions}
+    return {found.partition_id for part in parts for found in SegmentManifest(part).partitions}
 
 
 def dedup_items(

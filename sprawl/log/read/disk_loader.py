@@ -12,6 +12,7 @@ from sprawl.log.index.windows import IndexedBatch, Windows
 from sprawl.log.read.read_policy import LogRange, ReadPolicy
 from sprawl.log.read.window_cache import WindowCache
 from sprawl.log.store.payloads import PayloadStore
+from sprawl.native_types import ReadRequest
 
 # Only Linux has it, and only Linux is asked to prefetch.
 _RUSAGE_THREAD: Final[int | None] = getattr(resource, "RUSAGE_THREAD", None)
@@ -30,7 +31,7 @@ class DiskLoader:
 
     def load(
         self,
-        request: tuple[int, int, int, int, int, int],
+        request: ReadRequest,
         end: int,
         batches: Sequence[IndexedBatch],
         following: Callable[[], Sequence[LogRange]] | None,

@@ -19,7 +19,7 @@ from sprawl.limits import (
 )
 from sprawl.log.index.windows import BatchSummary, IndexCorrupted
 from sprawl.log.open_log import OpenLog
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 
 
 class OldestMessageTimes:
@@ -49,7 +49,9 @@ class OldestMessageTimes:
         for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
             True, OLDEST_IN_CLOUD_MAX
         ):
-            page = await self._read_page((topic_id, partition, offset, 0, end, 0))
+            page = await self._read_page(
+                ReadRequest(topic_id, partition, offset, since_ns=0, end=end, records=0)
+            )
             if page is None:
                 self._cloud_paused_until_ns = (
                     self._clock.monotonic_ns() + OLDEST_PAUSE_S * SECOND_NS

@@ -17,16 +17,10 @@ from sprawl.limits import DISK_PAGE_BUFFERS_IDLE_S
 from sprawl.log.index.windows import IndexCorrupted, Window
 from sprawl.log.open_log import OpenLog
 from sprawl.log.read.disk_loader import DiskLoader
-from sprawl.log.read.pages import (
-    CloudReadRequest,
-    ReadRequest,
-    UnverifiedPage,
-    page_of,
-    read_page,
-    read_parts,
-)
+from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage, page_of, read_page, read_parts
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned, is_corrupt
+from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -192,7 +186,7 @@ class PageReader:
                 parts = fetched
         except Unavailable as error:
             if (cause := error.detail.partition(": ")[2]) != self._last_fetch_error:
-                _log.warning("failed to read topic id %x: %s", request[0], error.detail)
+                _log.warning("failed to read topic id %x: %s", request.topic_id, error.detail)
             self._last_fetch_error = cause
             return None
         return await self._pool.run(
@@ -206,7 +200,7 @@ class PageReader:
 
         If that is its first batch, return the batch's location in the cloud or raise Unavailable.
         """
-        topic_id, partition, *_ = request
+        topic_id, partition = request.partition_id
         repairs = await self._batch_repair.repair(topic_id, partition, parts.located)
         located, data = [], []
         for batch, part in zip(parts.located, parts.data, strict=True):
@@ -222,7 +216,7 @@ class PageReader:
                     )
                     if in_cloud is not None and in_cloud.first <= batch.base:
                         return CloudReadRequest(
-                            request, in_cloud, min(in_cloud.last + 1, request[4])
+                            request, in_cloud, min(in_cloud.last + 1, request.end)
                         )
                 raise Unavailable(f"offset {batch.base} is corrupt: {repairs.why}", retry_after_s=1)
         return UnverifiedPage(parts.end, located, data, parts.gaps)

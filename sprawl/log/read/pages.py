@@ -22,19 +22,13 @@ from sprawl.log.index.windows import IndexCorrupted, IndexedBatch, Windows
 from sprawl.log.read.disk_loader import DiskLoader
 from sprawl.log.read.read_policy import LogRange
 from sprawl.log.store.payloads import Absent, Corruption, PayloadStore, Pruned, is_corrupt
+from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 # The base offset in a log entry: the first field after the envelope.
 _BASE_OFFSET: Final = slice(64, 72)
 
 T = TypeVar("T")
-
-ReadRequest = tuple[int, int, int, int, int, int]
-"""A page request.
-
-The fields are topic id, partition, offset, append time (0 to read from the offset), the first
-offset in memory, and the number of records wanted (0 for a full page, or ``LARGE_PAGE``).
-"""
 
 LARGE_PAGE: Final = 1 << 62
 """The number of records that asks for a page of up to ``DISK_LARGE_PAGE_BYTES``."""
@@ -111,8 +105,8 @@ def read_page(
         return _read_unverified(store, located) if page is None else page
 
     bytes_max = DISK_PAGE_BYTES
-    if request[5] == LARGE_PAGE:
-        request, bytes_max = (*request[:5], 0), DISK_LARGE_PAGE_BYTES
+    if request.records == LARGE_PAGE:
+        request, bytes_max = request._replace(records=0), DISK_LARGE_PAGE_BYTES
     found = _read(windows, request, find_cloud_range, bytes_max, load, report, is_last=is_last)
     if not isinstance(found, UnverifiedPage) or any(isinstance(one, Pruned) for one in found.data):
         return found
@@ -176,7 +170,8 @@ def _read(
         except LogDamaged as error:
             if isinstance(error, IndexCorrupted) and not is_last:
                 raise
-            topic_id, partition, offset, _, end, _ = request
+            topic_id, partition = request.partition_id
+            offset, end = request.offset, request.end
             _log.error(
                 "corrupt log: topic id %x, partition %d, offsets %d to %d cannot be found: %s",
                 topic_id,
@@ -198,7 +193,8 @@ def _locate(
     find_cloud_range: FindCloudRange | None,
     bytes_max: int,
 ) -> _LocatedPage | CloudReadRequest:
-    topic_id, partition, offset, since_ns, end, records_max = request
+    topic_id, partition = request.partition_id
+    offset, since_ns, end = request.offset, request.since_ns, request.end
     found = (
         (b for b in windows.batches_since(topic_id, partition, since_ns) if b.end > offset)
         if since_ns
@@ -228,10 +224,10 @@ def _locate(
             # A repair may restore the batches of a gap, in an earlier window.
             if batch.base == located[-1].end:
                 windows.expect_read(topic_id, partition, batch)
-            following = None if records_max else chain((batch,), found)
+            following = None if request.records else chain((batch,), found)
             return _LocatedPage(located[-1].end, located, following)
-        if records_max:
-            if records >= records_max:
+        if request.records:
+            if records >= request.records:
                 return _LocatedPage(located[-1].end, located, None)
             # The first batch may start before the requested offset.
             records += batch.end - max(batch.base, offset)
@@ -301,11 +297,11 @@ def _verify_each(
 def _report_gap(
     request: ReadRequest, batch: IndexedBatch, why: str, report: ReportCorruption
 ) -> tuple[int, int]:
-    report(CorruptRange(request[0], request[1], batch.base, batch.end, why))
+    report(CorruptRange(request.topic_id, request.partition, batch.base, batch.end, why))
     _log.error(
         "corrupt log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
-        request[0],
-        request[1],
+        request.topic_id,
+        request.partition,
         batch.base,
         batch.end,
         why,

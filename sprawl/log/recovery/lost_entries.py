@@ -85,7 +85,9 @@ def skipping_lost_offsets(log: SlotSnapshots, store: StateStore, tail: bytes) ->
     losses = [one for one in losses if one.lsn >= floors.get(one.slot, 0)]
     # A partition cannot skip offsets behind an uncommitted batch, and a replay hides an earlier
     # skip from readers until a later batch commits.
-    written = {(one[5], one[3]) for one in decode_envelopes(tail)[0]} if losses else set()
+    written = (
+        {(one.topic_id, one.partition) for one in decode_envelopes(tail)[0]} if losses else set()
+    )
     for one in losses:
         if (one.topic_id, one.partition) in written:
             log.resume_partition(one.topic_id, one.partition, one.end)

@@ -36,9 +36,7 @@ class DiskRepairs:
             # The peer asks again for what is still missing, which the new log may have.
             found.is_partial |= len(found.intact) < len(wanted) and not found.is_repairing
             return found
-        ends = {
-            slot: (end, committed) for slot, _, _, end, _, committed in self._replicas.positions()
-        }
+        ends = {one.slot: (one.end, one.committed) for one in self._replicas.positions()}
         stored = [one for one in wanted if one.first < ends.get(one.slot, (0, 0))[0]]
         if not stored:
             return found

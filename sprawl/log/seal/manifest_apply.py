@@ -76,9 +76,10 @@ class ManifestApplier:
     async def apply(self, update: CatalogueUpdate) -> None:
         """Persist the catalogue changes, then apply them to the in-memory catalogue."""
         for manifest in update.removed.values():
-            for topic_id, partition, slot, *_ in manifest.partitions:
+            for span in manifest.partitions:
+                topic_id, partition = span.partition_id
                 if self._log.engine.may_have_compacted(topic_id) and await self._run_in_pool(
-                    partial(self._has_other_segments, update, slot, topic_id, partition)
+                    partial(self._has_other_segments, update, span.slot, topic_id, partition)
                 ):
                     # Compaction can empty a segment that follows live ones.
                     continue

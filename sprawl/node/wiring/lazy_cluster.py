@@ -300,7 +300,7 @@ class LazyCluster:
     def _oldest_transaction_s(self) -> float:
         now_ns = self._view.now_ns()
         found = self._engine.transactions.open_transactions()
-        return (now_ns - min((started_ns for *_, started_ns, _ in found), default=now_ns)) / 1e9
+        return (now_ns - min((one.started_ns for one in found), default=now_ns)) / 1e9
 
     async def propagate_metadata(self) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""

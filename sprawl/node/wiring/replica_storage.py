@@ -130,9 +130,9 @@ class ReplicaStorage:
         Slots without such entries are omitted.
         """
         return {
-            slot: min(synced, committed)
-            for slot, _, _, _, synced, committed in self.replicas.positions()
-            if synced and committed
+            one.slot: min(one.synced, one.committed)
+            for one in self.replicas.positions()
+            if one.synced and one.committed
         }
 
     def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
@@ -281,7 +281,7 @@ class ReplicaStorage:
         if self._cloud is not None:
             # The sum exceeds any earlier coordinator's: no epoch decreases, and slot 0's has
             # increased.
-            self._cloud.lead(sum(epoch for _, epoch, *_ in self.replicas.positions()))
+            self._cloud.lead(sum(one.epoch for one in self.replicas.positions()))
 
     def resign_coordinator(self) -> None:
         """Stop coordinating cloud uploads."""

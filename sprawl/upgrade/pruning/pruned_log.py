@@ -9,10 +9,11 @@ from sprawl.errors import Unavailable
 from sprawl.log.index.slot_entries import Batch, Envelopes
 from sprawl.log.index.windows import Window
 from sprawl.log.pruning import PruningStats
-from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
+from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.state_store import StateChanges
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
+from sprawl.native_types import ReadRequest
 from sprawl.upgrade.pruning.state import PrunedWindows
 
 if TYPE_CHECKING:

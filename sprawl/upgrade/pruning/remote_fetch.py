@@ -28,10 +28,11 @@ from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.slot_entries import Batch, Envelopes, read_stream
 from sprawl.log.index.windows import BatchSummary, IndexedBatch
-from sprawl.log.read.pages import CloudReadRequest, ReadRequest, UnverifiedPage
+from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.payloads import Absent, Cleaned, Pruned
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots, short_id
+from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 # The location of the batch's base offset in a log entry.
@@ -87,7 +88,7 @@ class RemoteFetcher:
         ``parts`` is the local result of the read request ``want``. If no peer returns the page's
         first batch, return its location in the cloud, or raise Unavailable if it is not there.
         """
-        topic_id, partition, *_ = want
+        topic_id, partition = want.partition_id
         slot = self._locator.slot(topic_id, partition) or 0
         pruned = [
             Batch(one.lsn, one.length, slot, topic_id, partition, one.base, one.records)
@@ -118,7 +119,7 @@ class RemoteFetcher:
         """Locate in the cloud a batch that no peer returned. Raise Unavailable if it is absent."""
         cold = await self._run_with_index_repair(partial(self._locator.cloud_range_at, *batch[3:6]))
         if cold is not None:
-            return CloudReadRequest(want, cold, min(cold.last + 1, want[4]))
+            return CloudReadRequest(want, cold, min(cold.last + 1, want.end))
         raise Unavailable(f"offset {batch.base} is stored on other nodes: {why}", retry_after_s=1)
 
     async def fetch(self, wanted: Sequence[Batch]) -> FetchResult:
@@ -292,7 +293,7 @@ class RemoteFetcher:
         Unavailable if the entries may be in a part of the log that cannot be sealed yet.
         """
         # This node may itself be the follower that needs them.
-        if any(synced <= first for *_, synced, _ in Replicas(self._engine).positions([slot])):
+        if any(one.synced <= first for one in Replicas(self._engine).positions([slot])):
             return Absence.LACKING
         read = partial(
             read_stream, self._store, self._windows, slot, first, end, REPLICA_MESSAGE_BYTES
@@ -373,7 +374,10 @@ def _verify_response(batch: Batch, response: bytes | Absence) -> tuple[Batch, by
             or int.from_bytes(response[_BASE_OFFSET_SLICE], "big") != batch.base
         ):
             raise ValueError("its length or base offset does not match the index")
-        Page((batch.topic_id, batch.partition, batch.base, 0, end, 0), end, [response], [])
+        request = ReadRequest(
+            batch.topic_id, batch.partition, batch.base, since_ns=0, end=end, records=0
+        )
+        Page(request, end, [response], [])
     except (ValueError, LogDamaged) as error:
         _log.warning(
             "a peer returned an invalid batch for topic id %x, partition %d, offset %d: %s",

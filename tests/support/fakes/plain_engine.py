@@ -19,7 +19,7 @@ from sprawl.broker.engine import (
     TopicSummary,
 )
 from sprawl.errors import Conflict, Expired, NotFound
-from sprawl.log.read.pages import ReadRequest
+from sprawl.native_types import ReadRequest
 
 DEFAULTS: dict[str, object] = {
     "partitions": 1,
@@ -266,7 +266,7 @@ class PlainEngine:
         if (topic_id, offset) in self.expired:
             raise Expired(f"offset {offset} is gone by age")
         if (topic_id, offset) in self.cold and page is None:
-            return (1, partition, offset, 0, offset + 1, 1)
+            return ReadRequest(1, partition, offset, 0, offset + 1, 1)
         for held in self.topics.values():
             if held.topic_id == topic_id and partition == 0 and offset < len(held.messages):
                 return held.messages[offset]

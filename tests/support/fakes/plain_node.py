@@ -9,8 +9,8 @@ from sprawl._native import Page
 from sprawl.broker.node_view import ClockState
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.edge.transport.interfaces import UpgradeHandler
-from sprawl.log.read.pages import ReadRequest
 from sprawl.metrics.registry import SystemSample
+from sprawl.native_types import ReadRequest
 from sprawl.settings.table import Settings
 
 START_NS = 1_767_225_600_000_000_000

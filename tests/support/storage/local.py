@@ -14,7 +14,7 @@ import pytest
 from sprawl._native import Engine, Page, Replicas, decode_batches, topic_id_parse
 from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
-from sprawl.log.read.pages import CloudReadRequest, ReadRequest, read_parts
+from sprawl.log.read.pages import CloudReadRequest, read_parts
 from sprawl.log.recovery.restore import RecoveryHooks
 from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.startup import open_tier
@@ -22,6 +22,7 @@ from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.tier import DiskTier, TierLimits
 from sprawl.log.tiering_source import TieringSource
+from sprawl.native_types import ReadRequest
 from sprawl.node.wiring.replica_storage import replay
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from tests.models import envelope
@@ -162,7 +163,7 @@ class Storage:
         assert topic_id is not None
         at, end = held["low_offset"], held["high_offset"]
         while at < end:
-            want = (topic_id, 0, at, 0, end, 0)
+            want = ReadRequest(topic_id, 0, at, 0, end, 0)
             page = read_parts(
                 self.tier.store.payloads,
                 self.tier.windows,

@@ -11,9 +11,11 @@ from typing import BinaryIO
 
 import lmdb
 
+from sprawl._native import parse_extent
 from sprawl.log.store.files import file_store
-from sprawl.log.store.files.layout import CHECKPOINT_KEY, Extent, decode_extent, lsn_key
+from sprawl.log.store.files.layout import CHECKPOINT_KEY, lsn_key
 from sprawl.log.store.log_store import LogStore
+from sprawl.native_types import Extent
 from tests.models import log_files
 
 PAYLOAD_STORE = file_store.FileStore
@@ -33,7 +35,7 @@ def stored_bytes(store: LogStore) -> int:
 def extent_at(store: LogStore, lsn: int) -> Extent:
     """Return the extent that covers ``lsn``."""
     (value,) = store.files.extents.values([(lsn, 1)])
-    return decode_extent(value)
+    return parse_extent(value)
 
 
 def flip_byte(store: LogStore, lsn: int) -> None:

@@ -20,6 +20,7 @@ from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict, SprawlError, Timeout
 from sprawl.limits import SLOTS_COUNT, TRANSACTIONAL_ID_IDLE_S
+from sprawl.native_types import PartitionTransaction
 from sprawl.node.tasks import Tasks
 from tests.support.fakes.group_log import Log
 from tests.support.polling import async_until
@@ -231,7 +232,9 @@ async def test_a_partition_aborts_only_what_the_coordinator_does_not_know(node):
     producer = await node.coordinator.init_producer("id", 60_000, None, None)
     added = Participants((TopicPartition(1, 0, slot_of("t", 0)),))
     await node.coordinator.add_participants("id", producer, added, None)
-    node.open_transactions = lambda: [(1, "t", 0, producer.producer_id, producer.epoch, 0, 1, -1)]
+    node.open_transactions = lambda: [
+        PartitionTransaction(1, "t", 0, producer.producer_id, producer.epoch, 0, 1, -1)
+    ]
     node.time_ns += 10 * SECOND_NS
     await node.service.orphans.check()
     node.is_deposed = True

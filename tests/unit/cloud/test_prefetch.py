@@ -9,7 +9,8 @@ from sprawl.cloud.read import prefetch
 from sprawl.cloud.read.messages import ByteRange
 from sprawl.limits import MIB
 from sprawl.log.catalogue.segments import CloudRange
-from sprawl.log.read.pages import CloudReadRequest, ReadRequest
+from sprawl.log.read.pages import CloudReadRequest
+from sprawl.native_types import ReadRequest
 from tests.models import segment
 
 TOPIC_ID = next(iter(segment.TOPICS))
@@ -32,11 +33,13 @@ class Reads:
         self.prefetcher = prefetch.Prefetcher(find_segment=self._find, download=self._download)
 
     async def page(self, offset: int) -> None:
-        cold = CloudReadRequest((TOPIC_ID, 3, offset, 0, 1 << 62, 0), cloud_range(), 1 << 62)
+        cold = CloudReadRequest(
+            ReadRequest(TOPIC_ID, 3, offset, 0, 1 << 62, 0), cloud_range(), 1 << 62
+        )
         await self.prefetcher.on_page(cold, offset + 16, MIB)
 
     async def _find(self, request: ReadRequest) -> CloudRange | None:
-        return cloud_range() if request[2] < RECORDS else None
+        return cloud_range() if request.offset < RECORDS else None
 
     def _download(self, place: ByteRange) -> None:
         if place[2] > MIB:

@@ -10,6 +10,7 @@ from sprawl._native import Page, SegmentManifest
 from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
 from sprawl.cloud.read.worker import RangeCache
 from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.native_types import ReadRequest
 from tests.models import segment
 from tests.unit.cloud.worker_handlers import PREFIX, Work
 
@@ -26,7 +27,7 @@ class Segment:
         self.manifest = SegmentManifest(self.piece)
         self.work.put(self.manifest.key)
         self.file = self.work.top / self.manifest.key
-        self.range = max(self.manifest.partitions, key=lambda found: found[5])
+        self.range = max(self.manifest.partitions, key=lambda found: found.records)
 
     def page(
         self, offset: int, bytes_max: int = MIB, *, records_max: int = 0, bypass_cache: bool = False
@@ -40,7 +41,7 @@ class Segment:
 
     def decoded(self, offset: int, bytes_max: int) -> tuple[bytes, int, int] | None:
         data, footer_at = self.file.read_bytes(), self.manifest.footer_at
-        place = (self.range[0], self.range[1], offset, 0, 0, bytes_max)
+        place = (*self.range.partition_id, offset, 0, 0, bytes_max)
         return self.manifest.page(data[footer_at:], 0, data[:footer_at], *place)
 
 
@@ -66,7 +67,7 @@ def test_page_honours_records_max(tmp_path: Path) -> None:
     assert len(few) < len(envelopes)
     rest, others = made.page(found.end)
     assert rest.end == whole.end
-    want = (*made.range[:2], first, 0, 1 << 62, 0)
+    want = ReadRequest(*made.range.partition_id, first, 0, 1 << 62, 0)
     assert Page(want, whole.end, [few, others], []).end == whole.end
 
 

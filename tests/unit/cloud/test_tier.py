@@ -11,10 +11,10 @@ from sprawl._native import Engine, topic_id_parse
 from sprawl.cloud.commit.grace_periods import RELEASED_GRACE_S
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.window_tracker import local_window
-from sprawl.log.catalogue.segments import CloudSpan
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import CloudReadRequest
 from sprawl.log.tiering_source import TieringSource
+from sprawl.native_types import CloudSpan, ReadRequest
 from sprawl.worker.host import Worker
 from tests.support.polling import async_until
 from tests.support.storage.local import SECOND, Storage
@@ -191,7 +191,7 @@ async def test_failures_during_shutdown_are_not_logged(
     assert found is not None
     topic_id = topic_id_parse(found["topic_id"])
     assert topic_id is not None
-    cold = storage.tier.reader.read_unverified((topic_id, 0, 0, 0, 10, 0), 1 << 20)
+    cold = storage.tier.reader.read_unverified(ReadRequest(topic_id, 0, 0, 0, 10, 0), 1 << 20)
     assert isinstance(cold, CloudReadRequest)
     # The node cancels its tasks after this call, so uploads and reads continue briefly.
     await cloud.stop()

@@ -21,6 +21,7 @@ from sprawl.log.read.pages import CloudReadRequest
 from sprawl.log.recovery.lost_entries import corruption_state
 from sprawl.log.store.payloads import Cleaned, Corruption
 from sprawl.log.store.state_store import encode_counter
+from sprawl.native_types import ReadRequest
 from sprawl.worker.host import Worker
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.tiering import (
@@ -379,7 +380,7 @@ async def test_missing_segment_is_corruption_only_if_it_has_not_expired(
             path.unlink()
         topic_id = topic_id_parse(storage.held("a")["id"])
         assert topic_id is not None
-        want = storage.tier.reader.read_unverified((topic_id, 0, 0, 0, EACH, 0), 1 << 20)
+        want = storage.tier.reader.read_unverified(ReadRequest(topic_id, 0, 0, 0, EACH, 0), 1 << 20)
         assert isinstance(want, CloudReadRequest)
         page = await cloud.reads.page(want)
         assert page.end == EACH

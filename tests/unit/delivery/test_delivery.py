@@ -14,6 +14,7 @@ from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import ACK_KEY_TERM_S, DISK_READ_S_MAX, PAGE_KEPT_S, SLOTS_COUNT
+from sprawl.native_types import ReadRequest
 from tests.support.fakes.delivery import DeliveryHarness, parse_messages
 
 WAIT_S: Final = 60
@@ -367,7 +368,7 @@ async def test_page_is_cached_while_pulls_continue() -> None:
     waiting.cancel()
     await asyncio.wait([waiting])
     ((topic_id, partition, _),) = live.native.states()
-    live.native.feed(Page((topic_id, partition, 1, 0, 2, 0), 2, [], []))
+    live.native.feed(Page(ReadRequest(topic_id, partition, 1, 0, 2, 0), 2, [], []))
     read.pop()(True)
     for seconds, is_kept in ((PAGE_KEPT_S - 1, True), (1, False)):
         harness.now_ns += seconds * SECOND_NS

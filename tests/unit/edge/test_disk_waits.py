@@ -70,7 +70,7 @@ async def test_evicted_message_is_read_from_disk(
     task = await started(client.get(path.format(message_id)), lambda: watcher.reading)
     ((want, done),) = watcher.reading
     assert want[1:] == (0, 0, 0, 1, 1)
-    done(Page(want, want[4], [], []))
+    done(Page(want, want.end, [], []))
     found = (await task).json()
     assert found["payload"] == "old"
     assert found.get("storage_tier", "disk") == "disk"

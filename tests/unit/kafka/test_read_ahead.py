@@ -9,10 +9,11 @@ from sprawl.kafka.reads import read_ahead
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
 from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX
 from sprawl.log.read.pages import LARGE_PAGE
+from sprawl.native_types import ReadRequest
 
 
 def want(offset, end=1000):
-    return 1, 0, offset, 0, end, 0
+    return ReadRequest(1, 0, offset, since_ns=0, end=end, records=0)
 
 
 def reading(results):
@@ -62,7 +63,7 @@ async def test_a_consumer_that_stays_on_a_partition_gets_large_pages_in_advance(
     pages.prefetch(want(0))
     pages.prefetch(want(5), finished_read(10))
     pages.prefetch(want(995), finished_read(1000))
-    assert requests == [want(0), (*want(10)[:5], LARGE_PAGE)]
+    assert requests == [want(0), want(10)._replace(records=LARGE_PAGE)]
 
 
 async def test_unused_pages_are_limited_and_expire(monkeypatch):

@@ -135,7 +135,7 @@ async def test_uncommitted_entries_do_not_block_a_drop(pair):
     await leader.drop()
     await leader.restart()
     assert leader.totals("gone") == (0, 0, 0, 0)
-    assert leader.replicas.positions([slot_of("kept", 0)])[0][3] == 17
+    assert leader.replicas.positions([slot_of("kept", 0)])[0].end == 17
 
 
 async def test_slot_fetches_nothing_until_its_drop_is_durable(pair):

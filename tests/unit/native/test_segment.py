@@ -11,6 +11,7 @@ import pytest
 
 from sprawl._native import Page, SegmentManifest, build_segments, encode_batch, encode_envelope
 from sprawl.errors import LogDamaged
+from sprawl.native_types import ReadRequest
 from tests.models import envelope, ids, segment
 from tests.models.segment import APPEND_NS, TOPICS
 
@@ -47,7 +48,9 @@ def read(manifest: SegmentManifest, data: bytes, topic_id: int) -> bytes:
         page = manifest.page(footer, at, data[at : at + length], topic_id, 3, offset, 0, 0, 1 << 20)
         assert page is not None
         envelopes, end, _ = page
-        assert Page((topic_id, 3, offset, 0, 1 << 62, 0), end, [envelopes], []).end == end
+        assert (
+            Page(ReadRequest(topic_id, 3, offset, 0, 1 << 62, 0), end, [envelopes], []).end == end
+        )
         out, offset = out + envelopes, end
     return out
 

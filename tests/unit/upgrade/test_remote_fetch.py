@@ -14,6 +14,7 @@ from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.read.pages import CloudReadRequest
 from sprawl.model import Absence
+from sprawl.native_types import ReadRequest
 from sprawl.upgrade.backup_pages import split_into_entries
 from tests.support.storage.copies import feed
 from tests.support.storage.storage_nodes import (
@@ -120,7 +121,9 @@ async def test_page_ends_before_the_first_unavailable_batch(
 ) -> None:
     async with a.tiering.with_pruned_batches(0, [SLOT]):
         holders.silent = set(NAMES)
-        page = await a.tier.reader.page((a.batches(1 << SLOT)[0].topic_id, 0, 0, 0, COUNT, 0))
+        page = await a.tier.reader.page(
+            ReadRequest(a.batches(1 << SLOT)[0].topic_id, 0, 0, 0, COUNT, 0)
+        )
     assert page is not None
     assert page.end == COUNT // 3
 

@@ -94,9 +94,10 @@ class Elections:
         }
         incomplete = frozenset(self._log.possibly_incomplete_slots())
         positions = [
-            LogPosition(slot, epoch, last_epoch, end, slot in incomplete)
-            for slot, epoch, last_epoch, end, synced, _ in self._log.positions(list(epochs))
-            if (synced == end or slot in context.installing) and epoch == epochs.get(slot)
+            LogPosition(one.slot, one.epoch, one.last_epoch, one.end, one.slot in incomplete)
+            for one in self._log.positions(list(epochs))
+            if (one.synced == one.end or one.slot in context.installing)
+            and one.epoch == epochs.get(one.slot)
         ]
         if witnessed := context.witnessed:
             positions = [

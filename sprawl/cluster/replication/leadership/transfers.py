@@ -111,7 +111,7 @@ class Transfers:
         self._set_current(transfer)
         self._roles.apply()
         positions = self._log.positions([slot for own in close.values() for slot in own])
-        transfer.initial_ends = {slot: end for slot, _, _, end, *_ in positions}
+        transfer.initial_ends = {one.slot: one.end for one in positions}
         if transfer.paused:
             self._served.publish_routes()
         return True
@@ -198,7 +198,7 @@ class Transfers:
         """
         if not self._log.is_peer_behind(peer, list(plans)):
             return []
-        committed = {slot: committed for slot, *_, committed in self._log.positions(list(plans))}
+        committed = {one.slot: one.committed for one in self._log.positions(list(plans))}
         return [
             slot
             for slot, plan in plans.items()

@@ -4,21 +4,20 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from sprawl._native import extent_spans
+from sprawl._native import extent_spans, parse_extent
 from sprawl.log.store.environment import Cursor, Environment, Transaction
 from sprawl.log.store.files.layout import (
     ADOPTED_FILE_NUMBER,
     CHECKPOINT_KEY,
     Checkpoint,
-    Extent,
     ExtentKind,
     SpanKind,
     decode_checkpoint,
-    decode_extent,
     encode_checkpoint,
     lsn_key,
 )
 from sprawl.log.store.payloads import Range
+from sprawl.native_types import Extent
 
 _ENTRY_BOUNDARY_KINDS: Final = frozenset({SpanKind.ENTRIES, SpanKind.CLEANED, SpanKind.PRUNED})
 # Adjacent fragments of an adopted file are separated by a page header and a fragment header.
@@ -126,7 +125,7 @@ class ExtentMap:
         """Read all extents of a log that should reach ``end_lsn``."""
         found, at, previous_file = Inventory(), 0, 0
         for key, value in self._environment.items("log", b""):
-            extent = decode_extent(value)
+            extent = parse_extent(value)
             if extent is None or key != lsn_key(extent.lsn) or extent.lsn < at:
                 if key != CHECKPOINT_KEY:
                     found.corrupt_keys.append(key)
@@ -168,7 +167,7 @@ class ExtentMap:
         end = min(lsn_key(end_lsn), CHECKPOINT_KEY)
         with self._cursor(txn) as cursor:
             while len(dropped) < count_max and cursor.first() and bytes(cursor.key()) < end:
-                extent = decode_extent(bytes(cursor.value()))
+                extent = parse_extent(bytes(cursor.value()))
                 if extent is not None and extent.end_lsn > end_lsn:
                     break
                 cursor.delete()
@@ -188,6 +187,6 @@ def _seek(cursor: Cursor, lsn: int) -> bytes:
 def _extents_from(cursor: Cursor, lsn: int) -> Iterator[Extent]:
     has_item = _seek(cursor, lsn) != CHECKPOINT_KEY
     while has_item:
-        if (extent := decode_extent(bytes(cursor.value()))) is not None:
+        if (extent := parse_extent(bytes(cursor.value()))) is not None:
             yield extent
         has_item = cursor.next()

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Final, TypeVar
 
-from sprawl._native import ExtentReader
+from sprawl._native import ExtentReader, parse_extent
 from sprawl.clock import Clock
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.limits import LOG_READ_BYTES_MAX, LOG_REWRITE_STEP_BYTES, LOG_SCAN_BYTES
@@ -22,10 +22,8 @@ from sprawl.log.store.files.layout import (
     ADOPTED_FILE_NUMBER,
     FILES_FOLDER_NAME,
     Checkpoint,
-    Extent,
     ExtentKind,
     SpanKind,
-    decode_extent,
     decode_new_extent,
     lsn_key,
     marker_extents,
@@ -46,6 +44,7 @@ from sprawl.log.store.payloads import (
     ScanStep,
     StoredRanges,
 )
+from sprawl.native_types import Extent
 
 T = TypeVar("T")
 
@@ -284,7 +283,7 @@ class FileStore:
     ) -> Rewrite | None:
         """Write what ``edit``, a form of ``ExtentReader.rewrite``, makes of some extents."""
         space, values = self.space, self.extents.values(ranges)
-        old = {extent.lsn: extent.value for extent in map(decode_extent, values) if extent}
+        old = {extent.lsn: extent.value for extent in map(parse_extent, values) if extent}
         reader = ExtentReader(space.descriptors, values)
         for lsn, length in ranges:
             if gap := reader.first_gap(lsn, lsn + length):

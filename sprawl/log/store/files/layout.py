@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from sprawl._native import encode_extent, parse_extent, parse_file_header
+from sprawl.native_types import Extent
 
 FILES_FOLDER_NAME: Final = "files"
 SPARE_SUFFIX: Final = ".spare"
@@ -51,26 +52,6 @@ class SpanKind(IntEnum):
     LOST = 4
 
 
-class Extent(NamedTuple):
-    """A verified extent header, whose encoded form is ``value``.
-
-    It covers ``[lsn, end_lsn)`` and takes ``file_bytes`` at ``offset`` in the file ``file_number``.
-    """
-
-    kind: int
-    file_number: int
-    offset: int
-    lsn: int
-    end_lsn: int
-    file_bytes: int
-    value: bytes
-
-    @property
-    def end_offset(self) -> int:
-        """The file offset after its last byte."""
-        return self.offset + self.file_bytes
-
-
 class FileHeader(NamedTuple):
     """The verified header of a log file."""
 
@@ -106,15 +87,9 @@ def read_file_header(path: Path) -> FileHeader | None:
     return None if fields is None else FileHeader(*fields)
 
 
-def decode_extent(value: bytes) -> Extent | None:
-    """Decode an extent header, or return None if it is corrupt."""
-    fields = parse_extent(value)
-    return None if fields is None else Extent(*fields, value)
-
-
 def decode_new_extent(value: bytes) -> Extent:
     """Decode an extent header that native code has just encoded."""
-    extent = decode_extent(value)
+    extent = parse_extent(value)
     assert extent is not None, "a new extent header is valid"
     return extent
 

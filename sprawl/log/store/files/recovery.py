@@ -11,17 +11,15 @@ from contextlib import AbstractContextManager
 from typing import Final
 
 from sprawl import portable
-from sprawl._native import ExtentReader, extent_spans
+from sprawl._native import ExtentReader, extent_spans, parse_extent
 from sprawl.log.store.files.extent_map import Gap, Inventory
 from sprawl.log.store.files.file_store import FileStore
 from sprawl.log.store.files.layout import (
     ADOPTED_FILE_NUMBER,
     PAGE_BYTES,
     SPARE_SUFFIX,
-    Extent,
     ExtentKind,
     SpanKind,
-    decode_extent,
     decode_new_extent,
     marker_extents,
     read_file_header,
@@ -29,6 +27,7 @@ from sprawl.log.store.files.layout import (
 from sprawl.log.store.files.space import unlink_quietly
 from sprawl.log.store.filesystem import sync_folder, translating_errors
 from sprawl.log.store.payloads import Range
+from sprawl.native_types import Extent
 
 _log: Final = logging.getLogger("sprawl.log")
 _STAT_BLOCK_BYTES: Final = 512
@@ -191,7 +190,7 @@ class FileRecovery:
             extent is not None
             and all(kind != SpanKind.LOST for kind, _ in extent_spans(extent.value))
             and (extent.file_number == ADOPTED_FILE_NUMBER or self._has_header_in_file(extent))
-            for extent in map(decode_extent, self._files.extents.values(ranges))
+            for extent in map(parse_extent, self._files.extents.values(ranges))
         )
 
     # --- Shared steps ---

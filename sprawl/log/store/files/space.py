@@ -32,7 +32,6 @@ from sprawl.log.store.files.layout import (
     ADOPTED_FILE_NUMBER,
     PAGE_BYTES,
     SPARE_SUFFIX,
-    Extent,
     ExtentKind,
     decode_new_extent,
     file_name,
@@ -41,6 +40,7 @@ from sprawl.log.store.files.layout import (
 )
 from sprawl.log.store.filesystem import NO_SPACE_ERRNOS, sync_folder
 from sprawl.log.store.payloads import Range
+from sprawl.native_types import Extent
 
 _log: Final = logging.getLogger("sprawl.log")
 _RECLAIM_INTERVAL_S: Final = 1.0

@@ -65,7 +65,7 @@ class Replica:
 
     @property
     def end(self):
-        return self.log.positions([SLOT])[0][3]
+        return self.log.positions([SLOT])[0].end
 
 
 @pytest.fixture

@@ -250,7 +250,7 @@ async def test_batch_of_a_purged_topic_does_not_block_its_slot(pair):
     look_up_topics(*pair)
     replicate(*pair)
     await node.crash()
-    assert node.log.positions([DATA_SLOT])[0][3] == 1
+    assert node.log.positions([DATA_SLOT])[0].end == 1
     assert node.engine.topic_get("orders") is None
 
 

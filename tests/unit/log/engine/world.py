@@ -18,12 +18,12 @@ from sprawl._native import (
     topic_id_parse,
 )
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
-from sprawl.log.catalogue.segments import CloudSpan
 from sprawl.log.cleanup.deletion import ObsoleteWindowScan
 from sprawl.log.index.windows import Window as LogWindow
 from sprawl.log.index.windows import Windows
 from sprawl.log.store.index_store import IndexStore
 from sprawl.log.store.log_store import LogStore
+from sprawl.native_types import CloudSpan, ReadRequest
 from tests.models import envelope
 
 NOW = 1_700_000_000 * 1_000_000_000
@@ -136,7 +136,7 @@ class World:
         """Return a partition's spans from all manifests."""
         return [span for manifest, _ in self.segments for span in manifest.spans(*place)]
 
-    def page(self, want: tuple[int, int, int, int, int, int]) -> Page:
+    def page(self, want: ReadRequest) -> Page:
         """Serve a page request from the cloud if possible, otherwise from disk."""
         topic_id, partition, offset, since_ns, end, _ = want
         for manifest, data in self.segments:

@@ -9,6 +9,7 @@ import pytest
 from sprawl._native import PageLoader, decode_envelopes, topic_id_parse
 from sprawl.log.read import disk_loader, pages
 from sprawl.log.read.disk_loader import DiskLoader
+from sprawl.native_types import ReadRequest
 from tests.support.storage.local import Storage
 from tests.support.storage.payloads import flip_byte
 
@@ -30,7 +31,9 @@ async def storage(tmp_path: Path) -> AsyncIterator[Storage]:
 
 def located(storage: Storage):
     topic_id = topic_id_parse(storage.held("a")["id"])
-    return (topic_id, 0, 0, 0, COUNT, 0), list(storage.tier.windows.batches(topic_id, 0, 0))
+    return ReadRequest(topic_id, 0, 0, 0, COUNT, 0), list(
+        storage.tier.windows.batches(topic_id, 0, 0)
+    )
 
 
 def stored(storage: Storage, batches) -> bytes:
@@ -94,7 +97,7 @@ async def test_a_large_page_has_more_batches(storage, monkeypatch):
     monkeypatch.setattr(pages, "DISK_PAGE_BYTES", 2 * batches[0].length)
     monkeypatch.setattr(pages, "DISK_LARGE_PAGE_BYTES", 5 * batches[0].length)
     small = await storage.tier.reader.page(request)
-    large = await storage.tier.reader.page((*request[:5], pages.LARGE_PAGE))
+    large = await storage.tier.reader.page(request._replace(records=pages.LARGE_PAGE))
     assert (small.end, large.end) == (2, 5)
 
 

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 from sprawl.log.read import page_reader
 from sprawl.log.store.read_pool import DiskPool
+from sprawl.native_types import ReadRequest
 
 
 class Page:
@@ -23,7 +24,7 @@ async def test_page_is_freed_without_a_garbage_collection(monkeypatch):
     try:
         with DiskPool() as pool:
             reader = page_reader.PageReader(Mock(pool=pool), Mock(), Mock())
-            page = weakref.ref(await reader.page((1, 0, 0, 0, 1, 0)))
+            page = weakref.ref(await reader.page(ReadRequest(1, 0, 0, 0, 1, 0)))
         await asyncio.sleep(0)
         assert page() is None
     finally:

@@ -9,6 +9,7 @@ import pytest
 
 from sprawl._native import decode_envelopes, topic_id_parse
 from sprawl.log.read import pages
+from sprawl.native_types import ReadRequest
 from tests.support.storage.local import Storage
 from tests.support.storage.payloads import flip_byte
 
@@ -37,7 +38,9 @@ def topic_id(storage: Storage) -> int:
 
 
 async def read_page(storage: Storage, offset: int):
-    return (await storage.tier.reader.page((topic_id(storage), 0, offset, 0, COUNT, 0))).export()
+    return (
+        await storage.tier.reader.page(ReadRequest(topic_id(storage), 0, offset, 0, COUNT, 0))
+    ).export()
 
 
 async def read_all(storage: Storage):

@@ -195,7 +195,7 @@ async def test_upload_that_ends_in_an_omitted_entry_is_not_ahead_of_the_log(node
     source.end_tick()
     await source.tier.evict_memory()
     assert await copy(source, receiver) is None
-    tier, end = receiver.tier, source.replicas.positions([SLOT])[0][3]
+    tier, end = receiver.tier, source.replicas.positions([SLOT])[0].end
     indexes = WindowQueries(tier.store, tier.windows, Catalogue(tier.store), receiver.tiering)
     assert indexes.upload_end_lsn({SLOT: end - 1}) == tier.sealer.sealed_lsn
     assert indexes.upload_end_lsn({SLOT: end}) is None

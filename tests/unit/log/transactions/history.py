@@ -117,12 +117,15 @@ class History:
             assert log.hidden_count(*self.partition, max(0, first - 1), end + 1) == end - first
         assert held["records"] == len(set(range(start, self.end)) - hidden)
         assert sum(tier["records"] for tier in held["tiers"].values()) == held["records"]
-        described = {it[0]: (it[1], it[4], it[5]) for it in log.producers(*self.partition)}
+        described = {
+            it.producer_id: (it.producer_epoch, it.coordinator_epoch, it.open_offset)
+            for it in log.producers(*self.partition)
+        }
         assert described == {
             producer_id: (it.epoch, it.coordinator_epoch, min(it.open_offsets, default=-1))
             for producer_id, it in model.producers.items()
         }
-        assert sorted(it[5] for it in log.open_transactions(led_only=False)) == sorted(
+        assert sorted(it.first_offset for it in log.open_transactions(led_only=False)) == sorted(
             it.open_offsets[0] for it in model.producers.values() if it.open_offsets
         )
 

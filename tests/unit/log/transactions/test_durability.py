@@ -13,6 +13,7 @@ from sprawl.log.checkpoint.transactions import TRANSACTION_STATE
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.snapshot.messages import Request
 from sprawl.log.store.index_store import Section, section_key, section_values
+from sprawl.native_types import ReadRequest
 from sprawl.upgrade.backup_pages import split_into_entries
 from tests.golden.make import HERE as GOLDEN_FOLDER
 from tests.golden.make import transaction_log
@@ -188,7 +189,7 @@ async def test_aborted_batch_that_contains_the_start_offset_stays_hidden(node):
     node.engine.topic_purge("t", [2])
     await trim(node)
     assert history.aborted() == {2, 3}
-    page = await node.tier.reader.page((*history.partition, 2, 0, history.end, 0))
+    page = await node.tier.reader.page(ReadRequest(*history.partition, 2, 0, history.end, 0))
     assert RemoteReads(node.engine).committed(page).first_record == 5
 
 

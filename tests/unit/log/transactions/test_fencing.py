@@ -192,7 +192,7 @@ async def test_5000_producers_stay_deduplicated_and_fenced(history):
             with pytest.raises(SprawlError, match=r"below the newest|no open transaction"):
                 history.send(history.batch(producer_id, 0, 1), guards[producer_id])
         await history.node.restart()
-    fenced = [it for it in history.log.producers(*history.partition) if it[1] == 1]
+    fenced = [it for it in history.log.producers(*history.partition) if it.producer_epoch == 1]
     assert len(fenced) == 1_024
 
 

@@ -1,0 +1,265 @@
+"""The named tuples that ``sprawl._native`` returns and accepts.
+
+``native/src/named_tuples.rs`` declares the same fields, and importing the extension fails if they
+differ. They are not a wire or storage format, and orjson cannot encode them.
+"""
+
+from typing import NamedTuple
+
+
+class ReadRequest(NamedTuple):
+    """A request for one page of a partition, from a lower tier or from another node."""
+
+    topic_id: int
+    partition: int
+    offset: int
+    since_ns: int
+    """The append time to start at, or 0 to start at ``offset``."""
+    end: int
+    """The offset to stop at. For a local read, this is the first offset in memory."""
+    records: int
+    """The number of records wanted, 0 for a full page, or ``LARGE_PAGE``."""
+
+    @property
+    def partition_id(self) -> tuple[int, int]:
+        """The topic id and partition number."""
+        return self.topic_id, self.partition
+
+
+class LogEntry(NamedTuple):
+    """An envelope and its record batch."""
+
+    kind: int
+    slot: int
+    epoch: int
+    partition: int
+    sequence: int
+    topic_id: int
+    append_ns: int
+    expiry_ns: int
+    records_count: int
+    batch: bytes
+
+
+class Extent(NamedTuple):
+    """A verified extent header, whose encoded form is ``value``.
+
+    It covers ``[lsn, end_lsn)`` and takes ``file_bytes`` at ``offset`` in the file ``file_number``.
+    """
+
+    kind: int
+    file_number: int
+    offset: int
+    lsn: int
+    end_lsn: int
+    file_bytes: int
+    value: bytes
+
+    @property
+    def end_offset(self) -> int:
+        """The file offset after its last byte."""
+        return self.offset + self.file_bytes
+
+
+class LastBatch(NamedTuple):
+    """A partition's last batch in an index value."""
+
+    topic_id: int
+    partition: int
+    slot: int
+    base: int
+    records: int
+    append_ns: int
+
+    @property
+    def partition_id(self) -> tuple[int, int]:
+        """The topic id and partition number."""
+        return self.topic_id, self.partition
+
+    @property
+    def end(self) -> int:
+        """The offset after its last record."""
+        return self.base + self.records
+
+
+class ReplicaPosition(NamedTuple):
+    """This node's log position in one slot."""
+
+    slot: int
+    epoch: int
+    last_epoch: int
+    """The epoch of the last entry, or 0 if there is none."""
+    end: int
+    """The sequence after the last entry."""
+    synced: int
+    """The sequence after the last fsynced entry."""
+    committed: int
+    """The high watermark."""
+
+
+class CloudSpan(NamedTuple):
+    """A partition's records in a segment, or those of them that expire together."""
+
+    topic_id: int
+    partition: int
+    slot: int
+    first: int
+    last: int
+    """The last offset, inclusive."""
+    records: int = 0
+    oldest_ns: int = 0
+    newest_ns: int = 0
+    log_bytes: int = 0
+    """The size of the original log entries."""
+    expiry_ns: int = 0
+    """When the last record expires, or 0 for never."""
+
+    @property
+    def partition_id(self) -> tuple[int, int]:
+        """The topic id and partition number."""
+        return self.topic_id, self.partition
+
+
+class PartitionOverRetention(NamedTuple):
+    """A partition that exceeds its retention limits."""
+
+    partition: tuple[int, int]
+    """Topic id and partition number."""
+    start_offset: int
+    memory_offset: int
+    """The first offset in memory."""
+    cutoff_ns: int
+    excess_bytes: int
+    excess_records: int
+    cloud_end: int
+    """The offset below which data is only in the cloud, or 0."""
+
+
+class CompactedPartition(NamedTuple):
+    """A partition of a topic that has, or once had, a compacting policy."""
+
+    id: tuple[int, int]
+    """Topic id and partition number."""
+    slots: tuple[int, int]
+    """The slots of the partition and of its topic's record."""
+    start_offset: int
+    end: int
+    """The offsets ``[start_offset, end)`` may be compacted. 0 suspends compaction."""
+    cloud_end: int
+    cutoff_ns: int
+    """Later records are within the minimum compaction lag."""
+    tombstone_cutoff_ns: int
+    """Tombstone retention that began by this time has ended."""
+    max_lag_s: int | None
+    """The longest time between two full passes, if the topic limits it."""
+    is_overdue: bool
+    """Set by the compactor if records were just evicted because they reached the maximum lag."""
+
+
+class ResizedBatch(NamedTuple):
+    """A batch that compaction has shrunk from ``length`` to ``new_length`` bytes."""
+
+    topic_id: int
+    partition: int
+    base: int
+    records: int
+    length: int
+    new_length: int
+
+
+class ProducerState(NamedTuple):
+    """A producer's state in one partition. A missing value is -1."""
+
+    producer_id: int
+    producer_epoch: int
+    last_sequence: int
+    last_append_ms: int
+    coordinator_epoch: int
+    open_offset: int
+    """The first offset of its open transaction."""
+
+
+class PartitionTransaction(NamedTuple):
+    """An open transaction in one partition."""
+
+    topic_id: int
+    topic: str
+    partition: int
+    producer_id: int
+    producer_epoch: int
+    first_offset: int
+    started_ns: int
+    coordinator_epoch: int
+    """-1 if it is unknown."""
+
+
+class PendingDeadLetter(NamedTuple):
+    """A message that is waiting to be dead-lettered."""
+
+    topic_id: int
+    partition: int
+    offset: int
+    attempts: int
+    is_terminated: bool
+    """Whether a consumer terminated it."""
+
+
+class DeliveryGap(NamedTuple):
+    """The offsets ``[start, end)``, which a subscription will not deliver."""
+
+    topic_id: int
+    partition: int
+    start: int
+    end: int
+    reason: str
+    """``dropped``, ``retention``, ``damaged`` or ``lost_tail``."""
+
+
+class RecordState(NamedTuple):
+    """The state of one message in a subscription."""
+
+    name: str
+    """One of the states that ``Subscription.message_state`` lists."""
+    attempts: int
+    until_ns: int
+    """The end of the lease or delay, or 0."""
+    blocker: int | None
+    """The offset of the message that blocks this one."""
+    unreplayed: list[int]
+    """Earlier offsets whose keys are unknown after a restore."""
+
+
+class ProduceVerification(NamedTuple):
+    """A Produce request that must be checked with its transaction coordinator."""
+
+    transactional_id: str
+    producer_id: int
+    producer_epoch: int
+    version: int
+    partitions: list[tuple[int, int, int]]
+    """The topic id, number and slot of each partition."""
+
+
+class KafkaOffsets(NamedTuple):
+    """The offsets of a partition, for ListOffsets."""
+
+    error_code: int
+    history: tuple[int, int]
+    """The topic id and leader epoch."""
+    earliest: int
+    cloud_end: int
+    """The end of the records that are only in the cloud."""
+    latest: int
+    """The high watermark or the last stable offset."""
+
+
+class KafkaSearchStep(NamedTuple):
+    """The result of one step of a search by timestamp."""
+
+    error_code: int
+    end: int
+    """The next offset to scan."""
+    read_bytes: int
+    largest: tuple[int, int]
+    """The step's largest timestamp, and its offset."""
+    is_done: bool
