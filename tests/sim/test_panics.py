@@ -6,6 +6,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
+from sprawl._native import RemoteReads
 from tests.sim.faults import schedule_faults
 from tests.sim.loop import Loop
 from tests.sim.runner import begin, run_scenario
@@ -17,7 +18,7 @@ def _run(place):
 
         def panic():
             # No slot has this number, so the bounds check fails in every build profile.
-            host.log.is_peer_behind(0, [65_535])
+            RemoteReads(host.engine).replicas(65_535)
 
         async def task():
             await asyncio.sleep(0.001)
