@@ -2,7 +2,8 @@
 
 use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
-use crate::delivery::{lease_record, leb128};
+use crate::delivery::lease_record;
+use crate::leb128;
 use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,6 +98,7 @@ impl Progress {
     }
 
     fn write(&self, policy: &Policy, listed: &[(u64, Saved)]) -> Vec<u8> {
+        self.check_invariants();
         let end = self.next.max(self.resumed.end);
         // Without key order, records are settled in any order and all open ones are listed.
         let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };
