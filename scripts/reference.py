@@ -94,7 +94,8 @@ PUBLIC_LIMITS = {
         subscriptions_max subscription_topics_max subscription_in_flight_max subscription_open_max
         subscription_delayed_max subscription_cancelled_max subscription_rate_max pull_messages_max
         lease_s_max retry_steps_max attempts_max reason_length_max redrive_ids_max
-        push_subscriptions_max push_lanes_max push_response_s_max""",
+        push_subscriptions_max push_concurrency_max push_shared_connections_max
+        push_in_flight_bytes_max push_response_s_max""",
     "Schedules and replies": """
         schedules_max schedules_per_credential_max schedule_payload_bytes_max reply_bytes_max
         reply_wait_s_max""",

@@ -576,10 +576,14 @@ LOSS_LISTED_MAX: Final = 100
 
 # Subscriptions that are pushed; one more is 429.
 PUSH_SUBSCRIPTIONS_MAX: Final = 1_000
-# Concurrent webhook requests per subscription, each on its own connection.
-PUSH_LANES_MAX: Final = 16
+# Concurrent webhook requests of a subscription that does not set `push.concurrency`.
+PUSH_CONCURRENCY_DEFAULT: Final = 16
+# Highest `push.concurrency`. Each concurrent request has its own connection.
+PUSH_CONCURRENCY_MAX: Final = 512
 # Webhook connections of the node, beyond the first of each subscription.
-PUSH_SPARE_LANES_MAX: Final = 1_000
+PUSH_SHARED_CONNECTIONS_MAX: Final = 1_000
+# Bytes of JSON-encoded messages in flight at which a subscription starts no more webhook requests.
+PUSH_IN_FLIGHT_BYTES_MAX: Final = 256 * MIB
 # Longest webhook response timeout. Changing a subscription can wait this long.
 PUSH_RESPONSE_S_MAX: Final = 300
 # Timeout of DNS resolution and of connecting.

@@ -190,6 +190,8 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "route_cache_size": ("entries of the route cache", ""),
     "route_cache_capacity": ("capacity of the route cache", ""),
     "push_endpoints": ("push subscriptions", ""),
+    "push_endpoints_throttled": ("push subscriptions at a limit on connections or bytes", ""),
+    "push_requests_in_flight": ("webhook requests waiting for a response", ""),
     "push_circuits_open": ("push endpoint hosts with an open circuit breaker", ""),
     "clock_suspect": ("1 if the wall clock is ignored because it is too far from node time", ""),
 }

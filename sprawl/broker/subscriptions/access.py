@@ -113,7 +113,7 @@ def visible_config(
         return config
     target = config.dead_letter
     is_visible = target == name + DEAD_LETTER_SUFFIX or rights.may_describe(principal, target)
-    push = None if config.push is None else PushConfig(url="")
+    push = None if config.push is None else PushConfig(url="", concurrency=config.push.concurrency)
     return replace(config, dead_letter=target if is_visible else "", push=push)
 
 

@@ -2,5 +2,5 @@
 
 ``manager`` runs one ``endpoint`` per subscription. ``request`` and ``response`` define the
 protocol, ``target`` restricts destinations, and ``origin`` and ``circuit`` back off from failing
-servers. See docs/design/delivery.md.
+servers. ``pool`` divides the node's connections. See docs/design/delivery.md.
 """

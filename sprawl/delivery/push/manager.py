@@ -13,11 +13,12 @@ from typing import Final
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.endpoint import Endpoint, Spawn
 from sprawl.delivery.push.origin import Origin
+from sprawl.delivery.push.pool import ConnectionPool
 from sprawl.delivery.push.target import read_target
 from sprawl.delivery.state.config import PushConfig
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import RateLimited
-from sprawl.limits import PUSH_SUBSCRIPTIONS_MAX
+from sprawl.limits import PUSH_SHARED_CONNECTIONS_MAX, PUSH_SUBSCRIPTIONS_MAX
 
 _METRIC_BY_RESULT: Final = {
     "ack": "push_delivered",
@@ -43,7 +44,7 @@ class PushManager:
         self._spawn = spawn
         self._now_ns = now_ns
         self._rng = rng
-        self._node_extra_workers: set[asyncio.Task[None]] = set()
+        self._pool = ConnectionPool(PUSH_SHARED_CONNECTIONS_MAX)
         self._endpoints: dict[str, Endpoint] = {}
         self._origins: dict[str, Origin] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -102,10 +103,12 @@ class PushManager:
         return {name: self._result_counts[verb] for verb, name in _METRIC_BY_RESULT.items()}
 
     def gauges(self) -> dict[str, int]:
-        """Return the current numbers of endpoints and open circuits."""
+        """Return the current numbers of endpoints, requests and open circuits."""
         circuits = [origin.circuit for origin in self._origins.values()]
         return {
             "push_endpoints": len(self._endpoints),
+            "push_endpoints_throttled": sum(one.is_throttled for one in self._endpoints.values()),
+            "push_requests_in_flight": self._pool.active_count,
             "push_circuits_open": sum(not circuit.is_closed for circuit in circuits),
         }
 
@@ -137,7 +140,7 @@ class PushManager:
             self._connector,
             self._acquire_origin(push),
             spawn=self._spawn,
-            spare=self._node_extra_workers,
+            pool=self._pool,
             count=lambda verb: self._result_counts.update((verb,)),
             now_ns=self._now_ns,
             rng=self._rng,

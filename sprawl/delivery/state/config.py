@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, cast
 from sprawl._native import valid_pattern
 from sprawl.clock import SECOND_NS
 from sprawl.errors import InvalidRequest
-from sprawl.limits import PUSH_RESPONSE_S_MAX, TOPIC_BYTES_MAX
+from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_RESPONSE_S_MAX, TOPIC_BYTES_MAX
 
 DEAD_LETTER_SUFFIX: Final = ".dead"
 # Less than one message a day.
@@ -21,15 +21,23 @@ _RATE_MIN: Final = 0.00001
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PushConfig:
-    """A webhook's URL, the name of its signing secret, and extra request headers."""
+    """A webhook's URL, the name of its signing secret, extra headers and concurrent requests."""
 
     url: str
     secret_ref: str = ""
     headers: tuple[tuple[str, str], ...] = ()
+    concurrency: int = PUSH_CONCURRENCY_DEFAULT
 
     def document(self) -> dict[str, object]:
         """Return the JSON representation used by the API."""
-        return {"url": self.url, "secret_ref": self.secret_ref, "headers": dict(self.headers)}
+        is_default = self.concurrency == PUSH_CONCURRENCY_DEFAULT
+        return {
+            "url": self.url,
+            "secret_ref": self.secret_ref,
+            "headers": dict(self.headers),
+            # Up to version 0.3.0, nodes reject this field and the operator sees it as a change.
+            **({} if is_default else {"concurrency": self.concurrency}),
+        }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

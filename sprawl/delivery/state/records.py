@@ -32,7 +32,7 @@ identifies the record type. Keys differ in length from those of the other system
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import orjson
 
@@ -193,12 +193,16 @@ def config_record(
 
     Returns its key and value. ``revision`` is the configuration version if sharded, else 0.
     """
+    document: dict[str, Any] = config.document()
     members = {
         "version": _VERSION,
         "name": name,
         "paused": is_paused,
-        "config": config.document(),
+        "config": document,
     }
+    if concurrency := document.get("push", {}).pop("concurrency", None):
+        # Versions up to 0.3.0 ignore an unknown field here, but fail on one inside "config".
+        members["push_concurrency"] = concurrency
     if revision:
         members |= {"version": _VERSION_SHARDED, "revision": revision}
     if creator:
@@ -290,6 +294,8 @@ def decode_config_record(value: bytes) -> StoredSubscription:
             f"subscription record has unsupported version {record['version']}, this node reads {_VERSION} and {_VERSION_SHARDED}"
         )
     name = record["name"]
+    if "push_concurrency" in record:
+        record["config"]["push"]["concurrency"] = record["push_concurrency"]
     config = read_config(name, record["config"])
     positioned = LastSeek(*record["positioned"]) if "positioned" in record else None
     revision, creator = record.get("revision", 0), record.get("creator", "")

@@ -105,6 +105,7 @@ class Push(_Strict):
     url: Annotated[str, Meta(max_length=limits.PUSH_URL_LENGTH_MAX)] | UnsetType = UNSET
     secret_ref: _SecretRef | UnsetType = UNSET
     headers: _PushHeaders | UnsetType = UNSET
+    concurrency: Annotated[int, Meta(ge=1, le=limits.PUSH_CONCURRENCY_MAX)] | UnsetType = UNSET
 
 
 class SubscriptionConfig(_Strict):

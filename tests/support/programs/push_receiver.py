@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from queue import SimpleQueue
 from types import TracebackType
 from typing import Final, Self
 
@@ -41,6 +42,10 @@ class Received:
         return self.body.decode()
 
 
+class _Server(ThreadingHTTPServer):
+    request_queue_size = 1_024
+
+
 class Receiver:
     """An HTTP server on a free loopback port.
 
@@ -57,7 +62,7 @@ class Receiver:
         self.respond = respond
         self._released = threading.Event()
         self._held = b""
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), self._handler())
+        self._server = _Server(("127.0.0.1", 0), self._handler())
         self._server.daemon_threads = True
         self._is_tls = tls is not None
         if tls is not None:
@@ -130,6 +135,39 @@ class Receiver:
                 """Suppress access logging."""
 
         return Handler
+
+
+class GatedReceiver(Receiver):
+    """Holds each request until the test responds, and counts the concurrent ones."""
+
+    def __init__(self) -> None:
+        super().__init__(self._hold)
+        self.held: list[tuple[Received, SimpleQueue[bytes]]] = []
+        self.held_max = 0
+        self._lock = threading.Lock()
+        self._immediate_reply: bytes | None = None
+
+    def respond_to_held(self, reply: bytes) -> list[Received]:
+        """Respond to the requests that are held now, and return them."""
+        with self._lock:
+            held, self.held = self.held, []
+        for _, replies in held:
+            replies.put(reply)
+        return [request for request, _ in held]
+
+    def release(self, reply: bytes) -> None:
+        """Respond to the held requests and to all later ones."""
+        self._immediate_reply = reply
+        self.respond_to_held(reply)
+
+    def _hold(self, request: Received) -> bytes:
+        replies: SimpleQueue[bytes] = SimpleQueue()
+        with self._lock:
+            if self._immediate_reply is not None:
+                return self._immediate_reply
+            self.held.append((request, replies))
+            self.held_max = max(self.held_max, len(self.held))
+        return replies.get()
 
 
 class Authority:

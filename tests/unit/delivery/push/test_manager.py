@@ -8,20 +8,28 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.push import circuit, connector, endpoint, target
+from sprawl.delivery.push import circuit, connector, endpoint, manager, pool, target
 from sprawl.delivery.push.connector import Connector, Resolve, resolve
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import Conflict, InvalidRequest
-from sprawl.limits import PUSH_FAILURES_MAX, PUSH_LANES_MAX
+from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_FAILURES_MAX
 from sprawl.node.tasks import Tasks
 from tests.support.fakes.delivery import DeliveryHarness
 from tests.support.polling import async_until
-from tests.support.programs.push_receiver import OK, Authority, Received, Receiver, answer
+from tests.support.programs.push_receiver import (
+    OK,
+    Authority,
+    GatedReceiver,
+    Received,
+    Receiver,
+    answer,
+)
 
 WAIT_S = 60
 
@@ -45,7 +53,7 @@ class PushHarness(DeliveryHarness):
         self, url: str, *, name: str = "work", replaces: bool = False, **config: Any
     ) -> None:
         """Create a subscription that pushes to the URL."""
-        push = PushConfig(url=url)
+        push = PushConfig(url=url, concurrency=config.pop("concurrency", PUSH_CONCURRENCY_DEFAULT))
         await self.pushing.check(name, push)
         self.put(
             name, replaces=replaces, **{"push": push, "retry": (0,), "lease_s": WAIT_S} | config
@@ -107,6 +115,7 @@ def _times(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten backoff, and keep connections alive even on a slow machine."""
     monkeypatch.setattr(circuit, "PUSH_PAUSE_S_MIN", 0.01)
     monkeypatch.setattr(endpoint, "PUSH_IDLE_S", 10 * WAIT_S)
+    monkeypatch.setattr(pool, "PUSH_IDLE_S", 10 * WAIT_S)
     monkeypatch.setattr(connector, "PUSH_CONNECTION_S", 10 * WAIT_S)
 
 
@@ -114,13 +123,13 @@ async def test_2xx_acks_and_reuses_the_connection() -> None:
     with Receiver(lambda _: OK) as receiver:
         async with _harness() as harness:
             await harness.push(receiver.url())
-            texts = [f"{number}" for number in range(2 * PUSH_LANES_MAX)]
+            texts = [f"{number}" for number in range(2 * PUSH_CONCURRENCY_DEFAULT)]
             for text in texts:
                 harness.publish("jobs", {"payload": text})
                 await harness.until(lambda: not harness.backlog)
             assert receiver.texts == texts
             assert {request.path for request in receiver.requests} == {"/hook?x=1"}
-            assert len(receiver.connections) <= PUSH_LANES_MAX
+            assert len(receiver.connections) <= PUSH_CONCURRENCY_DEFAULT
             assert harness.pushing.counters()["push_delivered"] == len(texts)
 
 
@@ -211,7 +220,7 @@ async def test_failing_endpoint_gets_one_probe_at_a_time() -> None:
             harness.publish("jobs", *({"payload": f"{number}"} for number in range(100)))
             await harness.until(lambda: harness.failures_count >= PUSH_FAILURES_MAX + 5)
             # Requests in flight when the circuit opened are not counted as failures.
-            assert len(receiver.requests) <= harness.failures_count + PUSH_LANES_MAX
+            assert len(receiver.requests) <= harness.failures_count + PUSH_CONCURRENCY_DEFAULT
             receiver.respond = lambda _: OK
             await harness.until(lambda: not harness.backlog)
             assert set(receiver.texts) == {f"{number}" for number in range(100)}
@@ -264,7 +273,8 @@ async def test_subscriptions_share_one_probe() -> None:
             await harness.until(lambda: harness.failures_count >= PUSH_FAILURES_MAX + 10)
             # Every request after the circuit opened counts as a failure.
             assert len(receiver.requests) <= harness.failures_count + len(names) + 1
-            assert harness.pushing.gauges() == {"push_endpoints": 6, "push_circuits_open": 1}
+            gauges = harness.pushing.gauges()
+            assert (gauges["push_endpoints"], gauges["push_circuits_open"]) == (6, 1)
             tried = {request.headers["sprawl-subscription"] for request in receiver.requests}
             assert tried == {"work", *names}
             for name in ("work", *names):
@@ -345,13 +355,69 @@ async def test_certificate_for_another_host_is_rejected(
             assert not receiver.requests and not harness.dead
 
 
-async def test_concurrency_is_limited_by_the_worker_count() -> None:
+async def test_concurrency_is_limited_by_default() -> None:
     with Receiver(lambda _: None) as receiver:
         async with _harness() as harness:
             await harness.push(receiver.url(), order="none")
             harness.publish("jobs", *({"payload": f"{number}"} for number in range(100)))
-            await harness.until(lambda: len(receiver.requests) == PUSH_LANES_MAX)
-            assert len(set(receiver.texts)) == PUSH_LANES_MAX
+            await harness.until(lambda: len(receiver.requests) == PUSH_CONCURRENCY_DEFAULT)
+            assert len(set(receiver.texts)) == PUSH_CONCURRENCY_DEFAULT
+
+
+async def test_stalled_webhook_leaves_connections_for_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(manager, "PUSH_SHARED_CONNECTIONS_MAX", 48)
+    with GatedReceiver() as stalled, GatedReceiver() as other:
+        async with _harness() as harness:
+            await harness.push(stalled.url(), concurrency=512)
+            await harness.push(other.url(), name="other", topics=("more",), concurrency=10)
+            harness.publish("jobs", *[{"payload": "x"}] * 60)
+            await harness.until(lambda: len(stalled.held) == 46)
+            harness.publish("more", *[{"payload": "x"}] * 20)
+            await harness.until(lambda: len(other.held) == 4)
+            gauges = harness.pushing.gauges()
+            assert gauges["push_requests_in_flight"] == 48 + 2
+            assert gauges["push_endpoints_throttled"] == 2
+            stalled.release(OK)
+            await harness.until(lambda: len(other.held) == 10)
+
+
+async def test_bytes_in_flight_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(endpoint, "PUSH_IN_FLIGHT_BYTES_MAX", 30_000)
+    with GatedReceiver() as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url())
+            harness.publish("jobs", *[{"payload": "x" * 10_000}] * 10)
+            await harness.until(lambda: len(receiver.held) >= 3)
+            assert harness.pushing.gauges()["push_requests_in_flight"] == 3
+            receiver.release(OK)
+            await harness.until(lambda: not harness.backlog)
+
+
+async def test_messages_are_leased_in_batches() -> None:
+    with GatedReceiver() as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), concurrency=63)
+            live = harness.all.table.get("work")
+            with patch.object(live, "pull", wraps=live.pull) as pull:
+                harness.publish("jobs", *[{"payload": "x"}] * 100)
+                await harness.until(lambda: len(receiver.held) == 63)
+            assert pull.call_count <= 6
+
+
+async def test_sending_stops_while_acks_do_not_commit() -> None:
+    committed = asyncio.get_running_loop().create_future()
+    with Receiver(lambda _: OK) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), concurrency=1)
+            with patch.object(harness.all.writer, "write_soon", return_value=committed):
+                harness.publish("jobs", *[{"payload": "x"}] * 10)
+                await harness.until(lambda: harness.backlog <= 8)
+                assert len(receiver.requests) == 2
+                assert not harness.pushing.gauges()["push_requests_in_flight"]
+            committed.set_result(None)
+            await harness.until(lambda: not harness.backlog)
 
 
 async def test_drain_waits_for_in_flight_requests() -> None:
