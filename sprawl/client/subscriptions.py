@@ -30,7 +30,8 @@ class SubscriptionOptions(TypedDict, total=False):
         order: ``key`` delivers the messages of each key one at a time.
         idle_expiry_s: Delete the subscription after this long without a consumer.
         headers: Deliver only messages with these headers.
-        push: Webhook settings: ``url``, ``secret_ref`` and ``headers``.
+        push: Webhook settings: ``url``, ``secret_ref``, ``headers`` and ``concurrency``, the
+            maximum number of concurrent requests (16 by default, up to 512).
         on_full: At ``max_in_flight``, pause delivery (``block``), drop the oldest messages
             (``drop_oldest``) or ``disconnect`` stalled consumers.
         hold_retention: Prevent topic retention from removing unsettled messages.

@@ -2,7 +2,9 @@
 
 import pytest
 
+from sprawl.testing import Node
 from sprawl.units import parse_bytes, parse_seconds
+from tests.console.api import Api
 from tests.console.page import ENTER
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
@@ -107,6 +109,19 @@ def test_editing_a_subscription_keeps_its_other_settings_and_position(page, node
     page.click("Create subscription")
     page.fill(name="edited", topics="work" + ENTER)
     page.expect_field_error("name", "already exists")
+
+
+def test_edit_webhook_concurrency(page, tmp_path):
+    with Node(tmp_path, pushAllow="127.0.0.1") as node, Api(node) as api:
+        path = "subscriptions/hook"
+        api.ok("PUT", path, topics=["work"], push={"url": node.url})
+        page.open(node, path)
+        page.click("Edit")
+        page.click("More settings", "summary")
+        page.fill(push_concurrency="513" + ENTER)
+        page.expect_field_error("push_concurrency", "512")
+        page.submit(push_concurrency="64")
+        assert api.ok("GET", path)["config"]["push"]["concurrency"] == 64
 
 
 def test_create_edit_and_delete_a_schedule(page, node, api):

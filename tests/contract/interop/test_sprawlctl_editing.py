@@ -54,6 +54,18 @@ def test_subscription_edit_keeps_webhook_headers(ctl, http, node_urls, topic):
     assert ctl(f"subscription edit {topic} --no-push")["config"]["push"] is None
 
 
+def test_push_concurrency_option(ctl, node_urls, topic):
+    create, edit = f"subscription create {topic} {topic}", f"subscription edit {topic}"
+    ctl(f"{create} --push-concurrency 64", fails=True)
+    assert "--push-concurrency needs --push" in ctl.stderr
+    ctl(f"{create} --push {node_urls[0]}/a --push-concurrency 64")
+    push = ctl(f"{edit} --push {node_urls[0]}/b")["config"]["push"]
+    assert push["concurrency"] == 64
+    assert ctl(f"{edit} --push-concurrency 2")["config"]["push"] == push | {"concurrency": 2}
+    ctl(f"{create} --push {node_urls[0]}/a --replace")
+    assert "reset push.concurrency" in ctl.stderr
+
+
 def test_replace_names_the_options_that_it_resets(ctl, topic):
     create = f"subscription create {topic} {topic}"
     ctl(f"{create} --max-attempts 3 --replace")

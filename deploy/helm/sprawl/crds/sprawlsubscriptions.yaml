@@ -70,6 +70,7 @@ spec:
                     url: { type: string }
                     secretRef: { type: string }
                     headers: *headers
+                    concurrency: { type: integer, minimum: 1, maximum: 512 }
             status:
               type: object
               properties:

@@ -9,6 +9,7 @@ import msgspec
 from sprawl.cli.ctl.common.options import Choice, Duration, Range, option_set
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client.subscriptions import SubscriptionConfig
+from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_CONCURRENCY_MAX
 
 config_options = option_set(
     click.option(
@@ -94,6 +95,12 @@ config_options = option_set(
         metavar="NAME",
         help="Name of the node's secret that signs webhook requests.",
     ),
+    click.option(
+        "--push-concurrency",
+        type=click.IntRange(1, PUSH_CONCURRENCY_MAX),
+        default=None,
+        help=f"Maximum concurrent webhook requests.  [default: {PUSH_CONCURRENCY_DEFAULT}]",
+    ),
 )
 
 
@@ -102,7 +109,7 @@ def given_options(parameters: Mapping[str, Any]) -> dict[str, Any]:
     options = {name: value for name, value in parameters.items() if value not in {None, ()}}
     if "headers" in options:
         options["headers"] = dict(map(header, options["headers"]))
-    push_fields = {"url": "url", "push_secret": "secret_ref"}
+    push_fields = {"url": "url", "push_secret": "secret_ref", "push_concurrency": "concurrency"}
     if push := {field: options.pop(name) for name, field in push_fields.items() if name in options}:
         options["push"] = push
     return options
@@ -123,7 +130,8 @@ def merge_options(current: Mapping[str, Any], changes: Mapping[str, Any]) -> dic
     if "push" in changes:
         merged["push"] = current.get("push", {}) | changes["push"]
         if "url" not in merged["push"]:
-            raise click.UsageError("--push-secret needs --push")
+            option = "--push-secret" if "secret_ref" in changes["push"] else "--push-concurrency"
+            raise click.UsageError(f"{option} needs --push")
     return merged
 
 

@@ -66,6 +66,7 @@ const ADMIN_SETTINGS = [
   },
   { path: "/push/url", label: "Webhook URL", placeholder: "None: consumers pull", isWide: true, isAdvanced: true },
   { path: "/push/secret_ref", label: "Signing secret", hint: "A file name in the node's secrets directory", isAdvanced: true, appliesTo: hasWebhook },
+  { path: "/push/concurrency", label: "Concurrent requests", codec: COUNT, fallback: 16, hint: "Up to 512", isAdvanced: true, appliesTo: hasWebhook },
   { path: "/push/headers", label: "Webhook headers", codec: HEADERS, fallback: {}, hint: "One per line", isAdvanced: true, appliesTo: hasWebhook },
 ];
 
