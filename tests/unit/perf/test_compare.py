@@ -182,9 +182,11 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.replicas import FIGURES as REPLICAS_FIGURES
     from bench.scaling.__main__ import FIGURES as SCALING_FIGURES
     from bench.sustained.rows import ROWS as SUSTAINED_ROWS
+    from bench.webhooks import FIGURES as WEBHOOK_FIGURES
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
+    figures |= WEBHOOK_FIGURES
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
     assert set(SUSTAINED_ROWS) <= {budget.row for budget in budgets}
     for budget in budgets:
