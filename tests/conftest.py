@@ -1,10 +1,6 @@
 """Test selection, the ``needs`` marker and fixtures shared by all suites.
 
-``SPRAWL_TESTS`` selects the tests:
-
-- ``short`` (``make test``): no ``long`` tests, three seeds of a seeded test, 25 examples of a property.
-- ``long`` (``make test-long``): the tests that ``short`` omits, and 100 examples of a property.
-- ``all`` (the default when pytest is run directly): both.
+``tests/tiers.py`` describes ``SPRAWL_TESTS``, which selects the tests.
 
 A test whose ``needs`` are missing is skipped and listed in the summary. ``SPRAWL_REQUIRE=all``, or a
 comma-separated list of names, makes it fail instead.
@@ -24,7 +20,9 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests import tiers
 from tests.support.needs import FINDERS
+from tests.support.nodes import process
 from tests.support.system import shared_memory
 
 # Show the operands when an assertion fails in a helper, as pytest does in test modules.
@@ -32,8 +30,7 @@ pytest.register_assert_rewrite(
     *(f"tests.support.{package}" for package in ("api", "cloud", "fakes", "kafka", "storage"))
 )
 
-_SELECTION = os.environ.get("SPRAWL_TESTS", "all")
-_SHORT_SEEDS_COUNT = 3
+_TIERS = tiers.selected_tiers()
 
 # With the default thresholds, a pytest process spends a tenth of its time in garbage collection.
 gc.set_threshold(50_000, 20, 100)
@@ -41,7 +38,7 @@ gc.set_threshold(50_000, 20, 100)
 # No deadlines: a slow example means a busy machine, not a bug.
 settings.register_profile(
     "any-machine",
-    max_examples=25 if _SELECTION == "short" else 100,
+    max_examples=100 if "long" in _TIERS else 25,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
     print_blob=True,
@@ -74,13 +71,13 @@ def _reason_missing(name: str) -> str | None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Declare the markers and schedule the shared memory cleanup."""
-    if _SELECTION not in {"short", "long", "all"}:
-        raise pytest.UsageError(f"SPRAWL_TESTS must be short, long or all, not {_SELECTION!r}")
     # A background job inherits an ignored SIGINT and would pass that on to the programs under test.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     config.addinivalue_line("markers", f"needs(*names): requires these of: {', '.join(FINDERS)}")
+    config.addinivalue_line("markers", "medium: runs in CI, not in make test")
     config.addinivalue_line("markers", "long: runs in make test-long, not in make test")
+    config.addinivalue_line("markers", "unstable: has a known failure; runs in a shard of its own")
     config.addinivalue_line("markers", "single_leader: the first of the nodes leads every slot")
     config.addinivalue_line("markers", "no_failover: the nodes have long election timeouts")
     if "PYTEST_XDIST_WORKER" not in os.environ:
@@ -101,6 +98,14 @@ def pytest_collect_directory(path: Path, parent: pytest.Collector) -> pytest.Col
     return _Directory.from_parent(parent, path=path)
 
 
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    """Do not import the files without short tests in ``make test``."""
+    is_short_run = {"short"} == _TIERS
+    if is_short_run and collection_path.match("test_*.py"):
+        return None if tiers.matches(collection_path, tiers.SHORT) else True
+    return None
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Apply ``SPRAWL_TESTS`` and reject unknown ``needs`` names."""
     for item in items:
@@ -109,20 +114,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
                 raise pytest.UsageError(
                     f"{item.nodeid} needs {sorted(unknown)}; known: {sorted(FINDERS)}"
                 )
-    config.hook.pytest_deselected(items=[item for item in items if not _is_selected(item)])
     # Keep each directory together in the random order, so that its shared nodes start once.
-    by_directory = defaultdict(list)
-    for item in filter(_is_selected, items):
-        by_directory[item.path.parent].append(item)
+    by_directory, deselected = defaultdict(list), []
+    for item in items:
+        is_selected = tiers.tiers_of(item) & _TIERS
+        (by_directory[item.path.parent] if is_selected else deselected).append(item)
+    config.hook.pytest_deselected(items=deselected)
     items[:] = itertools.chain.from_iterable(by_directory.values())
-
-
-def _is_selected(item: pytest.Item) -> bool:
-    seed = item.callspec.params.get("seed", 0) if hasattr(item, "callspec") else 0
-    is_long = item.get_closest_marker("long") is not None or seed >= _SHORT_SEEDS_COUNT
-    if _SELECTION == "long":
-        return is_long or hasattr(item.obj, "is_hypothesis_test")
-    return _SELECTION == "all" or not is_long
 
 
 def pytest_collection_finish() -> None:
@@ -144,6 +142,17 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
             # User properties travel with the report from an xdist worker to the controller.
             item.user_properties.append(("missing", f"{name}: {reason}"))
             pytest.skip(reason)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown() -> Iterator[None]:
+    """Fail a test in which native code of a node panicked, even if the node recovered."""
+    try:
+        yield
+    finally:
+        panics, process.panics[:] = list(process.panics), []
+        if panics:
+            pytest.fail("\n".join(panics), pytrace=False)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

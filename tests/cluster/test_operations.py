@@ -107,9 +107,9 @@ def test_four_nodes(tmp_path):
 @pytest.mark.needs("older-revision")
 @with_release("0.2.0")
 def test_the_leader_runs_0_2_0(release, tmp_path):
-    with closing(KafkaNodes(tmp_path, None)) as nodes:
-        old = make_node(nodes, "old")
-        cluster = [old, make_node(nodes, "new", old), make_node(nodes, "upgraded", old)]
+    with closing(KafkaNodes(tmp_path)) as nodes:
+        old = nodes.make("old")
+        cluster = [old, nodes.make("new", old), nodes.make("upgraded", old)]
         old.root = release
         for node in cluster:
             node.start()

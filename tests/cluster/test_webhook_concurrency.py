@@ -22,7 +22,7 @@ Cluster = list[NodeProcess]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, fork_server: Any) -> Iterator[Cluster]:
-    with closing(Nodes(tmp_path_factory.mktemp("push"), fork_server)) as nodes:
+    with closing(Nodes(tmp_path_factory.mktemp("push"))) as nodes:
         started = start_sharded(nodes, 4, SPRAWL_ENABLE_AI="false", SPRAWL_PUSH_ALLOW="127.0.0.1")
         yield started
         for node in started:

@@ -45,7 +45,7 @@ from tests.compat.javascript_names import javascript_names
 from tests.compat.resource_names import resource_names
 from tests.support.api.compaction import compact, crash_during_compaction
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
+from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
 
 TOPICS = {"orders": 8, "audit.eu": 1}
@@ -68,7 +68,7 @@ def _start(case, nodes, folder, release):
 def _grow(case, nodes, folder, release, count):
     """Start nodes of 0.2.0 or later until there are ``count``."""
     for number in range(len(nodes.all), count):
-        node = make_node(nodes, f"n{number}", *nodes.all[:1], **case.settings(folder))
+        node = nodes.make(f"n{number}", *nodes.all[:1], **case.settings(folder))
         # The release's own test program compacts recent messages, and can crash while it does.
         node.root, node.program = release, "release-compacting"
         if case.has_deadlines:

@@ -49,8 +49,8 @@ def _assert_cannot_join(nodes, release, seed):
 
 def test_flags_start_when_the_last_member_is_upgraded(release, tmp_path):
     with closing(KafkaNodes(tmp_path)) as nodes:
-        first = nodes.make("first", SPRAWL_SPREAD_LEADERS="false")
-        second = nodes.make("second", first, SPRAWL_SPREAD_LEADERS="false")
+        first = nodes.make("first")
+        second = nodes.make("second", first)
         for node in (first, second):
             node.root = release
             node.start()

@@ -38,10 +38,10 @@ def _job_queue_responses(node):
 
 def test_extended_batches_and_new_settings_wait_for_the_upgrade(release, tmp_path):
     with closing(KafkaNodes(tmp_path)) as nodes:
-        old = nodes.make("old", SPRAWL_SPREAD_LEADERS="false")
+        old = nodes.make("old")
         old.root = release
         old.start()
-        new = nodes.start("new", old, SPRAWL_SPREAD_LEADERS="false")
+        new = nodes.start("new", old)
         until_both_replicate((new, old))
         # The restart moves leadership to the new node.
         assert old.stop() == 0

@@ -24,8 +24,8 @@ def test_contexts_keep_their_fields_and_the_selection(expected, sprawlctl):
 
 
 @pytest.mark.usefixtures("expected")
-def test_saved_token_authenticates(sprawlctl, tmp_path, fork_server):
-    with closing(Nodes(tmp_path, fork_server)) as nodes:
+def test_saved_token_authenticates(sprawlctl, tmp_path):
+    with closing(Nodes(tmp_path)) as nodes:
         node = nodes.start("n0", SPRAWL_AUTH_FILE=str(tmp_path / "auth.conf"))
         publish = ("pub", "orders", "paid", "-n", node.url)
         assert sprawlctl(*publish).status != 0

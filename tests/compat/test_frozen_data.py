@@ -24,7 +24,7 @@ from tests.compat.old_logs import file_contents
 from tests.support.api.compaction import compact
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
+from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.nodes.sprawlctl import ctl_offline
 from tests.support.polling import until
 
@@ -77,7 +77,7 @@ def run_offline(sprawlctl, monkeypatch):
 def nodes(case, tmp_path):
     with closing(Nodes(tmp_path)) as cluster:
         for number in range(case.nodes):
-            make_node(cluster, f"n{number}", **case.settings(tmp_path)).program = "isolated"
+            cluster.make(f"n{number}", **case.settings(tmp_path)).program = "isolated"
         yield cluster.all
 
 

@@ -8,7 +8,7 @@ import pytest
 from tests.compat.cases import CASES, pull
 from tests.compat.deployment import assert_readable, pending_ids, unpack
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
+from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
 
 _NAMES = ("1-mid-upload", "2-killed-format-4", "3-cloud")
@@ -25,7 +25,7 @@ def test_released_data_is_sharded_despite_kills(case, tmp_path):
         if path.startswith("/v1/topics/"):
             response["config"]["replicas"] = 3
     with closing(Nodes(tmp_path)) as cluster:
-        nodes = [make_node(cluster, f"n{at}", **case.settings(tmp_path)) for at in range(5)]
+        nodes = [cluster.make(f"n{at}", **case.settings(tmp_path)) for at in range(5)]
         old, new = nodes[: case.nodes], nodes[case.nodes :]
         seeds = ",".join(f"127.0.0.1:{node.bind_port}" for node in nodes)
         for node in nodes:

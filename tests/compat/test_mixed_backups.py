@@ -17,7 +17,7 @@ from tests.support.api.calls import payloads, store
 from tests.support.api.dead_letters import listed
 from tests.support.api.queues import Queue
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import make_node, until_settled
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 
 pytestmark = [
@@ -46,7 +46,7 @@ def _backup_command(root, *words, status=0):
 def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
     with closing(Nodes(tmp_path)) as nodes:
         for number, version in enumerate(versions.split()):
-            node = make_node(nodes, f"n{number}", *nodes.all[:1])
+            node = nodes.make(f"n{number}", *nodes.all[:1])
             node.root = release if version == "old" else _ROOT
             node.start()
         cluster = list(nodes.all)
@@ -69,7 +69,7 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
         assert is_old_format or "backup format 2" in errors
 
         for name in ("by-new", "by-old"):
-            restored = restore_and_start(make_node(nodes, f"from-{name}"), tmp_path / name)
+            restored = restore_and_start(nodes.make(f"from-{name}"), tmp_path / name)
             for topic in _TOPICS:
                 path, key = f"/v1/topics/{topic}/messages", {"Idempotency-Key": topic}
                 assert call(restored, "POST", path, content=topic, headers=key)["duplicate"]

@@ -15,7 +15,7 @@ from tests.support.api.cluster_status import coordinator
 from tests.support.api.transactions import commit
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import SETTLE_S, make_node, until_settled
+from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
 from tests.support.ports import free_port
 
@@ -90,7 +90,7 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
     settings = settings_of(tmp_path / "objects") if has_bucket else {}
     for number in range(count):
         port = str(free_port())
-        node = make_node(nodes, f"n{number}", *nodes.all[:1], SPRAWL_KAFKA_PORT=port, **settings)
+        node = nodes.make(f"n{number}", *nodes.all[:1], SPRAWL_KAFKA_PORT=port, **settings)
         node.root = release
         node.spawn()
     cluster = nodes.all
@@ -119,7 +119,7 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
 def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, nodes):
     """A leader can stop between storing a dead letter and settling its message."""
     for number in range(3):
-        node = make_node(nodes, f"n{number}", *nodes.all[:1])
+        node = nodes.make(f"n{number}", *nodes.all[:1])
         node.root = release
         node.spawn()
     cluster = old, _, upgraded = nodes.all
@@ -150,7 +150,7 @@ def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, n
 def test_first_subscription_is_created_during_the_upgrade(release, nodes, has_new_coordinator):
     """Version 0.2.0 writes the layout markers only with its first subscription."""
     for number in range(3):
-        node = make_node(nodes, f"n{number}", *nodes.all[:1])
+        node = nodes.make(f"n{number}", *nodes.all[:1])
         node.root = release
         node.spawn()
     cluster = nodes.all

@@ -7,7 +7,7 @@ import pytest
 from tests.compat.cases import CASES, call, pull
 from tests.compat.deployment import pending_ids, spawn, unpack
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import make_node, until_settled
+from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 
 
@@ -17,11 +17,11 @@ def test_unprefixed_progress_reaches_the_partition_leaders(tmp_path):
     expected = unpack(case.archive, tmp_path)
     pending = pending_ids(expected)
     with closing(Nodes(tmp_path)) as nodes:
-        first = make_node(nodes, "n0", **case.settings(tmp_path))
+        first = nodes.make("n0", **case.settings(tmp_path))
         spawn([first])
         until(first.is_ready)
         for number in range(1, 5):
-            make_node(nodes, f"n{number}", first, **case.settings(tmp_path)).spawn()
+            nodes.make(f"n{number}", first, **case.settings(tmp_path)).spawn()
         until_settled(nodes.all)
         last = nodes.all[-1]
         assert sorted(message["id"] for message in pull(last, len(pending))) == pending

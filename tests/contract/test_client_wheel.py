@@ -180,7 +180,7 @@ sys.modules["sprawl._native"] = sys.modules["uvloop"] = None
 import sprawl.client.sync
 del sys.modules["sprawl._native"], sys.modules["uvloop"]
 """)
-    options = {"cwd": ROOT, "PYTHONPATH": str(tmp_path), "SPRAWL_TESTS": "short"}
+    options = {"cwd": ROOT, "PYTHONPATH": str(tmp_path), "SPRAWL_TESTS": "short,medium"}
     probe = "from sprawl.client.backend import IS_NATIVE; print(IS_NATIVE)"
     assert run(sys.executable, "-c", probe, **options) == "False"
     suites = [

@@ -18,7 +18,6 @@ from tests.support.polling import until
 def broker(tmp_path_factory: pytest.TempPathFactory, fork_server: Any) -> Iterator[NodeProcess]:
     folder = tmp_path_factory.mktemp("push")
     with NodeProcess(folder / "data", folder / "log", {"SPRAWL_PUSH_ALLOW": "127.0.0.1"}) as node:
-        node.fork_server = fork_server
         node.start()
         yield node
         assert "Traceback" not in node.log.read_text()

@@ -26,7 +26,7 @@ def max_versions(node):
 @pytest.mark.needs("older-revision")
 @with_release("0.2.0")
 def test_topic_ids_and_transactions_are_off_while_a_member_runs_0_2_0(release, tmp_path):
-    with closing(KafkaNodes(tmp_path, None)) as nodes:
+    with closing(KafkaNodes(tmp_path)) as nodes:
         old = nodes.make("old")
         old.root = release
         old.start()

@@ -78,5 +78,4 @@ def restored(cloud: dict[str, str], path: Path, port: int) -> dict[str, Any]:
 
 def node_in_directory(node: NodeProcess, path: Path) -> NodeProcess:
     """Start a node with the same settings and a different directory."""
-    other = NodeProcess(path, path.with_suffix(".log"), node.settings)
-    return other
+    return NodeProcess(path, path.with_suffix(".log"), node.settings)

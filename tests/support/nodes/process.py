@@ -6,6 +6,7 @@ variant, and ``planted`` injects a bug from ``tests/faults/planted.py``.
 """
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -28,6 +29,10 @@ from tests.support.ports import free_port
 READY_S: Final = 60
 _TABLES: Final = f"*/{TABLE_NAME}"
 _ROOT: Final = Path(__file__).resolve().parents[3]
+_PANIC: Final = re.compile(r"panicked at .*\n.*")
+
+# The first Rust panic of each closed node. ``tests/conftest.py`` reports and clears them.
+panics: Final[list[str]] = []
 
 
 class StartFailed(Exception):
@@ -188,6 +193,9 @@ class NodeProcess:
             self.kill()
         for table in self._tables:
             table.unlink(missing_ok=True)
+        output = self.log.read_text(errors="replace") if self.log.is_file() else ""
+        if not self._planted and (panic := _PANIC.search(output)):
+            panics.append(f"{self.log}: {panic[0]}")
 
     def __enter__(self) -> Self:
         return self

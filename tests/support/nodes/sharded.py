@@ -12,11 +12,6 @@ from tests.support.polling import until
 SETTLE_S = 240
 
 
-def make_node(nodes: Nodes, name: str, *seeds: NodeProcess, **settings: str) -> NodeProcess:
-    """Create a node that spreads leadership, as nodes do by default."""
-    return nodes.make(name, *seeds, **{"SPRAWL_SPREAD_LEADERS": "true", **settings})
-
-
 def start_sharded(
     nodes: Nodes, count: int = 5, program: str = "sprawl", **settings: str
 ) -> list[NodeProcess]:

@@ -1,0 +1,52 @@
+"""Assign each test to a tier. ``SPRAWL_TESTS`` lists the tiers to run, or is ``all`` (the default).
+
+- ``short`` (``make test``): the files in ``SHORT``, except for tests marked ``medium`` or ``long``.
+- ``medium`` (``.ci/run``): all other tests that are not marked ``long``.
+- ``long`` (``make test-long``): tests marked ``long``, and all but three seeds of a seeded test.
+  It also repeats property tests with more examples, and fault tests with more faults.
+"""
+
+import os
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+TESTS: Final = Path(__file__).resolve().parent
+TIERS: Final = frozenset({"short", "medium", "long"})
+_SHORT_SEEDS_COUNT: Final = 3
+
+SHORT: Final = (
+    "unit/*",
+    "contract/*",
+)
+
+
+def selected_tiers() -> frozenset[str]:
+    """Parse ``SPRAWL_TESTS``."""
+    value = os.environ.get("SPRAWL_TESTS") or "all"
+    tiers = TIERS if value == "all" else frozenset(value.replace(",", " ").split())
+    if not tiers <= TIERS:
+        raise pytest.UsageError(
+            f"SPRAWL_TESTS must be all, or a list of short, medium and long, not {value!r}"
+        )
+    return tiers
+
+
+def matches(path: Path, patterns: Iterable[str]) -> bool:
+    """Return whether a file matches a pattern relative to ``tests/``, where ``*`` also matches ``/``."""
+    name = str(path).removeprefix(f"{TESTS}/")
+    return any(fnmatchcase(name, pattern) for pattern in patterns)
+
+
+def tiers_of(item: pytest.Item) -> set[str]:
+    """Return the tiers that run a test."""
+    seed = item.callspec.params.get("seed", 0) if hasattr(item, "callspec") else 0
+    markers = {marker.name for marker in item.iter_markers()}
+    if "long" in markers or seed >= _SHORT_SEEDS_COUNT:
+        return {"long"}
+    tier = "short" if matches(item.path, SHORT) and "medium" not in markers else "medium"
+    is_repeated = "fault" in markers or hasattr(item.obj, "is_hypothesis_test")
+    return {tier, "long"} if is_repeated else {tier}
