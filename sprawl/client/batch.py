@@ -61,11 +61,15 @@ class Part:
         """The error's traceback before any delivery re-raised it."""
 
     def split_by_key(self, partition_of: Callable[[bytes | None], int]) -> list["Part"]:
+        """Replace this part with one part per partition, chosen by record key."""
+        return self.split_by_record(lambda record: partition_of(record[0]))
+
+    def split_by_record(self, partition_of: Callable[[Record], int]) -> list["Part"]:
         """Replace this part with one part per partition."""
         parts: dict[int, Part] = {}
         self.moved = []
         for record in self.records:
-            partition = partition_of(record[0])
+            partition = partition_of(record)
             part = parts.get(partition)
             if part is None:
                 part = parts[partition] = Part(self.batch, [], partition)

@@ -12,10 +12,11 @@ from functools import partial
 from typing import Final
 
 from sprawl.client import bounds
-from sprawl.client.batch import Batch, Part
+from sprawl.client.batch import Batch, Part, Record
 from sprawl.client.caller import Caller
 from sprawl.client.partition_sender import PartitionSender
 from sprawl.client.partitions import Partitions
+from sprawl.client.reserved_headers import IDEMPOTENCY_KEY
 from sprawl.client.routing import partition_of
 from sprawl.errors import Closed, SprawlError
 
@@ -124,12 +125,20 @@ class Dispatcher:
             self._route_batch(topic, count, topic.waiting.popleft().divide(None)[0])
 
     def _route_batch(self, topic: _Topic, count: int, unrouted: Part) -> None:
+        def choose_partition(record: Record) -> int:
+            key, _, headers, _ = record
+            if key is not None:
+                return partition_of(key, count, topic.partitioner)
+            # Deduplication is per partition, so hash an idempotency key as a node does.
+            for name, value in headers or ():
+                if name == IDEMPOTENCY_KEY:
+                    return partition_of(value, count)
+            return topic.sticky
+
         parts = [unrouted]
         if count > 1 or unrouted.partition:
-            topic.sticky = sticky = (topic.sticky + 1) % count
-            parts = unrouted.split_by_key(
-                lambda key: sticky if key is None else partition_of(key, count, topic.partitioner)
-            )
+            topic.sticky = (topic.sticky + 1) % count
+            parts = unrouted.split_by_record(choose_partition)
         for part in parts:
             number = part.partition
             if number not in topic.senders:

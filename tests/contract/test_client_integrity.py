@@ -33,6 +33,16 @@ async def stored(client, topic):
     return [message.data async for message in client.read(topic, follow=False)]
 
 
+@pytest.mark.parametrize("partitioner", ["xxh3", "murmur2"])
+async def test_producer_deduplicates_keyless_messages(client, admin, topic, partitioner):
+    await admin.put(topic, partitions=5, partitioner=partitioner)
+    ids = [(await client.publish(topic, key, idempotency_key=key)).id for key in "abcdef"]
+    async with client.producer() as producer:
+        repeats = [producer.publish_nowait(topic, key, idempotency_key=key) for key in "abcdef"]
+    assert len(await stored(client, topic)) == len(ids)
+    assert [repeat.result().id for repeat in repeats] == ids
+
+
 async def test_text_keys_are_accepted(client, topic):
     async with client.producer() as producer:
         producer.publish_nowait(topic, "a", key="zoë")
