@@ -81,6 +81,11 @@ export class Driver {
     return receipts;
   }
 
+  set_clock_offset(offsetMs) {
+    this.realNow ??= Date.now;
+    Date.now = () => this.realNow() + offsetMs;
+  }
+
   call(method, path, body) {
     return this.client.call(method, path, body);
   }

@@ -122,3 +122,91 @@ for (const days of [-1, 1]) {
     assert.ok(Math.abs(timestamp - new Date(receipt.timestamp)) < 60_000);
   });
 }
+
+/** Returns a producer's view of a topic, with a manual clock and a hook that replaces responses. */
+async function interceptTopic(context, name, partitions) {
+  const admin = connect(context);
+  const topic = { nowMs: 0, requests: [], intercept: () => {} };
+  context.mock.method(performance, "now", () => topic.nowMs);
+  const send = async ({ url, method, headers, body }) => {
+    const kind = method === "GET" ? "metadata" : typeof body === "string" ? "json" : "binary";
+    topic.requests.push(kind);
+    const replaced = await topic.intercept(kind, Number(new URL(url).searchParams.get("partition")));
+    if (replaced) return replaced;
+    const response = await fetch(url, { method, headers, body });
+    return { status: response.status, body: await response.text() };
+  };
+  const producer = new Client(process.env.SPRAWL_URL, { transport: { send, sendBinary: send } }).producer();
+  topic.configure = (config) => admin.call("PUT", `/v1/topics/${name}`, config);
+  topic.produce = (count) => {
+    topic.requests = [];
+    const publish = (_, n) => producer.publish(name, { data: "", key: `${n}` }).catch((error) => error);
+    return Promise.all(Array.from({ length: count }, publish));
+  };
+  await topic.configure({ partitions });
+  return topic;
+}
+
+const UNAVAILABLE = { status: 503, body: "" };
+const THROTTLED = { status: 429, body: "" };
+
+test("without a metadata refresh, a producer uses its cache and then JSON", async (context) => {
+  const topic = await interceptTopic(context, "stale", 1);
+  await topic.produce(1);
+  topic.intercept = (kind) => kind === "metadata" && ((topic.nowMs += 2_000), UNAVAILABLE);
+  const steps = [[10_000, "metadata", "binary"], [13_000, "binary"], [29_000, "metadata", "json"]];
+  for (const [nowMs, ...requests] of steps) {
+    topic.nowMs = nowMs;
+    assert.ok((await topic.produce(1))[0].id);
+    assert.deepEqual(topic.requests, requests);
+  }
+});
+
+test("a partition's timeout fails only its own messages", async (context) => {
+  const topic = await interceptTopic(context, "outage", 20);
+  const partitions = (await topic.produce(200)).map(({ partition }) => partition);
+  topic.intercept = (kind, partition) =>
+    kind === "binary" && partition === partitions[0] && ((topic.nowMs += 30_000), UNAVAILABLE);
+  const failed = (await topic.produce(200)).map((result) => result instanceof Error);
+  assert.deepEqual(failed, partitions.map((partition) => partition === partitions[0]));
+});
+
+test("the messages behind a slow batch use added partitions", async (context) => {
+  const topic = await interceptTopic(context, "slow", 20);
+  topic.intercept = async (kind) => {
+    if (kind !== "binary") return;
+    topic.nowMs += 6_000;
+    await topic.configure({ partitions: 21 });
+  };
+  const receipts = await topic.produce(2_000);
+  assert.ok(receipts.some(({ partition }) => partition === 20));
+});
+
+test("bisection completes if every request is slow", async (context) => {
+  const topic = await interceptTopic(context, "bisected", 1);
+  topic.intercept = (kind) =>
+    kind === "binary" && ((topic.nowMs += 6_000), { status: 413, body: '{"code":"too_large"}' });
+  assert.deepEqual((await topic.produce(4)).map(({ offset }) => offset), [0, 1, 2, 3]);
+});
+
+test("sparse batches share a JSON request, but only at a low message rate", async (context) => {
+  const topic = await interceptTopic(context, "sparse", 8);
+  await topic.produce(12);
+  assert.deepEqual(topic.requests, ["metadata", "json"]);
+  await topic.produce(2_000);
+  await topic.produce(12);
+  assert.ok(!topic.requests.includes("json"));
+  topic.nowMs += 20_000;
+  await topic.produce(12);
+  assert.deepEqual(topic.requests, ["metadata", "json"]);
+});
+
+test("a throttled batch that may be stored keeps its sequence", async (context) => {
+  const topic = await interceptTopic(context, "throttled", 1);
+  const responses = [UNAVAILABLE, THROTTLED];
+  topic.intercept = (kind) => kind === "binary" && responses.shift();
+  await topic.produce(1);
+  assert.deepEqual(topic.requests, ["metadata", "binary", "binary", "binary"]);
+  await topic.produce(1);
+  assert.deepEqual(topic.requests, ["json"]);
+});

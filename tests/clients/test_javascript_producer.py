@@ -10,7 +10,7 @@ import pytest
 
 from sprawl.client.sync import Client
 from sprawl.security.auth_file import create_token
-from sprawl.security.principal import Principal
+from sprawl.security.principal import Principal, Quotas
 from sprawl.testing import Cluster, Node
 from tests.clients.drivers import BROWSER, JAVASCRIPT, browser_driver, node_driver
 from tests.clients.proxy import open_proxy
@@ -24,7 +24,12 @@ def auth_file(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def tokens(auth_file):
-    principals = [Principal(name="admin", admin=True), Principal(name="app", publish=("t.*",))]
+    principals = [
+        Principal(name="admin", admin=True),
+        Principal(name="app", publish=("t.*",)),
+        Principal(name="requests", publish=("t.*",), quotas=Quotas(requests_per_s=2)),
+        Principal(name="connections", publish=("t.*",), quotas=Quotas(connections=2)),
+    ]
     return {principal.name: create_token(auth_file, principal) for principal in principals}
 
 
@@ -149,8 +154,8 @@ def test_keys_go_to_the_partition_that_a_node_chooses(client, admin, name, parti
 @pytest.mark.parametrize("count", [4, 32])
 def test_messages_without_a_key_are_spread_evenly(client, admin, name, count):
     admin.topics().put(name, partitions=count)
-    receipts = [r for _ in range(2) for r in client.produce(name, [{"data": ""}] * 32)]
-    assert Counter(column(receipts, "partition")) == dict.fromkeys(range(count), 64 // count)
+    receipts = [r for _ in range(2) for r in client.produce(name, [{"data": ""}] * 64)]
+    assert Counter(column(receipts, "partition")) == dict.fromkeys(range(count), 128 // count)
 
 
 def test_a_rejected_message_fails_alone_with_the_error_of_json(client, admin, name, added_keys):
@@ -229,15 +234,43 @@ def test_the_batch_after_a_failed_one_is_not_taken_for_its_retry(client, admin, 
     assert len(proxy.producer_ids) == 1
 
 
-@pytest.mark.parametrize("method", ["GET", "POST"])
-def test_an_outage_fails_every_message_and_then_ends(client, admin, proxy, tokens, name, method):
+def test_an_outage_fails_every_message_and_then_ends(client, admin, proxy, tokens, name):
     admin.topics().put(name, partitions=64)
     client.close()
     client.open([proxy.url], [tokens["app"]], 1_000)
-    proxy.rejections[method] = 503
-    assert column(client.produce(name, numbered(50)), "retryable") == [True] * 50
+    proxy.rejections["POST"] = 503
+    assert column(client.produce(name, numbered(100)), "retryable") == [True] * 100
     proxy.rejections.clear()
     until(lambda: "id" in client.produce(name, numbered(1))[0], "a receipt")
+
+
+@JAVASCRIPT
+@pytest.mark.usefixtures("compiled_client")
+@pytest.mark.parametrize("quota", ["requests", "connections"])
+def test_a_quota_makes_the_producer_send_json(admin, node, tokens, name, added_keys, quota):
+    admin.topics().put(name, partitions=64)
+    with node_driver() as client:
+        client.open([node.url], [tokens[quota]])
+        receipts = client.produce(name, numbered(200))
+        client.close()
+    assert_stored_once(admin, name, receipts)
+    assert added_keys() > 0
+
+
+@pytest.mark.parametrize("days", [-1, 1])
+def test_a_wrong_clock_affects_no_timestamp_delay_or_ttl(client, admin, name, days):
+    admin.subscriptions().put(name, topics=[name])
+    client.set_clock_offset(days * 86_400_000)
+    try:
+        messages = [{"data": "a", "delayMs": 600_000}, {"data": "b", "ttlMs": 600_000}]
+        receipt, _ = client.produce(name, messages)
+    finally:
+        client.set_clock_offset(0)
+    first, _ = admin.read(name, follow=False)
+    appended_s = datetime.fromisoformat(receipt["timestamp"]).timestamp()
+    assert first.timestamp_ms / 1000 == pytest.approx(appended_s, abs=600)
+    with admin.subscription(name) as jobs:
+        assert [job.text for job in jobs.fetch(10, 30)] == ["b"]
 
 
 def test_added_partitions_are_used(client, admin, name):

@@ -1,5 +1,5 @@
 import { BrokerClock } from "./broker-clock.js";
-import { badAnswer, closed, describeError, invalid, SprawlError } from "./errors.js";
+import { badAnswer, closed, describeError, invalid, isRequestQuotaError, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
 import type { TokenSource } from "./token.js";
 import type { HttpResponse, Transport } from "./transport.js";
@@ -10,6 +10,7 @@ const RESPONSE_TIMEOUT_MS = 20_000;
 const DATE_TOLERANCE_MS = 2_000;
 const BACKOFF_MS = 50;
 const BACKOFF_MS_MAX = 5_000;
+const THROTTLED_MS = 600_000;
 
 /** The time for which readers and workers retry an unreachable cluster. */
 export const OUTAGE_MS_MAX = 300_000;
@@ -32,6 +33,7 @@ export class Caller {
   readonly #urls: string[];
   readonly #sleepers = new Set<() => void>();
   #preferred = 0;
+  #throttledUntilMs = 0;
   #isClosed = false;
 
   constructor(
@@ -46,6 +48,11 @@ export class Caller {
     if (new Set(this.#urls.map((url) => url.startsWith("https:"))).size > 1) {
       throw invalid("the node URLs mix http and https; use one scheme for every node");
     }
+  }
+
+  /** Whether the client has recently exceeded a request or connection quota. */
+  get isThrottled(): boolean {
+    return performance.now() < this.#throttledUntilMs;
   }
 
   /** Sends a request until it succeeds, and returns the decoded response. */
@@ -69,6 +76,7 @@ export class Caller {
         return await attempt(this.#urls[index]!, deadlineMs - performance.now());
       } catch (error) {
         if (!(error instanceof SprawlError)) throw error;
+        if (isRequestQuotaError(error)) this.#throttledUntilMs = performance.now() + THROTTLED_MS;
         isUnknown ||= error.outcome === "unknown";
         if (isUnknown) error.outcome = "unknown";
         const canRenew = error.code === "unauthenticated" && this.token.isRenewable;

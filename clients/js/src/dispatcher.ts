@@ -1,3 +1,4 @@
+import { KeyBudget } from "./key-budget.js";
 import type { Publisher, PublishOptions } from "./publisher.js";
 import { TopicSender } from "./topic-sender.js";
 import type { Delivery } from "./topic-sender.js";
@@ -12,19 +13,22 @@ const SENDERS_MAX = 8_192;
 export class Dispatcher {
   // In order of last use.
   readonly #senders = new Map<string, TopicSender>();
+  readonly #keyBudget = new KeyBudget();
 
   constructor(readonly publisher: Publisher) {}
 
   /** Queues messages behind the earlier ones of the same topic and durability. */
   submit(topic: string, durability: PublishOptions["durability"], deliveries: Delivery[]): void {
     const name = `${durability} ${topic}`;
-    const sender = this.#senders.get(name) ?? new TopicSender(this.publisher, topic, durability);
+    const sender =
+      this.#senders.get(name) ?? new TopicSender(this.publisher, topic, durability, this.#keyBudget);
     this.#senders.delete(name);
     for (const [oldestName, oldest] of this.#senders) {
       if (this.#senders.size < SENDERS_MAX || !oldest.isIdle) break;
       this.#senders.delete(oldestName);
     }
     this.#senders.set(name, sender);
+    this.#keyBudget.record(deliveries.length);
     sender.enqueue(deliveries);
   }
 

@@ -51,6 +51,13 @@ export function hasCode(error: unknown, code: string): error is SprawlError {
   return error instanceof SprawlError && error.code === code;
 }
 
+/** Returns whether a node or a gateway limits requests or connections, rather than messages. */
+export function isRequestQuotaError(error: unknown): error is SprawlError {
+  if (!(error instanceof SprawlError) || error.status !== 429) return false;
+  // A node uses one error code for all of its limits.
+  return error.code === "http_error" || /quota of \d+ (requests|connections)/.test(error.message);
+}
+
 /** Returns the name and text of anything that a handler may throw. */
 export function describeError(error: unknown): { type: string; message: string } {
   const isError = error instanceof Error;

@@ -1,5 +1,5 @@
 import { segment } from "./caller.js";
-import type { Caller } from "./caller.js";
+import type { Caller, CallOptions } from "./caller.js";
 import { badAnswer, hasCode } from "./errors.js";
 import { randomHex } from "./message.js";
 import type { PublishOptions, Receipt } from "./publisher.js";
@@ -37,10 +37,10 @@ export class PartitionSender {
   }
 
   /** Stores all of the records or none. Calls must not overlap. */
-  async send(records: BatchRecord[]): Promise<Receipt[]> {
-    const batch = await this.#append(records).catch((error: unknown) => {
+  async send(records: BatchRecord[], options: CallOptions): Promise<Receipt[]> {
+    const batch = await this.#append(records, options).catch((error: unknown) => {
       // The partition lacks earlier batches, as after a restore, so it lacks this one too.
-      if (hasCode(error, "sequence_gap")) return this.#append(records);
+      if (hasCode(error, "sequence_gap")) return this.#append(records, options);
       throw error;
     });
     const idPrefix = batch.id.slice(0, batch.id.lastIndexOf("-") + 1);
@@ -55,10 +55,11 @@ export class PartitionSender {
     }));
   }
 
-  async #append(records: BatchRecord[]): Promise<BatchReceipt> {
+  async #append(records: BatchRecord[], options: CallOptions): Promise<BatchReceipt> {
     const { id, epoch, sequence } = this.#producer;
     try {
-      const receipt = await this.caller.retry((url, leftMs) => this.#attempt(records, url, leftMs));
+      const attempt = (url: string, leftMs: number) => this.#attempt(records, url, leftMs);
+      const receipt = await this.caller.retry(attempt, options);
       this.#producer.sequence = (sequence + records.length) % SEQUENCE_MODULUS;
       return receipt;
     } catch (error) {

@@ -1,10 +1,11 @@
-import { hasCode, SprawlError } from "./errors.js";
+import { hasCode, isRequestQuotaError, SprawlError } from "./errors.js";
+import type { KeyBudget } from "./key-budget.js";
 import { PartitionSender } from "./partition-sender.js";
 import { xxh3Partitioner } from "./partitioner.js";
 import { BATCH_LENGTH_MAX, BATCH_MESSAGES_MAX } from "./publisher.js";
 import type { MessageFields, Publisher, PublishOptions, Receipt } from "./publisher.js";
 import type { BatchRecord } from "./record-batch.js";
-import { fetchMetadata } from "./topic-metadata.js";
+import { MetadataCache } from "./topic-metadata.js";
 import type { TopicMetadata } from "./topic-metadata.js";
 
 /** A message that waits for its result. The sender calls one of the two methods, once. */
@@ -17,14 +18,16 @@ export interface Delivery {
 }
 
 const REQUESTS_IN_FLIGHT_MAX = 16;
-// Bounds the time for which messages are sent with the same metadata.
 const ROUND_BYTES_MAX = 16 * BATCH_LENGTH_MAX;
-// Subscriptions keep key order only if producers use added partitions within 40 s.
-const METADATA_AGE_MS = 1_000;
-// The metadata of a large topic costs more to fetch.
-const METADATA_AGE_MS_PER_PARTITION = 5;
+// Bounds the time for which batches are started with the same metadata.
+const ROUND_MS_MAX = 5_000;
+// A round is sparse if its batches would average fewer messages than this.
+const SPARSE_BATCH_MESSAGES = 4;
 // Errors with which a node rejects a whole batch because of a single record.
 const RECORD_ERRORS = ["invalid_batch", "too_large", "idempotency_conflict", "not_available"];
+
+/** Ends the retries of a binary batch. */
+class ResendAsJson extends Error {}
 
 /**
  * Sends the queued messages of one topic in rounds. A round divides the oldest messages among the
@@ -33,9 +36,10 @@ const RECORD_ERRORS = ["invalid_batch", "too_large", "idempotency_conflict", "no
 export class TopicSender {
   readonly #partitions: PartitionSender[] = [];
   readonly #rerouted = new WeakSet<Delivery>();
+  // The reduced batch size of each partition whose bisection continues in the next round.
+  readonly #batchLimits = new Map<number, number>();
+  readonly #metadata: MetadataCache;
   #queue: Delivery[] = [];
-  #metadata: TopicMetadata | undefined;
-  #metadataExpiryMs = 0;
   #nextPartition = Math.floor(Math.random() * 2 ** 30);
   #isRunning = false;
 
@@ -43,7 +47,10 @@ export class TopicSender {
     readonly publisher: Publisher,
     readonly topic: string,
     readonly durability: PublishOptions["durability"],
-  ) {}
+    readonly keyBudget: KeyBudget,
+  ) {
+    this.#metadata = new MetadataCache(publisher.caller, topic);
+  }
 
   get isIdle(): boolean {
     return !this.#isRunning;
@@ -55,7 +62,11 @@ export class TopicSender {
   }
 
   invalidateMetadata(): void {
-    this.#metadataExpiryMs = 0;
+    this.#metadata.invalidate();
+  }
+
+  get #usesJsonForQuota(): boolean {
+    return this.publisher.caller.isThrottled && this.keyBudget.throttled.isWithinLimit;
   }
 
   async #run(): Promise<void> {
@@ -66,46 +77,27 @@ export class TopicSender {
 
   async #sendRound(): Promise<void> {
     const oldest = this.#queue.slice(0, BATCH_MESSAGES_MAX);
-    let metadata: TopicMetadata | undefined;
-    try {
-      if (this.publisher.caller.transport.sendBinary && oldest.some(needsSequence)) {
-        metadata = await this.#currentMetadata();
-      }
-    } catch (error) {
-      return rejectAll(this.#queue.splice(0, oldest.length), error);
-    }
+    const canSendBinary = this.publisher.caller.transport.sendBinary && !this.#usesJsonForQuota;
+    const metadata = canSendBinary && oldest.some(needsSequence) && (await this.#metadata.get());
     if (!metadata) return void (await this.#sendJson(this.#queue.splice(0, oldest.length)));
 
     const countMax = metadata.partitionsCount * BATCH_MESSAGES_MAX;
     const round = this.#queue.splice(0, countWithin(this.#queue, countMax, ROUND_BYTES_MAX));
     const valid = round.filter(({ record }) => record);
-    const waiting = [...this.#groupByPartition(valid, metadata)];
+    const groups = this.#groupByPartition(valid, metadata);
+    const isSparse = groups.size > 1 && valid.length < groups.size * SPARSE_BATCH_MESSAGES;
+    if (isSparse && this.keyBudget.sparse.isWithinLimit) return void (await this.#sendJson(round));
+
+    const waiting = [...groups];
+    const deadlineMs = performance.now() + ROUND_MS_MAX;
     const sendWaiting = async () => {
-      for (let next; (next = waiting.shift()); ) {
-        const error = await this.#sendToPartition(...next);
-        // In an outage, the waiting partitions would otherwise time out one after another.
-        if (error) for (const [, deliveries] of waiting.splice(0)) rejectAll(deliveries, error);
-      }
+      for (let next; (next = waiting.shift()); ) await this.#sendToPartition(...next, deadlineMs);
     };
     const length = Math.min(waiting.length, REQUESTS_IN_FLIGHT_MAX);
     const invalid = round.filter(({ record }) => !record);
     await Promise.all([...Array.from({ length }, sendWaiting), this.#sendJson(invalid)]);
-  }
-
-  async #currentMetadata(): Promise<TopicMetadata | undefined> {
-    if (performance.now() < this.#metadataExpiryMs) return this.#metadata;
-    this.#metadataExpiryMs = Infinity;
-    try {
-      this.#metadata = await fetchMetadata(this.publisher.caller, this.topic);
-    } catch (error) {
-      this.invalidateMetadata();
-      throw error;
-    }
-    const count = this.#metadata?.partitionsCount ?? 0;
-    const expiryMs = performance.now() + METADATA_AGE_MS + count * METADATA_AGE_MS_PER_PARTITION;
-    // An invalidation during the request remains in effect.
-    this.#metadataExpiryMs = Math.min(this.#metadataExpiryMs, expiryMs);
-    return this.#metadata;
+    const unsent = new Set([...groups.values()].flat());
+    if (unsent.size) this.#queue = round.filter((one) => unsent.has(one)).concat(this.#queue);
   }
 
   /** Partitions by key as a node does, and spreads the other messages round-robin. */
@@ -135,13 +127,12 @@ export class TopicSender {
 
   /**
    * Sends messages in order, and bisects a rejected batch so that only the offending message fails.
-   *
-   * @returns The error of the last batch, if that was retried until its deadline.
+   * The messages that remain in `queue` are not stored, and belong in the next round.
    */
-  async #sendToPartition(partition: number, queue: Delivery[]): Promise<SprawlError | undefined> {
-    let countMax = BATCH_MESSAGES_MAX;
+  async #sendToPartition(partition: number, queue: Delivery[], deadlineMs: number): Promise<void> {
+    let countMax = this.#batchLimits.get(partition) ?? BATCH_MESSAGES_MAX;
     let rejectedInARow = 0;
-    while (queue.length) {
+    while (queue.length && performance.now() < deadlineMs && !this.#usesJsonForQuota) {
       const batch = queue.splice(0, countWithin(queue, countMax, BATCH_LENGTH_MAX));
       try {
         await (batch.some(needsSequence) ? this.#sendBinary(partition, batch) : this.#sendJson(batch));
@@ -149,10 +140,15 @@ export class TopicSender {
         rejectedInARow = 0;
       } catch (error) {
         if (hasCode(error, "invalid_parameter") && !this.#rerouted.has(batch[0]!)) {
-          this.#reroute(batch.concat(queue.splice(0)));
+          // The partition no longer exists, because its topic was deleted.
+          queue.unshift(...batch);
+          for (const delivery of queue) this.#rerouted.add(delivery);
+          this.invalidateMetadata();
+          break;
+        } else if (error instanceof ResendAsJson || this.#shouldResendAsJson(error)) {
+          queue.unshift(...batch);
         } else if (!(error instanceof SprawlError && RECORD_ERRORS.includes(error.code))) {
           rejectAll(batch, error);
-          if (!queue.length && error instanceof SprawlError && error.retryable) return error;
         } else if (batch.length > 1) {
           queue.unshift(...batch);
           countMax = Math.ceil(batch.length / 2);
@@ -164,22 +160,25 @@ export class TopicSender {
         }
       }
     }
-    return undefined;
+    if (queue.length) this.#batchLimits.set(partition, countMax);
+    else this.#batchLimits.delete(partition);
   }
 
-  /** Requeues the messages of a partition that no longer exists, because its topic was deleted. */
-  #reroute(deliveries: Delivery[]): void {
-    for (const delivery of deliveries) this.#rerouted.add(delivery);
-    this.#queue = deliveries.concat(this.#queue);
-    this.invalidateMetadata();
+  #shouldResendAsJson(error: unknown): boolean {
+    // A batch that may be stored must keep its sequence.
+    return isRequestQuotaError(error) && error.outcome === "none" && this.#usesJsonForQuota;
   }
 
   async #sendBinary(partition: number, batch: Delivery[]): Promise<void> {
     const { publisher, topic, durability } = this;
     this.#partitions[partition] ??= new PartitionSender(publisher.caller, topic, partition, durability);
-    const receipts = await this.#partitions[partition].send(batch.map(({ record }) => record!));
+    const onRetry = (error: SprawlError) => {
+      if (this.#shouldResendAsJson(error)) throw new ResendAsJson();
+    };
+    const records = batch.map(({ record }) => record!);
+    const receipts = await this.#partitions[partition].send(records, { onRetry });
     const [topicId] = receipts[0]!.id.split("-");
-    if (topicId !== this.#metadata?.topicId) this.invalidateMetadata();
+    if (topicId !== this.#metadata.topicId) this.invalidateMetadata();
     receipts.forEach((receipt, index) => batch[index]!.resolve(receipt));
   }
 
