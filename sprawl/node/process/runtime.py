@@ -6,11 +6,14 @@ import resource
 import sys
 from typing import Final, NoReturn
 
+from sprawl.limits import PUSH_SHARED_CONNECTIONS_MAX, PUSH_SUBSCRIPTIONS_MAX
+
 RESTART: Final = -1
 """Returned instead of an exit status when the process should restart."""
 
 # Descriptors reserved for listeners, the log, the data directory and worker pipes.
 _OWN_FILES: Final = 256
+_WEBHOOK_FILES: Final = PUSH_SUBSCRIPTIONS_MAX + PUSH_SHARED_CONNECTIONS_MAX
 # Collect rarely: the event loop creates few cycles, and every collection pauses all requests.
 _GC_THRESHOLDS: Final = (50_000, 20, 100)
 
@@ -20,7 +23,7 @@ _SWITCH_S: Final = 0.0002
 
 def raise_file_limit(connections_max: int) -> str:
     """Raise the soft open-file limit as needed. Return a warning if it is still too low."""
-    wanted = connections_max + _OWN_FILES
+    wanted = connections_max + _WEBHOOK_FILES + _OWN_FILES
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return ""
@@ -33,8 +36,8 @@ def raise_file_limit(connections_max: int) -> str:
     if reached >= wanted:
         return ""
     return (
-        f"this process may open {reached} files, connectionsMax {connections_max} needs {wanted}; "
-        "raise the limit with ulimit -n"
+        f"this process may open {reached} files, connectionsMax {connections_max} and webhooks "
+        f"need {wanted}; raise the limit with ulimit -n"
     )
 
 
