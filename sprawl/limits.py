@@ -161,6 +161,8 @@ SHARD_RETRY_S: Final = 0.05
 SHARD_COMMIT_TIMEOUT_S: Final = 20.0
 SHARD_RPC_TIMEOUT_S: Final = 3.0
 SHARD_READ_WAIT_S: Final = 0.25
+# Time that a webhook's pull waits for other partition leaders before another pull starts.
+SHARD_SLOW_PULL_S: Final = 0.1
 # Polling intervals for a remote shard with messages in flight, and with pending dead letters.
 SHARD_POLL_S: Final = 2.0
 SHARD_DEAD_LETTER_POLL_S: Final = 0.25

@@ -4,6 +4,8 @@ One loop leases as many messages as it may send, and starts a task for each requ
 are batched, because each costs a round trip if another node leads the partition. Nothing is sent
 while the origin's circuit is open, and only one message at a time while it is half-open. A
 message's lease outlasts its request timeout.
+
+If a pull waits for a slow partition leader, a new loop takes over with the remaining connections.
 """
 
 import asyncio
@@ -77,6 +79,8 @@ class Endpoint:
         self._now_ns = now_ns
         self._rng = rng
         self._tasks: set[asyncio.Task[None]] = set()
+        self._batch_size = 1
+        self._reserved_by_pulls = 0
         self._in_flight_bytes = 0
         # Ack ids of the messages that were accepted in this event loop iteration.
         self._ack_batch: list[str] = []
@@ -94,13 +98,7 @@ class Endpoint:
     async def run(self) -> None:
         """Push until the subscription closes or the node drains, then finish in-flight requests."""
         try:
-            batch_size = 1
-            while await self._wait_for_capacity() and await self._wait_for_circuit():
-                started = await self._dispatch(batch_size if self.origin.circuit.is_closed else 1)
-                # Reserve in proportion to demand, so that a quiet subscription takes little.
-                batch_size = max(2 * started, self._share.reserved) if started else 1
-                # A local pull does not yield, so large messages could block the event loop.
-                await asyncio.sleep(0)
+            await self._run_pull_loop()
             while self._tasks:
                 await asyncio.wait(self._tasks)
         finally:
@@ -136,6 +134,27 @@ class Endpoint:
             or subscriptions.table.get(name) is not self.live
         )
 
+    async def _run_pull_loop(self) -> None:
+        """Dispatch batches until the endpoint stops, or until a slow pull has completed."""
+        is_replaced = False
+
+        def start_replacement() -> None:
+            nonlocal is_replaced
+            if not is_replaced:
+                is_replaced = True
+                self._start_task("delivery.push-pull", self._run_pull_loop())
+
+        while not is_replaced and await self._wait_for_capacity():
+            if not await self._wait_for_circuit():
+                return
+            started = await self._dispatch(on_slow_leader=start_replacement)
+            # Reserve in proportion to demand, so that a quiet subscription takes little.
+            self._batch_size = max(2 * started, self._share.reserved) if started else 1
+            # A local pull does not yield, so large messages could block the event loop.
+            await asyncio.sleep(0)
+        # The replacement may be waiting for the connections that the slow pull had reserved.
+        self.wake()
+
     async def _wait_for_capacity(self) -> bool:
         """Wait until another request may start. Returns False if the endpoint should stop."""
         while not self._should_stop:
@@ -162,13 +181,18 @@ class Endpoint:
             async with asyncio.timeout(timeout_s):
                 await self._wakeup.wait()
 
-    async def _dispatch(self, batch_size: int) -> int:
-        """Lease up to ``batch_size`` messages and start their requests. Returns their number."""
-        count = min(batch_size, self._capacity)
+    async def _dispatch(self, on_slow_leader: Callable[[], None]) -> int:
+        """Lease a batch of messages and start their requests. Returns their number."""
+        capacity = self._capacity
+        # Leave half of the connections for the next pull, in case this one stalls.
+        half = (capacity + self._share.reserved - self._reserved_by_pulls + 1) // 2
+        count = min(self._batch_size if self.origin.circuit.is_closed else 1, capacity, half)
         if not count:
             return 0
         self._share.reserve(count)
-        batch = await self._lease_messages(count)
+        self._reserved_by_pulls += count
+        batch = await self._lease_messages(count, on_slow_leader)
+        self._reserved_by_pulls -= count
         if batch is None:
             self._share.release(count)
             return 0
@@ -178,11 +202,14 @@ class Endpoint:
             self._start_request(message, len(batch.data) // len(messages))
         return len(messages)
 
-    async def _lease_messages(self, count: int) -> PulledBatch | None:
+    async def _lease_messages(
+        self, count: int, on_slow_leader: Callable[[], None]
+    ) -> PulledBatch | None:
         """Lease up to ``count`` messages, or return None after a timeout or an error."""
         options = replace(self._pull_options, messages_max=count)
+        wait_s = PUSH_IDLE_S if count == 1 else _BATCH_WAIT_S
         try:
-            batch = await self.live.pull(options, PUSH_IDLE_S if count == 1 else _BATCH_WAIT_S)
+            batch = await self.live.pull(options, wait_s, on_slow_leader=on_slow_leader)
         except NotFound:
             return None
         except Unavailable as error:
@@ -208,7 +235,10 @@ class Endpoint:
             permit.close()
             # The circuit opened during the pull, so this is not an attempt.
             work = self._acknowledge("defer", [message["ack_id"]], 0)
-        task = self._spawn("delivery.push-request", work)
+        self._start_task("delivery.push-request", work)
+
+    def _start_task(self, name: str, work: Coroutine[Any, Any, None]) -> None:
+        task = self._spawn(name, work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

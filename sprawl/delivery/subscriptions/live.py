@@ -25,7 +25,7 @@ from sprawl.delivery.subscriptions.consumer import (
 from sprawl.delivery.subscriptions.rate_limiter import RateLimiter
 from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.errors import NotFound, SprawlError, Unavailable
-from sprawl.limits import DISK_READ_S_MAX
+from sprawl.limits import DISK_READ_S_MAX, SHARD_SLOW_PULL_S
 from sprawl.model import Slots
 from sprawl.predictor.loss import Loss
 
@@ -275,12 +275,14 @@ class LiveSubscription:
         outlet: Outlet | None = None,
         *,
         is_shard: bool = False,
+        on_slow_leader: Callable[[], None] | None = None,
     ) -> PulledBatch | None:
         """Lease messages, waiting up to ``wait_s`` for some. Returns None if none arrive.
 
         While waiting, messages go directly to ``outlet`` as long as it accepts them all, and the
         wait ends if it closes. ``is_shard`` restricts the pull to local partitions. Disk reads are
-        awaited regardless of ``wait_s``.
+        awaited regardless of ``wait_s``. ``on_slow_leader`` is called whenever the pull has waited
+        ``SHARD_SLOW_PULL_S`` for other partition leaders.
 
         Raises Unavailable if a read fails or the subscription moves, and NotFound if it is deleted.
         """
@@ -295,7 +297,9 @@ class LiveSubscription:
                 and (shards := self._shards_to_poll(options, poll_all=poll_all)) is not None
             ):
                 batch, poll_all = (
-                    await self._take_from_shards(shards, options, poll_all=poll_all),
+                    await self._take_from_shards(
+                        shards, options, on_slow_leader, poll_all=poll_all
+                    ),
                     False,
                 )
             if self._close_error is not None:
@@ -367,15 +371,26 @@ class LiveSubscription:
         )
 
     async def _take_from_shards(
-        self, shards: ShardClient, options: PullOptions, *, poll_all: bool
+        self,
+        shards: ShardClient,
+        options: PullOptions,
+        on_slow_leader: Callable[[], None] | None,
+        *,
+        poll_all: bool,
     ) -> PulledBatch | None:
         self.touched_ns = self._now_ns()
+        timer = None
+        if on_slow_leader is not None:
+            timer = asyncio.get_running_loop().call_later(SHARD_SLOW_PULL_S, on_slow_leader)
         try:
             return await shards.take(options, poll_all=poll_all)
         except (asyncio.CancelledError, SprawlError):
             # Let the next waiter try.
             self.wake()
             raise
+        finally:
+            if timer is not None:
+                timer.cancel()
 
     def offer(self, waiter: Waiter, *, waits: bool = False) -> None:
         """Deliver available messages to the waiter's outlet, or queue it until some arrive.

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -17,6 +17,7 @@ from sprawl.delivery.push import circuit, connector, endpoint, manager, pool, ta
 from sprawl.delivery.push.connector import Connector, Resolve, resolve
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.state.config import PushConfig
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.errors import Conflict, InvalidRequest
 from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_FAILURES_MAX
 from sprawl.node.tasks import Tasks
@@ -404,6 +405,35 @@ async def test_messages_are_leased_in_batches() -> None:
                 harness.publish("jobs", *[{"payload": "x"}] * 100)
                 await harness.until(lambda: len(receiver.held) == 63)
             assert pull.call_count <= 6
+
+
+@pytest.mark.parametrize("delivered_before", [0, 40])
+async def test_unresponsive_leader_does_not_block_other_pulls(delivered_before: int) -> None:
+    stalled, resumed = asyncio.Event(), asyncio.Event()
+
+    async def take(options: PullOptions, **_: object) -> PulledBatch | None:
+        batch = live.take(options)
+        assert options.messages_max <= PUSH_CONCURRENCY_DEFAULT // 2
+        stalled.set()
+        await resumed.wait()
+        return batch
+
+    def shards_to_poll(*_: object, **__: object) -> Mock | None:
+        is_due = len(receiver.requests) >= delivered_before and not stalled.is_set()
+        return Mock(take=take) if is_due else None
+
+    with Receiver(lambda _: OK) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url())
+            live = harness.all.table.get("work")
+            await harness.until(lambda: live.consumers_count)
+            with patch.object(live, "_shards_to_poll", shards_to_poll):
+                harness.publish("jobs", *[{"payload": "x"}] * 100)
+                await harness.until(lambda: harness.backlog <= PUSH_CONCURRENCY_DEFAULT // 2)
+            assert stalled.is_set()
+            resumed.set()
+            await harness.until(lambda: not harness.backlog and live.consumers_count == 1)
+            assert len(receiver.requests) == 100
 
 
 async def test_sending_stops_while_acks_do_not_commit() -> None:
