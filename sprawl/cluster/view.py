@@ -96,6 +96,13 @@ class ClusterView:
         """The version of the slot table."""
         return 1 if self.table is None else self.table.table_epoch
 
+    def slots_by_leader(self) -> dict[str | None, list[int]]:
+        """Return the slot numbers of each leader. Slots without a leader are under None."""
+        by_leader: dict[str | None, list[int]] = {}
+        for number, slot in enumerate(self.slots()):
+            by_leader.setdefault(slot.leader, []).append(number)
+        return by_leader
+
     def slots(self, numbers: Collection[int] = range(SLOTS_COUNT)) -> list[SlotView]:
         """Return a view of each slot in ``numbers``, in that order."""
         if self.table is None:

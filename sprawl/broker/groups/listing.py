@@ -44,9 +44,13 @@ class GroupListing:
         """Return the groups that the caller may see, merged from the pages of all coordinators."""
         served = frozenset(self._delivery.table.slots)
         pages = [await self._build_page(caller.principal, prefix, page_token, limit)]
-        slots = enumerate(self._node_view.cluster.slots())
-        by_leader = {slot.leader: number for number, slot in slots if number not in served}
-        requests = (ListGroups(slot, prefix, page_token, limit) for slot in by_leader.values())
+        # Building a page yields to the event loop, so this node may have lost slots meanwhile.
+        served &= self._delivery.table.slots
+        requests = [
+            ListGroups(missing[-1], prefix, page_token, limit, missing)
+            for slots in self._node_view.cluster.slots_by_leader().values()
+            if (missing := tuple(slot for slot in slots if slot not in served))
+        ]
         pages += await asyncio.gather(*(self._router.run(one, caller) for one in requests))
         # A group that is moving can be on two pages.
         by_name = {group.name: group for page in pages for group in page.groups}
@@ -55,11 +59,16 @@ class GroupListing:
         return GroupList(found, has_more, self._node_view.node_id)
 
     async def local_page(self, principal: Principal | None, request: ListGroups) -> GroupList:
-        """Return this node's groups. Raises Unavailable unless it serves the requested slot."""
-        if request.leader_of not in self._delivery.table.slots:
-            # A new leader has not loaded its groups yet, so its page would be incomplete.
+        """Return this node's groups. Raises Unavailable unless it serves the requested slots."""
+        self._require_slots(request)
+        page = await self._build_page(principal, request.prefix, request.page_token, request.limit)
+        self._require_slots(request)
+        return page
+
+    def _require_slots(self, request: ListGroups) -> None:
+        # A new leader serves its empty slots before it has loaded those with groups.
+        if not {request.leader_of, *request.required_slots} <= self._delivery.table.slots:
             raise not_leader_error()
-        return await self._build_page(principal, request.prefix, request.page_token, request.limit)
 
     def entry(self, report: GroupReport, bounds: Bounds) -> GroupEntry:
         """Summarize a group that this node coordinates."""

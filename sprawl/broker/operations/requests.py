@@ -325,6 +325,8 @@ class ListGroups(Operation[GroupList], tag=9, frozen=True):
     prefix: str
     page_token: str
     limit: Annotated[int, Meta(ge=1)]
+    required_slots: tuple[Slot, ...] = ()
+    """The request fails unless the node also serves these slots."""
 
 
 class ReportActivity(Operation[ActivityReport], tag=32, frozen=True):
@@ -492,6 +494,8 @@ class ListOpenTransactions(Operation[list[TransactionDescription]], tag=28, froz
     """List the oldest open transactions of the node that leads the slot ``leader_of``."""
 
     leader_of: Slot
+    required_slots: tuple[Slot, ...] = ()
+    """The request fails unless the node serves these slots."""
 
 
 CoordinatorOperation = (

@@ -5,7 +5,6 @@ topic, because it contains the payload.
 """
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from heapq import nsmallest
 from operator import attrgetter
@@ -81,9 +80,7 @@ class ScheduleAdmin:
         self, caller: Caller, prefix: str, after: str, limit: int
     ) -> tuple[list[ScheduleStatus], str | None]:
         """Return the visible schedules after the name ``after``, and the next such name, if any."""
-        by_leader = defaultdict[str | None, list[int]](list)
-        for number, slot in enumerate(self._node_view.cluster.slots()):
-            by_leader[slot.leader].append(number)
+        by_leader = self._node_view.cluster.slots_by_leader()
         requests = (ListSchedules(slots, prefix, after, limit + 1) for slots in by_leader.values())
         pages = await asyncio.gather(*(self._router.run(one, caller) for one in requests))
         found = sorted((one for page in pages for one in page), key=attrgetter("name"))

@@ -30,6 +30,11 @@ class ServedSlots:
     def __contains__(self, slot: int) -> bool:
         return slot in self._loaded and self.leader_of(slot)[0] == self.view.node_id
 
+    def is_loading(self) -> bool:
+        """Return True if this node leads a slot whose records it has not loaded yet."""
+        led = self.view.cluster.slots_by_leader().get(self.view.node_id, ())
+        return any(slot not in self._loaded for slot in led)
+
     def leader_of(self, slot: int) -> tuple[str | None, int]:
         """Return the node id of a slot's leader, if it has one, and the slot's epoch."""
         cluster = self.view.cluster

@@ -146,19 +146,21 @@ class Transactions:
         """Return the cluster's open transactions, oldest first, and the nodes that did not respond."""
         self.require_enabled()
         cluster = self.slots.view.cluster
-        slot_by_leader = {one.leader: slot for slot, one in enumerate(cluster.slots())}
-        leaders = sorted(filter(None, slot_by_leader))
-        lists = await asyncio.gather(*(self._list_at(slot_by_leader[one]) for one in leaders))
+        slots_by_leader = cluster.slots_by_leader()
+        leaders = sorted(filter(None, slots_by_leader))
+        lists = await asyncio.gather(*(self._list_at(slots_by_leader[one]) for one in leaders))
         found = {one.transactional_id: one for listed in lists for one in listed or ()}
         missing = {leader for leader, listed in zip(leaders, lists, strict=True) if listed is None}
-        if None in slot_by_leader:
+        if None in slots_by_leader:
             missing.update(one.node_id for one in cluster.members if one.liveness != "alive")
         return sorted(found.values(), key=lambda one: -one.age_ms), sorted(missing)
 
-    async def _list_at(self, slot: int) -> list[TransactionDescription] | None:
+    async def _list_at(self, slots: list[int]) -> list[TransactionDescription] | None:
         with suppress(SprawlError, TimeoutError):
             async with asyncio.timeout(_LIST_TIMEOUT_S):
-                return await self._router.run(requests.ListOpenTransactions(slot))
+                return await self._router.run(
+                    requests.ListOpenTransactions(slots[-1], tuple(slots))
+                )
         return None
 
     def description_of(self, record: TransactionRecord) -> TransactionDescription:
@@ -224,7 +226,9 @@ class Transactions:
                 return await self._force_abort(name)
             case requests.DescribeTransaction(name):
                 return self.description_of(await self._read(name))
-            case requests.ListOpenTransactions():
+            case requests.ListOpenTransactions(required_slots=required):
+                for slot in required:
+                    self.slots.require(slot)
                 table = self.coordinator.table
                 records = sorted(map(table.by_id.__getitem__, table.open_ids), key=_started_ns)
                 return list(map(self.description_of, records[:TRANSACTIONS_LISTED_MAX]))

@@ -29,6 +29,8 @@ _UNIX_EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 async def list_transactions(call: Call) -> Fields:
     """List this broker's transactional ids. One-request transactions appear only while open."""
+    if call.node.transactions.slots.is_loading():
+        return {"error_code": ErrorCode.coordinator_load_in_progress}
     request = call.request
     unknown = [one for one in dict.fromkeys(request.state_filters) if one not in _STATES]
     try:

@@ -160,6 +160,24 @@ async def test_lists_come_from_the_coordinator(pair: Pair, is_upgrading: bool):
     assert pair.b.broker.operations.rpc.calls == (0 if is_upgrading else 2)
 
 
+@pytest.mark.parametrize("is_local", [True, False], ids=["local", "rpc"])
+async def test_lists_are_not_silently_incomplete_while_a_leader_loads_a_slot(pair, is_local):
+    for node in (pair.a, pair.b):
+        use_table(node, table_led_by(0, 9))
+    pair.b.broker.delivery.table.slots.clear()
+    loaded = pair.a.broker.delivery.table.slots
+    loaded.discard(7)
+    broker = (pair.a if is_local else pair.b).broker
+    with pytest.raises(Unavailable):
+        await broker.group_listing.cluster_page(ADMIN, "", "", 10)
+    assert await broker.transactions.list_open() == ([], [A])
+    assert pair.a.broker.transactions.slots.is_loading()
+    loaded.add(7)
+    assert not pair.a.broker.transactions.slots.is_loading()
+    assert (await broker.group_listing.cluster_page(ADMIN, "", "", 10)).groups == []
+    assert await broker.transactions.list_open() == ([], [])
+
+
 @pytest.mark.parametrize(
     ("operation", "caller"),
     [
