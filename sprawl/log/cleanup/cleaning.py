@@ -89,7 +89,11 @@ class WindowCleaner:
         log, limit = self._log, self._disk_limit
         if log.has_cloud or not self._windows.all:
             return
-        self._scan.is_urgent = 100 * limit.used_bytes >= DISK_CLEAN_PERCENT * limit.bytes_max
+        if full_scan:
+            # The log may have filled since the last round, and the next full scan is far off.
+            self._scan.is_urgent = await limit.measure_percent() >= DISK_CLEAN_PERCENT
+        else:
+            self._scan.is_urgent = 100 * limit.used_bytes >= DISK_CLEAN_PERCENT * limit.bytes_max
         end_lsn = self._sealed_lsn()
         if full_scan:
             self._scan.restart()

@@ -59,6 +59,27 @@ async def _populated(directory: Path) -> Storage:
     return storage
 
 
+async def test_a_purge_frees_space_if_the_log_filled_since_the_last_round(directory: Path) -> None:
+    storage = Storage(directory, 1)
+    storage.open()
+    for topic in ("kept", "purged") * 3:
+        await storage.publish(topic, 200)
+    await storage.tier.evict_memory()
+    storage.engine.topic_purge("purged", [600])
+    await storage.publish("kept", 1)
+    maintenance = storage.tier.maintenance
+    assert await storage.tier.compact(60)
+    assert maintenance.cleaner.cleaned_windows == 0, (
+        "half of the window is live, and there is space"
+    )
+
+    maintenance.limit._configured_bytes = maintenance.limit.used_bytes * 100 // 93
+    maintenance.limit.used_bytes = 0
+    assert await storage.tier.compact(60)
+    assert maintenance.cleaner.cleaned_windows == 1
+    assert await storage.tier.stop()
+
+
 async def test_live_message_does_not_pin_the_space_of_its_window(directory: Path) -> None:
     storage = await _populated(directory)
     topics = ("busy", "even", "quiet-0", "quiet-1", "quiet-2")
