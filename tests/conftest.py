@@ -102,7 +102,7 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
     """Do not import the files without short tests in ``make test``."""
     is_short_run = {"short"} == _TIERS
     if is_short_run and collection_path.match("test_*.py"):
-        return None if tiers.matches(collection_path, tiers.SHORT) else True
+        return None if tiers.has_short_tests(collection_path) else True
     return None
 
 

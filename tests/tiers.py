@@ -20,7 +20,35 @@ _SHORT_SEEDS_COUNT: Final = 3
 
 SHORT: Final = (
     "unit/*",
-    "contract/*",
+    "contract/test_*",
+    "compat/test_public_names.py",
+    "sim/test_simulation.py",
+    "cluster/test_replicas.py",
+    "kafka/clients/test_client_matrix.py",
+)
+# Exceptions to SHORT: most tests in these files start processes or simulate a cluster.
+MEDIUM: Final = (
+    "unit/cli/test_sprawl.py",
+    "unit/cli_ctl/test_tier.py",
+    "unit/cloud/test_binding.py",
+    "unit/cloud/test_peers.py",
+    "unit/cloud/test_uploaders.py",
+    "unit/cluster/replication/test_draining.py",
+    "unit/cluster/replication/test_members.py",
+    "unit/test_minio_script.py",
+    "unit/test_needs.py",
+    "unit/upgrade/test_refill.py",
+    "unit/upgrade/test_remote_fetch.py",
+    "contract/test_client_wheel.py",
+    "contract/test_cloud_throughput.py",
+    "contract/test_compat_defects.py",
+    "contract/test_compat_flags.py",
+    "contract/test_cors_browser.py",
+    "contract/test_legacy_commands.py",
+    "contract/test_pytest_plugin.py",
+    "contract/test_sprawlctl.py",
+    "contract/test_start.py",
+    "contract/test_tiers.py",
 )
 
 
@@ -41,12 +69,17 @@ def matches(path: Path, patterns: Iterable[str]) -> bool:
     return any(fnmatchcase(name, pattern) for pattern in patterns)
 
 
+def has_short_tests(path: Path) -> bool:
+    """Return whether the unmarked tests of a file run in ``make test``."""
+    return matches(path, SHORT) and not matches(path, MEDIUM)
+
+
 def tiers_of(item: pytest.Item) -> set[str]:
     """Return the tiers that run a test."""
     seed = item.callspec.params.get("seed", 0) if hasattr(item, "callspec") else 0
     markers = {marker.name for marker in item.iter_markers()}
     if "long" in markers or seed >= _SHORT_SEEDS_COUNT:
         return {"long"}
-    tier = "short" if matches(item.path, SHORT) and "medium" not in markers else "medium"
+    tier = "short" if has_short_tests(item.path) and "medium" not in markers else "medium"
     is_repeated = "fault" in markers or hasattr(item.obj, "is_hypothesis_test")
     return {tier, "long"} if is_repeated else {tier}

@@ -175,6 +175,7 @@ def test_a_leader_crash_loses_nothing_acked_at_quorum(
         until(lambda: stored(leader) == stored(others[0]))  # noqa: B023
 
 
+@pytest.mark.medium
 def test_repeated_leader_crashes_lose_nothing(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     for _ in range(3):
@@ -317,6 +318,7 @@ def test_restarted_nodes_replace_an_unresponsive_leader(three: list[NodeProcess]
         assert payloads(node, "t") == publisher.sent
 
 
+@pytest.mark.medium
 def test_a_follower_serves_reads_that_allow_it(three: list[NodeProcess]) -> None:
     first, second, _ = three
     store(second, "t", "late")

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import Any
 
 import pytest
 
@@ -21,7 +20,7 @@ Cluster = list[NodeProcess]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory, fork_server: Any) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with closing(Nodes(tmp_path_factory.mktemp("push"))) as nodes:
         started = start_sharded(nodes, 4, SPRAWL_ENABLE_AI="false", SPRAWL_PUSH_ALLOW="127.0.0.1")
         yield started

@@ -195,6 +195,7 @@ def test_exception_text_does_not_reach_the_node(client, plain, topic):
     assert reasons == ["ValueError"] * 2
 
 
+@pytest.mark.medium
 @pytest.mark.needs("duckdb")
 def test_no_tier_or_log_contains_the_plaintext(start, tmp_path):
     secret, control = uuid.uuid4().hex.encode(), uuid.uuid4().hex.encode()

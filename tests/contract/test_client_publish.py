@@ -5,12 +5,15 @@ import gc
 from itertools import count
 from typing import Any, Final
 
+import pytest
+
 from sprawl.client import Client, Delivery
 from tests.support.api.tiers import WAIT_S, Start
 
 CRASHES: Final = 3
 
 
+@pytest.mark.medium
 async def test_messages_are_stored_once_and_in_order_across_crashes(
     start: Start,
 ) -> None:

@@ -4,6 +4,8 @@ import asyncio
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from sprawl.client import Client, LeasedMessage
 from sprawl.client import sync as threads
 from tests.support.api.tiers import WAIT_S, Start, publish_lines
@@ -135,6 +137,7 @@ def test_failing_message_is_dead_lettered(start: Start) -> None:
         assert list(client.subscriptions().list()) == []
 
 
+@pytest.mark.medium
 def test_threads_handle_every_message_across_a_crash(start: Start) -> None:
     node = start()
     handled: set[int] = set()

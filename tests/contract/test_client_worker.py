@@ -299,6 +299,7 @@ with Client(url) as client:
     ],
     ids=["drained", "drain timeout", "second signal"],
 )
+@pytest.mark.medium
 async def test_signal_ends_the_process(node, client, name, arguments, expected):
     await client.publish_batch(name, ["first", "second"])
     command = [sys.executable, "-c", PROGRAM, node.url, name, *map(str, arguments)]

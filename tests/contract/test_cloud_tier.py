@@ -192,6 +192,7 @@ def test_requested_move_completes_during_publishing(
     assert offsets(node, "a") == list(range(100))
 
 
+@pytest.mark.medium
 def test_window_with_corrupt_index_is_fully_uploaded(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-index"))
     for topic in ("a", "b"):
@@ -205,6 +206,7 @@ def test_window_with_corrupt_index_is_fully_uploaded(start: Start, tmp_path: Pat
     assert node.stop() == 0
 
 
+@pytest.mark.medium
 def test_age_thresholds_move_message_through_all_tiers(start: Start, tmp_path: Path) -> None:
     node = start(
         **settings_of(f"file://{tmp_path}/objects", "sprawl-ages"),
@@ -274,6 +276,7 @@ def test_streams_and_time_seeks_read_cloud_tier(start: Start, tmp_path: Path) ->
     assert ids == list(range(151))
 
 
+@pytest.mark.medium
 def test_retention_and_ttl_apply_to_cloud_tier(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-retention"))
     for _ in range(4):
@@ -318,6 +321,7 @@ def test_cloud_message_is_found_by_publisher_id(start: Start, tmp_path: Path) ->
         node.start()
 
 
+@pytest.mark.medium
 def test_oldest_cloud_timestamp_belongs_to_readable_message(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-oldest"))
     since = publish_separately(node, "a", [1, 1, 3600, 3600, 3600, 3600])
@@ -335,6 +339,7 @@ def test_oldest_cloud_timestamp_belongs_to_readable_message(start: Start, tmp_pa
     until(lambda: oldest() == since[4], "the timestamp is recovered")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_counts_with_per_message_ttl_survive_restart(
     start: Start, tmp_path: Path, is_orderly: bool
@@ -416,6 +421,7 @@ def silent() -> Iterator[str]:
         yield f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
+@pytest.mark.medium
 def test_node_serves_and_stops_with_unresponsive_store(silent: str, tmp_path: Path) -> None:
     settings = START | settings_of(silent, "sprawl-silent", "access", "secret")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "long-cloud-timeouts") as node:
@@ -439,6 +445,7 @@ def test_unresponsive_store_degrades_tier(silent: str, tmp_path: Path) -> None:
         require_rejected_move(node, "a")
 
 
+@pytest.mark.medium
 @pytest.mark.needs("minio")
 def test_messages_published_before_store_denies_access_are_kept(
     minio_place: StoreLocation, tmp_path: Path
@@ -629,6 +636,7 @@ def test_bucket_missing_uploaded_messages_is_rejected_without_changes(
     assert offsets(node, "a") == list(range(10))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_emptied", [False, True], ids=["gone", "emptied"])
 def test_missing_bucket_is_awaited_and_not_recreated(
     start: Start, tmp_path: Path, is_emptied: bool
@@ -735,6 +743,7 @@ def test_missing_or_modified_segment_is_reported_as_gap(start: Start, tmp_path: 
     assert "corrupt segment" in node.log.read_text()
 
 
+@pytest.mark.medium
 def test_nonempty_cloud_tier_cannot_be_disabled(start: Start, tmp_path: Path) -> None:
     settings = settings_of(f"file://{tmp_path}/objects", "sprawl-off")
     node = start(**settings)
@@ -809,6 +818,7 @@ def test_binary_values_and_headers_round_trip(start: Start, tmp_path: Path) -> N
     assert base64.b64decode(found["base64"]) == value
 
 
+@pytest.mark.medium
 def test_obsolete_segments_are_deleted(tmp_path: Path) -> None:
     settings = START | settings_of(f"file://{tmp_path}/objects", "sprawl-dead")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "fast-janitor") as node:

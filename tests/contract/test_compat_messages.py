@@ -317,6 +317,7 @@ def test_unavailable_durability_level_returns_422(
     assert http.get(f"/topics/{topic}").status_code == 404
 
 
+@pytest.mark.medium
 def test_full_topic_that_rejects_new_messages_returns_507(tmp_path: Path, topic: str) -> None:
     """The node is memory-only. With a disk tier, the oldest messages would move there."""
     node = RunningNode(tmp_path, "-storageType=memory")

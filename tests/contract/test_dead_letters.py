@@ -32,10 +32,12 @@ def broker(tmp_path_factory):
         scenarios.change_dead_letter_topic,
     ],
 )
+@pytest.mark.medium
 def test_dead_letters_match_the_counters(broker, scenario):
     scenario(broker, scenario.__name__)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", scenarios.HEADERS)
 def test_dead_letter_and_redrive_keep_every_header(broker, kind):
     scenarios.keep_every_byte(broker, kind, scenarios.HEADERS[kind])

@@ -170,6 +170,7 @@ def check_crash_recovery(node, move, delay_s, count):
     assert (stats["delayed"], stats["backlog"], stats["lost"]) == (1, 1, 0)
 
 
+@pytest.mark.medium
 def test_delays_survive_a_move_to_disk_and_a_crash(start):
     check_crash_recovery(start(), to_disk, 2, 3000)
 

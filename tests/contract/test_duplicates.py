@@ -33,6 +33,7 @@ def receipt(response: httpx.Response) -> dict[str, Any]:
     return {name: response.json()[name] for name in ("id", "partition", "offset", "timestamp")}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_moved", [False, True])
 def test_retry_after_crash_returns_first_receipt(start: Start, *, is_moved: bool) -> None:
     node = start()

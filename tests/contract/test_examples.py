@@ -39,6 +39,7 @@ def test_manual_pytest_example_passes(shell):
     assert result.status == 0 and "2 passed" in result.stdout, result
 
 
+@pytest.mark.medium
 def test_job_queue(shell, url):
     program = f"{PYTHON} examples/job_queue.py"
     assert shell.run(f"{program} submit cat.jpg flaky.jpg notes.txt", SPRAWL_URL=url).status == 0
@@ -56,6 +57,7 @@ def test_job_queue(shell, url):
     assert letter.json() == {"file": "notes.txt"}
 
 
+@pytest.mark.medium
 def test_fast_producer(shell, url):
     result = shell.run(f"{PYTHON} examples/fast_producer.py --count 30000", SPRAWL_URL=url)
     assert result.stdout.startswith("published 30,000 messages"), result

@@ -126,6 +126,7 @@ def test_invalid_schedule_is_rejected(broker, changes, status, hint):
         ({"every_s": 3600.0}, {"every_s": 3600}),
     ],
 )
+@pytest.mark.medium
 def test_schedule_accepts_other_spellings(broker, given, stored):
     found = call(broker, "PUT", "schedules/spelling", topic="spelling", **given).json()
     assert found.items() >= stored.items()

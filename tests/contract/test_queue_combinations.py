@@ -36,6 +36,7 @@ with Client(url) as client, client.subscription(name) as jobs:
 """
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("crash", ["raises", pytest.param("killed", marks=pytest.mark.long)])
 def test_only_the_message_that_crashes_the_worker_is_dead_lettered(broker, crash):
     queue = Queue(broker, crash, max_attempts=3, lease_s=1, retry=[0])
@@ -141,6 +142,7 @@ def test_order_holds_for_a_producer_that_learns_of_growth_late(broker):
     check_delivered_in_rounds(queue, "123")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_key_order_across_growth_survives_a_restart(start, end):
     node = start()

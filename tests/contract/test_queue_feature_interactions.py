@@ -42,6 +42,7 @@ def test_private_topics_cannot_be_deleted_or_purged(node):
     assert keys_of(queue.pull(wait_s=5)) == list("abc")
 
 
+@pytest.mark.medium
 def test_explain_names_the_retry_limit(node):
     queue = Queue(node, "retries")
     for _ in range(SUBSCRIPTION_OPEN_MAX // 1000):

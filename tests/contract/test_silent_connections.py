@@ -49,6 +49,7 @@ def status_of(connection, method, path, body):
         connection.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sent", [b"", b"GET /rea", b"GET /ready HTTP/1.1\r\nHost: node\r\n\r\n"])
 def test_the_health_port_serves_probes_at_its_limit(shared, stack, sent):
     for _ in range(limits.HEALTH_CONNECTIONS_MAX + 20):

@@ -2,9 +2,12 @@
 
 import json
 
+import pytest
+
 from tests.support.api.backups import sprawlctl
 
 
+@pytest.mark.medium
 def test_compact_a_topic_from_the_command_line(start):
     node = start()
     for command in (

@@ -101,6 +101,7 @@ def test_an_undecryptable_message_is_dead_lettered_and_replayed(ctl, node, topic
     assert ctl(f"{pull} --limit 1 --decrypt-with b.key").out == "two\n"
 
 
+@pytest.mark.medium
 def test_lines_reach_the_legacy_subscriber(ctl, node, topic):
     subscribe = f"-n {node.url} subscribe -t {topic} -f --decrypt-with a.key".split()
     publish = f"-n {node.url} pub {topic} --lines --encrypt-to a.pub".split()

@@ -93,6 +93,7 @@ def test_same_key_is_delivered_serially_without_blocking_other_keys(start: Start
     assert _texts(_pull(node, "free")) == ["b2"]
 
 
+@pytest.mark.medium
 async def test_blocked_key_does_not_block_other_keys(start: Start) -> None:
     """This holds for any backlog size. Once unblocked, the key resumes in order, even from disk."""
     node = await asyncio.to_thread(start, **START)
@@ -484,6 +485,7 @@ def test_conflicting_config_for_same_name_is_rejected(start: Start) -> None:
     assert _call(node, "POST", "none:pull", {}).status_code == 404
 
 
+@pytest.mark.medium
 def test_rejected_update_changes_nothing(start: Start) -> None:
     node = start()
     _subscribe(node, "work")

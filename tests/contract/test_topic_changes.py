@@ -71,6 +71,7 @@ def test_a_legacy_subscription_covers_a_wide_topic(http, topic):
     assert sorted(message["payload"] for message in pulled["messages"]) == sent
 
 
+@pytest.mark.medium
 def test_a_long_cursor_stays_out_of_the_headers_of_a_json_page(own_http):
     for number in range(READ_TOPICS_MAX):
         resize(own_http, f"t.{number}", 1)
@@ -181,6 +182,7 @@ def test_a_consumer_stream_follows_its_topic_and_ends_with_its_subscription(http
     assert http.post(f"{path}:pull", json={}).json()["code"] == "subscription_not_found"
 
 
+@pytest.mark.medium
 def test_pages_of_partitions_on_disk(start):
     node = start()
     with httpx.Client(base_url=node.url, timeout=60) as http:

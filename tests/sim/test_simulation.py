@@ -25,6 +25,7 @@ def test_guarantees_hold_under_random_faults() -> None:
     assert report.virtual_s >= 30 * report.seeds
 
 
+@pytest.mark.medium
 def test_planted_bug_is_detected() -> None:
     bug = random.choice(COMMON)
     assert find_bug(bug, 0, BUG_SEEDS_MAX) is not None, f"{BUG_SEEDS_MAX} seeds did not find {bug}"
@@ -37,6 +38,7 @@ def _plant_all() -> None:
         patch_existing(patch, vars(planted_sharding))
 
 
+@pytest.mark.medium
 def test_every_planted_bug_patches_existing_code() -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         pool.submit(_plant_all).result()
@@ -50,6 +52,7 @@ def test_patch_of_a_missing_attribute_is_rejected() -> None:
         patch_existing(lambda: setattr(Target, "renamed", 1), {"Target": Target})
 
 
+@pytest.mark.medium
 def test_a_follower_resumes_after_a_stale_snapshot_notice() -> None:
     # In this schedule, a repeated disk read fails after the first one has delivered the entries.
     report = run(89, 1)

@@ -85,6 +85,7 @@ def test_minimum_toolchain_versions_are_consistent() -> None:
     assert f"PYTHON_FLOOR={python} " in (ROOT / "scripts/lib.sh").read_text()
 
 
+@pytest.mark.medium
 def test_no_module_uses_unsafe_deserialization(trees: Trees) -> None:
     offenders = [
         f"{_name(path)}:{node.lineno}"
@@ -155,6 +156,7 @@ def test_imports_of_test_modules_are_recognized(source: str, expected: bool) -> 
     assert _imports_a_test_module(source) is expected
 
 
+@pytest.mark.medium
 def test_starting_a_command_imports_nothing_heavy() -> None:
     """Heavy dependencies are imported only in the worker, which keeps the node process small."""
     modules = [

@@ -57,6 +57,7 @@ def described(storage: Storage) -> dict[str, object]:
     return {"topics": topics, "keys": keys, "records": load_subscriptions(storage.tier.store.state)}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_full", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 async def test_backup_matches_the_source(

@@ -100,6 +100,7 @@ def test_corrupt_batches_have_the_same_outcome():
         assert outcome(record_batch.decode_batches, data) == outcome(_native.decode_batches, data)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["gzip", "lz4", "zstd"])
 def test_decompression_is_bounded(name):
     batch, codec = _native.encode_batch([(None, b"", None, 1)]), CODECS[name]
@@ -122,6 +123,7 @@ def test_topic_ids_are_identical(topic_id):
     assert cursor.topic_id_text(topic_id) == _native.topic_id_text(topic_id)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("count", [0, 1, 64, 65, 97, limits.READ_PARTITIONS_MAX])
 @given(rng=st.randoms(use_true_random=True), bits=st.integers(0, 64))
 def test_cursors_are_identical(count, rng, bits):

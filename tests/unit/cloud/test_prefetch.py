@@ -76,6 +76,7 @@ async def test_idle_reader_releases_its_budget(monkeypatch: pytest.MonkeyPatch) 
     assert len(reads.groups) == 4
 
 
+@pytest.mark.medium
 async def test_a_fast_reader_leaves_a_share_for_a_later_one(monkeypatch):
     monkeypatch.setattr(prefetch, "COLD_PREFETCH_BYTES", 17 * MIB)
     reads = Reads()

@@ -16,6 +16,7 @@ from tests.support.cloud import servers
 KINDS = ["folder", pytest.param("minio", marks=pytest.mark.needs("minio"))]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 async def test_every_call_reaches_the_store(worker: Worker, place: StoreLocation) -> None:
     store = RemoteStore(worker, place, timeout_s=30)
@@ -38,6 +39,7 @@ async def test_every_call_reaches_the_store(worker: Worker, place: StoreLocation
     await store.abort(Upload("a/b", "0123456789abcdef", 0))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 async def test_store_is_reopened_after_a_worker_restart(
     worker: Worker, place: StoreLocation

@@ -28,6 +28,7 @@ async def test_five_copies_become_three(holders):
     assert await holders["a"].reads_all(KEPT)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fault", ["silent", "corrupt", "unassigned", "behind", "installing"])
 async def test_two_confirmations_are_not_enough(holders, monkeypatch, fault):
     name = retaining_nodes(TOPIC)[0]

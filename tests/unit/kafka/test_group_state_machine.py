@@ -246,6 +246,7 @@ def random_step(h, rng):
         h.resume(h.group.snapshot())
 
 
+@pytest.mark.medium
 def test_random_histories_keep_the_invariants():
     stable_count = 0
     for seed in range(100):

@@ -71,6 +71,7 @@ async def test_slot_leaves_and_returns(pair, restarts):
         assert bool(follower.held("gone")["records"]) == has_records
 
 
+@pytest.mark.medium
 async def test_drop_is_atomic_at_every_crash_point(pair, monkeypatch):
     leader, follower = pair
     crashes = copy_after_each_transaction(follower.tier.store, monkeypatch)

@@ -4,6 +4,7 @@ import json
 import struct
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -157,6 +158,7 @@ def test_engine_matches_list_model(
         assert seen == values
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(topics, st.integers(0, 6000), st.booleans()), min_size=20, max_size=250))
 def test_memory_tier_matches_ring_model(

@@ -15,6 +15,7 @@ members = st.lists(weights, min_size=1, max_size=7).map(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=12, deadline=None)
 @given(members, st.integers(1, 4), st.sampled_from([0, 1, 100, 333, 2000]))
 def test_placement_matches_model(members: list[tuple[str, int]], replicas: int, e: int) -> None:

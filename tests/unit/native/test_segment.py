@@ -260,6 +260,7 @@ def test_slot_filter_detects_a_corrupt_slot_number() -> None:
 @pytest.mark.parametrize(
     ("alphabet", "codec"), [(bytes(range(256)), "UNCOMPRESSED"), (bytes(range(65, 91)), "ZSTD")]
 )
+@pytest.mark.medium
 def test_values_are_compressed_only_if_that_saves_space(
     tmp_path: Path, alphabet: bytes, codec: str
 ) -> None:

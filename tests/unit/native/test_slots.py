@@ -30,6 +30,7 @@ def tables(draw: st.DrawFn) -> model.SlotTable:
     return model.SlotTable(members, entries, draw(st.integers(0, 2**64 - 1)))
 
 
+@pytest.mark.medium
 @settings(max_examples=25, deadline=None)
 @given(tables())
 def test_table_and_encoding_match_model(reference: model.SlotTable) -> None:
@@ -47,6 +48,7 @@ def test_table_and_encoding_match_model(reference: model.SlotTable) -> None:
         assert again.leader_id(slot) == (None if leader is None else reference.members[leader])
 
 
+@pytest.mark.medium
 @settings(max_examples=25, deadline=None)
 @given(tables())
 def test_equal_slots_are_grouped_in_order_of_first_occurrence(reference: model.SlotTable) -> None:

@@ -110,6 +110,7 @@ print(advertised_host(settings, socket.socket()))
 """
 
 
+@pytest.mark.medium
 @pytest.mark.needs("namespaces")
 def test_advertised_address_follows_the_route_to_a_seed() -> None:
     with Network(1) as network:

@@ -54,6 +54,7 @@ def test_encoding_matches_model(given_records: list[model.Record]) -> None:
     assert data == model.encode(given_records, producer=(5, 6, 7))
 
 
+@pytest.mark.medium
 @given(batches, batches, st.integers(0, 2**62), st.sampled_from([0, 1]))
 def test_decoder_reads_model_output(
     first: list[model.Record], second: list[model.Record], base: int, codec: int
@@ -66,6 +67,7 @@ def test_decoder_reads_model_output(
     assert found[1][1:] == (len(second), min(ttls, default=None), False)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("codec", range(5))
 @given(batches)
 def test_every_codec_round_trips(codec: int, given_records: list[model.Record]) -> None:

@@ -43,6 +43,7 @@ def expected(given_records: list[Given]) -> list[tuple[object, ...]]:
     return [(n, ms, key, value, own or []) for n, (key, value, own, ms) in enumerate(given_records)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [DefaultRecordBatchBuilder, _DefaultRecordBatchBuilderPy])
 @pytest.mark.parametrize("codec", CODECS, ids=CODECS.get)
 @given(given_records=batches, producer=numbers)
@@ -59,6 +60,7 @@ def test_we_read_what_the_oracle_writes(
     assert _native.verify_batches(data)[0][:2] == (len(data), len(given_records))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [DefaultRecordBatch, _DefaultRecordBatchPy])
 @pytest.mark.parametrize("codec", CODECS, ids=CODECS.get)
 @given(given_records=batches, producer=numbers)
@@ -79,6 +81,7 @@ def test_the_oracle_reads_what_we_write(
     assert batch.last_offset_delta == len(given_records) - 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("codec", [1, 2, 3, 4], ids=CODECS.get)
 def test_the_oracle_reads_a_large_compressed_batch(codec: int) -> None:
     # Span several xerial, lz4 and zstd blocks. Varying the word order limits the compression ratio.

@@ -14,6 +14,7 @@ def _even(work: float) -> dict[int, float]:
     return dict.fromkeys(range(1_000), work / 1_000)
 
 
+@pytest.mark.medium
 def test_single_leader_transfers_two_thirds_of_its_load_in_steps() -> None:
     work = _even(90_000)
     world = World(lambda _: work)
@@ -95,6 +96,7 @@ def test_node_without_a_load_report_is_excluded() -> None:
     )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("seed", "nodes"), [(0, "abc"), (1, "abc"), (2, "abcd"), (3, "abcde")])
 def test_noisy_skewed_load_stays_balanced_within_15_percent(seed: int, nodes: str) -> None:
     rng = random.Random(seed)

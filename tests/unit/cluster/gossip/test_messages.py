@@ -61,6 +61,7 @@ datagrams = st.builds(
 )
 
 
+@pytest.mark.medium
 @given(datagrams)
 def test_datagram_round_trips(datagram: Datagram) -> None:
     assert decoded(datagram.sender, encoded(datagram)) == datagram
@@ -76,6 +77,7 @@ def test_arbitrary_bytes_decode_safely(body: bytes) -> None:
     assert decoded_state("n", body) is None or body[0] == 1
 
 
+@pytest.mark.medium
 @given(datagrams, st.data())
 def test_corrupt_body_decodes_safely(datagram: Datagram, data: st.DataObject) -> None:
     body = bytearray(encoded(datagram))
@@ -87,6 +89,7 @@ def test_corrupt_body_decodes_safely(datagram: Datagram, data: st.DataObject) ->
         assert read is None or decoded("n", encoded(read)) == read
 
 
+@pytest.mark.medium
 @given(datagrams)
 def test_update_capacity_is_never_overstated(datagram: Datagram) -> None:
     capacity = update_capacity(datagram.message, datagram.sender, datagram.cluster_id)

@@ -12,6 +12,7 @@ def received(network: Network, name: str, of: str = "n0") -> bytes | None:
     return network.nodes[name].swim.reports(network.now_ns).get(of)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("count", "loss"), [(2, 0), (5, 0.05), (10, 0.05), (40, 0.05)])
 def test_nearly_every_member_receives_each_report(count: int, loss: float) -> None:
     network = Network(1, loss=loss, duplicates=0.1)

@@ -43,6 +43,7 @@ def test_health_score_rises_on_isolation_but_not_on_a_peer_failure() -> None:
     assert isolated.health_score == 0
 
 
+@pytest.mark.medium
 def test_the_same_seed_gives_the_same_run() -> None:
     def run(seed: int) -> str:
         network = Network(seed, loss=0.2, duplicates=0.1)
@@ -73,6 +74,7 @@ def test_no_false_positives_at_5_percent_loss_with_one_slow_member(
     assert network.nodes["n2"].swim.counts["stalls"] > 100
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("loss", [0.05, 0.3])
 def test_no_false_positives_with_delay_and_reordering(loss: float) -> None:
     network = Network(1, loss=loss, duplicates=0.1, delay_ms=(100, 300))
@@ -103,6 +105,7 @@ def test_failure_is_detected_everywhere_within_5_s(count: int, timing: GossipTim
     assert min(found) >= 2.0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_healed_partition_converges_within_2_s(seed: int) -> None:
     network = Network(seed)
@@ -124,6 +127,7 @@ def test_healed_partition_converges_within_2_s(seed: int) -> None:
     assert len(network.changes("dead")) == deaths_count
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_one_way_link_failure_causes_no_false_positives(seed: int) -> None:
     """Indirect probes route around the broken direction."""
@@ -210,6 +214,7 @@ def test_metadata_reaches_all_within_a_second() -> None:
     )
 
 
+@pytest.mark.medium
 def test_large_member_list_is_sent_in_pages() -> None:
     network = Network(8)
     names = [f"n{number}" for number in range(40)]

@@ -581,6 +581,7 @@ def traced() -> Iterator[None]:
     tracemalloc.stop()
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("traced")
 async def test_garbage_on_the_port_does_not_affect_links(
     pair: tuple[Node, Node], caplog: pytest.LogCaptureFixture

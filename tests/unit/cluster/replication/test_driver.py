@@ -177,6 +177,7 @@ async def test_spare_node_is_throttled_only_under_light_traffic(
         await coordinator.links.stop()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("event", ["disconnect", "publish", "dead node", "draining node"])
 async def test_idle_node_skips_ticks_until_something_happens(event: str) -> None:
     node = await Node("a").start()

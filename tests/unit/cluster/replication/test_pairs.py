@@ -72,6 +72,7 @@ def test_withdrawing_node_leaves_all_slots_to_the_other(
     pair.check_kept(stays)
 
 
+@pytest.mark.medium
 def test_leader_without_bucket_access_keeps_all_slots_if_slot_0_cannot_move(pair: World) -> None:
     topic = next(name for name in map(str, count()) if slot_of(name, 0) == 0)
     for _ in range(REPLICA_STEP_TICKS):
@@ -125,6 +126,7 @@ def test_withdrawal_waits_for_the_other_node_to_catch_up(pair: World) -> None:
     pair.check_kept("b")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(20))
 def test_withdrawal_under_random_faults_loses_no_acked_message(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -18,6 +18,7 @@ def check_replicas(world: World) -> None:
             assert acked <= world.nodes[name].read_all(topic).items(), f"{topic} on {name}"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(24))
 def test_acked_messages_survive_the_loss_of_the_leader(
     seed: int, monkeypatch: pytest.MonkeyPatch

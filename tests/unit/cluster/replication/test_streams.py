@@ -44,6 +44,7 @@ def commit_one(world):
     assert list(leader.acked())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("trigger", ["timer", "tick", "barrier"])
 def test_commit_positions_are_deferred_only_under_load(world, trigger):
     replicator = world.nodes[world.leader].replicator

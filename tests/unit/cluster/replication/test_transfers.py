@@ -48,6 +48,7 @@ def leads(world: World) -> dict[str, int]:
     return count
 
 
+@pytest.mark.medium
 def test_coordinator_spreads_leadership(world: World) -> None:
     coordinator = world.nodes["a"].replicator
     coordinator.leadership.move(range(1_000, 3_000), "b")
@@ -61,6 +62,7 @@ def test_coordinator_spreads_leadership(world: World) -> None:
     assert coordinator.leadership.may_balance
 
 
+@pytest.mark.medium
 def test_transfer_to_an_unresponsive_node_is_aborted(world: World) -> None:
     coordinator = world.nodes["a"]
     world.cut("a", "b")
@@ -78,6 +80,7 @@ def test_transfer_to_an_unresponsive_node_is_aborted(world: World) -> None:
     assert leads(world)["a"] == 4_096
 
 
+@pytest.mark.medium
 def test_node_with_the_longest_log_can_step_down(world: World) -> None:
     coordinator = world.nodes["a"]
     before = len(world.acked)

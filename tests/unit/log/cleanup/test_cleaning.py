@@ -104,6 +104,7 @@ async def test_live_message_does_not_pin_the_space_of_its_window(directory: Path
     assert await storage.tier.stop()
 
 
+@pytest.mark.medium
 async def test_a_crash_after_any_transaction_loses_nothing(
     directory: Path, steps: list[Path]
 ) -> None:
@@ -293,6 +294,7 @@ async def test_uploaded_window_is_deleted_after_an_index_rebuild(
     assert await storage.tier.stop()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("discard", ["old", "new"])
 async def test_cleaning_runs_before_dropping_or_rejecting_messages(
     directory: Path, monkeypatch: pytest.MonkeyPatch, discard: str
@@ -351,6 +353,7 @@ drawn_batches = st.builds(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=40, deadline=None)
 @given(st.lists(drawn_batches, min_size=3, max_size=40), st.data())
 def test_each_cleaning_step_keeps_the_log_and_open_readers_valid(

@@ -87,6 +87,7 @@ async def _rejected(directory: Path, *, has_forecasts: bool) -> int:
     return rejected
 
 
+@pytest.mark.medium
 async def test_forecast_burst_is_not_rejected(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:

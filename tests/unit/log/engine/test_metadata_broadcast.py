@@ -334,6 +334,7 @@ async def test_truncated_update_is_rejected_without_effect(pair):
     assert node.state() == (None, {})
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 async def test_metadata_converges_across_moves_and_crashes(pair, seed):
     leader, node = pair

@@ -35,6 +35,7 @@ async def assert_equal(source, receiver, topics=("t",)):
         await receiver.restart()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 async def test_log_with_retention_and_crashes(nodes, tmp_path, seed):
     source, receiver = nodes
@@ -113,6 +114,7 @@ async def test_transfer_overtakes_a_source_that_keeps_sealing(nodes):
     assert receiver.totals("t")[:3] == (0, 2, 2)
 
 
+@pytest.mark.medium
 async def test_snapshot_larger_than_memory(nodes, monkeypatch):
     monkeypatch.setattr("sprawl.log.export.batches.SNAPSHOT_PAGE_BYTES", 2 << 20)
     source, receiver = nodes

@@ -102,6 +102,7 @@ def test_appends_continue_after_reopening(tmp_path: Path) -> None:
         assert store.payloads.read(0, 500) == log_bytes(0, 500)
 
 
+@pytest.mark.medium
 def test_reads_work_across_any_extent_boundaries(store: LogStore) -> None:
     rng = random.Random(7)
     lsn = 1_000
@@ -689,6 +690,7 @@ print(store.payloads.bounds()[1] == lsn, len(store.payloads.read(0, lsn)) == lsn
         ("pwritev", "ENOSPC", "DiskFull True"),
     ],
 )
+@pytest.mark.medium
 @pytest.mark.parametrize("when", [10, 11, 12])
 def test_failed_system_call_stores_nothing(
     tmp_path: Path, call: str, error: str, reported: str, when: int
@@ -720,6 +722,7 @@ while True:
 """
 
 
+@pytest.mark.medium
 def test_commits_are_durable_and_atomic_under_sigkill(
     tmp_path: Path,
 ) -> None:
