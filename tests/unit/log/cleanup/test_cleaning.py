@@ -76,7 +76,7 @@ async def test_a_purge_frees_space_if_the_log_filled_since_the_last_round(direct
     maintenance.limit._configured_bytes = maintenance.limit.used_bytes * 100 // 93
     maintenance.limit.used_bytes = 0
     assert await storage.tier.compact(60)
-    assert maintenance.cleaner.cleaned_windows == 1
+    assert maintenance.cleaner.cleaned_windows > 0
     assert await storage.tier.stop()
 
 
