@@ -41,7 +41,8 @@ def check_topics(model: Model, snapshot: Snapshot) -> Iterator[str]:
     for topic in model.live_topics:
         counts = Counter(found["id"] for found in snapshot.reads[topic.id])
         for message in topic.readable:
-            if counts[message.id] != 1:
+            least = 0 if model.may_differ_between_replicas(message) else 1
+            if not least <= counts[message.id] <= 1:
                 yield f"a read of {topic.name} returns {message} {counts[message.id]} times"
 
 

@@ -147,9 +147,10 @@ class Context:
                 one["id"] for one in self.deployment.read_all(f"/v1/topics/{topic.name}/messages")
             }
             for message in removable:
+                if message.id in read and not self.model.may_differ_between_replicas(message):
+                    continue
                 # A read of several partitions can miss one whose leader is changing.
-                path = f"/v1/messages/{message.id}"
-                if message.id not in read and self.deployment.request("GET", path).is_client_error:
+                if self.deployment.request("GET", f"/v1/messages/{message.id}").is_client_error:
                     assert message.removable_by is not None
                     self.model.remove(message, message.removable_by)
                     self.log(f"{message.payload} is removed by {message.removed_by}")

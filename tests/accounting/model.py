@@ -266,6 +266,14 @@ class Model:
         """Whether another leader may still have a replaced value. Replicas compact separately."""
         return self.is_cluster and message.removed_by == "compaction"
 
+    def may_differ_between_replicas(self, message: Message) -> bool:
+        """Whether compaction may have removed a message from only some replicas.
+
+        Counts and lookups by id come from each partition's leader. A topic read comes from the
+        leader of partition 0, which may be a follower of the other partitions.
+        """
+        return self.is_cluster and message.removable_by == "compaction"
+
     def count_error_max(self, topic: Topic) -> int:
         """How far a topic's count may be off: part of a segment with hidden offsets is estimated."""
         removed = [one for one in topic.messages if one.removed_by in {"retention", "purge"}]
