@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+import httpx
+
 from sprawl._native import slot_of
 from sprawl.cluster.placement import PlacedNode, placement_of
 from tests.support.api.calls import ask
@@ -30,7 +32,11 @@ def until_settled(cluster: Sequence[NodeProcess], headers: dict | None = None) -
     names = {node.name for node in cluster}
 
     def is_settled(node: NodeProcess) -> bool:
-        listed = ask(node, "/v1/cluster", headers=headers)["members"]
+        try:
+            listed = ask(node, "/v1/cluster", headers=headers)["members"]
+        except httpx.TransportError:
+            # A diskless node restarts itself when its first peer joins.
+            return False
         members = [m for m in listed if m["replicas"] or m["incoming"]]
         if {m["node_id"] for m in members} != names or any(m["incoming"] for m in members):
             return False
