@@ -134,11 +134,11 @@ def test_the_last_node_to_stop_has_all_messages(pair: Pair, starts_first: str) -
     first, last = random.Random(starts_first).sample(pair, 2)
     store(first, "t", "0")
     assert first.stop() == 0
-    assert publish(last, "t", "1").status_code == 201
+    store(last, "t", "1")
     assert last.stop() == 0
     if starts_first == "last stopped":
         last.start()
-        assert publish(last, "t", "2").status_code == 201
+        store(last, "t", "2")
         first.start()
     else:
         first.spawn()
@@ -169,7 +169,7 @@ def test_one_node_can_run_alone_after_a_simultaneous_shutdown(pair: Pair) -> Non
     left: NodeProcess = until(lambda: next((node for node in pair if node.is_ready()), None))
     other = pair[left is pair[0]]
     other.kill()
-    assert publish(left, "t", "1").status_code == 201
+    store(left, "t", "1")
     other.start()
     until_both_replicate(pair)
     for node in pair:
@@ -224,11 +224,11 @@ def test_the_survivor_continues_after_permanent_loss_of_its_peer(pair: Pair) -> 
     assert (plain.status_code, plain.json()["code"]) == (409, "no_majority")
     assert "sprawlctl cluster remove one --force -n http://localhost:" in plain.json()["detail"]
     assert remove(left, "one").json() == {"node_id": "one", "status": "removed"}
-    assert publish(left, "t", "1").status_code == 201
+    store(left, "t", "1")
     # The survivor now runs alone and rejects the old node and its stale data.
     left.kill()
     left.start()
-    assert publish(left, "t", "2").status_code == 201
+    store(left, "t", "2")
     lost.spawn()
     assert lost.wait(60) == 1
     assert "this node was removed from its cluster" in lost.log.read_text()
@@ -284,7 +284,7 @@ def test_a_wiped_node_rejoins_as_a_new_member(pair: Pair) -> None:
 def test_a_node_that_released_its_assignments_does_not_continue_alone(pair: Pair) -> None:
     left, gone = pair
     assert left.stop() == 0
-    assert publish(gone, "t", "0").status_code == 201
+    store(gone, "t", "0")
     gone.kill()
     left.start("/health")
     rejected = until(lambda: (response := remove(left, "two")).status_code == 409 and response)
