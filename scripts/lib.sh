@@ -24,6 +24,12 @@ parallel_pytest() { # OPTION...
     --numprocesses "${WORKERS:-$((workers < 16 ? workers : 16))}" --dist worksteal "$@"
 }
 
+# Builds MinIO and the JavaScript client. If one cannot be built, pytest lists the tests that it skipped.
+build_test_programs() {
+  scripts/minio.sh build >/dev/null || true
+  if command -v npm >/dev/null; then scripts/javascript.sh build || true; fi
+}
+
 # Prints the newest usable Python, or exits with install instructions. Runs each candidate because
 # version managers leave broken shims on PATH.
 find_python() {

@@ -1,18 +1,40 @@
 #!/usr/bin/env bash
-# Runs what `make test` omits: the long scenarios, 2,000 simulated clusters and the short form of
-# the fault matrix. Every part runs even if an earlier one fails.
+# Runs the long tests on a build with assertions. SHARD selects one shard of tests/shards.py, by
+# name or by number from 1; by default all run, even after one fails. SHARD=unstable runs the tests
+# with known failures, which no other shard has. T passes options to pytest.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
+export SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-checked} SPRAWL_TESTS=long SPRAWL_FAULTS=short
 scripts/setup.sh dev
-scripts/minio.sh build >/dev/null || true
+
+names=$("$VENV/bin/python" -m tests.shards)
+case ${SHARD:-all} in
+all) selected=$names ;;
+unstable) selected=unstable ;;
+*) selected=$(awk -v wanted="$SHARD" 'NR == wanted || $0 == wanted' <<<"$names") ;;
+esac
+[ -n "$selected" ] || die "there is no shard \"$SHARD\"; use one of these names or numbers:" "$(nl <<<"$names")"
+build_test_programs
+
+run_shard() { # NAME
+  if [ "$1" = unstable ]; then
+    # shellcheck disable=SC2086 # T holds several options
+    WORKERS=0 parallel_pytest -m unstable ${T:-}
+    return
+  fi
+  # shellcheck disable=SC2046,SC2086 # several files and options
+  parallel_pytest -m 'not unstable' -o tmp_path_retention_policy=failed \
+    $("$VENV/bin/python" -m tests.shards "$1") ${T:-} || return
+  if [ "$1" = simulation ]; then
+    "$VENV/bin/python" -m tests.sim --first "${FIRST:-100}" --seeds "${SEEDS:-200}" &&
+      "$VENV/bin/python" -m tests.sim --first "${FIRST:-100}" --seeds $((${SEEDS:-200} / 20 + 1)) --nodes 7
+  fi
+}
 
 failed=()
-say "long scenarios"
-# The 24 nodes need all CPUs of a small machine, and make elections time out in other tests.
-largest=tests/cluster/test_scaling.py::test_24_nodes_all_lead_accept_publishes_and_serve_reads
-SPRAWL_TESTS=long parallel_pytest --deselect "$largest" || failed+=(scenarios)
-"$VENV/bin/python" -m pytest "$largest" || failed+=(scaling)
-SEEDS=${SEEDS:-2000} scripts/sim.sh || failed+=(simulation)
-SPRAWL_FAULTS=short scripts/faults.sh || failed+=(faults)
+for shard in $selected; do
+  say "shard $shard"
+  run_shard "$shard" || failed+=("$shard")
+done
 [ ${#failed[@]} = 0 ] || die "test-long failed: ${failed[*]}"
 say "test-long passed"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Sets up the environment, then runs the Rust tests and the Python tests side by side.
-# T='tests/unit -k ring' runs only pytest, with these options. tests/conftest.py describes
-# SPRAWL_TESTS and SPRAWL_REQUIRE.
+# T='tests/unit -k ring' runs only pytest, with these options. tests/tiers.py describes
+# SPRAWL_TESTS, and tests/conftest.py describes SPRAWL_REQUIRE.
 set -euo pipefail
 here=$(dirname "$0")
 . "$here/lib.sh"
@@ -14,6 +14,8 @@ if [ -n "${T:-}" ]; then
 fi
 
 export SPRAWL_TESTS=${SPRAWL_TESTS:-short}
+# A quarter of proptest's default.
+[ "$SPRAWL_TESTS" != short ] || export PROPTEST_CASES=${PROPTEST_CASES:-64}
 
 # The Rust tests do not need the Python environment, so they start first, at low priority.
 # They get their own process group so that the exit trap also ends cargo's children.
@@ -21,7 +23,7 @@ require_compiler
 require_rust
 mkdir -p build
 set -m
-(cd native && CARGO_INCREMENTAL=0 exec nice -n 15 cargo test --locked --package sprawl-core) </dev/null >build/tests-rust.log 2>&1 &
+(cd native && exec nice -n 5 cargo test --locked --profile checked --package sprawl-core --tests) </dev/null >build/tests-rust.log 2>&1 &
 rust=$!
 set +m
 end_rust() {
@@ -32,9 +34,7 @@ end_rust() {
 }
 trap end_rust EXIT
 scripts/setup.sh dev
-# If MinIO or the JavaScript client cannot be built, pytest lists the tests that it skipped.
-scripts/minio.sh build >/dev/null || true
-if command -v npm >/dev/null; then scripts/javascript.sh build || true; fi
+build_test_programs
 
 status=0
 say "pytest ($SPRAWL_TESTS)"

@@ -4,12 +4,18 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
+    inputs:
+      target:
+        description: A make target and its variables, to run instead of the usual checks.
+        type: string
+        required: true
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.ref }}-${{ inputs.target }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -36,12 +42,14 @@ jobs:
       - name: Install the toolchains
         run: |
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends python3-dev python3-venv
+          apt-get install -y -qq --no-install-recommends python3-dev python3-venv maven
           rustup component add clippy rustfmt
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: echo "$TARGET" | xargs .ci/run
+        env:
+          TARGET: ${{ inputs.target }}
       - uses: actions/upload-artifact@v7
         if: failure()
         with:
-          name: logs
+          name: logs ${{ inputs.target || 'ci' }}
           path: build/ci

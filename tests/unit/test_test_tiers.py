@@ -1,0 +1,33 @@
+"""The tables of tiers and shards match the test files and the nightly workflow."""
+
+import re
+
+import pytest
+
+from tests import tiers
+from tests.shards import SHARDS, files_of
+
+FILES = sorted(tiers.TESTS.rglob("test_*.py"))
+
+
+def test_every_pattern_matches_a_file():
+    patterns = [*tiers.SHORT, *tiers.MEDIUM, *(one for some in SHARDS.values() for one in some)]
+    assert [one for one in patterns if not any(tiers.matches(path, [one]) for path in FILES)] == []
+
+
+def test_every_file_is_in_one_shard_or_needs_kubernetes():
+    sharded = [path for name in SHARDS for path in files_of(name)]
+    assert sorted([*sharded, *tiers.TESTS.glob("kubernetes/test_*.py")]) == FILES
+
+
+def test_the_nightly_workflow_runs_every_shard():
+    workflow = (tiers.TESTS.parent / ".github/workflows/nightly.yml").read_text()
+    assert re.findall(r"- test-long SHARD=(\S+)", workflow) == list(SHARDS)
+
+
+def test_an_unknown_tier_is_rejected(monkeypatch):
+    monkeypatch.setenv("SPRAWL_TESTS", "short, medium")
+    assert tiers.selected_tiers() == {"short", "medium"}
+    monkeypatch.setenv("SPRAWL_TESTS", "quick")
+    with pytest.raises(pytest.UsageError, match="'quick'"):
+        tiers.selected_tiers()
