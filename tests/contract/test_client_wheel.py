@@ -68,8 +68,10 @@ class Environment:
         self.path = path
         (self.site,) = path.glob("lib/*/site-packages")
         for found in map(metadata.distribution, distributions):
-            for name in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
-                if not (self.site / name).exists():
+            # An egg-info directory lists the files of the source tree, and not itself.
+            names = {file.parts[0] for file in found.files} | {found._path.name}
+            for name in names - {"..", "__pycache__"}:
+                if found.locate_file(name).exists() and not (self.site / name).exists():
                     (self.site / name).symlink_to(found.locate_file(name))
 
     def python(self, *arguments, **variables):

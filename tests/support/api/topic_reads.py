@@ -1,11 +1,13 @@
 """Helpers that write to every partition of a topic and read it back in each format."""
 
 import json
+import uuid
 from contextlib import contextmanager
 
 from websockets.sync.client import connect
 
 from sprawl._native import decode_batches
+from tests.support.polling import until
 
 BATCH = "application/x-sprawl-batch"
 ACCEPT = {"ndjson": "application/x-ndjson", "sse": "text/event-stream"}
@@ -19,11 +21,14 @@ def resize(http, topic, partitions):
 def publish_keyed(http, topic, prefix, count):
     """Publish messages whose keys spread over the partitions, and return the sorted payloads."""
     sent = sorted(f"{prefix}{number}" for number in range(count))
-    response = http.post(
-        f"/v1/topics/{topic}/messages",
-        content="\n".join(json.dumps({"key": text, "payload": text}) for text in sent),
-        headers={"Content-Type": ACCEPT["ndjson"]},
-    )
+    messages = ({"key": text, "payload": text, "id": uuid.uuid4().hex} for text in sent)
+    body, headers = "\n".join(map(json.dumps, messages)), {"Content-Type": ACCEPT["ndjson"]}
+
+    def attempt():
+        response = http.post(f"/v1/topics/{topic}/messages", content=body, headers=headers)
+        return None if '"retryable":true' in response.text else response
+
+    response = until(attempt)
     assert response.text.count('"offset"') == count, response.text[:500]
     return sent
 
