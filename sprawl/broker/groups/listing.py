@@ -15,7 +15,7 @@ from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import InvalidRequest
+from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.security.principal import Principal
 
 
@@ -42,6 +42,18 @@ class GroupListing:
         self, caller: Caller, prefix: str, page_token: str, limit: int
     ) -> GroupList:
         """Return the groups that the caller may see, merged from the pages of all coordinators."""
+        table = self._node_view.cluster.table
+        try:
+            return await self._merge_pages(caller, prefix, page_token, limit)
+        except Unavailable:
+            if self._node_view.cluster.table is table:
+                raise
+        # After a leadership change, no node may serve all the slots of one request.
+        return await self._merge_pages(caller, prefix, page_token, limit)
+
+    async def _merge_pages(
+        self, caller: Caller, prefix: str, page_token: str, limit: int
+    ) -> GroupList:
         served = frozenset(self._delivery.table.slots)
         pages = [await self._build_page(caller.principal, prefix, page_token, limit)]
         # Building a page yields to the event loop, so this node may have lost slots meanwhile.

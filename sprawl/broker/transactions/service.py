@@ -15,7 +15,7 @@ from sprawl.broker.transactions.coordinator import Coordinator
 from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.monitor import OrphanMonitor
 from sprawl.broker.transactions.participant import Participant, aborted_error
-from sprawl.broker.transactions.served_slots import ServedSlots
+from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions.records import Producer, TopicPartition, TransactionRecord
@@ -145,10 +145,14 @@ class Transactions:
     async def list_open(self) -> tuple[list[TransactionDescription], list[str]]:
         """Return the cluster's open transactions, oldest first, and the nodes that did not respond."""
         self.require_enabled()
-        cluster = self.slots.view.cluster
-        slots_by_leader = cluster.slots_by_leader()
-        leaders = sorted(filter(None, slots_by_leader))
-        lists = await asyncio.gather(*(self._list_at(slots_by_leader[one]) for one in leaders))
+        for _ in range(2):
+            cluster = self.slots.view.cluster
+            slots_by_leader = cluster.slots_by_leader()
+            leaders = sorted(filter(None, slots_by_leader))
+            lists = await asyncio.gather(*(self._list_at(slots_by_leader[one]) for one in leaders))
+            # After a leadership change, no node may serve all the slots of one request.
+            if None not in lists or self.slots.view.cluster.slots_by_leader() == slots_by_leader:
+                break
         found = {one.transactional_id: one for listed in lists for one in listed or ()}
         missing = {leader for leader, listed in zip(leaders, lists, strict=True) if listed is None}
         if None in slots_by_leader:
@@ -228,7 +232,8 @@ class Transactions:
                 return self.description_of(await self._read(name))
             case requests.ListOpenTransactions(required_slots=required):
                 for slot in required:
-                    self.slots.require(slot)
+                    if slot not in self.slots:
+                        raise not_leader_error(slot)
                 table = self.coordinator.table
                 records = sorted(map(table.by_id.__getitem__, table.open_ids), key=_started_ns)
                 return list(map(self.description_of, records[:TRANSACTIONS_LISTED_MAX]))

@@ -178,6 +178,23 @@ async def test_lists_are_not_silently_incomplete_while_a_leader_loads_a_slot(pai
     assert await broker.transactions.list_open() == ([], [])
 
 
+async def test_lists_follow_a_slot_that_moves_during_the_request(pair):
+    for node in (pair.a, pair.b):
+        use_table(node, table_led_by(0, 9))
+    broker = pair.a.broker
+    broker.delivery.table.slots.difference_update({7, 8})
+    lists = asyncio.gather(
+        broker.group_listing.cluster_page(ADMIN, "", "", 10), broker.transactions.list_open()
+    )
+    await asyncio.sleep(0.01)
+    moved = [(int(slot == 7), 10, [0, 1], 3) for slot in range(SLOTS_COUNT)]
+    for node, slot in ((pair.a, 8), (pair.b, 7)):
+        use_table(node, SlotTable([A, B], moved, 10))
+        node.broker.delivery.table.slots.add(slot)
+    groups, transactions = await lists
+    assert (groups.groups, transactions) == ([], ([], []))
+
+
 @pytest.mark.parametrize(
     ("operation", "caller"),
     [
