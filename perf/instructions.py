@@ -26,7 +26,8 @@ ROOT = Path(__file__).resolve().parent.parent
 RECORD = ROOT / "perf" / "instructions.toml"
 EXAMPLES = ROOT / "native" / "core" / "examples"
 OPERATIONS = 2000
-SECONDS_MAX = 300
+# CI runs this at the lowest priority beside the tests.
+SECONDS_MAX = 3_600
 HEADER = """\
 # Instructions per operation of the programs in native/core/examples/instr_*.rs, counted by callgrind.
 # `python perf/instructions.py` compares, `--update` rewrites this file. See docs/benchmarks.md.

@@ -9,7 +9,7 @@ set -euo pipefail
 revision=$(git rev-parse --verify "$1^{commit}")
 python=$PWD/$VENV/bin/python
 abi=$("$python" -c 'import sysconfig; print(sysconfig.get_config_var("SOABI"))')
-folder=${XDG_CACHE_HOME:-$HOME/.cache}/sprawl/${revision:0:8}-$abi
+folder=${XDG_CACHE_HOME:-$HOME/.cache}/sprawl/$abi/${revision:0:8}
 mkdir -p "${folder%/*}"
 if command -v flock >/dev/null; then # parallel tests wait for one build
   exec 9>"$folder.lock"

@@ -17,6 +17,12 @@ def _prefixed(directory: str, prefixes: str) -> list[str]:
 
 # A file belongs to the first shard with a matching pattern. The last shard takes the rest.
 SHARDS: Final = {
+    "upgrades": [
+        "compat/*",
+        "faults/test_versions.py",
+        "cluster/test_operations.py",
+        "kafka/listener/test_kafka_upgrade.py",
+    ],
     "storage": _prefixed(
         "cluster",
         "backup bucket cloud dropped fencing full_disk key_compaction purge recovery repair "
@@ -36,7 +42,6 @@ SHARDS: Final = {
     "cluster-faults": _prefixed(
         "faults", "bank cluster five_nodes gossip lost_disks moves network replicated seven_nodes"
     ),
-    "upgrades": ["compat/*", "faults/test_versions.py"],
     "node-faults": ["faults/*"],
     "simulation": ["sim/*"],
     "components": ["*"],

@@ -14,13 +14,13 @@ jobs:
       fail-fast: false
       matrix:
         target:
+          - test-long SHARD=upgrades
           - test-long SHARD=storage
           - test-long SHARD=delivery
           - test-long SHARD=cluster
           - test-long SHARD=kafka
           - test-long SHARD=contract
           - test-long SHARD=cluster-faults
-          - test-long SHARD=upgrades
           - test-long SHARD=node-faults
           - test-long SHARD=simulation
           - test-long SHARD=components

@@ -1,7 +1,7 @@
 //! Python bindings for subscriptions. Each call handles a batch of messages or acknowledgements.
 use crate::engine::Engine;
 use crate::errors::to_py;
-use crate::named_tuples::{DeliveryGap, RecordState, PendingDeadLetter, ReadRequest};
+use crate::named_tuples::{DeliveryGap, PendingDeadLetter, ReadRequest, RecordState};
 use crate::reader::{read_request, Page};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;

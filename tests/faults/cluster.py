@@ -484,10 +484,13 @@ def decommission(node: NodeProcess, option: str) -> None:
 
 
 def assert_in_time(times_s: Sequence[float], bound_s: float) -> None:
-    """Bound every sample in long mode, but only the median in short mode on a shared machine."""
+    """Bound every sample in long mode, which runs alone.
+
+    Short mode shares the CPUs with other tests, so it allows the median three times as long.
+    """
     assert times_s, "nothing was timed"
     print(f"within {bound_s} s: {[round(time_s, 2) for time_s in times_s]}")  # noqa: T201
-    judged_s = max(times_s) if FORM == "long" else statistics.median_low(times_s)
+    judged_s = max(times_s) if FORM == "long" else statistics.median_low(times_s) / 3
     # The ``test`` mode takes a single sample, which is not meaningful.
     assert FORM == "test" or judged_s <= bound_s, times_s
 

@@ -75,6 +75,8 @@ class Harness:
         self.node: Final = NodeProcess(
             directory, folder / "node.log", settings, program=program, planted=planted
         )
+        # The long form reports startup times.
+        self.node.may_fork = FORM != "long"
         self._workloads: list[Workload] = []
 
     def begin(self, **plan: Any) -> Workload:
