@@ -39,8 +39,9 @@ SHARDS: Final = {
     "cluster": ["cluster/*"],
     "kafka": ["kafka/*", "streams/*"],
     "contract": ["contract/*", "console/*"],
+    "failover-faults": ["faults/test_cluster.py"],
     "cluster-faults": _prefixed(
-        "faults", "bank cluster five_nodes gossip lost_disks moves network replicated seven_nodes"
+        "faults", "bank five_nodes gossip lost_disks moves network replicated seven_nodes"
     ),
     "node-faults": ["faults/*"],
     "simulation": ["sim/*"],

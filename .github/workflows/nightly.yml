@@ -20,6 +20,7 @@ jobs:
           - test-long SHARD=cluster
           - test-long SHARD=kafka
           - test-long SHARD=contract
+          - test-long SHARD=failover-faults
           - test-long SHARD=cluster-faults
           - test-long SHARD=node-faults
           - test-long SHARD=simulation
