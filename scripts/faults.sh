@@ -26,4 +26,4 @@ eval "options+=(${T:-})" # T may contain quotes
 if [ -n "${T:-}" ] || [ "$SPRAWL_FAULTS" = long ]; then
   exec "$VENV/bin/python" -m pytest "${options[@]}"
 fi
-parallel_pytest "${options[@]}"
+fault_pytest "${options[@]}"

@@ -24,6 +24,9 @@ parallel_pytest() { # OPTION...
     --numprocesses "${WORKERS:-$((workers < 16 ? workers : 16))}" --dist worksteal "$@"
 }
 
+# Fault tests keep their nodes busy. With two per CPU, the nodes miss heartbeats and elect without end.
+fault_pytest() { WORKERS=${WORKERS:-$(getconf _NPROCESSORS_ONLN)} parallel_pytest "$@"; }
+
 # Builds MinIO and the JavaScript client. If one cannot be built, pytest lists the tests that it skipped.
 build_test_programs() {
   scripts/minio.sh build >/dev/null || true

@@ -22,8 +22,10 @@ run_shard() { # NAME
     WORKERS=0 parallel_pytest -m unstable ${T:-}
     return
   fi
+  local pytest=parallel_pytest
+  case $1 in failover-faults | cluster-faults) pytest=fault_pytest ;; esac
   # shellcheck disable=SC2046,SC2086 # several files and options
-  parallel_pytest -m 'not unstable' -o tmp_path_retention_policy=failed \
+  $pytest -m 'not unstable' -o tmp_path_retention_policy=failed \
     $("$VENV/bin/python" -m tests.shards "$1") ${T:-} || return
   if [ "$1" = simulation ]; then
     "$VENV/bin/python" -m tests.sim --first "${FIRST:-100}" --seeds "${SEEDS:-200}" &&
