@@ -10,5 +10,5 @@ export type { Outgoing, Publishable, PublishOptions, Receipt } from "./publisher
 export type { Reader, ReadOptions } from "./reader.js";
 export type { SubscriptionSettings } from "./subscriptions.js";
 export type { Token } from "./token.js";
-export type { HttpRequest, HttpResponse, Transport } from "./transport.js";
+export type { BinaryHttpRequest, HttpRequest, HttpResponse, Transport } from "./transport.js";
 export type { Handler, Worker, WorkerOptions } from "./worker.js";

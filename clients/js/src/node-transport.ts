@@ -1,7 +1,7 @@
 import * as http from "node:http";
 import * as https from "node:https";
 
-import type { HttpRequest, HttpResponse, Transport } from "./transport.js";
+import type { BinaryHttpRequest, HttpRequest, HttpResponse, Transport } from "./transport.js";
 
 // Shorter than a node's keep-alive of 75 s.
 const IDLE_MS_MAX = 60_000;
@@ -17,7 +17,7 @@ export class NodeTransport implements Transport {
     this.#https = new https.Agent({ ...options, ...tls });
   }
 
-  send(given: HttpRequest<string | Uint8Array>): Promise<HttpResponse> {
+  send(given: HttpRequest | BinaryHttpRequest): Promise<HttpResponse> {
     const { method, url, headers, body, timeoutMs, signal } = given;
     return new Promise((resolve, reject) => {
       const isTls = url.startsWith("https:");
@@ -47,7 +47,7 @@ export class NodeTransport implements Transport {
     });
   }
 
-  sendBinary(request: HttpRequest<Uint8Array>): Promise<HttpResponse> {
+  sendBinary(request: BinaryHttpRequest): Promise<HttpResponse> {
     return this.send(request);
   }
 

@@ -1,10 +1,14 @@
-export interface HttpRequest<Body = string> {
+export interface HttpRequest {
   method: string;
   url: string;
   headers: Record<string, string>;
-  body?: Body;
+  body?: string;
   timeoutMs: number;
   signal?: AbortSignal;
+}
+
+export interface BinaryHttpRequest extends Omit<HttpRequest, "body"> {
+  body: Uint8Array;
 }
 
 export interface HttpResponse {
@@ -19,7 +23,7 @@ export interface HttpResponse {
 export interface Transport {
   send(request: HttpRequest): Promise<HttpResponse>;
   /** Sends a binary body. Without this method, producers send JSON with idempotency keys. */
-  sendBinary?(request: HttpRequest<Uint8Array>): Promise<HttpResponse>;
+  sendBinary?(request: BinaryHttpRequest): Promise<HttpResponse>;
   /** Closes all connections. */
   close?(): void;
 }
@@ -28,7 +32,7 @@ export interface Transport {
 export class FetchTransport implements Transport {
   readonly #requests = new Set<AbortController>();
 
-  async send(given: HttpRequest<string | Uint8Array>): Promise<HttpResponse> {
+  async send(given: HttpRequest | BinaryHttpRequest): Promise<HttpResponse> {
     const { method, url, headers, body, timeoutMs, signal } = given;
     const controller = new AbortController();
     const abort = () => controller.abort();
@@ -54,7 +58,7 @@ export class FetchTransport implements Transport {
     }
   }
 
-  sendBinary(request: HttpRequest<Uint8Array>): Promise<HttpResponse> {
+  sendBinary(request: BinaryHttpRequest): Promise<HttpResponse> {
     return this.send(request);
   }
 
