@@ -21,7 +21,9 @@ def resize(http, topic, partitions):
 def publish_keyed(http, topic, prefix, count):
     """Publish messages whose keys spread over the partitions, and return the sorted payloads."""
     sent = sorted(f"{prefix}{number}" for number in range(count))
-    messages = ({"key": text, "payload": text, "id": uuid.uuid4().hex} for text in sent)
+    messages = (
+        {"key": text, "payload": text, "idempotency_key": uuid.uuid4().hex} for text in sent
+    )
     body, headers = "\n".join(map(json.dumps, messages)), {"Content-Type": ACCEPT["ndjson"]}
 
     def attempt():

@@ -181,6 +181,7 @@ async def test_lists_are_not_silently_incomplete_while_a_leader_loads_a_slot(pai
 async def test_lists_follow_a_slot_that_moves_during_the_request(pair):
     for node in (pair.a, pair.b):
         use_table(node, table_led_by(0, 9))
+        node.broker.operations._is_delivery_sharded = lambda: True
     broker = pair.a.broker
     broker.delivery.table.slots.difference_update({7, 8})
     lists = asyncio.gather(

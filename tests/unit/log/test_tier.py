@@ -19,6 +19,7 @@ from sprawl.log.index.windows import IndexedBatch, Window, Windows
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage, read_parts
 from sprawl.log.seal import sealer
 from sprawl.log.store.environment import Environment
+from sprawl.native_types import ReadRequest
 from tests.support.storage.local import NOW, SECOND, Storage
 
 _BOUND = 1 << 24
@@ -153,7 +154,7 @@ async def test_time_seek_picks_the_tier_with_the_first_match(storage: Storage, s
     found = read_parts(
         storage.tier.store.payloads,
         cast(Windows, Later()),
-        (1, 0, 0, NOW + second * SECOND, 150, 0),
+        ReadRequest(1, 0, 0, NOW + second * SECOND, 150, 0),
         lambda *_: segment,
         1 << 20,
         report=storage.tier.corruption.record,
@@ -181,7 +182,7 @@ async def test_data_in_both_tiers_is_read_from_disk(
         lambda: read_parts(
             storage.tier.store.payloads,
             storage.tier.windows,
-            (topic_id, 0, offset, since_ns, 8, 0),
+            ReadRequest(topic_id, 0, offset, since_ns, 8, 0),
             lambda *_: segment,
             1 << 20,
             report=storage.tier.corruption.record,
