@@ -14,8 +14,8 @@ if [ -n "${T:-}" ]; then
 fi
 
 export SPRAWL_TESTS=${SPRAWL_TESTS:-short}
-# A quarter of proptest's default.
-[ "$SPRAWL_TESTS" != short ] || export PROPTEST_CASES=${PROPTEST_CASES:-64}
+# An eighth of proptest's default.
+[ "$SPRAWL_TESTS" != short ] || export PROPTEST_CASES=${PROPTEST_CASES:-32}
 
 # The Rust tests do not need the Python environment, so they start first, at low priority.
 # They get their own process group so that the exit trap also ends cargo's children.

@@ -97,7 +97,6 @@ def test_child_leaves_the_parents_buffer_sockets_and_leases_alone(program):
     assert program.stored() == ["after", "before", "buffered", "child", "child"]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_multiprocessing_children_flush_at_exit(program, method):
     assert not program.run(f"""

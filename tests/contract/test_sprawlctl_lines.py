@@ -32,7 +32,6 @@ def topic(node):
         yield Topic(client, node.url)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
 def test_lines_are_sent_promptly_and_flushed_on_interrupt(topic, stop):
     with topic.start("pub", "--lines") as process:
@@ -69,7 +68,6 @@ def test_closed_stdout_does_not_stop_publishing(topic):
     assert (process.returncode, len(topic.stored())) == (0, 300)
 
 
-@pytest.mark.medium
 def test_a_single_payload_is_stored_byte_for_byte(topic):
     with topic.start("pub", "-H", b"name=\xff") as process:
         process.communicate(b"\xef\xbb\xbfa\r\n")

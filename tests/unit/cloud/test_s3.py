@@ -142,7 +142,6 @@ def test_persistent_fault_fails_at_the_deadline(
         pytest.param(page(520, "text/html", b"\x1f\x8b\xff"), id="binary page"),
     ],
 )
-@pytest.mark.medium
 def test_every_request_of_a_first_start_retries_gateway_errors(
     minio_place: StoreLocation, proxy: S3Proxy, fault: Fault
 ) -> None:

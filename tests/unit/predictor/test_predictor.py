@@ -105,7 +105,6 @@ async def test_forecast_requires_three_samples(new: New, clock: ManualClock) -> 
     }  # fmt: skip
 
 
-@pytest.mark.medium
 async def test_periodic_load_is_forecast_and_the_model_survives_a_restart(
     new: New, clock: ManualClock
 ) -> None:
@@ -134,7 +133,6 @@ async def test_periodic_load_is_forecast_and_the_model_survives_a_restart(
     check([*(await second.forecast("cpu")).values], 1)
 
 
-@pytest.mark.medium
 async def test_worker_exit_fails_at_most_one_request(new: New, clock: ManualClock) -> None:
     predictor = new()
     feed_samples(predictor, clock, 20 * MINUTE, wave)
@@ -149,7 +147,6 @@ async def test_worker_exit_fails_at_most_one_request(new: New, clock: ManualCloc
     assert after.model_info == before.model_info
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("damage", [b"", b"nonsense", None])
 async def test_corrupt_model_is_retrained(
     new: New, clock: ManualClock, tmp_path: Path, damage: bytes | None
@@ -251,7 +248,6 @@ async def test_training_failure_during_shutdown_is_not_logged(
     assert "the worker was stopped" not in caplog.text
 
 
-@pytest.mark.medium
 async def test_growth_is_predicted_before_a_peak_only_with_enough_confidence(
     new: New, clock: ManualClock
 ) -> None:

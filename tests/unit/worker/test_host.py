@@ -396,7 +396,6 @@ asyncio.run(main())
             await asyncio.sleep(0.01)
 
 
-@pytest.mark.medium
 async def test_node_does_not_import_handler_modules(worker: Worker) -> None:
     """After a real request, minio is loaded in the worker but not in the node."""
     program = """
