@@ -736,6 +736,8 @@ class Replicas:
     """Write only: the replication factor reported in receipts."""
     has_members_below_level_9: bool
     """Whether a member cannot read extended batches, Kafka topic settings or start offsets."""
+    has_members_below_level_10: bool
+    """Write only: whether a member cannot read progress pages."""
     takes_quorum: bool
     """Write only: whether level ``quorum`` is enabled. Until then it acts as ``quorum-disk``."""
 

@@ -242,6 +242,11 @@ impl Replicas {
         self.engine.get().lock().edge.log.replication.features.has_members_below_level_9 = has_any;
     }
 
+    #[setter]
+    fn set_has_members_below_level_10(&self, has_any: bool) {
+        self.engine.get().lock().edge.log.replication.features.has_members_below_level_10 = has_any;
+    }
+
     fn abandon_responses(&self, slots: Vec<u16>) {
         self.engine.get().lock().edge.log.replication.abandon_responses(&slots);
     }

@@ -9,6 +9,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from sprawl.cluster.control.commands import FEATURE_ENVELOPE_FLAGS, SUPPORTED_FEATURE_LEVEL
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.limits import SLOTS_COUNT
 
@@ -33,8 +34,8 @@ class MemberView:
     zone: str = ""
     host_label: str = ""
     is_decommissioned: bool = False
-    is_older_release: bool = False
-    """Whether its feature level is below this node's."""
+    feature_level: int = SUPPORTED_FEATURE_LEVEL
+    """The highest feature level that its version supports."""
     unreachable: frozenset[str] = frozenset()
     """The live peers to which it reports, through gossip, that it has no link."""
 
@@ -88,8 +89,12 @@ class ClusterView:
 
     @property
     def is_upgrading(self) -> bool:
-        """Whether a member runs an older release than this node."""
-        return any(member.is_older_release for member in self.members)
+        """Whether a member still runs version 0.2.0."""
+        return bool(self.members_below(FEATURE_ENVELOPE_FLAGS))
+
+    def members_below(self, feature_level: int) -> list[str]:
+        """Return the ids of the members that do not support a feature level."""
+        return [member.node_id for member in self.members if member.feature_level < feature_level]
 
     @property
     def table_epoch(self) -> int:

@@ -51,10 +51,12 @@ FEATURE_REPAIR: Final = 9
 FEATURE_FORCED_REMOVAL: Final = 9
 # Dead letters that exceed the header limits.
 FEATURE_EXTRA_HEADERS: Final = 9
-# Log entries with flags. Once every member is at this level, no member below it is admitted.
+# Log entries with flags. From this level on, no node below the level of every member is admitted.
 FEATURE_ENVELOPE_FLAGS: Final = 9
-# The level that this version advertises. Version 0.2.0 advertises 8.
-SUPPORTED_FEATURE_LEVEL: Final = 9
+# Progress pages, and the subscription options that 0.3.0 would drop.
+FEATURE_QUEUES: Final = 10
+# The level that this version advertises. Version 0.2.0 advertises 8, and 0.3.0 advertises 9.
+SUPPORTED_FEATURE_LEVEL: Final = 10
 
 
 class Member(Struct, frozen=True, array_like=True):

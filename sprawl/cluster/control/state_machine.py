@@ -265,12 +265,11 @@ class Machine:
                 f"the cluster uses feature level {state.feature_level}, but the node supports only "
                 f"{member.feature_level}",
             )
-        if member.feature_level < FEATURE_ENVELOPE_FLAGS and all(
-            other.feature_level >= FEATURE_ENVELOPE_FLAGS for other in state.members.values()
-        ):
+        common = min((other.feature_level for other in state.members.values()), default=0)
+        if common >= FEATURE_ENVELOPE_FLAGS and member.feature_level < common:
             return Outcome(
                 "unsupported",
-                f"every member supports feature level {FEATURE_ENVELOPE_FLAGS}, but the node supports "
+                f"every member supports feature level {common}, but the node supports "
                 f"only {member.feature_level}; upgrade it",
             )
         has_replicas = known is not None and bool(self._slots_of(member.node_id))

@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl.cluster.addresses import Address
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import SUPPORTED_FEATURE_LEVEL, Member
+from sprawl.cluster.control.commands import Member
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.links import Channel, Links
@@ -135,7 +135,7 @@ class Peers:
                 zone=member.zone,
                 host_label=member.host_label,
                 is_decommissioned=node_id in state.decommissioned,
-                is_older_release=member.feature_level < SUPPORTED_FEATURE_LEVEL,
+                feature_level=member.feature_level,
                 liveness=liveness.get(node_id, "alive" if node_id in linked else "suspect"),
                 unreachable=reports.get(node_id) or frozenset(),
             )

@@ -64,7 +64,7 @@ class DirectRpc:
 
 def use_table(node: Node, table: SlotTable, *, is_upgrading: bool = False) -> None:
     members = tuple(
-        MemberView(node_id=name, host="", port=1, http_port=2, is_older_release=is_upgrading)
+        MemberView(node_id=name, host="", port=1, http_port=2, feature_level=8 if is_upgrading else 10)
         for name in table.members
     )
     node.engine.set_slots(table)

@@ -13,6 +13,7 @@ from sprawl.clock import SECOND_NS, until_next_tick
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_EXTRA_HEADERS,
+    FEATURE_QUEUES,
     FEATURE_QUORUM,
     FEATURE_REPAIR,
     Command,
@@ -189,6 +190,9 @@ class Replication:
         self._storage.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         self._storage.replicas.has_members_below_level_9 = any(
             member.feature_level < FEATURE_EXTRA_HEADERS for member in state.members.values()
+        )
+        self._storage.replicas.has_members_below_level_10 = any(
+            member.feature_level < FEATURE_QUEUES for member in state.members.values()
         )
         self.log_repair.rpc.older = {
             name for name, member in state.members.items() if member.feature_level < FEATURE_REPAIR

@@ -251,7 +251,7 @@ def test_member_cannot_restart_below_the_cluster_feature_level() -> None:
     assert _apply(machine, Boot(msgspec.structs.replace(again, feature_level=2)), 4).is_ok
 
 
-def test_older_nodes_are_rejected_once_every_member_is_at_level_9() -> None:
+def test_older_nodes_are_rejected_once_every_member_is_upgraded() -> None:
     def at_level(name: str, level: int, boot_count: int = 1) -> Member:
         return msgspec.structs.replace(member(name, boot_count), feature_level=level)
 
@@ -264,6 +264,13 @@ def test_older_nodes_are_rejected_once_every_member_is_at_level_9() -> None:
     assert _apply(machine, Join(at_level("c", 8)), 6).code == "unsupported"
     assert _apply(machine, Boot(at_level("b", 8, 4)), 7).code == "unsupported"
     assert _apply(machine, Join(at_level("c", 9)), 8).is_ok
+    assert _apply(machine, Boot(at_level("a", 10, 3)), 9).is_ok
+    assert _apply(machine, Boot(at_level("b", 10, 4)), 10).is_ok
+    assert _apply(machine, Boot(at_level("b", 9, 5)), 11).is_ok
+    assert _apply(machine, Boot(at_level("b", 10, 6)), 12).is_ok
+    assert _apply(machine, Boot(at_level("c", 10, 2)), 13).is_ok
+    assert _apply(machine, Boot(at_level("c", 9, 3)), 14).code == "unsupported"
+    assert _apply(machine, Join(at_level("d", 9)), 15).code == "unsupported"
     assert machine.state.feature_level == 1
 
 

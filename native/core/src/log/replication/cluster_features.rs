@@ -12,4 +12,7 @@ pub struct Features {
     /// envelope flags or a topic's Kafka settings, and ignores replicated start offsets. Once this is
     /// false it stays false, because the cluster then admits no such member.
     pub has_members_below_level_9: bool,
+    /// Whether a member is below feature level 10. It cannot read progress pages. This also stays
+    /// false once it is false.
+    pub has_members_below_level_10: bool,
 }
