@@ -224,15 +224,17 @@ impl Progress {
                 _ => {}
             }
         }
-        let mut due_ns = self.due_ns;
+        let (mut due_ns, mut restored) = (self.due_ns, Vec::new());
         for (offset, until_ns) in self.leases_ahead() {
             if until_ns > now_ns {
                 due_ns = due_ns.min(until_ns);
             } else {
                 over.push((offset, true));
+                restored.push(Timeout { offset, sequence: 0 });
             }
         }
         self.due_ns = due_ns;
+        self.timeouts.append(&mut restored);
         for (offset, is_lease) in &over {
             if *is_lease {
                 self.fail(policy, *offset, now_ns, now_ns);
