@@ -36,6 +36,9 @@ class SubscriptionOptions(TypedDict, total=False):
             (``drop_oldest``) or ``disconnect`` stalled consumers.
         hold_retention: Prevent topic retention from removing unsettled messages.
         max_rate: Messages per second across all consumers. 0 is unlimited.
+        fair: Let keys take turns, so that one key's backlog does not delay the others.
+        max_in_flight_per_key: Maximum number of leased messages per key. 0 is unlimited. Requires
+            ``fair`` and ``order="none"``.
     """
 
     from_: str
@@ -52,6 +55,8 @@ class SubscriptionOptions(TypedDict, total=False):
     on_full: Literal["block", "drop_oldest", "disconnect"]
     hold_retention: bool
     max_rate: float
+    fair: bool
+    max_in_flight_per_key: int
 
 
 class SubscriptionConfig(msgspec.Struct, frozen=True, rename={"from_": "from"}):
@@ -72,6 +77,8 @@ class SubscriptionConfig(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     on_full: str = "block"
     hold_retention: bool = False
     max_rate: float = 0
+    fair: bool = False
+    max_in_flight_per_key: int = 0
 
 
 class SubscriptionPartition(msgspec.Struct, frozen=True):
@@ -222,8 +229,10 @@ class Subscriptions:
         return await self._put(name, members, replace=True)
 
     async def _put(self, name: str, members: dict[str, Any], replace: bool) -> SubscriptionDetails:
-        if members.get("max_rate") == 0:
-            del members["max_rate"]  # This is the default, and nodes before 0.3.0 reject the field.
+        # Earlier versions of the node reject these fields, so their defaults are omitted.
+        for field in ("max_rate", "fair", "max_in_flight_per_key"):
+            if members.get(field) == 0:
+                del members[field]
         headers = (("Content-Type", "application/json"),)
         body = msgspec.json.encode(members)
         target = f"{path_of(name)}?replace=true" if replace else path_of(name)

@@ -71,7 +71,7 @@ def _matches(resource: Json, live: Json) -> bool:
     except InvalidRequest as error:
         raise ReconcileError("InvalidSpec", error.detail) from None
     # The start position applies only at creation.
-    keys = {*wanted, "push", "max_rate"} - {"from"}
+    keys = {*wanted, "push", "max_rate", "fair", "max_in_flight_per_key"} - {"from"}
     return all(live.get(key) == wanted.get(key) for key in keys)
 
 

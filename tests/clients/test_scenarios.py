@@ -20,6 +20,8 @@ from tests.clients.drivers import (
 from tests.support.ports import free_port
 from tests.support.programs.child_process import wait_for
 
+_FAIR = {"fair": True, "max_in_flight_per_key": 2}
+
 
 @pytest.fixture(scope="module")
 def security(tmp_path_factory, page_port):
@@ -201,6 +203,23 @@ def test_changed_settings_need_update(client, admin, name):
     wait_for(lambda: started(client), "a job")
     config = admin.subscriptions().get(name).config
     assert (config.max_attempts, config.lease_s, config.filter) == (5, 7, {"headers": {"a": "b"}})
+
+
+@pytest.mark.parametrize(
+    ("stored", "wanted"), [({}, _FAIR), (_FAIR, {"fair": False, "max_in_flight_per_key": 0})]
+)
+def test_a_worker_turns_fair_delivery_on_and_off(client, admin, name, stored, wanted):
+    admin.subscriptions().put(name, topics=[name], order="none", **stored)
+    client.start_worker(name, wanted)
+    assert wait_for(client.events, "an error") == [["error", "subscription_conflict"]]
+    # After the update, the same settings no longer conflict.
+    for count, options in enumerate((wanted | {"update": True}, wanted), 1):
+        client.start_worker(name, options)
+        admin.publish(name, "ok")
+        wait_for(lambda count=count: len(started(client)) == count, "a job")
+        client.stop_worker()
+    config = admin.subscriptions().get(name).config
+    assert {field: getattr(config, field) for field in wanted} == wanted
 
 
 def test_a_request_returns_the_result_or_the_error(client, admin, name):

@@ -111,6 +111,21 @@ def test_editing_a_subscription_keeps_its_other_settings_and_position(page, node
     page.expect_field_error("name", "already exists")
 
 
+def test_edit_fair_delivery(page, node, api):
+    path = "subscriptions/tenants"
+    before = api.ok("PUT", path, topics=["work"], order="none")["config"]
+    page.open(node, path)
+    page.click("Edit")
+    page.click("More settings", "summary")
+    page.fill(max_in_flight_per_key="3" + ENTER)
+    page.expect_field_error("max_in_flight_per_key", "set fair to true")
+    page.choose("fair", "Keys take turns")
+    page.submit(max_in_flight_per_key="3")
+    assert api.ok("GET", path)["config"] == before | {"fair": True, "max_in_flight_per_key": 3}
+    page.click("Settings")
+    page.expect("Keys take turns", "dd")
+
+
 def test_edit_webhook_concurrency(page, tmp_path):
     with Node(tmp_path, pushAllow="127.0.0.1") as node, Api(node) as api:
         path = "subscriptions/hook"

@@ -30,6 +30,8 @@ _SUBSCRIPTION = {
     "maxAttempts": 3,
     "deadLetter": "failed",
     "order": "none",
+    "fair": True,
+    "maxInFlightPerKey": 2,
     "onFull": "block",
     "holdRetention": True,
     "filter": {"headers": {"name": "a", "tenantId": "b"}},

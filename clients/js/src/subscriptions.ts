@@ -12,6 +12,10 @@ export interface SubscriptionSettings {
   max_rate?: number;
   dead_letter?: string;
   order?: "key" | "none";
+  /** Lets keys take turns, so that one key's backlog does not delay the others. */
+  fair?: boolean;
+  /** The most leased messages per key; 0 is unlimited. Requires `fair` and `order: "none"`. */
+  max_in_flight_per_key?: number;
   filter?: { headers?: Record<string, string> };
   on_full?: "block" | "drop_oldest" | "disconnect";
   idle_expiry_s?: number;
@@ -32,6 +36,9 @@ export interface SubscriptionSetup {
   /** Apply `topics` and `settings` to an existing subscription if they differ. */
   update?: boolean;
 }
+
+/** The settings that a response omits when they have these values. */
+const OMITTED_DEFAULTS = { max_rate: 0, fair: false, max_in_flight_per_key: 0 };
 
 export function subscriptionPath(name: string): string {
   return `/v1/subscriptions/${segment(name, "subscription name")}`;
@@ -58,7 +65,7 @@ export async function ensureSubscription(
       return call("GET"); // Another worker has just created it.
     });
   });
-  const actual: Record<string, unknown> = { max_rate: 0, ...config };
+  const actual: Record<string, unknown> = { ...OMITTED_DEFAULTS, ...config };
   const differing = given
     .filter(([field, value]) => canonical(field, value) !== canonical(field, actual[field]))
     .map(([field]) => field);

@@ -55,6 +55,8 @@ class SubscriptionConfig:
     - ``on_full``: what happens at ``max_in_flight`` and to stalled consumers.
     - ``hold_retention``: keep unsettled messages regardless of topic retention.
     - ``max_rate``: deliveries per second over all consumers; 0 means unlimited.
+    - ``fair``: the keys of a partition take turns, instead of following offset order.
+    - ``max_in_flight_per_key``: leases per key and partition; 0 means unlimited.
     """
 
     topics: tuple[str, ...]
@@ -72,6 +74,8 @@ class SubscriptionConfig:
     on_full: Literal["block", "drop_oldest", "disconnect"] = "block"
     hold_retention: bool = False
     max_rate: float = 0
+    fair: bool = False
+    max_in_flight_per_key: int = 0
 
     @property
     def consumers_settle(self) -> bool:
@@ -85,6 +89,12 @@ class SubscriptionConfig:
 
     def document(self) -> dict[str, object]:
         """Return the JSON representation used by the API and the log."""
+        # Earlier versions cannot load a record with these fields, so their defaults are omitted.
+        later_fields = {
+            "max_rate": self.max_rate,
+            "fair": self.fair,
+            "max_in_flight_per_key": self.max_in_flight_per_key,
+        }
         return {
             "topics": list(self.topics),
             "from": self.start,
@@ -100,8 +110,7 @@ class SubscriptionConfig:
             **({} if self.push is None else {"push": self.push.document()}),
             "on_full": self.on_full,
             "hold_retention": self.hold_retention,
-            # Version 0.2.0 cannot load a record with this field.
-            **({"max_rate": self.max_rate} if self.max_rate else {}),
+            **{name: value for name, value in later_fields.items() if value},
         }
 
 
@@ -125,7 +134,7 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
 
     Their types and ranges must already be validated. The dead-letter topic defaults to
     ``{name}.dead``. Raises InvalidRequest for missing topics, an invalid pattern, or settings that
-    are incompatible with push.
+    are incompatible with each other.
     """
     given = dict(members)
     topics = tuple(dict.fromkeys(cast("list[str]", given.pop("topics", []))))
@@ -157,7 +166,29 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
     assert given.keys() <= _CONFIG_FIELD_NAMES, (
         f"unchecked members {given.keys() - _CONFIG_FIELD_NAMES}"
     )
-    return SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]
+    config = SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]
+    _check_fair_delivery(config)
+    return config
+
+
+def _check_fair_delivery(config: SubscriptionConfig) -> None:
+    if config.fair and config.on_full == "drop_oldest":
+        raise InvalidRequest(
+            "fair cannot be combined with on_full drop_oldest, which drops messages regardless of "
+            "their key; set on_full to block or disconnect, or turn fair off",
+            code="invalid_member",
+            location="/fair",
+        )
+    limit = config.max_in_flight_per_key
+    if limit and not (config.fair and config.order == "none"):
+        is_met = {"fair to true": config.fair, "order to none": config.order == "none"}
+        changes = " and ".join(change for change in is_met if not is_met[change])
+        raise InvalidRequest(
+            f"max_in_flight_per_key of {limit} requires fair delivery without key order; "
+            f"set {changes}, or set max_in_flight_per_key to 0",
+            code="invalid_member",
+            location="/max_in_flight_per_key",
+        )
 
 
 def _read_push(given: Mapping[str, object]) -> PushConfig:

@@ -25,6 +25,7 @@ _Topic = Annotated[str, Meta(max_length=limits.TOPIC_BYTES_MAX)]
 _Topics = Annotated[list[_Topic], Meta(max_length=limits.SUBSCRIPTION_TOPICS_MAX)]
 _Start = Annotated[str, Meta(max_length=limits.SUBSCRIPTION_FROM_LENGTH_MAX)]
 _InFlight = Annotated[int, Meta(ge=1, le=limits.SUBSCRIPTION_IN_FLIGHT_MAX)]
+_InFlightPerKey = Annotated[int, Meta(ge=0, le=limits.SUBSCRIPTION_IN_FLIGHT_MAX)]
 _AckId = Annotated[str, Meta(max_length=128)]
 _AckIds = Annotated[list[_AckId], Meta(max_length=limits.PULL_MESSAGES_MAX)]
 # A long reason is truncated later. Rejecting it would leave the message leased.
@@ -126,6 +127,8 @@ class SubscriptionConfig(_Strict):
     on_full: Literal["block", "drop_oldest", "disconnect"] | UnsetType = UNSET
     hold_retention: bool | UnsetType = UNSET
     max_rate: Annotated[float, Meta(ge=0, le=limits.SUBSCRIPTION_RATE_MAX)] | UnsetType = UNSET
+    fair: bool | UnsetType = UNSET
+    max_in_flight_per_key: _InFlightPerKey | UnsetType = UNSET
 
 
 class Pull(_Strict):

@@ -56,6 +56,8 @@ spec:
                 maxAttempts: { type: integer, minimum: 0, maximum: 10000 }
                 deadLetter: { type: string, maxLength: 249 }
                 order: { type: string, enum: [key, none] }
+                fair: { type: boolean }
+                maxInFlightPerKey: { type: integer, minimum: 0, maximum: 2000 }
                 onFull: { type: string, enum: [block, drop_oldest, disconnect] }
                 holdRetention: { type: boolean }
                 maxRate: { type: number, minimum: 0, maximum: 1000000 }

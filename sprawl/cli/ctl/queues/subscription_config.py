@@ -9,7 +9,7 @@ import msgspec
 from sprawl.cli.ctl.common.options import Choice, Duration, Range, option_set
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client.subscriptions import SubscriptionConfig
-from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_CONCURRENCY_MAX
+from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_CONCURRENCY_MAX, SUBSCRIPTION_IN_FLIGHT_MAX
 
 config_options = option_set(
     click.option(
@@ -60,6 +60,18 @@ config_options = option_set(
     ),
     click.option("--dead-letter", default=None, help="Dead-letter topic.  [default: NAME.dead]"),
     click.option("--order", type=Choice(["key", "none"]), default=None, help="Delivery ordering."),
+    click.option(
+        "--fair/--no-fair",
+        default=None,
+        help="Let keys take turns, so that one key's backlog does not delay the others.",
+    ),
+    click.option(
+        "--max-in-flight-per-key",
+        type=click.IntRange(0, SUBSCRIPTION_IN_FLIGHT_MAX),
+        default=None,
+        help="Maximum unacknowledged messages per key; 0 is unlimited. "
+        "Requires --fair and --order none.",
+    ),
     click.option(
         "--idle-expiry",
         "idle_expiry_s",

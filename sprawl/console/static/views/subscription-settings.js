@@ -34,6 +34,15 @@ const DELIVERY_SETTINGS = [
   { path: "/retry", label: "Retry delays", codec: DURATIONS, fallback: [1, 5, 30, 120], hint: "Separated by commas. The last one repeats" },
   { path: "/dead_letter", label: "Dead-letter topic", placeholder: "NAME.dead", isAdvanced: true },
   { path: "/order", label: "Order", choices: { key: "In order for each key", none: "Any order" }, fallback: "key", isAdvanced: true },
+  {
+    path: "/fair",
+    label: "Fair delivery",
+    codec: BOOLEAN,
+    choices: { false: "Oldest message first", true: "Keys take turns" },
+    fallback: false,
+    isAdvanced: true,
+  },
+  { path: "/max_in_flight_per_key", label: "In-flight limit per key", codec: COUNT, zero: "Unlimited", hint: "Needs fair delivery and any order", isAdvanced: true },
   { path: "/max_rate", label: "Rate limit", codec: RATE, zero: "Unlimited", hint: "Such as 10/s or 600/min", isAdvanced: true },
   { path: "/max_in_flight", label: "Maximum in flight", codec: COUNT, fallback: 1000, hint: "Unacknowledged messages", isAdvanced: true },
   {

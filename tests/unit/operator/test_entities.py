@@ -1,0 +1,26 @@
+"""Comparing a ``SprawlSubscription`` with the configuration that a node reports."""
+
+import pytest
+
+from sprawl.delivery.state.config import read_config
+from sprawl.operator.entities import _matches, api_config
+from sprawl.operator.model import ReconcileError
+
+
+def _resource(**fields):
+    spec = {"cluster": "events", "topics": ["jobs"], "order": "none", **fields}
+    return {"kind": "SprawlSubscription", "metadata": {"name": "jobs"}, "spec": spec}
+
+
+def test_fair_delivery_options_drift_in_both_directions():
+    resources = [_resource(), _resource(fair=True), _resource(fair=True, maxInFlightPerKey=2)]
+    for applied in resources:
+        live = read_config("jobs", api_config(applied["spec"])).document()
+        assert [one for one in resources if _matches(one, live)] == [applied]
+        is_default = applied is resources[0]
+        assert _matches(_resource(fair=False, maxInFlightPerKey=0), live) is is_default
+
+
+def test_a_limit_per_key_without_fair_is_an_invalid_spec():
+    with pytest.raises(ReconcileError, match="set fair to true"):
+        _matches(_resource(maxInFlightPerKey=2), {})
