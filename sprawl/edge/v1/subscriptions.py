@@ -21,6 +21,7 @@ from sprawl.broker.subscriptions.admin import (
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_start import default_start_of_put
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.cluster.control.commands import FEATURE_QUEUES
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
@@ -36,10 +37,11 @@ from sprawl.edge.request.json_body import decode, decode_fields
 from sprawl.edge.request.query import duration_s, flag, integer
 from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
-from sprawl.errors import InvalidRequest, NotFound, Timeout, Unavailable
+from sprawl.errors import InvalidRequest, NotAvailable, NotFound, Timeout, Unavailable
 from sprawl.limits import (
     LEASE_S_MAX,
     PULL_MESSAGES_MAX,
+    PUSH_CONCURRENCY_DEFAULT,
     READ_BYTES_MAX,
     SUBSCRIPTIONS_PAGE_MAX,
 )
@@ -73,6 +75,7 @@ async def put(call: Call) -> Response:
         config,
     )
     authorize()
+    _require_supported_options(call, config)
     if config.push is not None:
         await call.broker.push.check(name, config.push)
     if call.broker.delivery.adds_topics_at_start(name, config, replaces=replaces):
@@ -91,6 +94,22 @@ async def put(call: Call) -> Response:
             creator=call.principal.name if call.principal else "",
         )
     return await _describe_when_durable(call, 201 if is_new else 200)
+
+
+def _require_supported_options(call: Call, config: SubscriptionConfig) -> None:
+    """Raise NotAvailable if a member that became the owner would not keep one of the options."""
+    concurrency = PUSH_CONCURRENCY_DEFAULT if config.push is None else config.push.concurrency
+    is_set = {
+        "fair": config.fair,
+        "max_in_flight_per_key": config.max_in_flight_per_key > 0,
+        "push.concurrency": concurrency != PUSH_CONCURRENCY_DEFAULT,
+    }
+    options = [name for name in is_set if is_set[name]]
+    if options and (older := call.view.cluster.members_below(FEATURE_QUEUES)):
+        raise NotAvailable(
+            f"{', '.join(options)} cannot be set until every node runs version 0.4.0 or later; "
+            f"upgrade {', '.join(sorted(older))}"
+        )
 
 
 async def get(call: Call) -> Response:

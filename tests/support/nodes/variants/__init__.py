@@ -69,6 +69,10 @@ PROGRAMS: Final = {
         "from sprawl.cluster.links.hello import Hello; "
         "Hello.__init__.__defaults__ = (False, (5, 5), 8)"
     ),
+    # Advertises the feature level of version 0.3.0.
+    "level-9": _patched(
+        "from sprawl.cluster.membership import local_node; local_node.SUPPORTED_FEATURE_LEVEL = 9"
+    ),
     # Delays, drops, duplicates and reorders gossip.
     "lossy-gossip": ["-m", "tests.support.nodes.variants.lossy_gossip"],
     # Crashes after an upload's manifest records are durable, before applying them.
