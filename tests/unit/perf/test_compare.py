@@ -179,6 +179,8 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.overload import FIGURES as OVERLOAD_FIGURES
     from bench.peers.rows import ROWS
     from bench.predictor import FIGURES as PREDICTOR_FIGURES
+    from bench.queues.__main__ import rows_of as queue_rows_of
+    from bench.queues.workload import Workload
     from bench.replicas import FIGURES as REPLICAS_FIGURES
     from bench.scaling.__main__ import FIGURES as SCALING_FIGURES
     from bench.sustained.rows import ROWS as SUSTAINED_ROWS
@@ -186,7 +188,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
-    figures |= WEBHOOK_FIGURES
+    figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
     assert set(SUSTAINED_ROWS) <= {budget.row for budget in budgets}
     for budget in budgets:
@@ -194,8 +196,8 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
             side = SUSTAINED_ROWS[budget.row].sides[budget.against or compare.NODE]
             assert not side.is_optional, budget
             continue
-        if budget.row in JOB_ROWS:
-            assert budget.against in JOB_ROWS[budget.row][2], budget
+        if budget.row in JOB_ROWS or (budget.against and budget.row in figures):
+            assert budget.against in (JOB_ROWS | figures)[budget.row][2], budget
             continue
         if budget.row in figures:
             _, unit, _ = figures[budget.row]
