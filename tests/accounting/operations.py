@@ -242,15 +242,23 @@ def edit(context: Context) -> None:
             ("order", ["key", "none"]),
             ("max_in_flight", [3, 1_000]),
             ("max_rate", [0, 1_000]),
+            ("fair", [False, True]),
+            ("max_in_flight_per_key", [0, 1, 2]),
             ("retry", [[0], [0.3]]),
             ("hold_retention", [False, True]),
             ("dead_letter", [f"{subscription.name}.dead", "shared.dead"]),
         ]
     )
     value = context.choose([one for one in values if one != subscription.config.get(name)])
-    subscription.config[name] = value
+    changes = {name: value}
+    # A limit per key requires fair delivery without key order.
+    if name == "max_in_flight_per_key" and value:
+        changes |= {"fair": True, "order": "none"}
+    elif name in {"fair", "order"}:
+        changes["max_in_flight_per_key"] = 0
+    subscription.config |= changes
     context.deployment.call("PUT", f"{subscription.path}?replace=true", subscription.config)
-    context.log(f"{subscription.name}: {name}={value}")
+    context.log(f"{subscription.name}: {changes}")
     context.model.reload(keeps_leases=True)
 
 

@@ -24,6 +24,13 @@ _SCHEDULE_PATH = "/v1/schedules/tick"
 _SUBSCRIPTIONS = {
     "ordered": {"topics": ["jobs", "state"], "order": "key", "max_attempts": 2},
     "unordered": {"topics": ["jobs"], "order": "none", "max_attempts": 0},
+    "fair": {
+        "topics": ["jobs", "state"],
+        "order": "none",
+        "max_attempts": 3,
+        "fair": True,
+        "max_in_flight_per_key": 2,
+    },
 }
 
 

@@ -222,6 +222,16 @@ def test_a_worker_turns_fair_delivery_on_and_off(client, admin, name, stored, wa
     assert {field: getattr(config, field) for field in wanted} == wanted
 
 
+def test_a_fair_worker_serves_a_small_tenant_before_a_large_backlog(client, admin, name):
+    backlog = [{"data": f"large {number}", "key": "large"} for number in range(100)]
+    client.publish_batch(name, [*backlog, {"data": "small", "key": "small"}])
+    client.start_worker(name, {"concurrency": 1, "order": "none", **_FAIR})
+    wait_until_settled(admin, name)
+    texts = [text for text, _ in started(client)]
+    assert texts.index("small") <= 2
+    assert [text for text in texts if text != "small"] == [one["data"] for one in backlog]
+
+
 def test_a_request_returns_the_result_or_the_error(client, admin, name):
     with pytest.raises(DriverError, match="timeout: no reply"):
         client.request(name, "early", 0.1)
