@@ -2073,7 +2073,7 @@ class Subscription:
 
     handles: list[int]
     has_page: bool
-    """Whether a page read from disk is cached."""
+    """Whether a page or single records are cached."""
 
     in_flight_count: int
     """Number of records leased to consumers."""
@@ -2091,8 +2091,11 @@ class Subscription:
     more: bool
     """Whether the last pull stopped at a limit."""
 
-    want: ReadRequest | None
+    want: ReadRequest | RecordRead | None
     """The disk read that the next pull needs, if any."""
+
+    has_unscanned: bool
+    """Whether ``scan_ahead`` has work to do."""
 
     def __new__(
         cls,
@@ -2110,6 +2113,8 @@ class Subscription:
         attempts_max: int,
         drops_oldest: bool,
         headers: Sequence[tuple[str, str]],
+        is_fair: bool = False,
+        in_flight_per_key_max: int = 0,
         revision: int = 0,
         redrive_topic: str | None = None,
     ) -> Subscription:
@@ -2270,11 +2275,14 @@ class Subscription:
     def adopt(self, topics: list[int]) -> list[int]:
         """Add matching new topics from their first record, and return their partition handles."""
 
-    def feed(self, page: Page) -> None:
-        """Supply the page that was read for ``want``."""
+    def feed(self, result: Page | LoadedRecords) -> None:
+        """Supply what was read for ``want``."""
 
     def release_page(self) -> None:
-        """Drop the cached page. The next pull requests it again if needed."""
+        """Drop the cached page and records. The next pull requests them again if needed."""
+
+    def scan_ahead(self, now_ns: int) -> None:
+        """With fair delivery, continue the search for new keys within one scan budget."""
 
     def pull(
         self,
@@ -2321,7 +2329,12 @@ class Subscription:
         """Return up to ``count_max`` records that are waiting to be dead-lettered."""
 
     def message_state(
-        self, partition_id: tuple[int, int], offset: int, key: bytes | None
+        self,
+        partition_id: tuple[int, int],
+        offset: int,
+        key: bytes | None,
+        *,
+        is_delayed: bool = False,
     ) -> RecordState | None:
         """Return a message's delivery state, or None if its partition is not served here.
 
@@ -2387,6 +2400,20 @@ class Subscription:
         The order is delivered, acked, nacked, expired, dead, lost, dropped, blocked pulls,
         redelivered.
         """
+
+@final
+class RecordRead:
+    """A subscription's request for single records, by their positions in the log."""
+
+    def ranges(self) -> list[tuple[int, int]]:
+        """Return ascending ``(lsn, length)`` ranges that contain the records."""
+
+    def load(self, reader: ExtentReader | None) -> LoadedRecords:
+        """Read and verify the records without the GIL. Without a reader, all count as absent."""
+
+@final
+class LoadedRecords:
+    """The result of a ``RecordRead``, for ``Subscription.feed``."""
 
 @final
 class PageLoader:
@@ -2526,6 +2553,15 @@ class Slice:
     def __len__(self) -> int: ...
 
 _Cover: TypeAlias = tuple[int, int, int, int]
+
+def bundle_progress(record: bytes, pages: dict[int, bytes]) -> bytes:
+    """Join a progress record with the stored pages of its partition, by number, for a restore.
+
+    The progress from ``states`` and ``snapshot`` is already complete.
+    """
+
+def progress_page_numbers(progress: bytes) -> list[int]:
+    """Return the numbers of the stored pages that belong to bundled progress."""
 
 def write_progress(subscriptions: Sequence[Subscription], all: bool, now_ns: int) -> None:
     """Append changed progress to ``$sys.subscriptions``. Does nothing without a disk tier.

@@ -64,17 +64,25 @@ TTL_S_MAX: Final = 100 * 366 * 86_400
 DELAY_S_MAX: Final = 366 * 86_400
 # Leased messages per subscription and partition.
 SUBSCRIPTION_IN_FLIGHT_MAX: Final = 2_000
-# Leased and retrying messages per subscription and partition. Their progress must fit in one record.
+# Messages that one progress record lists. Retries reach this only while a node runs 0.3.0.
 SUBSCRIPTION_OPEN_MAX: Final = 64_000
+# Messages per subscription and partition that wait for a retry. New messages wait at the limit.
+SUBSCRIPTION_RETRIES_MAX: Final = 16_000_000
+# Keys per subscription and partition that take turns in fair delivery. Later keys wait in offset order.
+SUBSCRIPTION_FAIR_KEYS_MAX: Final = 65_536
 # Bytes of the progress record of one subscription and partition.
 PROGRESS_BYTES_MAX: Final = 1000 * KIB
 # Delayed messages that a subscription tracks per partition. Later messages wait at the limit.
 SUBSCRIPTION_DELAYED_MAX: Final = 16_000_000
 # Cancelled messages after a subscription's oldest unsettled one, per partition.
-SUBSCRIPTION_CANCELLED_MAX: Final = 20_000
-# Messages per partition that a subscription tracks while they wait behind their key. A key with an
-# eighth of them is tracked as a range; otherwise the partition stalls at the limit.
-SUBSCRIPTION_HELD_MAX: Final = 65_536
+SUBSCRIPTION_CANCELLED_MAX: Final = 16_000_000
+# Messages per subscription and partition that wait for their key and are tracked in memory. Beyond
+# that, the longest queues are found in the log again.
+SUBSCRIPTION_HELD_MAX: Final = 2_097_152
+# Bytes of the messages that a subscription reads ahead of their delivery.
+SUBSCRIPTION_CACHE_BYTES_MAX: Final = 16 * MIB
+# Bytes in which a subscription remembers the log positions of its delayed and held messages.
+SUBSCRIPTION_INDEX_BYTES_MAX: Final = 64 * MIB
 # Recent partition changes kept for subscriptions. One that lags further scans all its partitions.
 VISIBLE_PARTITIONS_MAX: Final = 65_536
 # Partitions that one pull scans before it yields to the event loop.
@@ -191,6 +199,10 @@ SHARED: Final = (
     "FORWARDED_REQUESTS_MAX",
     "SUBSCRIPTION_IN_FLIGHT_MAX",
     "SUBSCRIPTION_OPEN_MAX",
+    "SUBSCRIPTION_RETRIES_MAX",
+    "SUBSCRIPTION_FAIR_KEYS_MAX",
+    "SUBSCRIPTION_CACHE_BYTES_MAX",
+    "SUBSCRIPTION_INDEX_BYTES_MAX",
     "PROGRESS_BYTES_MAX",
     "SUBSCRIPTION_DELAYED_MAX",
     "SUBSCRIPTION_CANCELLED_MAX",

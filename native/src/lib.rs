@@ -25,6 +25,7 @@ mod named_tuples;
 mod page_loader;
 mod partition_info;
 mod reader;
+mod record_read;
 mod remote_reads;
 mod replicas;
 mod routing;
@@ -75,6 +76,8 @@ mod _native {
     #[pymodule_export]
     use super::reader::{Page, Reader};
     #[pymodule_export]
+    use super::record_read::{LoadedRecords, RecordRead};
+    #[pymodule_export]
     use super::remote_reads::RemoteReads;
     #[pymodule_export]
     use super::replicas::Replicas;
@@ -85,7 +88,10 @@ mod _native {
     #[pymodule_export]
     use super::snapshots::SlotSnapshots;
     #[pymodule_export]
-    use super::subscription::{write_progress, AckSeal, PartitionStats, SlotSet, Subscription};
+    use super::subscription::{
+        bundle_progress, progress_page_numbers, write_progress, AckSeal, PartitionStats, SlotSet,
+        Subscription,
+    };
     #[pymodule_export]
     use super::transaction_checkpoint::{abort_open_transactions, aborted_ranges_without, TransactionIndex};
     #[pymodule_export]

@@ -95,7 +95,8 @@ impl PageLoader {
         if !is_present? || !matches_index(&bytes, entries, base_offsets) {
             return Ok(None);
         }
-        Ok(page::Page::from_slice(want, end, &bytes, Vec::new()).ok())
+        let lsns = base_offsets.iter().zip(entries).map(|(base, (lsn, _))| (*base, *lsn));
+        Ok(page::Page::from_slice(want, end, &bytes, Vec::new()).ok().map(|page| page.with_lsns(lsns)))
     }
 
     /// Fills `out` from the device. Returns `None` if the page cache has the entries, or on failure.

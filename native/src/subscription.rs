@@ -1,17 +1,19 @@
 //! Python bindings for subscriptions. Each call handles a batch of messages or acknowledgements.
 use crate::engine::Engine;
 use crate::errors::to_py;
-use crate::named_tuples::{DeliveryGap, PendingDeadLetter, ReadRequest, RecordState};
+use crate::named_tuples::{DeliveryGap, PendingDeadLetter, RecordState};
 use crate::reader::{read_request, Page};
+use crate::record_read::{LoadedRecords, RecordRead};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedStr;
+use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::PyBytes;
+use pyo3::IntoPyObjectExt;
 use sprawl_core::delivery::ack_body::ack_ids;
 use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
-use sprawl_core::delivery::progress::{CancelOutcome, Cause, Policy, Progress};
+use sprawl_core::delivery::progress::{self, CancelOutcome, Cause, Policy, Progress};
 use sprawl_core::delivery::subscription::{
-    self as core, AckAction, AckError, Counts, KeyReport, PartitionId, PullRequest, Pulled, RecordKind,
+    self as core, AckAction, AckError, Counts, KeyReport, PartitionId, PullRequest, Pulled, Read, RecordKind,
     Unsaved,
 };
 use sprawl_core::disk::SlotBits;
@@ -20,9 +22,8 @@ use sprawl_core::edge::read::query_params::{self, From};
 use sprawl_core::edge::read::reader::Filter;
 use sprawl_core::edge::Edge;
 use sprawl_core::envelope::COORDINATOR_SLOT;
-use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
 use sprawl_core::log::Log;
-use sprawl_core::log::{key_in_slot, LEASES, PROGRESS, SHARD_PROGRESS};
+use sprawl_core::log::{key_in_slot, LEASES, PROGRESS, PROGRESS_PAGE, SHARD_PROGRESS};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -138,7 +139,7 @@ pub struct PartitionStats {
 }
 
 impl Subscription {
-    /// Builds the `$sys.subscriptions` key and value for a partition's progress or leases.
+    /// Builds the `$sys.subscriptions` key and value for a partition's progress, leases or page.
     fn record(
         &self,
         slot: Option<u16>,
@@ -151,11 +152,13 @@ impl Subscription {
                 (SHARD_PROGRESS, state.map(|state| [&revision.to_le_bytes()[..], &state].concat()))
             }
             RecordKind::Leases => (LEASES, state),
+            RecordKind::Page(_) => (PROGRESS_PAGE, state),
         };
+        let page = if let RecordKind::Page(number) = kept { &number.to_be_bytes()[..] } else { &[] };
         let (topic_id, partition) = (topic_id.to_be_bytes(), partition.to_be_bytes());
         let head = slot.map(key_in_slot);
         let head = head.as_ref().map_or(&[][..], |head| head);
-        ([head, &[kind], &self.id.to_be_bytes()[..], &topic_id, &partition].concat(), state)
+        ([head, &[kind], &self.id.to_be_bytes()[..], &topic_id, &partition, page].concat(), state)
     }
 
     fn slot(&self) -> u16 {
@@ -167,13 +170,19 @@ impl Subscription {
         self.consumers_settle && self.slot.is_some() && log.replication.has_replicas()
     }
 
-    /// Builds the log records of an unsharded subscription.
-    fn records(&self, states: Vec<Unsaved>) -> impl Iterator<Item = Record> + '_ {
-        // Write lease tombstones even if leases are not kept: an earlier configuration may have
-        // kept them.
-        let states =
-            states.into_iter().filter(|(kept, ..)| self.slot.is_some() || *kept == RecordKind::Progress);
-        states.map(|state| self.record(self.slot, 0, state))
+    /// Adds the records for these states, each with the slot of its partition, to a write.
+    fn add_records(&self, states: impl IntoIterator<Item = (u16, Unsaved)>, write: &mut ProgressWrite) {
+        for (partition_slot, state) in states {
+            let (phase, slot) = match state {
+                (RecordKind::Page(_), .., Some(_)) => (Phase::Pages, Some(partition_slot)),
+                (RecordKind::Page(_), .., None) => (Phase::PageTombstones, Some(partition_slot)),
+                _ if self.revision > 0 => (Phase::Progress, Some(partition_slot)),
+                (RecordKind::Leases, ..) if self.slot.is_none() => continue,
+                _ => (Phase::Progress, self.slot),
+            };
+            let records = write.0.entry((phase, slot.unwrap_or(COORDINATOR_SLOT))).or_default();
+            records.push(self.record(slot, self.revision, state));
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -204,6 +213,48 @@ fn append(log: &mut Log, slot: u16, records: &[Record], now_ns: i64) -> PyResult
     Ok(())
 }
 
+/// The order in which records are appended, so that no progress record names a missing page.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Pages,
+    Progress,
+    PageTombstones,
+}
+
+/// Records by phase and slot.
+#[derive(Default)]
+struct ProgressWrite(BTreeMap<(Phase, u16), Vec<Record>>);
+
+impl ProgressWrite {
+    /// Appends the records, also after those of one slot were rejected.
+    fn append(self, log: &mut Log, now_ns: i64) -> PyResult<()> {
+        let mut result = Ok(());
+        for ((phase, slot), records) in self.0 {
+            // The stored progress may still name these pages. The next restore finds them if it does not.
+            if phase != Phase::PageTombstones || result.is_ok() {
+                result = result.and(append(log, slot, &records, now_ns));
+            }
+        }
+        result
+    }
+}
+
+/// Joins a progress record with the pages of its partition.
+#[pyfunction]
+pub fn bundle_progress<'py>(
+    py: Python<'py>,
+    record: &[u8],
+    pages: BTreeMap<u64, PyBackedBytes>,
+) -> Bound<'py, PyBytes> {
+    PyBytes::new(py, &progress::bundle(record, pages.iter().map(|(number, page)| (*number, &**page))))
+}
+
+/// Returns the numbers of the stored pages that belong to bundled progress.
+#[pyfunction]
+pub fn progress_page_numbers(progress: &[u8]) -> Vec<u64> {
+    progress::bundled_page_numbers(progress)
+}
+
 /// Appends changed progress to `$sys.subscriptions`, one batch per slot. All subscriptions must
 /// share an engine. Nothing is written without a disk tier.
 #[pyfunction]
@@ -211,28 +262,18 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
     let Some(first) = subscriptions.first() else { return Ok(()) };
     let mut inner = first.get().engine.get().lock();
     let log = &mut inner.edge.log;
-    let mut by_slot = BTreeMap::<u16, Vec<Record>>::new();
+    let mut write = ProgressWrite::default();
     for subscription in subscriptions.iter().map(Py::get) {
-        let mut state = subscription.lock();
+        let state = &mut subscription.lock().subscription;
         if subscription.revision > 0 {
-            for (slot, unsaved) in state.subscription.take_states_by_slot(all, subscription.consumers_settle)
-            {
-                by_slot.entry(slot).or_default().push(subscription.record(
-                    Some(slot),
-                    subscription.revision,
-                    unsaved,
-                ));
-            }
+            subscription.add_records(state.take_states(log, all, subscription.consumers_settle), &mut write);
         } else if log.storage.disk.has_disk() {
-            let states = state.subscription.take_states(all, subscription.keeps_leases(log));
-            let records = subscription.records(states);
-            by_slot.entry(subscription.slot()).or_default().extend(records);
-        } else if state.subscription.is_holding() {
-            state.subscription.take_states(all, false);
+            subscription.add_records(state.take_states(log, all, subscription.keeps_leases(log)), &mut write);
+        } else if state.is_holding() {
+            state.discard_states(all);
         }
     }
-    // Write the remaining slots even if one fails.
-    by_slot.into_iter().map(|(slot, records)| append(log, slot, &records, now_ns)).fold(Ok(()), Result::and)
+    write.append(log, now_ns)
 }
 
 fn form(name: &str) -> PyResult<Form> {
@@ -259,8 +300,8 @@ fn outcome(done: Result<(), AckError>) -> &'static str {
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, revision = 0, redrive_topic = None))]
-    #[allow(clippy::too_many_arguments)] // keyword-only settings
+    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, is_fair = false, in_flight_per_key_max = 0, revision = 0, redrive_topic = None))]
+    #[allow(clippy::too_many_arguments, clippy::fn_params_excessive_bools)] // keyword-only settings
     fn new(
         engine: Py<Engine>,
         id: u64,
@@ -275,16 +316,20 @@ impl Subscription {
         attempts_max: u16,
         drops_oldest: bool,
         headers: Vec<(String, String)>,
+        is_fair: bool,
+        in_flight_per_key_max: usize,
         revision: u32,
         redrive_topic: Option<String>,
     ) -> Self {
         let policy = Policy {
             in_flight_max,
-            held_max: SUBSCRIPTION_HELD_MAX,
             by_key,
             retry_ns,
             attempts_max,
             drops_oldest,
+            is_fair,
+            in_flight_per_key_max,
+            ..Policy::default()
         };
         let headers = headers.into_iter().map(|(name, value)| (name.into_bytes(), value.into_bytes()));
         let filter = Filter { key: None, headers: headers.collect() };
@@ -498,8 +543,9 @@ impl Subscription {
         }
         let subscription = &mut self.lock().subscription;
         subscription.mark_leased_dirty();
-        let records: Vec<_> = self.records(subscription.take_states(true, true)).collect();
-        append(log, self.slot(), &records, now_ns)
+        let mut write = ProgressWrite::default();
+        self.add_records(subscription.take_states(log, true, true), &mut write);
+        write.append(log, now_ns)
     }
 
     fn prolong_leases(&self, until_ns: i64) {
@@ -555,13 +601,37 @@ impl Subscription {
     }
 
     #[getter]
-    fn want(&self) -> Option<ReadRequest> {
-        self.lock().subscription.want().as_ref().map(read_request)
+    fn want<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let read = self.lock().subscription.want().cloned();
+        let convert = |read| match read {
+            Read::Page(want) => read_request(&want).into_bound_py_any(py),
+            Read::Records(inner) => RecordRead { inner }.into_bound_py_any(py),
+        };
+        read.map(convert).transpose()
     }
 
-    fn feed(&self, page: &Page) {
+    fn feed(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
+        if let Ok(records) = result.cast::<LoadedRecords>() {
+            if let Some(loaded) = records.get().take() {
+                self.lock().subscription.feed_records(loaded);
+            }
+            return Ok(());
+        }
+        let page = Arc::clone(&result.cast::<Page>()?.get().inner);
         let inner = self.engine.get().lock();
-        self.lock().subscription.feed(&inner.edge.log, Arc::clone(&page.inner));
+        self.lock().subscription.feed(&inner.edge.log, page);
+        Ok(())
+    }
+
+    #[getter]
+    fn has_unscanned(&self) -> bool {
+        self.lock().subscription.has_unscanned()
+    }
+
+    fn scan_ahead(&self, now_ns: i64) {
+        let mut inner = self.engine.get().lock();
+        let Edge { log, clock, encoded, .. } = &mut inner.edge;
+        self.lock().subscription.scan_ahead(log, (clock, encoded, &self.seal.get().lock()), now_ns);
     }
 
     #[getter]
@@ -686,13 +756,15 @@ impl Subscription {
         dead.into_iter().map(tuple).collect()
     }
 
+    #[pyo3(signature = (partition_id, offset, key, *, is_delayed = false))]
     fn message_state(
         &self,
         partition_id: PartitionId,
         offset: u64,
         key: Option<&[u8]>,
+        is_delayed: bool,
     ) -> Option<RecordState> {
-        let state = self.lock().subscription.state_of(partition_id, offset, key)?;
+        let state = self.lock().subscription.state_of(partition_id, offset, key, is_delayed)?;
         Some(RecordState {
             name: state.name,
             attempts: state.attempts,
@@ -744,9 +816,9 @@ impl Subscription {
         if !log.storage.disk.has_disk() {
             return Ok(());
         }
-        let written: Vec<Unsaved> = self.lock().subscription.written().collect();
-        let records: Vec<_> = self.records(written).collect();
-        append(log, self.slot(), &records, now_ns)
+        let mut write = ProgressWrite::default();
+        self.add_records(self.lock().subscription.written(), &mut write);
+        write.append(log, now_ns)
     }
 
     #[getter]

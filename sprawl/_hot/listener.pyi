@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing_extensions import disjoint_base
 
 from sprawl._hot.timing import NodeTime
-from sprawl._native import Page
+from sprawl._native import LoadedRecords, Page, RecordRead
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.interfaces import OpenStream, RequestHandler, Throttle
 from sprawl.native_types import ReadRequest
@@ -98,7 +98,9 @@ class Listener:
     def use_disk(
         self,
         wake_committer: Callable[[], None],
-        read_disk: Callable[[ReadRequest, Callable[[Page | None], None]], None],
+        read_disk: Callable[
+            [ReadRequest | RecordRead, Callable[[Page | LoadedRecords | None], None]], None
+        ],
     ) -> None:
         """Connect the disk tier.
 

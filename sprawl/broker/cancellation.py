@@ -27,7 +27,6 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, Expired, NotFound, SprawlError, Timeout
-from sprawl.limits import SUBSCRIPTION_CANCELLED_MAX
 
 _REQUESTS_AT_ONCE: Final = 16
 _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
@@ -84,8 +83,8 @@ class Cancellation(Struct, frozen=True):
             raise Expired(f"message {message_id} has expired", code="message_expired")
         if state.name == "limit":
             raise Conflict(
-                f"subscription {live.name} has {SUBSCRIPTION_CANCELLED_MAX} cancelled messages after "
-                "its oldest unsettled one in this partition; settle or cancel that message first",
+                f"subscription {live.name} is at its limit of cancelled messages after its oldest "
+                "unsettled one in this partition; settle or cancel that message first",
                 code="subscription_conflict",
             )
         if state.name == "missing":

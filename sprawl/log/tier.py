@@ -24,14 +24,13 @@ from sprawl.log.open_log import OpenLog, log_task_failure
 from sprawl.log.pruning import Pruning
 from sprawl.log.read.lookups import LogLookups
 from sprawl.log.read.oldest_message import OldestMessageTimes
-from sprawl.log.read.page_reader import PageCallback, PageReader, ReadCloud
+from sprawl.log.read.page_reader import PageReader, ReadCloud, ReadDisk
 from sprawl.log.recovery.restore import RecoveredLog
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.seal.sealer import WindowSealer
 from sprawl.log.slot_drop import SlotDropper
 from sprawl.log.stats import DiskStats
 from sprawl.log.store.boot_records import boot_state
-from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 # The memory tier holds at least this many windows, so that it always has something to evict.
@@ -76,7 +75,7 @@ class Listener(Protocol):
     def use_disk(
         self,
         wake_committer: Callable[[], None],
-        read_disk: Callable[[ReadRequest, PageCallback], None],
+        read_disk: ReadDisk,
     ) -> None:
         """Register the functions that trigger a commit and read evicted messages."""
 
@@ -143,7 +142,7 @@ class DiskTier(OpenLog):
     def start(self, listener: Listener) -> None:
         """Connect the client listener and start the committer."""
         self._listener = listener
-        listener.use_disk(self.committer.wake, self.reader.read)
+        listener.use_disk(self.committer.wake, self.reader.read_any)
         self.synced.request_commit = listener.schedule_tick
         self.committer.start()
 
@@ -155,7 +154,7 @@ class DiskTier(OpenLog):
             self.committer.wake()
             callback()
 
-        self._listener.use_disk(wake, self.reader.read)
+        self._listener.use_disk(wake, self.reader.read_any)
         self._on_progress = callback
 
     def use_cloud(self, read_cloud: ReadCloud, make_room: MakeRoom) -> None:

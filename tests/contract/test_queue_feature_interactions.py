@@ -43,7 +43,7 @@ def test_private_topics_cannot_be_deleted_or_purged(node):
 
 
 @pytest.mark.medium
-def test_explain_names_the_retry_limit(node):
+def test_retries_beyond_one_progress_record_stop_nothing(node):
     queue = Queue(node, "retries")
     for _ in range(SUBSCRIPTION_OPEN_MAX // 1000):
         publish_lines(node, "retries", [{"payload": "x"}] * 1000)
@@ -51,7 +51,8 @@ def test_explain_names_the_retry_limit(node):
         queue.respond("nack", messages, delay_s=HOUR_S)
     last = post(node, "/v1/topics/retries/messages", {}).json()["id"]
     (found,) = ask(node, f"/v1/messages/{last}:explain")["subscriptions"]
-    assert "limit of leased and retrying messages" in found["reason"]
+    assert "limit" not in found["reason"]
+    assert [message["id"] for message in queue.pull()] == [last]
 
 
 @pytest.mark.parametrize("restarts", [False, True])

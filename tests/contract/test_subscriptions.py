@@ -11,7 +11,7 @@ import httpx
 import pytest
 import websockets
 
-from sprawl.limits import RECORD_HEADERS_COUNT_MAX, SUBSCRIPTION_HELD_MAX
+from sprawl.limits import RECORD_HEADERS_COUNT_MAX
 from tests.support.api.tiers import (
     START,
     WAIT_S,
@@ -98,7 +98,7 @@ async def test_blocked_key_does_not_block_other_keys(start: Start) -> None:
     """This holds for any backlog size. Once unblocked, the key resumes in order, even from disk."""
     node = await asyncio.to_thread(start, **START)
     _subscribe(node, "work")
-    step = SUBSCRIPTION_HELD_MAX // 8
+    step = 8_192
     for first in range(0, 9 * step, step):
         _publish(node, *(("bad", f"{first + number:0250}") for number in range(step)))
     _publish(node, ("good", "good"))
@@ -112,7 +112,6 @@ async def test_blocked_key_does_not_block_other_keys(start: Start) -> None:
     assert _call(node, "PUT", "work?replace=true", settled_by_node).status_code == 200
     url = node.url.replace("http", "ws") + "/v1/subscriptions/work:pull"
     async with websockets.connect(url) as socket:
-        # Exceed the number of messages tracked individually for one key.
         count = step // 2 + 10
         await socket.send(json.dumps({"credit": {"messages": count}}))
         for number in range(count):

@@ -138,17 +138,24 @@ pub const SEGMENT_PARTS_MAX: usize = 9_999;
 pub const DOWNTIME_INTERVALS_MAX: usize = 64;
 /// Leased records per subscription and partition.
 pub const SUBSCRIPTION_IN_FLIGHT_MAX: usize = 2_000;
-/// Leased and retrying records per subscription and partition. They must all fit in one progress
-/// record.
+/// Records that one progress record lists. Retries reach it only while progress pages are not allowed.
 pub const SUBSCRIPTION_OPEN_MAX: usize = 64_000;
+/// Records per subscription and partition that wait for a retry.
+pub const SUBSCRIPTION_RETRIES_MAX: usize = 16_000_000;
+/// Keys that take turns, per subscription and partition.
+pub const SUBSCRIPTION_FAIR_KEYS_MAX: usize = 65_536;
 /// Bytes of one `$sys.subscriptions` value. Only progress exceeds `TOPIC_STATE_BYTES_MAX`.
 pub const PROGRESS_BYTES_MAX: usize = 1000 * 1024;
 /// Delayed records that a subscription tracks per partition.
 pub const SUBSCRIPTION_DELAYED_MAX: u64 = 16_000_000;
 /// Cancelled records after a subscription's oldest unsettled one, per partition.
-pub const SUBSCRIPTION_CANCELLED_MAX: usize = 20_000;
-/// Records per subscription and partition that wait for an earlier record with the same key.
-pub const SUBSCRIPTION_HELD_MAX: usize = 65_536;
+pub const SUBSCRIPTION_CANCELLED_MAX: usize = 16_000_000;
+/// Records per subscription and partition that wait for their key and are tracked in memory.
+pub const SUBSCRIPTION_HELD_MAX: usize = 2_097_152;
+/// Bytes of the records that a subscription reads ahead of their delivery.
+pub const SUBSCRIPTION_CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Bytes in which a subscription remembers the log positions of the records that its scans have passed.
+pub const SUBSCRIPTION_INDEX_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Entries in the visibility feed. A subscription that lags further rescans all its partitions.
 pub const VISIBLE_PARTITIONS_MAX: usize = 65_536;
 /// Partitions that one subscription pull scans before yielding.

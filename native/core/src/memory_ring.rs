@@ -129,6 +129,14 @@ impl Ring {
         Slice::new(self.chunk(position.chunk)?, start..start + size)
     }
 
+    /// Returns the LSN of a position, or `None` if its chunk was evicted.
+    #[must_use]
+    pub fn lsn_of(&self, position: Position) -> Option<u64> {
+        let at = position.chunk.checked_sub(self.first_number)? as usize;
+        let base_lsn = self.sealed.get(at).map_or(self.tail_lsn, |sealed| sealed.base_lsn);
+        Some(base_lsn + u64::from(position.byte))
+    }
+
     /// Returns views of the LSN range `[first, end)`, in order.
     ///
     /// # Panics

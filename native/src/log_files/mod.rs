@@ -11,7 +11,7 @@ mod sys;
 mod writer;
 
 pub use descriptors::LogFiles;
-pub use direct::DirectReader;
+pub use direct::{DirectReader, FileRange};
 pub use format::register;
 pub use reader::ExtentReader;
 pub use writer::ExtentWriter;

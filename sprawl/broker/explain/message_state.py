@@ -67,7 +67,9 @@ async def state_of(
     prefix = f"{topic_id_text(request.topic_id)}-{request.partition}"
     key = ordering_key(found)
     live.expire_leases()
-    if (native := live.native.message_state(place, request.offset, key)) is None:
+    is_delayed = found.stored["due_ns"] is not None
+    native = live.native.message_state(place, request.offset, key, is_delayed=is_delayed)
+    if native is None:
         return MessageState("missing")
     name, until_ns, blocker = native.name, native.until_ns, native.blocker
     if (header := _missing_header(live, found)) is not None:

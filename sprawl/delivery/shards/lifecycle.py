@@ -15,8 +15,8 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.messages import STARTS_BATCH_MAX, ReadStarts
 from sprawl.delivery.rpc.router import ShardRouter, query_leader
-from sprawl.delivery.state.inactive_shards import SavedProgress, effective_progress
-from sprawl.delivery.state.records import Records, progress_keys, progress_prefixes
+from sprawl.delivery.state.inactive_shards import Saved, SavedProgress, effective_progress
+from sprawl.delivery.state.records import Records, progress_prefixes
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
@@ -228,7 +228,10 @@ class ShardLifecycle:
         progress = effective_progress((*starts, *inactive.of(number)), listed.slot)
         added = [saved for saved in progress if not live.native.serves(saved.partition)]
         inherits = _inherits_leases(live)
-        states = [(one.partition, one.progress, one.leases if inherits else None) for one in added]
+        states = [
+            (one.partition, inactive.with_pages(one), one.leases if inherits else None)
+            for one in added
+        ]
         self._delivery.loader.serve(live, served, scope, states)
         inactive.take(number, lambda saved: live.native.serves(saved.partition))
         if any(_needs_progress_rewrite(live, saved) for saved in added):
@@ -261,11 +264,10 @@ class ShardLifecycle:
                 else inactive.take(number, lambda saved: not is_known(saved.partition[0]))
             )
 
-    def _write_tombstones(self, found: Iterable[SavedProgress]) -> None:
+    def _write_tombstones(self, found: Iterable[Saved]) -> None:
         by_slot: dict[int, dict[bytes, None]] = {}
         for saved in found:
-            keys = progress_keys(saved.number, saved.partition)
-            by_slot.setdefault(saved.slot, {}).update(dict.fromkeys(keys))
+            by_slot.setdefault(saved.slot, {}).update(dict.fromkeys(saved.record_keys()))
         for slot in sorted(by_slot.keys() & self._delivery.table.slots):
             # If the log is full, the slot's next leader cleans up instead.
             with suppress(SprawlError):

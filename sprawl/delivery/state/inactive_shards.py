@@ -5,9 +5,19 @@ partition's slot wins over the start position in the owner's slot.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
-from sprawl.delivery.state.records import Partition, progress_keys, progress_of
+from sprawl._native import bundle_progress, progress_page_numbers
+from sprawl.delivery.state.records import (
+    Partition,
+    page_key,
+    progress_keys,
+    progress_of,
+    progress_pages,
+)
+
+_K = TypeVar("_K")
+_S = TypeVar("_S")
 
 Rank = tuple[int, bool]
 """A record's revision, and whether it is stored outside the owner's slot."""
@@ -33,6 +43,28 @@ class SavedProgress(NamedTuple):
         which lose against progress of the same revision in another slot.
         """
         return self.revision, self.slot != name_slot
+
+    def record_keys(self) -> list[bytes]:
+        """Return the keys of the records in ``slot`` that this progress stands for."""
+        pages = progress_page_numbers(self.progress)
+        keys = progress_keys(self.number, self.partition)
+        return keys + [page_key(self.number, self.partition, page) for page in pages]
+
+
+class SavedPages(NamedTuple):
+    """The progress pages of one subscription and partition by number, as stored in ``slot``."""
+
+    number: int
+    slot: int
+    partition: Partition
+    pages: dict[int, bytes]
+
+    def record_keys(self) -> list[bytes]:
+        """Return the keys of the pages."""
+        return [page_key(self.number, self.partition, page) for page in self.pages]
+
+
+Saved = SavedProgress | SavedPages
 
 
 def progress_in_slot(slot: int, records: Mapping[bytes, bytes]) -> Iterator[SavedProgress]:
@@ -61,12 +93,14 @@ class InactiveShards:
         self._progress_by_subscription: Final[
             dict[int, dict[tuple[int, Partition], SavedProgress]]
         ] = {}
+        # Kept apart, because the record that names them may be in the owner's slot.
+        self._pages_by_subscription: Final[dict[int, dict[Partition, SavedPages]]] = {}
 
     def __contains__(self, number: int) -> bool:
-        return number in self._progress_by_subscription
+        return number in self._progress_by_subscription or number in self._pages_by_subscription
 
     def __iter__(self) -> Iterator[int]:
-        return iter(tuple(self._progress_by_subscription))
+        return iter(tuple(self._progress_by_subscription | self._pages_by_subscription))
 
     def put(self, found: Iterable[SavedProgress]) -> None:
         """Store progress, unless the slot and partition have some from a newer configuration."""
@@ -78,21 +112,39 @@ class InactiveShards:
             if place not in of or of[place].revision <= saved.revision:
                 of[place] = saved
 
+    def put_pages(self, slot: int, records: Mapping[bytes, bytes]) -> None:
+        """Store the progress pages among a slot's records."""
+        for (number, partition), pages in progress_pages(records).items():
+            saved = SavedPages(number, slot, partition, pages)
+            self._pages_by_subscription.setdefault(number, {})[partition] = saved
+
+    def with_pages(self, saved: SavedProgress) -> bytes:
+        """Return progress together with the stored pages of its partition."""
+        found = self._pages_by_subscription.get(saved.number, {}).get(saved.partition)
+        return saved.progress if found is None else bundle_progress(saved.progress, found.pages)
+
     def of(self, number: int) -> Iterable[SavedProgress]:
         """Return the saved progress of the subscription with id ``number``."""
         return self._progress_by_subscription.get(number, {}).values()
 
-    def take(
-        self, number: int, predicate: Callable[[SavedProgress], bool] = lambda _: True
-    ) -> list[SavedProgress]:
-        """Remove and return the progress of subscription ``number`` that ``predicate`` accepts."""
-        of = self._progress_by_subscription.get(number, {})
-        taken = [of.pop(place) for place, saved in tuple(of.items()) if predicate(saved)]
-        if not of:
-            self._progress_by_subscription.pop(number, None)
-        return taken
+    def take(self, number: int, predicate: Callable[[Saved], bool] = lambda _: True) -> list[Saved]:
+        """Remove and return what is saved of subscription ``number`` that ``predicate`` accepts."""
+        return [
+            *_take(self._progress_by_subscription, number, predicate),
+            *_take(self._pages_by_subscription, number, predicate),
+        ]
 
     def give_up(self, slots: Container[int]) -> None:
         """Drop the records of slots that moved to another node."""
         for number in self:
             self.take(number, lambda saved: saved.slot in slots)
+
+
+def _take(
+    by_subscription: dict[int, dict[_K, _S]], number: int, predicate: Callable[[_S], bool]
+) -> list[_S]:
+    of = by_subscription.get(number, {})
+    taken = [of.pop(place) for place, saved in tuple(of.items()) if predicate(saved)]
+    if not of:
+        by_subscription.pop(number, None)
+    return taken

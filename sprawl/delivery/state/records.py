@@ -22,6 +22,7 @@ identifies the record type. Keys differ in length from those of the other system
 | ``p``, subscription u64, topic u64, partition u16 | progress, encoded by native code |
 | ``q``, same fields | revision u32, then the progress of a sharded subscription |
 | ``l``, same fields | lease expiry times, encoded by native code |
+| ``P``, same fields, page u64 | a progress page, always in the partition's slot |
 | ``t``, 0 u64, topic u64, partition u16 | the log start offset, encoded by native code |
 | ``m``, 0 u16 | marker: unprefixed records have been copied into this slot |
 | ``k``, 0 u16 | ack signing keys; see ``ack_keys`` |
@@ -36,7 +37,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import orjson
 
-from sprawl._native import slot_of
+from sprawl._native import bundle_progress, slot_of
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
 from sprawl.errors import InvalidRequest, LogDamaged
@@ -49,7 +50,9 @@ ACK_KEYS_KEY: Final = b"k\0\0"
 _SLOT_PREFIX_FORMAT: Final = struct.Struct(">cH")
 _CONFIG_KEY_FORMAT: Final = struct.Struct(">cQ")
 _PROGRESS_KEY_FORMAT: Final = struct.Struct(">cQQH")
+_PAGE_KEY_FORMAT: Final = struct.Struct(">cQQHQ")
 _REVISION_FORMAT: Final = struct.Struct("<I")
+_FIRST_PAGED_VERSION: Final = b"\6"
 _VERSION: Final = 1
 # Sharded subscriptions have their own version, because an older reader would miss their progress.
 _VERSION_SHARDED: Final = 2
@@ -59,6 +62,9 @@ Partition = tuple[int, int]
 
 SlotRecords = dict[bytes, bytes]
 """Record values by key, without the slot prefix."""
+
+ProgressPages = dict[tuple[int, Partition], dict[int, bytes]]
+"""Progress pages by subscription id and partition, and then by page number."""
 
 
 class RecordAppender(Protocol):
@@ -133,7 +139,8 @@ class StoredSubscription:
     """A subscription decoded from the log.
 
     ``revision`` is its configuration version if partition leaders track its progress, else 0.
-    ``progress`` and ``leases`` are keyed by topic id and partition.
+    ``progress`` and ``leases`` are keyed by topic id and partition. The progress includes the pages
+    that were read with it.
     """
 
     name: str
@@ -265,6 +272,26 @@ def progress_keys(subscription_id: int, partition: Partition) -> list[bytes]:
     ]
 
 
+def may_have_pages(progress: bytes) -> bool:
+    """Return True if progress has a version that can refer to pages."""
+    return progress[:1] >= _FIRST_PAGED_VERSION
+
+
+def page_key(subscription_id: int, partition: Partition, number: int) -> bytes:
+    """Return the key of a progress page."""
+    return _PAGE_KEY_FORMAT.pack(b"P", subscription_id, *partition, number)
+
+
+def progress_pages(records: Mapping[bytes, bytes]) -> ProgressPages:
+    """Collect the progress pages among ``$sys.subscriptions`` records."""
+    pages: ProgressPages = {}
+    for key, value in records.items():
+        if key[:1] == b"P":
+            _, subscription_id, topic_id, partition, number = _PAGE_KEY_FORMAT.unpack(key)
+            pages.setdefault((subscription_id, (topic_id, partition)), {})[number] = value
+    return pages
+
+
 def progress_prefixes(subscription_id: int) -> list[bytes]:
     """Return the key prefixes of all of a subscription's progress and lease records."""
     return [_CONFIG_KEY_FORMAT.pack(kind, subscription_id) for kind in (b"p", b"q", b"l")]
@@ -283,6 +310,9 @@ def read_records(records: Mapping[bytes, bytes]) -> dict[int, StoredSubscription
             # Skip progress left behind by a deleted subscription.
             if (of := stored.get(subscription_id)) is not None:
                 (of.progress if kind == b"p" else of.leases)[topic_id, partition] = value
+    for (subscription_id, place), pages in progress_pages(records).items():
+        if (of := stored.get(subscription_id)) is not None and place in of.progress:
+            of.progress[place] = bundle_progress(of.progress[place], pages)
     return stored
 
 

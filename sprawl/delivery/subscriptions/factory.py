@@ -42,6 +42,8 @@ def new_native_subscription(
         attempts_max=config.max_attempts,
         drops_oldest=config.on_full == "drop_oldest",
         headers=config.headers,
+        is_fair=config.fair,
+        in_flight_per_key_max=config.max_in_flight_per_key,
         revision=revision,
         redrive_topic=redrive_topic,
     )

@@ -137,6 +137,7 @@ class LiveSubscription:
         # The dead-letter topics of earlier configurations, oldest first.
         self.former_dead_letters: tuple[str, ...] = ()
         self._is_reading_disk = False
+        self._is_scan_scheduled = False
         self._is_drained = False
         # The last pull found nothing and nothing has arrived since. Stays False at the in-flight
         # limit, so that every blocked pull is counted.
@@ -630,10 +631,25 @@ class LiveSubscription:
                 write_progress([self.native], True, self._now_ns())
 
     def _read_ahead(self) -> None:
-        """Start the disk read requested by the last pull, if any."""
+        """Start the disk read requested by the last pull, and continue its search for new keys."""
         assert self._watcher is not None, "attach() must be called first"
         if not self._is_reading_disk:
             self._is_reading_disk = self._watcher.fetch(self.native, self._on_disk_read)
+        self._scan_ahead_soon()
+
+    def _scan_ahead_soon(self) -> None:
+        if self.config.fair and not self._is_scan_scheduled and self.native.has_unscanned:
+            self._is_scan_scheduled = True
+            asyncio.get_running_loop().call_soon(self._scan_ahead)
+
+    def _scan_ahead(self) -> None:
+        """Look for new keys between pulls, so that slow consumers do not delay finding them."""
+        self._is_scan_scheduled = False
+        if self.is_open and not self._is_drained:
+            self.native.scan_ahead(self._now_ns())
+            self.mark_busy()
+            self.wake()
+            self._read_ahead()
 
     def _on_disk_read(self, is_fed: bool) -> None:
         self._is_reading_disk = False
@@ -648,6 +664,7 @@ class LiveSubscription:
             self.touched_ns = self._now_ns()
             self._due_for_maintenance.add(self)
             self.wake()
+            self._scan_ahead_soon()
         else:
             self._fail_waiters(
                 lambda: Unavailable("cannot read from disk or cloud storage", retry_after_s=1)

@@ -1,9 +1,10 @@
 """Load and unload subscriptions and shards. ``ownership`` and ``shards`` decide when."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
-from sprawl._native import SlotSet, write_progress
+from sprawl._native import SlotSet, progress_page_numbers, write_progress
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress, progress_in_slot
@@ -12,6 +13,7 @@ from sprawl.delivery.state.records import (
     Records,
     StoredSubscription,
     config_key,
+    may_have_pages,
     read_records,
 )
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
@@ -20,6 +22,7 @@ from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
+from sprawl.errors import SprawlError
 from sprawl.model import Slots, slot_bits, slots_of
 
 # How long after a graceful restart the node may still be loading leases from before it.
@@ -80,6 +83,14 @@ class SubscriptionLoader:
             live.positioned, live.creator = of.positioned, of.creator
             live.former_dead_letters = of.former_dead_letters
             self._table.register_as_owner(live)
+            if (
+                self.can_shard
+                and not live.revision
+                and any(map(may_have_pages, of.progress.values()))
+            ):
+                # The pages are in the partitions' slots, so it must deliver nothing until it is sharded.
+                with suppress(SprawlError):
+                    self.shard(live)
         self._table.add_slots(slots)
         if stored:
             self._scheduler.start_unknown_topic_grace()
@@ -106,7 +117,8 @@ class SubscriptionLoader:
             live.native.prolong_leases(now_ns + int(grace_s * SECOND_NS))
 
     def load_inactive(self, slot: int, found: Mapping[bytes, bytes]) -> None:
-        """Keep a slot's progress records for subscriptions that are owned by other slots."""
+        """Keep a slot's progress pages, and its progress of subscriptions that other slots own."""
+        self.inactive.put_pages(slot, found)
         self.inactive.put(
             one for one in progress_in_slot(slot, found) if config_key(one.number) not in found
         )
@@ -212,6 +224,12 @@ class SubscriptionLoader:
         """
         write_progress([live.native], True, self._now_ns())
         self._records.write(live.slot, *live.config_record(revision=1))
+        # The shards read the progress records from the owner's slot, but not the pages.
+        self.inactive.put(
+            SavedProgress(live.number, slot, partition, 0, progress, leases)
+            for slot, partition, progress, leases in live.native.snapshot()
+            if progress_page_numbers(progress)
+        )
         self._metrics.retire(live)
         live.in_flight_count = 0
         live.native.release_hold()

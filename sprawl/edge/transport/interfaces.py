@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
-from sprawl._native import Page
+from sprawl._native import LoadedRecords, Page, RecordRead
 from sprawl.cluster.reads.interfaces import Listener as ReadListener
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.errors import SprawlError
@@ -268,7 +268,9 @@ class Listener(Watcher, ReadListener, Protocol):
     def use_disk(
         self,
         wake_committer: Callable[[], None],
-        read_disk: Callable[[ReadRequest, Callable[[Page | None], None]], None],
+        read_disk: Callable[
+            [ReadRequest | RecordRead, Callable[[Page | LoadedRecords | None], None]], None
+        ],
     ) -> None:
         """Attach the disk tier's callbacks for committing pending writes and reading pages."""
 

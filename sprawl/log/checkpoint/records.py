@@ -47,13 +47,15 @@ _U64_KEY_STRUCT: Final = struct.Struct(">Q")
 _PARTITION_KEY: Final = struct.Struct(">QH")
 _SLOT_NUMBER: Final = struct.Struct(">H")
 # Key lengths in $sys.subscriptions. The other internal topics use different lengths.
-_SUBSCRIPTION_KEY_LENGTHS: Final = (3, 9, 17, 19, 6, 12, 20, 22)
+_SUBSCRIPTION_KEY_LENGTHS: Final = (3, 9, 17, 19, 6, 12, 20, 22, 30)
 # Marks a key that starts with its slot.
 _SLOT_KEY_MARKER: Final = b"/"
 _SLOT_PREFIX_BYTES: Final = 3
 # Key layouts of a subscription's config (id) and progress (id, topic id, partition).
 _CONFIG_KEY: Final = struct.Struct(">cQ")
 _PROGRESS_KEY: Final = struct.Struct(">cQQH")
+# A progress page is in its partition's slot, and its key ends with a page number.
+_PAGE_RECORD_TYPE: Final = b"P"
 # Shard progress and log start offsets are in their partition's slot, without a config beside them.
 _PER_PARTITION_RECORD_TYPES: Final = (b"q", b"t")
 
@@ -143,9 +145,14 @@ def stale_progress(
     exists. Return a mapping from each stale record's key to its key in the state database.
     """
     stale = {}
+    configs = {key[-_CONFIG_KEY.size :] for key in records}
     for key in records:
         at = _SLOT_PREFIX_BYTES if key.startswith(_SLOT_KEY_MARKER) else 0
-        if len(key) == at + _PROGRESS_KEY.size:
+        if key.startswith(_PAGE_RECORD_TYPE, at):
+            _, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
+            if _CONFIG_KEY.pack(b"s", subscription_id) not in configs or not is_known(topic_id):
+                stale[key] = _SUBSCRIPTION_KEY_PREFIX + key
+        elif len(key) == at + _PROGRESS_KEY.size:
             kind, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
             has_config = (
                 kind in _PER_PARTITION_RECORD_TYPES

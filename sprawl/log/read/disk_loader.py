@@ -6,7 +6,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from sprawl._native import ExtentReader, Page, PageLoader
+from sprawl._native import ExtentReader, LoadedRecords, Page, PageLoader, RecordRead
+from sprawl.errors import SprawlError
 from sprawl.limits import DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX, KIB
 from sprawl.log.index.windows import IndexedBatch, Windows
 from sprawl.log.read.read_policy import LogRange, ReadPolicy
@@ -61,6 +62,12 @@ class DiskLoader:
         if _device_blocks_read() > blocks_before:
             self._policy.record_device_read(now_s)
         return page
+
+    def load_records(self, request: RecordRead) -> LoadedRecords:
+        """Read single records. Those that cannot be read are left to a page read, which says why."""
+        with suppress(SprawlError):
+            return self._store.with_extents(request.ranges(), request.load)
+        return request.load(None)
 
     def release_buffers(self) -> None:
         """Free the buffers that are kept for reuse, and the cached windows."""

@@ -9,9 +9,9 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
-from sprawl._native import Page
+from sprawl._native import LoadedRecords, Page, RecordRead
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BUFFERS_IDLE_S
 from sprawl.log.index.windows import IndexCorrupted, Window
@@ -24,11 +24,16 @@ from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 
+_T = TypeVar("_T")
+
 _Result = Page | CloudReadRequest | UnverifiedPage | None
 """A page, its location in the cloud, a partly pruned or corrupt page, or None if the read failed."""
 
 PageCallback = Callable[[Page | None], None]
 """Receives a page on the event loop, or None if the read failed."""
+
+ReadDisk = Callable[[ReadRequest | RecordRead, Callable[[Page | LoadedRecords | None], None]], None]
+"""Starts reading a page, or single records."""
 
 ReadCloud = Callable[[CloudReadRequest, PageCallback], None]
 """Starts reading a page from the cloud tier."""
@@ -87,6 +92,19 @@ class PageReader:
         self._has_read_since_check = True
         if self._idle_check is None:
             self._release_buffers_if_idle()
+
+    def read_any(
+        self, request: ReadRequest | RecordRead, done: Callable[[Page | LoadedRecords | None], None]
+    ) -> None:
+        """Like ``read``, but also serves a subscription's request for single records."""
+        if not isinstance(request, RecordRead):
+            self.read(request, done)
+            return
+
+        def finished(future: "Future[LoadedRecords]") -> None:
+            self._loop.call_soon_threadsafe(done, _result_of(future))
+
+        self._pool.submit(self._loader.load_records, request).add_done_callback(finished)
 
     async def page(self, request: ReadRequest) -> Page | None:
         """Read a page from whichever tier has it. Return None if the read fails."""
@@ -222,7 +240,7 @@ class PageReader:
         return UnverifiedPage(parts.end, located, data, parts.gaps)
 
 
-def _result_of(read: "Future[_Result] | asyncio.Task[_Result]") -> _Result:
+def _result_of(read: "Future[_T] | asyncio.Task[_T]") -> _T | None:
     if read.cancelled():
         return None
     if error := read.exception():

@@ -31,7 +31,9 @@ pub use dedup_hashes::{content_hash, key_hash, keyed, Keyed};
 pub use error::BatchError;
 pub use header::{stamp, Header, HEADER_LEN};
 pub use http_limits::is_extended;
-pub use record::{least_ttl_s, records, Headers, RecordRef, Records};
+pub use record::{
+    base_timestamp_ms, encoded_records, least_ttl_s, record, records, Headers, RecordRef, Records,
+};
 pub use reserved::{
     content_type_code, content_type_text, is_reserved, Reserved, CONTENT_TYPE, CONTENT_TYPES,
     IDEMPOTENCY_KEY, TTL,

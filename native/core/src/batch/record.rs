@@ -208,6 +208,54 @@ pub fn records<'a>(bytes: &'a [u8], scratch: &'a mut Vec<u8>) -> Result<Records<
     Ok(Records { header, reader: Reader::new(data), base_at, left: header.records_count, last_delta: -1 })
 }
 
+/// Returns the timestamp from which those of a verified batch's records count.
+#[must_use]
+pub fn base_timestamp_ms(batch: &[u8]) -> i64 {
+    Header::parse(batch).ok().flatten().map_or(0, |header| header.base_timestamp_ms)
+}
+
+/// Splits a verified batch into its encoded records. Returns `None` if they are compressed, or if their
+/// offsets have gaps.
+#[must_use]
+pub fn encoded_records(batch: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let header = Header::parse(batch).ok()??;
+    let is_plain =
+        matches!(header.codec(), Ok(Codec::None)) && header.records_count - 1 == header.last_offset_delta;
+    let mut reader = Reader::new(batch.get(HEADER_LEN..header.length).filter(|_| is_plain)?);
+    Some(std::iter::from_fn(move || {
+        let start = reader.at;
+        let length = usize::try_from(reader.varint()?).ok()?;
+        reader.take(length)?;
+        Some(&reader.data[start..reader.at])
+    }))
+}
+
+/// Parses one encoded record of the batch with this base offset and timestamp.
+pub fn record(bytes: &[u8], base_offset: i64, base_timestamp_ms: i64) -> Result<RecordRef<'_>, BatchError> {
+    RecordRef::from_parts(&parts(&mut Reader::new(bytes))?, base_offset, base_timestamp_ms)
+}
+
+impl<'a> RecordRef<'a> {
+    #[inline(always)]
+    fn from_parts(parts: &Parts<'a>, base_offset: i64, base_timestamp_ms: i64) -> Result<Self, BatchError> {
+        let reserved = if parts.headers_count == 0 {
+            Reserved::default()
+        } else {
+            walk_headers(parts, |_, _, _| Ok(()))?
+        };
+        Ok(Self {
+            offset: base_offset.wrapping_add(i64::from(parts.offset_delta)),
+            timestamp_ms: base_timestamp_ms.wrapping_add(parts.timestamp_delta),
+            key: parts.key,
+            value: parts.value,
+            headers: Headers { reader: Reader::new(parts.headers), left: parts.headers_count },
+            ttl_s: reserved.ttl_s,
+            idempotency_key: reserved.idempotency_key,
+            content_type: reserved.content_type,
+        })
+    }
+}
+
 /// Returns the smallest per-record TTL in seconds, or `None` if there is none or the batch is
 /// unreadable.
 pub fn least_ttl_s(bytes: &[u8]) -> Option<u32> {
@@ -233,21 +281,14 @@ impl<'a> Records<'a> {
             ));
         }
         self.last_delta = parts.offset_delta;
-        let reserved = if parts.headers_count == 0 {
-            Reserved::default()
-        } else {
-            walk_headers(&parts, |_, _, _| Ok(()))?
-        };
-        Ok(RecordRef {
-            offset: self.header.base_offset.wrapping_add(i64::from(parts.offset_delta)),
-            timestamp_ms: self.header.base_timestamp_ms.wrapping_add(parts.timestamp_delta),
-            key: parts.key,
-            value: parts.value,
-            headers: Headers { reader: Reader::new(parts.headers), left: parts.headers_count },
-            ttl_s: reserved.ttl_s,
-            idempotency_key: reserved.idempotency_key,
-            content_type: reserved.content_type,
-        })
+        RecordRef::from_parts(&parts, self.header.base_offset, self.header.base_timestamp_ms)
+    }
+
+    /// Returns the offset and the encoding of the next record; `None` at the end or at an error.
+    pub fn next_encoded(&mut self) -> Option<(i64, &'a [u8])> {
+        let start = self.reader.at;
+        let record = self.next()?.ok()?;
+        Some((record.offset, &self.reader.data[start..self.reader.at]))
     }
 }
 

@@ -61,6 +61,11 @@ impl Schedule {
         self.index.earliest().map_or(i64::MAX, |due| due.ns).min(self.unloaded_due_ns())
     }
 
+    /// Returns the first `count` loaded records that are due by `until_ns`, in due order.
+    pub fn earliest_until(&self, until_ns: i64, count: usize) -> Vec<Due> {
+        self.index.earliest_until(until_ns, count)
+    }
+
     /// Returns the due time of the record that [`Schedule::pop`] has just returned.
     pub fn released_ns(&self) -> i64 {
         self.watermark.ns
@@ -91,7 +96,7 @@ impl Schedule {
     }
 
     fn insert(&mut self, due: Due) {
-        self.index.insert(due);
+        self.index.insert(due, ());
         self.ranges.push(due.offset..due.offset + 1);
         merge(&mut self.ranges);
     }

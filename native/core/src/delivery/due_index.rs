@@ -1,61 +1,103 @@
-//! A set of offsets ordered both by offset and by due time, at little over 16 bytes per entry.
+//! A map from offsets that is ordered both by offset and by due time, at little over 16 bytes per
+//! entry beside its value.
 //!
 //! Entries are kept in small blocks sorted by offset. Only each block's earliest entry is indexed by
 //! time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 const BLOCK_LEN: usize = 128;
 
 /// A record's position in due order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Due {
+pub(crate) struct Due {
     pub ns: i64,
     pub offset: u64,
 }
 
 #[derive(Clone, Debug)]
-struct Block {
+struct Block<T> {
     earliest: Due,
-    entries: Vec<Due>,
+    entries: Vec<(Due, T)>,
 }
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct DueIndex {
+#[derive(Clone, Debug)]
+pub(super) struct DueIndex<T = ()> {
     /// Blocks by their first offset. None is empty.
-    blocks: BTreeMap<u64, Block>,
+    blocks: BTreeMap<u64, Block<T>>,
     earliest: BTreeSet<Due>,
     len: usize,
 }
 
-impl DueIndex {
+impl<T> Default for DueIndex<T> {
+    fn default() -> Self {
+        Self { blocks: BTreeMap::new(), earliest: BTreeSet::new(), len: 0 }
+    }
+}
+
+impl<T: Copy> DueIndex<T> {
     pub fn len(&self) -> usize {
         self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
     }
 
     pub fn earliest(&self) -> Option<Due> {
         self.earliest.first().copied()
     }
 
-    /// Returns the lowest offset at or above `from`.
-    pub fn first_from(&self, from: u64) -> Option<u64> {
-        let blocks = self.blocks.range(self.block_of(from).unwrap_or(from)..);
-        blocks.flat_map(|(_, block)| &block.entries).map(|due| due.offset).find(|offset| *offset >= from)
+    /// Returns the first `count` entries that are due by `until_ns`, in due order.
+    pub fn earliest_until(&self, until_ns: i64, count: usize) -> Vec<Due> {
+        let mut found = BinaryHeap::new();
+        let mut bound = Due { ns: until_ns, offset: u64::MAX };
+        for first in &self.earliest {
+            if *first > bound {
+                break;
+            }
+            for (due, _) in &self.blocks[&self.block_of(first.offset).expect("it is in a block")].entries {
+                if *due <= bound {
+                    found.push(*due);
+                    if found.len() > count {
+                        bound = found.pop().expect("one was just pushed");
+                    }
+                }
+            }
+        }
+        found.into_sorted_vec()
     }
 
-    /// Adds an offset that is not in the set.
-    pub fn insert(&mut self, due: Due) {
+    pub fn get(&self, offset: u64) -> Option<(Due, T)> {
+        let (_, block) = self.blocks.range(..=offset).next_back()?;
+        let at = block.entries.binary_search_by_key(&offset, |(due, _)| due.offset).ok()?;
+        Some(block.entries[at])
+    }
+
+    /// Iterates over the entries at or above offset `from`, in offset order.
+    pub fn iter_from(&self, from: u64) -> impl Iterator<Item = (Due, T)> + '_ {
+        let blocks = self.blocks.range(self.block_of(from).unwrap_or(from)..);
+        blocks.flat_map(|(_, block)| &block.entries).skip_while(move |(due, _)| due.offset < from).copied()
+    }
+
+    /// Returns the lowest offset at or above `from`.
+    pub fn first_from(&self, from: u64) -> Option<u64> {
+        self.iter_from(from).next().map(|(due, _)| due.offset)
+    }
+
+    /// Adds an offset that is not in the map.
+    pub fn insert(&mut self, due: Due, value: T) {
         let Some((&first, block)) = self.blocks.range_mut(..=due.offset).next_back() else {
-            return self.put(vec![due]);
+            return self.put(vec![(due, value)]);
         };
-        let at = block.entries.partition_point(|other| other.offset < due.offset);
+        let at = block.entries.partition_point(|(other, _)| other.offset < due.offset);
         if block.entries.len() >= BLOCK_LEN {
             let mut entries = self.take(first);
-            let tail = std::iter::once(due).chain(entries.drain(at..)).collect();
+            let tail = std::iter::once((due, value)).chain(entries.drain(at..)).collect();
             self.put(entries);
             return self.put(tail);
         }
-        block.entries.insert(at, due);
+        block.entries.insert(at, (due, value));
         self.len += 1;
         if due < block.earliest {
             self.earliest.remove(&std::mem::replace(&mut block.earliest, due));
@@ -63,22 +105,24 @@ impl DueIndex {
         }
     }
 
-    pub fn remove(&mut self, offset: u64) {
-        let Some(first) = self.block_of(offset) else { return };
+    pub fn remove(&mut self, offset: u64) -> Option<(Due, T)> {
+        let (&first, block) = self.blocks.range(..=offset).next_back()?;
+        let at = block.entries.binary_search_by_key(&offset, |(due, _)| due.offset).ok()?;
         let mut entries = self.take(first);
-        entries.retain(|due| due.offset != offset);
+        let removed = entries.remove(at);
         // Merge small blocks, so that a few long delays among many short ones stay compact.
-        let fits = |(_, block): &(&u64, &Block)| block.entries.len() + entries.len() <= BLOCK_LEN / 2;
+        let fits = |(_, block): &(&u64, &Block<T>)| block.entries.len() + entries.len() <= BLOCK_LEN / 2;
         if let Some((&before, _)) = self.blocks.range(..first).next_back().filter(fits) {
             entries = [self.take(before), entries].concat();
         }
         self.put(entries);
+        Some(removed)
     }
 
     pub fn remove_below(&mut self, start_offset: u64) {
         while let Some((&first, _)) = self.blocks.range(..start_offset).next() {
             let mut entries = self.take(first);
-            entries.retain(|due| due.offset >= start_offset);
+            entries.retain(|(due, _)| due.offset >= start_offset);
             self.put(entries);
         }
     }
@@ -87,20 +131,20 @@ impl DueIndex {
         self.blocks.range(..=offset).next_back().map(|(first, _)| *first)
     }
 
-    fn take(&mut self, first: u64) -> Vec<Due> {
+    fn take(&mut self, first: u64) -> Vec<(Due, T)> {
         let block = self.blocks.remove(&first).expect("the caller found the block");
         self.earliest.remove(&block.earliest);
         self.len -= block.entries.len();
         block.entries
     }
 
-    fn put(&mut self, mut entries: Vec<Due>) {
-        let Some(&earliest) = entries.iter().min() else { return };
+    fn put(&mut self, mut entries: Vec<(Due, T)>) {
+        let Some(earliest) = entries.iter().map(|(due, _)| *due).min() else { return };
         if entries.len() < entries.capacity() / 2 {
             entries.shrink_to_fit();
         }
         self.earliest.insert(earliest);
         self.len += entries.len();
-        self.blocks.insert(entries[0].offset, Block { earliest, entries });
+        self.blocks.insert(entries[0].0.offset, Block { earliest, entries });
     }
 }

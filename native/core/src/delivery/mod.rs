@@ -6,10 +6,12 @@
 
 pub mod ack_body;
 pub mod ack_id;
+mod bounded_map;
 mod delay_schedule;
 mod due_index;
 mod lease_record;
 pub mod progress;
 mod ready_queue;
+pub mod record_read;
 mod shard_scope;
 pub mod subscription;

@@ -1,15 +1,20 @@
 //! The delivery state machine for one partition of a subscription. It performs no I/O.
 //!
-//! Records are scanned in offset order. A scanned record is *open* until it is settled. An open
-//! record is *held* while an earlier record with the same key is open.
+//! Records are scanned in offset order. Until a scanned record is settled, it is in one of these places:
+//!
+//! | Place | Records | Persisted as |
+//! |---|---|---|
+//! | `open` | Ready, leased, dead, or waiting for a retry | A list in the progress record |
+//! | `queues` | *Held*: never delivered, and waiting for their key | Implied by the list, or a range per key |
+//! | `parked` | Waiting for a retry, once there are many | Progress pages |
+//! | `schedule` | Delayed and not yet due | A watermark and offset ranges |
 //!
 //! Invariants:
-//! - Every record below `next` that is neither open nor pending in the schedule is settled.
-//! - With key order, only the oldest open record of a key is not held.
-//! - At most `in_flight_max` records are leased, and `SUBSCRIPTION_OPEN_MAX` are open and not held.
+//! - With key order, only the oldest unsettled record of a key is ready or leased.
+//! - At most `in_flight_max` records are leased, and `SUBSCRIPTION_OPEN_MAX` are open.
 //!
-//! Persisted state lists offsets but no keys, so restoring it *replays* the log from the first
-//! listed offset. See `docs/design/delivery.md`.
+//! The list has offsets but usually no keys, so restoring it *replays* the log from the first listed
+//! offset. See `docs/design/delivery.md`.
 
 mod age;
 mod attempts;
@@ -21,19 +26,37 @@ mod encoding;
 mod inspect;
 mod invariants;
 mod key_order;
+mod key_queues;
 mod open_record;
+mod page_format;
+mod paged_record;
+mod pages;
+mod parking;
+mod policy;
 mod replay;
+mod rescan;
+mod turns;
+mod upcoming;
 
 pub use cancellation::CancelOutcome;
 pub(crate) use cross_partition_waits::Timeout;
 pub use inspect::RecordState;
 pub use open_record::{Attempts, Cause};
+pub use paged_record::{bundle, bundled_page_numbers};
+pub use pages::PageWrites;
+pub use policy::Policy;
 
 use super::delay_schedule::Schedule;
-use crate::limits::{SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_OPEN_MAX};
-use key_order::{Newest, Overflow};
+use super::due_index::DueIndex;
+use crate::limits::{
+    SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
+};
+use key_queues::KeyQueues;
 use open_record::{Open, Status};
-use replay::{Resumed, Saved};
+use pages::Pages;
+use parking::Parked;
+use replay::{Origin, Resumed, Saved};
+use rescan::Rescan;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::AddAssign;
 
@@ -42,29 +65,12 @@ pub const SEEKS_MAX: u32 = (1 << 24) - 1;
 /// Consumer id of restored leases.
 const RESTORED_CONSUMER: u32 = 0;
 
-/// Limits, ordering and retry rules for delivery.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Policy {
-    /// Maximum number of open records per partition, excluding held ones and those awaiting a retry.
-    pub in_flight_max: usize,
-    /// Maximum number of held records tracked in memory per partition.
-    pub held_max: usize,
-    /// Whether records with the same key are delivered one at a time.
-    pub by_key: bool,
-    /// Redelivery delay after each successive failure. The last entry repeats.
-    pub retry_ns: Vec<i64>,
-    /// Number of attempts before a record is dead-lettered; 0 means unlimited.
-    pub attempts_max: u16,
-    /// Whether a new record displaces the oldest open one at the in-flight limit.
-    pub drops_oldest: bool,
-}
-
 /// The state of a newly scanned record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
     /// Already settled according to the restored state.
     Settled,
-    /// Open, but not deliverable yet.
+    /// Unsettled, but not deliverable yet.
     Blocked,
     /// Deliverable now.
     Ready,
@@ -79,27 +85,29 @@ pub struct Stale;
 pub struct Progress {
     next: u64,
     open: BTreeMap<u64, Open>,
-    /// The newest open record of each key, if key order is enabled.
-    newest: HashMap<u64, Newest>,
     ready: BTreeSet<u64>,
-    /// Held records by offset. There may be many, so they are kept apart from `open`, which is
-    /// iterated. A record delivered before key order was enabled may also be dead or in its last
-    /// attempt.
-    held: BTreeMap<u64, Open>,
-    /// Records evicted from `held`, by key, so that one key cannot fill it.
-    overflows: HashMap<u64, Overflow>,
-    overflow_count: u64,
-    /// Offset at which the rescan continues, the number of keys it looks for, and how many of those
-    /// have no open record.
-    rescan_from: Option<u64>,
-    rescan_count: usize,
-    free_count: usize,
+    waiting: BTreeSet<u64>,
+    parked: DueIndex<Parked>,
+    /// With key order, the oldest unsettled record of each key, if it is open or parked.
+    blockers: HashMap<u64, u64>,
+    queues: KeyQueues,
+    /// Listed records that are behind the blocker of their key, because they were delivered before
+    /// key order was enabled. They may be dead or in their last attempt.
+    early: BTreeMap<u64, Open>,
+    /// The last settled offset of each key that has only evicted records and no stored backlog. A
+    /// replay needs it to discover the key.
+    anchors: BTreeMap<u64, u64>,
+    rescan: Rescan,
+    turns_count: u64,
+    pages: Pages,
+    /// Whether the subscription has a filter.
+    has_filter: bool,
     dead_count: usize,
     fenced_count: usize,
-    waiting_count: usize,
     leased_count: usize,
-    /// Delayed records that are not open yet, and when to check them next.
+    /// Delayed records that are not open yet.
     schedule: Option<Box<Schedule>>,
+    /// When to check for delayed and parked records that are due.
     release_ns: i64,
     /// Append time of the batch that is being offered, and the latest such time.
     batch_ns: i64,
@@ -114,8 +122,6 @@ pub struct Progress {
     /// Records below this offset were delivered without key order. All open ones are persisted, and
     /// count towards the in-flight limit even if held.
     keyed_from: u64,
-    /// Number of held records below `keyed_from`.
-    early_count: usize,
     /// Offsets and keys of records settled while an earlier record of the key is open. This happens
     /// when the earlier record's acknowledgement was lost in a restart.
     out_of_order: BTreeMap<u64, u64>,
@@ -157,17 +163,19 @@ impl Progress {
         Self {
             next,
             open: BTreeMap::new(),
-            newest: HashMap::new(),
             ready: BTreeSet::new(),
-            held: BTreeMap::new(),
-            overflows: HashMap::new(),
-            overflow_count: 0,
-            rescan_from: None,
-            rescan_count: 0,
-            free_count: 0,
+            waiting: BTreeSet::new(),
+            parked: DueIndex::default(),
+            blockers: HashMap::new(),
+            queues: KeyQueues::default(),
+            early: BTreeMap::new(),
+            anchors: BTreeMap::new(),
+            rescan: Rescan::default(),
+            turns_count: 0,
+            pages: Pages::default(),
+            has_filter: false,
             dead_count: 0,
             fenced_count: 0,
-            waiting_count: 0,
             leased_count: 0,
             schedule: None,
             release_ns: i64::MAX,
@@ -178,7 +186,6 @@ impl Progress {
             due_ns: i64::MAX,
             released: Vec::new(),
             keyed_from: 0,
-            early_count: 0,
             out_of_order: BTreeMap::new(),
             cancelled: BTreeSet::new(),
             resumed: Resumed::default(),
@@ -191,12 +198,17 @@ impl Progress {
     /// Restarts at `next`, skipping records appended before `since_ns`. Earlier ack ids become
     /// stale, and cancellations are forgotten.
     pub fn seek(&mut self, next: u64, since_ns: i64) {
-        for open in std::mem::take(&mut self.open).into_values() {
-            self.release(open.status, open.size);
-        }
-        let released = std::mem::take(&mut self.released);
+        self.release_leases();
+        let (released, pages) = (std::mem::take(&mut self.released), self.pages.cleared());
         let seeks = (self.seeks + 1) & SEEKS_MAX;
-        *self = Self { released, since_ns, seeks, totals: self.totals, ..Self::new(next) };
+        *self = Self { pages, released, since_ns, seeks, totals: self.totals, ..Self::new(next) };
+    }
+
+    /// Releases all leases and forgets the open records, before the state is replaced or discarded.
+    pub(crate) fn release_leases(&mut self) {
+        for (offset, open) in std::mem::take(&mut self.open) {
+            self.count_out(offset, open.status, open.size);
+        }
     }
 
     /// Returns the number of seeks modulo 2^24.
@@ -214,16 +226,26 @@ impl Progress {
     /// Returns the offset below which all records are settled.
     #[must_use]
     pub fn floor(&self) -> u64 {
-        let rescan_from = self.rescan_from.filter(|_| self.free_count > 0).unwrap_or(self.next);
         let delayed = self.schedule.as_deref().and_then(Schedule::floor).unwrap_or(u64::MAX);
-        self.open.keys().next().copied().unwrap_or(rescan_from).min(rescan_from).min(delayed)
+        self.oldest_tracked().unwrap_or(u64::MAX).min(self.next).min(delayed)
+    }
+
+    /// Returns the lowest offset that is open, parked or at the start of a backlog.
+    fn oldest_tracked(&self) -> Option<u64> {
+        let held = self.queues.by_first().first().map(|(offset, _)| *offset);
+        [self.open.keys().next().copied(), self.parked.first_from(0), held].into_iter().flatten().min()
+    }
+
+    /// Counts the records that are open, held or parked.
+    fn tracked_count(&self) -> u64 {
+        (self.unsettled_count() + self.parked.len()) as u64 + self.queues.backlog_count()
     }
 
     /// Returns the first offset that retention must keep, including what a replay would need.
     #[must_use]
     pub fn kept_from(&self) -> u64 {
         let listed = self.resumed.listed.first_key_value();
-        let after = self.settled_before_overflows().min().unwrap_or(u64::MAX);
+        let after = self.anchors.values().min().copied().unwrap_or(u64::MAX);
         listed.map_or(u64::MAX, |(offset, _)| *offset).min(after).min(self.floor())
     }
 
@@ -232,10 +254,7 @@ impl Progress {
     pub fn left_count(&self, end: u64) -> u64 {
         let listed = self.resumed.listed.range(self.next..).filter(|(_, known)| **known != Saved::Settled);
         let unseen = end.saturating_sub(self.unread_from()) - self.cancelled_count(self.unread_from(), end);
-        (self.open.len() + self.held.len() + listed.count()) as u64
-            + self.overflow_count
-            + self.delayed_count()
-            + unseen
+        self.tracked_count() + listed.count() as u64 + self.delayed_count() + unseen
     }
 
     /// Returns `true` if [`Progress::left_count`] includes all held records.
@@ -247,7 +266,7 @@ impl Progress {
     /// Returns the number of open records that the persisted state lists.
     #[must_use]
     pub fn unsettled_count(&self) -> usize {
-        self.open.len() + self.early_count
+        self.open.len() + self.early.len()
     }
 
     /// Returns the number of records waiting to be dead-lettered.
@@ -256,38 +275,54 @@ impl Progress {
         self.dead_count
     }
 
-    /// Returns `true` if the in-flight limit or the held limit is reached.
+    /// Returns `true` if the in-flight limit is reached.
     #[must_use]
     pub fn is_full(&self, policy: &Policy) -> bool {
-        self.is_at_open_limit(policy) || self.held.len() - self.early_count >= policy.held_max
-    }
-
-    fn is_at_open_limit(&self, policy: &Policy) -> bool {
         // A key awaiting a rescan counts as one open record.
-        let count = self.unsettled_count() + self.free_count;
+        let count = self.unsettled_count() + self.anchors.len();
         count >= policy.in_flight_max
             && (policy.drops_oldest
                 || count >= SUBSCRIPTION_OPEN_MAX
-                || count - self.waiting_count >= policy.in_flight_max)
+                || count - self.waiting.len() >= policy.in_flight_max)
+    }
+
+    /// Returns `true` if a parked or held record may be opened. Early and fenced records do not count
+    /// towards the limit here, because they may be waiting for it.
+    fn can_open(&self, policy: &Policy) -> bool {
+        let unleased = if policy.is_fair { self.ready.len() } else { 0 };
+        self.open.len() - self.waiting.len() - self.fenced_count - unleased < policy.in_flight_max
+            && self.open.len() < SUBSCRIPTION_OPEN_MAX
     }
 
     /// Returns how many more records may be leased. More than that can become ready when retry
     /// delays end.
     #[must_use]
     pub fn leases_left(&self, policy: &Policy) -> usize {
-        policy.in_flight_max.saturating_sub(self.leased_count + self.leases_ahead().count())
+        let early = self.early.values().filter(|open| matches!(open.status, Status::InFlight { .. }));
+        policy.in_flight_max.saturating_sub(self.leased_count + self.leases_ahead().count() + early.count())
     }
 
-    /// Returns `true` if the record that was just scanned may be leased. Only restored leases further
-    /// ahead can prevent that.
+    /// Returns `true` if one more record may be leased.
     pub(crate) fn may_lease(&self, policy: &Policy) -> bool {
-        self.leased_count + self.resumed.listed.len() < policy.in_flight_max || self.leases_left(policy) > 0
+        self.leased_count + self.resumed.listed.len() + self.early.len() < policy.in_flight_max
+            || self.leases_left(policy) > 0
     }
 
     /// Returns `true` if another record may be scanned.
     #[must_use]
     pub fn has_room(&self, policy: &Policy) -> bool {
-        (!self.is_full(policy) || self.drops(policy)) && self.delayed_count() < SUBSCRIPTION_DELAYED_MAX
+        if self.is_replaying() && (policy.is_fair || !self.parked.is_empty() && self.can_open(policy)) {
+            // Turns and parked records wait for the end of the replay.
+            return true;
+        }
+        let has_room = if policy.is_fair {
+            self.queues.len() < SUBSCRIPTION_FAIR_KEYS_MAX
+        } else {
+            !self.is_full(policy) || self.drops(policy)
+        };
+        has_room
+            && self.delayed_count() < SUBSCRIPTION_DELAYED_MAX
+            && self.parked.len() < SUBSCRIPTION_RETRIES_MAX
     }
 
     /// Returns `true` if the oldest open record may be dropped. A dead record is never dropped.
@@ -296,13 +331,20 @@ impl Progress {
         policy.drops_oldest && !self.open.first_key_value().is_some_and(is_dead)
     }
 
-    /// Settles the oldest record and returns its offset if open and held records exceed the limit.
+    /// Settles the oldest record and returns its offset if the unsettled records exceed the limit.
     pub fn drop_oldest(&mut self, policy: &Policy) -> Option<u64> {
-        if !self.drops(policy) || self.open.len() + self.held.len() <= policy.in_flight_max {
+        if !self.drops(policy) || self.tracked_count() <= policy.in_flight_max as u64 {
             return None;
         }
-        let oldest = *self.open.keys().next().expect("the limit is exceeded");
-        self.settle(oldest);
+        let oldest = self.oldest_tracked()?;
+        if self.open.contains_key(&oldest) || self.parked.get(oldest).is_some() {
+            self.settle(oldest);
+        } else {
+            // An evicted record must be found first.
+            let &(_, key) = self.queues.by_first().first()?;
+            self.queues.get(key)?.position(oldest)?;
+            self.remove_from_backlog(oldest, key);
+        }
         Some(oldest)
     }
 
@@ -315,14 +357,28 @@ impl Progress {
     /// Registers the next scanned record and settles any skipped offsets. `key` is its key hash, or
     /// 0.
     pub fn offer(&mut self, policy: &Policy, offset: u64, key: u64, now_ns: i64) -> Offer {
+        self.admit(policy, offset, Origin::appended(key, self.scanned_ns), now_ns)
+    }
+
+    #[inline]
+    fn admit(&mut self, policy: &Policy, offset: u64, origin: Origin, now_ns: i64) -> Offer {
         debug_assert!(offset >= self.next, "record {offset} was already scanned, next is {}", self.next);
+        self.adopt_parked(policy);
         self.pass(offset);
+        let key = if origin.was_delayed { 0 } else { origin.key };
+        let (is_replayed, is_detached) = (self.is_replaying(), offset < self.resumed.replay_from);
+        let is_listed = is_replayed && self.resumed.listed.contains_key(&offset);
         let known = self.resumed.replay(offset, key, self.keyed_from);
         let leased_until_ns = self.resumed.leased_until_ns;
         self.advance(offset + 1);
+        if let Some(offer) = (is_replayed && !is_listed).then(|| self.paged_offer(offset, origin)).flatten() {
+            return offer;
+        }
         let attempts = match known {
             Some(Saved::Settled) => {
-                self.note_out_of_order(offset, key);
+                if !origin.was_delayed {
+                    self.note_out_of_order(offset, key);
+                }
                 return Offer::Settled;
             }
             Some(Saved::Open { attempts, .. } | Saved::Dead(attempts, _)) => attempts,
@@ -338,25 +394,28 @@ impl Progress {
                 Status::InFlight { until_ns: leased_until_ns, consumer: RESTORED_CONSUMER }
             }
             _ if attempts.are_used_up(policy) => Status::Dead(Cause::Attempts),
-            Some(Saved::Open { until_ns, .. }) if until_ns > now_ns => Status::Waiting { until_ns },
+            Some(Saved::Open { until_ns, .. }) if until_ns.min(origin.expiry_ns) > now_ns => {
+                Status::Waiting { until_ns: until_ns.min(origin.expiry_ns) }
+            }
             _ => Status::Ready,
         };
-        let open = Open::new(key, attempts, status, self.scanned_ns);
-        if policy.by_key && key != 0 {
-            if let Some(rest) = self.overflows.get_mut(&key) {
-                rest.last = offset;
-                rest.count += 1;
-                self.overflow_count += 1;
+        let open = Open { is_detached, ..Open::with_origin(origin, attempts, status) };
+        let is_ordered = policy.by_key && key != 0;
+        if is_listed {
+            if is_ordered && !self.claim_key(offset, key, is_detached) {
+                self.due_ns = self.due_ns.min(status.until_ns());
+                self.early.insert(offset, open);
                 return Offer::Blocked;
             }
-            if self.hold_back(offset, open) {
-                if self.held.len() - self.early_count >= policy.held_max {
-                    self.evict_heaviest_key(policy);
-                }
-                return Offer::Blocked;
-            }
+        } else if !origin.was_delayed && self.hold(policy, offset, key) {
+            return Offer::Blocked;
+        } else if is_ordered {
+            self.set_blocker(key, offset);
         }
         self.enter(offset, open);
+        if matches!(status, Status::InFlight { .. }) {
+            self.begin_turn(policy, offset);
+        }
         if status == Status::Ready {
             Offer::Ready
         } else {
@@ -364,16 +423,29 @@ impl Progress {
         }
     }
 
-    /// Looks up an open record, held or not.
+    /// Returns the state of a replayed, unlisted record if the progress pages determine it.
+    fn paged_offer(&self, offset: u64, origin: Origin) -> Option<Offer> {
+        if self.parked.get(offset).is_some() {
+            return Some(Offer::Blocked);
+        }
+        let rest = self
+            .queues
+            .get(origin.key)?
+            .overflow
+            .filter(|rest| offset <= rest.last && !origin.was_delayed)?;
+        Some(if offset < rest.from { Offer::Settled } else { Offer::Blocked })
+    }
+
+    /// Looks up a listed record, whether or not it is behind a blocker.
     fn find(&mut self, offset: u64) -> Option<&mut Open> {
-        self.open.get_mut(&offset).or_else(|| self.held.get_mut(&offset))
+        self.open.get_mut(&offset).or_else(|| self.early.get_mut(&offset))
     }
 
     /// Adds an open record that is not held.
     fn enter(&mut self, offset: u64, open: Open) {
         debug_assert!(offset < self.next, "record {offset} was not scanned");
         debug_assert!(
-            !self.open.contains_key(&offset) && !self.held.contains_key(&offset),
+            !self.open.contains_key(&offset) && !self.early.contains_key(&offset),
             "record {offset} is already open"
         );
         self.count_in(offset, open.status);
@@ -389,7 +461,7 @@ impl Progress {
             Status::Fenced => self.fenced_count += 1,
             Status::Suspect => {}
             Status::InFlight { .. } => self.leased_count += 1,
-            Status::Waiting { .. } => self.waiting_count += 1,
+            Status::Waiting { .. } => _ = self.waiting.insert(offset),
         }
         self.due_ns = self.due_ns.min(status.until_ns());
     }
@@ -404,15 +476,14 @@ impl Progress {
             }
             return;
         }
-        if let Some(held) = self.held.get_mut(&offset) {
+        if let Some(held) = self.early.get_mut(&offset) {
             held.status = status;
             self.due_ns = self.due_ns.min(status.until_ns());
             return;
         }
         let open = self.open.get_mut(&offset).expect("only an open record has a status");
         let (before, size) = (std::mem::replace(&mut open.status, status), open.size);
-        debug_assert!(!self.ready.contains(&offset), "record {offset} is still in the ready set");
-        self.release(before, size);
+        self.count_out(offset, before, size);
         self.count_in(offset, status);
     }
 
@@ -448,57 +519,61 @@ impl Progress {
         if self.next >= self.resumed.end && !is_needless {
             // Keep only records that were acknowledged before being scanned.
             let listed = self.resumed.listed.split_off(&self.next);
-            self.resumed = Resumed { listed, ..Resumed::default() };
+            self.resumed =
+                Resumed { listed, has_new_parked: self.resumed.has_new_parked, ..Resumed::default() };
         }
     }
 
-    /// Removes an open record. Unless it was held itself, this unblocks the next record of its key.
+    /// Removes an open or parked record. If it was the blocker of its key, this unblocks the next one.
     pub fn settle(&mut self, offset: u64) {
-        let Some(open) = self.open.remove(&offset) else { return self.settle_held(offset) };
-        match open.status {
+        self.end_turn(offset);
+        let Some(open) = self.open.remove(&offset) else {
+            match self.early.remove(&offset) {
+                Some(open) => self.release_key(offset, open.key),
+                None => self.settle_parked(offset),
+            }
+            return;
+        };
+        self.count_out(offset, open.status, open.size);
+        if !open.was_delayed {
+            if self.is_replaying() {
+                self.resumed.settle(offset, open.key);
+            }
+            self.release_key(offset, open.key);
+        }
+    }
+
+    fn count_out(&mut self, offset: u64, status: Status, size: u32) {
+        match status {
             Status::Ready => _ = self.ready.remove(&offset),
             Status::Dead(_) => self.dead_count -= 1,
-            Status::InFlight { .. } | Status::Waiting { .. } => self.release(open.status, open.size),
             Status::Fenced => self.fenced_count -= 1,
             Status::Suspect => {}
-        }
-        if self.next < self.resumed.end {
-            self.resumed.settle(offset, open.key);
-        }
-        if !self.out_of_order.is_empty() {
-            self.out_of_order.retain(|at, key| *key != open.key || (1..*at).contains(&open.later));
-        }
-        if open.later != 0 {
-            let later = self.held.remove(&open.later).expect("it was held by this one");
-            self.early_count -= usize::from(open.later < self.keyed_from);
-            self.count_held_out(open.key);
-            self.enter(open.later, later);
-        } else if self.newest.get(&open.key).is_some_and(|newest| newest.offset == offset) {
-            self.free(open.key, offset);
-        }
-    }
-
-    fn release(&mut self, before: Status, size: u32) {
-        self.leased_count -= usize::from(matches!(before, Status::InFlight { .. }));
-        match before {
-            Status::Waiting { .. } => self.waiting_count -= 1,
-            Status::InFlight { consumer: RESTORED_CONSUMER, .. } => self.inherited_count -= 1,
-            Status::InFlight { consumer, .. } => self.released.push((consumer, size)),
-            _ => {}
+            Status::Waiting { .. } => _ = self.waiting.remove(&offset),
+            Status::InFlight { consumer, .. } => {
+                self.leased_count -= 1;
+                if consumer == RESTORED_CONSUMER {
+                    self.inherited_count -= 1;
+                } else {
+                    self.released.push((consumer, size));
+                }
+            }
         }
     }
 
     /// Settles everything below `start_offset` and returns the number of records that were unsettled.
     pub fn settle_below(&mut self, start_offset: u64) -> u64 {
         let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
-        // Held records move into `open` as their predecessors are settled.
-        while let Some(offset) = self.open.keys().next().copied().filter(|offset| *offset < start_offset) {
-            self.settle(offset);
-            count += 1;
+        let before = self.tracked_count();
+        for key in self.remove_backlogs_below(start_offset) {
+            self.unblock(key);
         }
-        self.rescan_from = self.rescan_from.map(|rescan_from| rescan_from.max(start_offset));
+        while let Some(offset) = self.oldest_tracked().filter(|offset| *offset < start_offset) {
+            self.settle(offset);
+        }
+        count += before - self.tracked_count();
         count += self.skip_removed(start_offset);
-        self.cancelled = self.cancelled.split_off(&start_offset);
+        self.forget_cancellations_below(start_offset);
         count
     }
 

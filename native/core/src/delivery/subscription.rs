@@ -8,6 +8,7 @@
 
 mod acknowledge;
 mod assignment;
+mod batch_index;
 mod crash_isolation;
 mod in_flight;
 mod inspect;
@@ -17,6 +18,8 @@ mod page_reader;
 mod partition_growth;
 mod persistence;
 mod pull;
+mod reads;
+mod record_cache;
 mod redrive;
 mod removed_records;
 mod requests_and_stats;
@@ -26,6 +29,7 @@ mod seek;
 
 pub use super::shard_scope::PartitionId;
 pub use lag::Lag;
+pub use page_reader::Read;
 pub use partition_growth::KeyReport;
 pub use removed_records::Reconciled;
 pub use requests_and_stats::{
@@ -38,9 +42,11 @@ use super::shard_scope::Scope;
 use crate::credit::Allowance;
 use crate::edge::read::reader::Filter;
 use crate::log::Log;
+use batch_index::BatchIndex;
 use in_flight::InFlight;
 use local_partition::{Source, Unwritten};
 use page_reader::PageReader;
+use record_cache::RecordCache;
 use retention_hold::RetentionHold;
 use scan::Gaps;
 use std::collections::{BTreeSet, HashMap};
@@ -63,7 +69,11 @@ pub struct Subscription {
     seen: u64,
     /// Partitions that may have deliverable records.
     ready: ReadyQueue,
+    /// With fair delivery, partitions that may have keys that no scan has found yet.
+    unscanned: ReadyQueue,
     pages: PageReader,
+    index: BatchIndex,
+    cache: RecordCache,
     /// Partitions ordered by their next lease, retry or delay deadline.
     due: BTreeSet<(i64, u32)>,
     /// Partitions that may have dead records.
@@ -112,7 +122,10 @@ impl Subscription {
             pending_progress: HashMap::new(),
             seen: 0,
             ready: ReadyQueue::default(),
+            unscanned: ReadyQueue::default(),
             pages: PageReader::default(),
+            index: BatchIndex::default(),
+            cache: RecordCache::default(),
             due: BTreeSet::new(),
             dead: ReadyQueue::default(),
             delivered: ReadyQueue::default(),
@@ -179,6 +192,7 @@ impl Subscription {
     /// Updates in-flight counts and queues a partition for expiry, dead-lettering and persistence.
     fn schedule(&mut self, at: u32, unwritten: Unwritten) {
         let source = &mut self.sources[at as usize];
+        source.progress.park_retries(&self.policy);
         // With a retention hold, skipped records must be persisted too so that the hold advances.
         let is_behind =
             (self.holding.is_some() || self.is_followed) && source.held != source.progress.kept_from();
@@ -210,15 +224,22 @@ impl Subscription {
         self.forget_ended_trial();
         self.pages.clear_queue();
         self.due.clear();
-        for queue in [&mut self.ready, &mut self.dead, &mut self.delivered, &mut self.settled] {
+        for queue in
+            [&mut self.ready, &mut self.unscanned, &mut self.dead, &mut self.delivered, &mut self.settled]
+        {
             queue.clear();
         }
         for at in 0..self.sources.len() {
             let source = &mut self.sources[at];
-            (source.due_ns, source.awaits_page) = (i64::MAX, false);
+            (source.due_ns, source.awaits_page, source.awaits_records) = (i64::MAX, false, false);
             let unwritten = std::mem::replace(&mut source.unwritten, Unwritten::Nothing);
             self.changed(at as u32, unwritten);
         }
+    }
+
+    /// Allows progress pages once every member of the cluster can read them.
+    fn apply_features(&mut self, log: &Log) {
+        self.policy.allows_pages = !log.replication.features.has_members_below_level_10;
     }
 
     /// Returns the source index for a log partition handle, if it is served here.
@@ -243,7 +264,7 @@ impl Subscription {
         let some = self.sources.iter().skip(first).take(count);
         let known = some.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id));
         known.map(|source| {
-            let mut stats = source.stats(log, self.holding.is_some() || self.is_followed);
+            let mut stats = source.stats(log, &self.policy, self.holding.is_some() || self.is_followed);
             // The filter may reject unread records.
             stats.is_counted &=
                 self.filter.is_empty() || source.progress.next() >= stats.end || source.is_redrive(log);

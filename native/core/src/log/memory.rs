@@ -190,6 +190,12 @@ impl MemoryTier {
         Batch { envelope, base: entry.base, bytes: &bytes[ENVELOPE_LEN..total], entry: Some(entry) }
     }
 
+    /// Returns the LSN of an in-memory batch's entry.
+    #[must_use]
+    pub fn lsn_of(&self, batch: &Batch<'_>) -> Option<u64> {
+        self.ring.lsn_of(batch.entry?.position)
+    }
+
     /// Returns a zero-copy view of an in-memory batch that stays valid after eviction.
     #[must_use]
     pub fn lease(&self, batch: &Batch<'_>) -> Option<Slice> {

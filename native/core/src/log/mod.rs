@@ -90,8 +90,8 @@ pub use storage::Storage;
 pub use topic_admin::PutOutcome;
 pub use topics::config::{check_config, CleanupPolicy, Config};
 pub use topics::internal::{
-    key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, LEASES, MANIFESTS_ID, PROGRESS, SHARD_PROGRESS,
-    SUBSCRIPTIONS_ID,
+    key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, LEASES, MANIFESTS_ID, PROGRESS, PROGRESS_PAGE,
+    SHARD_PROGRESS, SUBSCRIPTIONS_ID,
 };
 pub use topics::kafka_config::KafkaConfig;
 pub use topics::new_record::{Expect, NewRecord, Options};

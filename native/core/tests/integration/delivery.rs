@@ -331,7 +331,7 @@ proptest! {
     ) {
         // `drop_oldest` never reaches the held limit.
         let held_max = if drops_oldest { 99 } else { held_max };
-        let policy = Policy { in_flight_max, held_max, by_key, retry_ns: vec![5, 20], attempts_max, drops_oldest };
+        let policy = Policy { in_flight_max, held_max, by_key, retry_ns: vec![5, 20], attempts_max, drops_oldest, ..Policy::default() };
         let mut twin = Twin::new(policy, keys);
         for op in ops {
             twin.apply(op);
@@ -353,7 +353,7 @@ proptest! {
     #[test]
     fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         if let Some(progress) = Progress::decode(&bytes) {
-            let policy = Policy { in_flight_max: 9, held_max: 99, by_key: true, retry_ns: vec![], attempts_max: 0, drops_oldest: false };
+            let policy = Policy { in_flight_max: 9, held_max: 99, by_key: true, retry_ns: vec![], attempts_max: 0, drops_oldest: false, ..Policy::default() };
             prop_assert!(Progress::decode(&progress.encode(&policy)).is_some());
         }
     }
@@ -369,6 +369,7 @@ fn the_largest_progress_fits_a_record() {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     let mut progress = Progress::new(0);
     let far = 1 << 27;
@@ -414,6 +415,7 @@ fn held_record_is_delivered_if_its_predecessor_vanishes_in_a_restart() {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     // The record expired, or a new filter excludes it.
     let mut progress = one_in_flight(&policy);
@@ -445,6 +447,7 @@ fn given_of_a_rest(unread: Option<u64>, over: Option<u64>) -> (Vec<u64>, u64) {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     let mut progress = Progress::new(0);
     for offset in 0..12 {
@@ -487,6 +490,7 @@ fn out_of_order_acks_survive_disabling_key_order() {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     let free = Policy { by_key: false, in_flight_max: 2, ..keyed.clone() };
     let mut progress = Progress::new(0);
@@ -519,6 +523,7 @@ fn terminated_record_stays_dead_when_key_order_is_enabled() {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     let keyed = Policy { by_key: true, ..free.clone() };
     let mut progress = Progress::new(0);
@@ -550,6 +555,7 @@ fn settle_dead_ignores_live_records() {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     let mut progress = Progress::new(0);
     progress.offer(&policy, 0, 1, 0);
@@ -570,6 +576,7 @@ fn ended_attempt_stays_stale_after_a_restart() {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     let mut progress = Progress::new(0);
     for offset in 0..2 {
@@ -593,6 +600,7 @@ fn deferred_attempt_is_not_counted() {
         retry_ns: vec![],
         attempts_max: 1,
         drops_oldest: false,
+        ..Policy::default()
     };
     let mut progress = Progress::new(0);
     progress.offer(&policy, 0, 1, 0);
@@ -619,6 +627,7 @@ fn last_attempt_keeps_its_lease_after_a_restart() {
         retry_ns: vec![],
         attempts_max: 1,
         drops_oldest: false,
+        ..Policy::default()
     };
     let mut before = Progress::new(0);
     before.offer(&policy, 0, 0, 0);
@@ -651,6 +660,7 @@ fn held_record_can_be_acked_during_its_last_attempt() {
         retry_ns: vec![],
         attempts_max: 1,
         drops_oldest: false,
+        ..Policy::default()
     };
     let keyed = Policy { by_key: true, ..free.clone() };
     let mut before = Progress::new(0);
@@ -697,6 +707,7 @@ fn drop_oldest_keeps_dead_records() {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: true,
+        ..Policy::default()
     };
     let mut progress = Progress::new(0);
     progress.offer(&policy, 0, 0, 0);
@@ -720,6 +731,7 @@ fn ack_survives_the_loss_of_an_earlier_ack_for_its_key() {
         retry_ns: vec![],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     let life = |progress: &Progress| {
         let mut progress = Progress::decode(&progress.encode(&policy)).unwrap();

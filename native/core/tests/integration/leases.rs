@@ -12,7 +12,15 @@ const SECOND_NS: i64 = 1_000_000_000;
 const START_NS: i64 = 1_700_000_000 * SECOND_NS + 1;
 
 fn policy(by_key: bool, attempts_max: u16) -> Policy {
-    Policy { in_flight_max: 6, held_max: 99, by_key, retry_ns: vec![], attempts_max, drops_oldest: false }
+    Policy {
+        in_flight_max: 6,
+        held_max: 99,
+        by_key,
+        retry_ns: vec![],
+        attempts_max,
+        drops_oldest: false,
+        ..Policy::default()
+    }
 }
 
 fn moved(progress: &Progress, policy: &Policy) -> Progress {

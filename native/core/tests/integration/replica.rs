@@ -1422,6 +1422,7 @@ fn subscriptions_wait_for_offsets_skipped_by_recovery() {
         retry_ns: vec![0],
         attempts_max: 0,
         drops_oldest: false,
+        ..Policy::default()
     };
     let starts = [Start::Earliest, Start::Latest, Start::Time(world.now_ns + 1)];
     let mut subscriptions = starts.map(|start| {

@@ -4,6 +4,8 @@
 //! stay listed until settled. With a hold, retention deletes only settled records.
 
 mod delays;
+mod large_queues;
+mod paged_model;
 mod queue_model;
 
 use proptest::prelude::*;
@@ -135,7 +137,7 @@ struct Token {
     is_revoked: bool,
 }
 
-struct Harness {
+pub struct Harness {
     log: Log,
     clock: Clock,
     encoded: EncodeCache,
@@ -185,8 +187,15 @@ impl Harness {
 
     fn with_held(in_flight_max: usize, held_max: usize, by_key: bool, drops_oldest: bool) -> Self {
         let log = new_log(1 << 20);
-        let policy =
-            Policy { in_flight_max, held_max, by_key, retry_ns: vec![RETRY], attempts_max: 0, drops_oldest };
+        let policy = Policy {
+            in_flight_max,
+            held_max,
+            by_key,
+            retry_ns: vec![RETRY],
+            attempts_max: 0,
+            drops_oldest,
+            ..Policy::default()
+        };
         let subscription = subscription(&log, &policy);
         Self {
             log,
@@ -234,7 +243,7 @@ impl Harness {
 
     /// Advances the hold and checks that retention deletes the excess below it.
     fn retire(&mut self) {
-        self.subscription.take_states(true, false);
+        self.subscription.take_states(&self.log, true, false);
         assert!(!self.subscription.advance_hold(&mut self.log, 0), "no sync is pending");
         assert!(!self.log.sweep(self.now_ns));
         for at in self.subscription.partition_stats(&self.log, 0, usize::MAX) {

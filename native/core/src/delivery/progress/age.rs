@@ -10,12 +10,26 @@ impl Progress {
     /// [`i64::MAX`]. Also returns the offset from which the log may have an earlier one.
     pub(crate) fn oldest_due(&self, start_offset: u64) -> (i64, Option<u64>) {
         let mut due_ns = self.schedule.as_deref().map_or(i64::MAX, Schedule::due_ns);
-        let rescan_from = self.rescan_from.filter(|_| self.free_count > 0);
-        for (_, open) in self.open.range(start_offset..).take(RELEASED_MAX) {
-            if !open.was_delayed {
-                return (due_ns.min(open.append_ns), rescan_from.map(|from| from.max(start_offset)));
+        for (_, parked) in self.parked.iter_from(start_offset).take(RELEASED_MAX) {
+            due_ns = due_ns.min(parked.since_ns);
+            if !parked.was_delayed {
+                break;
             }
-            due_ns = due_ns.min(open.delayed_until_ns);
+        }
+        let mut rescan_from = None;
+        let oldest =
+            self.queues.by_first().first().and_then(|(from, key)| Some((*from, self.queues.get(*key)?)));
+        if let Some((from, queue)) = oldest.filter(|(_, queue)| !queue.is_blocked) {
+            match queue.held.front() {
+                Some(held) => due_ns = due_ns.min(held.append_ns),
+                None => rescan_from = Some(from.max(start_offset)),
+            }
+        }
+        for (_, open) in self.open.range(start_offset..).take(RELEASED_MAX) {
+            due_ns = due_ns.min(open.since_ns);
+            if !open.was_delayed {
+                return (due_ns, rescan_from);
+            }
         }
         (due_ns, Some(rescan_from.unwrap_or(self.next).max(start_offset)))
     }

@@ -1,7 +1,8 @@
 //! Starts and ends delivery attempts: leases, acks, nacks, timeouts and dead records.
 
 use super::{
-    Attempts, Cause, Open, Policy, Progress, Saved, Stale, Status, Timeout, RESTORED_CONSUMER, SEEKS_MAX,
+    Attempts, Cause, Open, Parked, Policy, Progress, Saved, Stale, Status, Timeout, RESTORED_CONSUMER,
+    SEEKS_MAX,
 };
 use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 
@@ -95,6 +96,12 @@ impl Progress {
     /// # Errors
     /// `Stale` if the attempt has ended.
     pub fn ack(&mut self, offset: u64, attempt: u16, until_ns: i64, now_ns: i64) -> Result<(), Stale> {
+        // A previous leader may have delivered a parked record after it last persisted the state.
+        let is_newer = |(_, parked): (_, Parked)| parked.attempts.delivered < attempt && until_ns > now_ns;
+        if self.parked.get(offset).is_some_and(is_newer) {
+            self.settle(offset);
+            return Ok(());
+        }
         if offset < self.next {
             self.in_flight(offset, attempt)?;
             self.settle(offset);
@@ -154,6 +161,10 @@ impl Progress {
         let attempts = self.in_flight(offset, attempt)?;
         attempts.untried = attempts.untried.saturating_add(1).min(attempts.delivered);
         self.fail(policy, offset, now_ns.saturating_add(delay_ns), now_ns);
+        if self.ready.contains(&offset) {
+            // Its turn was not used.
+            self.begin_turn(policy, offset);
+        }
         Ok(())
     }
 
@@ -181,6 +192,7 @@ impl Progress {
     /// `Stale` if the attempt has ended.
     pub fn terminate(&mut self, offset: u64, attempt: u16) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?;
+        self.end_turn(offset);
         self.set_status(offset, Status::Dead(Cause::Terminated));
         Ok(())
     }
@@ -194,6 +206,7 @@ impl Progress {
         } else {
             Status::Waiting { until_ns }
         };
+        self.end_turn(offset);
         self.set_status(offset, status);
     }
 
@@ -211,7 +224,7 @@ impl Progress {
         let mut over = Vec::new();
         self.timeouts.clear();
         self.due_ns = i64::MAX;
-        for (offset, open) in self.open.iter().chain(self.held.range(..self.keyed_from)) {
+        for (offset, open) in self.open.iter().chain(&self.early) {
             match open.status {
                 Status::InFlight { until_ns, .. } | Status::Waiting { until_ns } if until_ns > now_ns => {
                     self.due_ns = self.due_ns.min(until_ns);
@@ -276,7 +289,7 @@ impl Progress {
 
     /// Marks the restored records that have no attempts left as dead. Their dead letters must not
     /// wait for a pull, because the idempotency key of one that is already stored would expire.
-    pub(crate) fn mark_exhausted(&mut self, policy: &Policy) {
+    pub(super) fn mark_exhausted(&mut self, policy: &Policy) {
         for (offset, known) in self.resumed.listed.range_mut(self.next..) {
             if let Saved::Open { attempts, is_in_flight: false, .. } = *known {
                 if attempts.are_used_up(policy) {

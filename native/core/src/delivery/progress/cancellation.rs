@@ -3,12 +3,14 @@
 //! A record that is tracked in memory is settled at once. Every cancelled offset is also persisted,
 //! so that a scan, a replay or a reload of the schedule skips it.
 
-use super::{Progress, Saved, Status};
+use super::{Policy, Progress, Saved, Status};
 use crate::delivery::due_index::Due;
 use crate::limits::SUBSCRIPTION_CANCELLED_MAX;
 
 /// Cancelled offsets that are remembered although no scan can reach them, to answer a retry.
 const HISTORY_COUNT: usize = 256;
+/// Cancellations that fit in the progress record, which is the limit while pages are not allowed.
+const LISTED_MAX: usize = 20_000;
 
 /// The result of [`Progress::cancel`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +21,7 @@ pub enum CancelOutcome {
     Leased,
     /// The record is already settled or dead.
     Settled,
-    /// The partition has reached `SUBSCRIPTION_CANCELLED_MAX`.
+    /// The partition has reached its limit of cancellations.
     LimitReached,
 }
 
@@ -28,13 +30,22 @@ impl Progress {
     ///
     /// If restored progress covers the record without listing it, only its key shows whether it is
     /// settled. The caller must have checked that.
-    pub fn cancel(&mut self, offset: u64, key: u64, due_ns: Option<i64>, now_ns: i64) -> CancelOutcome {
+    pub fn cancel(
+        &mut self,
+        policy: &Policy,
+        offset: u64,
+        key: u64,
+        due_ns: Option<i64>,
+        now_ns: i64,
+    ) -> CancelOutcome {
         if self.is_cancelled(offset) {
             return CancelOutcome::Cancelled;
         }
         let due = due_ns.map(|ns| Due { ns, offset }).filter(|due| self.is_delayed(offset, due.ns));
         let status = self.find(offset).map(|open| open.status);
         let listed = self.resumed.listed.get(&offset).copied().filter(|_| offset >= self.next);
+        let is_parked = self.parked.get(offset).is_some();
+        let is_held = due_ns.is_none() && self.is_in_backlog(offset, key);
         match (status, listed) {
             (Some(Status::InFlight { .. }), _) => return CancelOutcome::Leased,
             // A consumer may still be working under a lease that a crash did not preserve.
@@ -46,25 +57,26 @@ impl Progress {
             (Some(Status::Dead(_)), _) | (_, Some(Saved::Dead(..) | Saved::Settled)) => {
                 return CancelOutcome::Settled
             }
-            (None, None) if offset < self.next && due.is_none() && !self.is_pending(offset, key) => {
+            (None, None) if offset < self.next && due.is_none() && !is_parked && !is_held => {
                 return CancelOutcome::Settled
             }
             _ => {}
         }
-        for _ in 0..self.obsolete_cancellations() {
-            self.cancelled.pop_first();
-        }
-        if self.cancelled.len() >= SUBSCRIPTION_CANCELLED_MAX {
+        self.forget_cancellations();
+        if self.cancelled.len() >= if policy.allows_pages { SUBSCRIPTION_CANCELLED_MAX } else { LISTED_MAX } {
             return CancelOutcome::LimitReached;
         }
-        if status.is_some() {
+        if status.is_some() || is_parked {
             self.settle(offset);
         } else if listed.is_some() {
             self.resumed.listed.insert(offset, Saved::Settled);
+        } else if is_held {
+            self.remove_from_backlog(offset, key);
         } else if due.is_some() && !self.schedule.as_mut().is_some_and(|schedule| schedule.cancel(offset)) {
             return CancelOutcome::Settled;
         }
         self.cancelled.insert(offset);
+        self.pages.note_cancelled(offset);
         CancelOutcome::Cancelled
     }
 
@@ -81,6 +93,21 @@ impl Progress {
             return 0;
         }
         self.cancelled.range(from..end).count() as u64
+    }
+
+    /// Forgets the cancellations that no scan can reach, except the latest.
+    pub(super) fn forget_cancellations(&mut self) {
+        if self.cancelled.len() > HISTORY_COUNT {
+            let kept = self.cancelled.iter().nth(self.obsolete_cancellations()).copied();
+            self.forget_cancellations_below(kept.expect("the history is kept"));
+        }
+    }
+
+    /// The pages may keep these offsets until a checkpoint, because restoring them does no harm.
+    pub(super) fn forget_cancellations_below(&mut self, end: u64) {
+        while self.cancelled.first().is_some_and(|offset| *offset < end) {
+            self.cancelled.pop_first();
+        }
     }
 
     /// Returns how many of the lowest cancelled offsets may be forgotten.

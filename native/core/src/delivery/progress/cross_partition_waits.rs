@@ -22,7 +22,10 @@ impl Progress {
 
     /// Returns an append time before which [`Progress::unsettled_keys`] is complete. `end` is the partition's end offset.
     pub(crate) fn keys_known_until_ns(&self, end: u64, now_ns: i64) -> i64 {
-        if self.free_count > 0 {
+        let is_unknown = |(_, key): &(u64, u64)| {
+            self.queues.get(*key).is_some_and(|queue| !queue.is_blocked && queue.held.is_empty())
+        };
+        if !self.queues.starved().is_empty() || self.queues.loading().iter().any(is_unknown) {
             // The next record of some key has yet to be found in the log.
             0
         } else if self.next < end {
@@ -34,15 +37,20 @@ impl Progress {
 
     /// Returns the append time and key hash of the oldest unsettled record of each key.
     pub(crate) fn unsettled_keys(&self) -> impl Iterator<Item = (i64, u64)> + '_ {
-        self.open.values().filter(|open| open.key != 0).map(|open| (open.append_ns, open.key))
+        let open = self.open.values().filter(|open| !open.was_delayed).map(|open| (open.since_ns, open.key));
+        let parked = self.parked.iter_from(0).filter(|(_, parked)| !parked.was_delayed);
+        let held =
+            self.queues.turns().filter_map(|key| Some((self.queues.get(key)?.held.front()?.append_ns, key)));
+        open.chain(parked.map(|(_, parked)| (parked.since_ns, parked.key)))
+            .chain(held)
+            .filter(|(_, key)| *key != 0)
     }
 
     /// Withholds a ready record until [`Progress::unfence`] releases it. Returns `false` if the record need not wait.
     pub(crate) fn fence(&mut self, offset: u64) -> bool {
         let open = &self.open[&offset];
-        let must_wait = open.key != 0 && !open.is_in_order;
+        let must_wait = open.key != 0 && !open.was_delayed && !open.is_in_order;
         if must_wait {
-            self.ready.remove(&offset);
             self.set_status(offset, Status::Fenced);
         }
         must_wait
@@ -52,7 +60,7 @@ impl Progress {
     pub(crate) fn unfence(&mut self, is_in_order: impl Fn(u64, i64) -> bool) -> bool {
         let before = self.fenced_count;
         for (offset, open) in &mut self.open {
-            if open.status == Status::Fenced && is_in_order(open.key, open.append_ns) {
+            if open.status == Status::Fenced && is_in_order(open.key, open.since_ns) {
                 (open.status, open.is_in_order) = (Status::Ready, true);
                 self.ready.insert(*offset);
                 self.fenced_count -= 1;
@@ -87,6 +95,7 @@ impl Progress {
             _ => return false,
         }
         open.status = Status::Suspect;
+        self.begin_turn(policy, offset);
         true
     }
 

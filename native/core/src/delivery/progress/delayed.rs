@@ -1,14 +1,20 @@
 //! Keeps delayed records in the [`Schedule`] until they are due, and then opens them.
 //!
-//! A delayed record takes no part in key order, so it is tracked as if it had no key.
+//! A delayed record takes no part in key order, so its key matters only for fair delivery.
 
-use super::{Attempts, Offer, Open, Policy, Progress, Saved, Schedule, Status};
+use super::{Attempts, Offer, Open, Origin, Policy, Progress, Schedule, Status};
 use crate::delivery::due_index::Due;
 use std::ops::Range;
 
 impl Progress {
     /// Like [`Progress::offer`], for a record that must not be delivered before `due_ns`.
-    pub(crate) fn offer_delayed(&mut self, policy: &Policy, offset: u64, due_ns: i64, now_ns: i64) -> Offer {
+    pub(crate) fn offer_delayed(
+        &mut self,
+        policy: &Policy,
+        Due { ns: due_ns, offset }: Due,
+        key: u64,
+        now_ns: i64,
+    ) -> Offer {
         // The reload finds pending records below `resumed.end`. `drop_oldest` must see every record.
         let is_new = offset >= self.resumed.end;
         if is_new && (due_ns > now_ns && !policy.drops_oldest || self.has_delayed()) {
@@ -23,7 +29,8 @@ impl Progress {
                 return Offer::Blocked;
             }
         }
-        let offer = self.open_delayed(policy, offset, due_ns, now_ns);
+        let origin = Origin::delayed(if policy.is_fair { key } else { 0 }, due_ns);
+        let offer = self.admit(policy, offset, origin, now_ns);
         if offer == Offer::Ready && due_ns > now_ns {
             // This also happens if the previous leader's clock was ahead.
             self.postpone(offset, due_ns);
@@ -34,7 +41,7 @@ impl Progress {
 
     /// Makes a ready record wait until `until_ns`, without using an attempt.
     pub(crate) fn postpone(&mut self, offset: u64, until_ns: i64) {
-        self.ready.remove(&offset);
+        self.end_turn(offset);
         self.set_status(offset, Status::Waiting { until_ns });
     }
 
@@ -45,10 +52,16 @@ impl Progress {
         self.open.values().filter(is_postponed).count() as u64
     }
 
-    fn open_delayed(&mut self, policy: &Policy, offset: u64, due_ns: i64, now_ns: i64) -> Offer {
-        let offer = self.offer(policy, offset, 0, now_ns);
-        self.open.entry(offset).and_modify(|open| (open.was_delayed, open.delayed_until_ns) = (true, due_ns));
-        offer
+    /// Returns `true` if [`Progress::release_due`] may have work to do, now or later.
+    #[inline]
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.has_delayed() || !self.parked.is_empty() || !self.queues.stored_keys().is_empty()
+    }
+
+    /// Returns `true` if a key waits for nothing but its turn or a rescan.
+    #[inline]
+    pub(crate) fn has_unblocked_keys(&self) -> bool {
+        self.queues.turns().len() > 0 || !self.queues.starved().is_empty()
     }
 
     /// Returns `true` if delayed records may be pending.
@@ -78,18 +91,30 @@ impl Progress {
         self.schedule.as_ref().is_some_and(|schedule| schedule.reload_ns() <= now_ns)
     }
 
-    /// Opens due records up to the in-flight limit. Returns `true` if there were any.
-    pub(crate) fn release_due(&mut self, policy: &Policy, now_ns: i64) -> bool {
-        let Some(mut schedule) = self.schedule.take() else { return false };
-        let before = self.open.len();
-        while !self.is_at_open_limit(policy) {
-            let Some(offset) = schedule.pop(now_ns) else { break };
-            let open = Open::new(0, Attempts::default(), Status::Ready, 0);
-            self.enter(offset, Open { was_delayed: true, delayed_until_ns: schedule.released_ns(), ..open });
+    /// Opens the parked, delayed and held records that are due, up to the in-flight limit. Returns
+    /// `true` if that gives a pull more to do.
+    pub fn release_due(&mut self, policy: &Policy, now_ns: i64) -> bool {
+        self.adopt_parked(policy);
+        let mut has_work = self.release_parked(policy, now_ns) | self.load_starved_keys();
+        has_work |= self.release_delayed(policy, now_ns);
+        while !policy.is_fair && self.take_turn(policy).is_some() {
+            has_work = true;
         }
         // Overdue work waits for a pull or an acknowledgement, so it needs no timer.
-        let deadlines = [schedule.due_ns(), schedule.reload_ns()];
-        self.release_ns = deadlines.into_iter().filter(|ns| *ns > now_ns).min().unwrap_or(i64::MAX);
+        let delayed = self.schedule.iter().flat_map(|schedule| [schedule.due_ns(), schedule.reload_ns()]);
+        let deadlines = delayed.chain(self.parked.earliest().map(|due| due.ns));
+        self.release_ns = deadlines.filter(|ns| *ns > now_ns).min().unwrap_or(i64::MAX);
+        has_work
+    }
+
+    fn release_delayed(&mut self, policy: &Policy, now_ns: i64) -> bool {
+        let Some(mut schedule) = self.schedule.take() else { return false };
+        let before = self.open.len();
+        while if policy.is_fair { self.can_queue() } else { !self.is_full(policy) } {
+            let Some(offset) = schedule.pop(now_ns) else { break };
+            let origin = Origin::delayed(0, schedule.released_ns());
+            self.enter(offset, Open::with_origin(origin, Attempts::default(), Status::Ready));
+        }
         self.schedule = schedule.floor().map(|_| schedule);
         self.open.len() > before
     }
@@ -111,30 +136,5 @@ impl Progress {
     /// Advances the reload to `to`. When it ends, returns the number of records that were not found.
     pub(crate) fn advance_reload(&mut self, to: u64) -> u64 {
         self.schedule.as_mut().map_or(0, |schedule| schedule.advance_reload(to))
-    }
-
-    /// Returns where a replay of `listed` can start if that is after its first record; otherwise 0.
-    ///
-    /// A released record may be days behind the others. It holds back no key, so a replay need not
-    /// read the log from there.
-    pub(super) fn replay_from(&self, listed: &[(u64, Saved)], end: u64) -> u64 {
-        let was_delayed = |(offset, _): &&(u64, Saved)| {
-            *offset < self.resumed.replay_from || self.open.get(offset).is_some_and(|open| open.was_delayed)
-        };
-        match listed.iter().take_while(was_delayed).count() {
-            0 => 0,
-            count => listed.get(count).map_or(end, |(offset, _)| end.min(*offset)),
-        }
-    }
-
-    /// Reopens the restored records below [`Progress::replay_from`] without reading the log.
-    pub(crate) fn reopen_released(&mut self, policy: &Policy, now_ns: i64) {
-        let to = self.resumed.replay_from;
-        while self.next < to {
-            match self.resumed.listed.range(self.next..to).next() {
-                Some((&offset, _)) => _ = self.open_delayed(policy, offset, now_ns, now_ns),
-                None => self.advance(to),
-            }
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! Encodes and decodes progress records. See `docs/design/formats.md`.
 
+use super::paged_record::unbundle;
 use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
 use crate::delivery::lease_record;
@@ -56,20 +57,28 @@ impl Saved {
 }
 
 impl Progress {
-    /// Serializes the state for [`Progress::decode`].
+    /// Serializes the whole state for [`Progress::decode`].
     #[must_use]
     pub fn encode(&self, policy: &Policy) -> Vec<u8> {
-        self.write(policy, &self.listed())
+        self.bundle_paged_state(&self.encode_record(policy, false).0)
     }
 
-    /// Serializes the state and, if needed, the lease record for [`Progress::inherit`].
+    /// Serializes the whole state and, if needed, the lease record for [`Progress::inherit`].
     #[must_use]
     pub fn encode_with_leases(&self, policy: &Policy) -> (Vec<u8>, Option<Vec<u8>>) {
+        let (record, leases) = self.encode_record(policy, true);
+        (self.bundle_paged_state(&record), leases)
+    }
+
+    /// Returns the progress record, which omits what is in pages, and optionally the lease record.
+    #[must_use]
+    pub fn encode_record(&self, policy: &Policy, with_leases: bool) -> (Vec<u8>, Option<Vec<u8>>) {
         let listed = self.listed();
-        let state = self.write(policy, &listed);
+        let (replay_from, origins) = self.replay_from(&listed);
+        let record = self.add_paged_state(self.write(policy, &listed, replay_from), &origins);
         let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
-        let leases = lease_record::encode(&state, self.last_lease_ns(&listed), ends);
-        (state, leases)
+        let leases = with_leases.then(|| lease_record::encode(&record, self.last_lease_ns(&listed), ends));
+        (record, leases.flatten())
     }
 
     /// Returns the latest lease expiry.
@@ -82,13 +91,13 @@ impl Progress {
 
     /// Returns the records that the persisted state must list, in offset order.
     pub(super) fn listed(&self) -> Vec<(u64, Saved)> {
-        let open = self.open.iter().chain(self.held.range(..self.keyed_from));
+        let open = self.open.iter().chain(&self.early);
         let mut listed: Vec<_> =
             open.map(|(offset, open)| (*offset, Saved::new(open.attempts, open.status))).collect();
-        let has_settled = self.free_count > 0 || !self.out_of_order.is_empty();
-        if self.early_count > 0 || has_settled || !self.resumed.listed.is_empty() {
+        let has_settled = !self.anchors.is_empty() || !self.out_of_order.is_empty();
+        if !self.early.is_empty() || has_settled || !self.resumed.listed.is_empty() {
             listed.extend(self.resumed.listed.iter().map(|(offset, known)| (*offset, *known)));
-            let settled = self.settled_before_overflows().chain(self.out_of_order.keys().copied());
+            let settled = self.anchors.values().chain(self.out_of_order.keys()).copied();
             listed.extend(settled.map(|offset| (offset, Saved::Settled)));
             listed.sort_unstable_by_key(|(offset, _)| *offset);
             // A settled record may come from more than one of these sources.
@@ -97,16 +106,15 @@ impl Progress {
         listed
     }
 
-    fn write(&self, policy: &Policy, listed: &[(u64, Saved)]) -> Vec<u8> {
+    fn write(&self, policy: &Policy, listed: &[(u64, Saved)], replay_from: u64) -> Vec<u8> {
         self.check_invariants();
         let end = self.next.max(self.resumed.end);
         // Without key order, records are settled in any order and all open ones are listed.
         let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };
-        let replay_from = self.replay_from(listed, end);
         let is_long = listed.len() > SUBSCRIPTION_IN_FLIGHT_MAX
             && listed.iter().filter(|(_, known)| *known != Saved::Settled).count()
                 > SUBSCRIPTION_IN_FLIGHT_MAX;
-        let version = if !self.cancelled.is_empty() {
+        let version = if !self.cancelled.is_empty() && !self.pages.has_cancellations {
             VERSION_WITH_CANCELLATIONS
         } else if self.has_delayed() || replay_from != 0 || is_long {
             VERSION_WITH_DELAYS
@@ -137,9 +145,16 @@ impl Progress {
         out
     }
 
-    /// Parses the output of [`Progress::encode`]; `None` if it is corrupt or of an unknown version.
+    /// Parses the output of [`Progress::encode`] or of [`bundle`](super::bundle). Returns `None` if it
+    /// is corrupt or of an unknown version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (record, pages) = unbundle(bytes)?;
+        Self::decode_with_pages(record, pages)
+    }
+
+    /// Parses a record of version 2 to 5.
+    pub(super) fn decode_unpaged(bytes: &[u8]) -> Option<Self> {
         let bytes = compression::decompress(bytes)?;
         let (head, rest) = bytes.split_first_chunk()?;
         let (count, rest) = rest.split_first_chunk()?;
@@ -201,7 +216,7 @@ impl Progress {
     #[must_use]
     pub fn inherit(bytes: &[u8], leases: &[u8]) -> Option<Self> {
         let mut progress = Self::decode(bytes)?;
-        let ends = lease_record::Ends::decode(bytes, progress.resumed.leased_until_ns, leases);
+        let ends = lease_record::Ends::decode(unbundle(bytes)?.0, progress.resumed.leased_until_ns, leases);
         for (offset, known) in &mut progress.resumed.listed {
             if let Saved::Open { is_in_flight: true, until_ns, .. } = known {
                 *until_ns = ends.of(*offset);

@@ -1,7 +1,8 @@
 //! Reports the delivery state of one record without changing it.
 
+use super::parking::OVERDUE_NS;
 use super::{Attempts, Policy, Progress, Saved, Status};
-use crate::limits::SUBSCRIPTION_OPEN_MAX;
+use crate::limits::{SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX};
 
 /// The delivery state of one record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,9 +54,10 @@ impl RecordState {
 }
 
 impl Progress {
-    /// Returns the state of the record at `offset`. `key` is its key hash, or 0.
+    /// Returns the state of the record at `offset`. `key` is its key hash or 0, and `None` if it was
+    /// published with a delay.
     #[must_use]
-    pub fn state_of(&self, policy: &Policy, offset: u64, key: u64) -> RecordState {
+    pub fn state_of(&self, policy: &Policy, offset: u64, key: Option<u64>) -> RecordState {
         if self.is_cancelled(offset) {
             return RecordState::named("cancelled");
         }
@@ -65,13 +67,27 @@ impl Progress {
         if let Some(saved) = self.resumed.listed.get(&offset).filter(|_| offset >= self.next) {
             return RecordState::of_saved(*saved);
         }
+        let is_held =
+            self.early.contains_key(&offset) || key.is_some_and(|key| self.is_in_backlog(offset, key));
+        let key = key.unwrap_or(0);
         let is_keyed = policy.by_key && key != 0;
-        let blocker = self.open.range(..offset).find(|(_, open)| is_keyed && open.key == key);
+        let blocker = self.blockers.get(&key).filter(|at| **at < offset);
+        if let Some((due, parked)) = self.parked.get(offset).filter(|_| blocker.is_none()) {
+            let status = if matches!(due.ns, 0 | OVERDUE_NS) {
+                Status::Ready
+            } else {
+                Status::Waiting { until_ns: due.ns }
+            };
+            return RecordState::of_status(status, parked.attempts);
+        }
+        let is_unsettled = is_held || self.parked.get(offset).is_some() || self.is_unscanned(offset, key);
         let name = match blocker {
-            _ if !self.is_pending(offset, key) => "settled",
-            Some((at, _)) => return RecordState { blocker: Some(*at), ..RecordState::named("held") },
+            _ if !is_unsettled => "settled",
+            Some(at) => return RecordState { blocker: Some(*at), ..RecordState::named("held") },
             None if self.has_room(policy) => "unread",
-            None if self.waiting_count > 0 && self.unsettled_count() >= SUBSCRIPTION_OPEN_MAX => {
+            None if self.parked.len() >= SUBSCRIPTION_RETRIES_MAX
+                || !self.waiting.is_empty() && self.unsettled_count() >= SUBSCRIPTION_OPEN_MAX =>
+            {
                 "retry_limit"
             }
             None => "full",
@@ -96,11 +112,11 @@ impl Progress {
         start_offset > 0 && unloaded.is_some_and(|range| range.start <= start_offset)
     }
 
-    /// Returns `true` if a record that is neither open nor listed is known to be unsettled.
-    pub(super) fn is_pending(&self, offset: u64, key: u64) -> bool {
+    /// Returns `true` if a record that the scan has not reached, and that is not listed, is known to be
+    /// unsettled.
+    fn is_unscanned(&self, offset: u64, key: u64) -> bool {
         if offset < self.next {
-            let overflow = self.overflows.get(&key);
-            return self.held.contains_key(&offset) || overflow.is_some_and(|rest| offset >= rest.from);
+            return false;
         }
         let follows_listed = self.resumed.has_unknown_keys || self.resumed.keys.contains_key(&key);
         offset >= self.resumed.end || (key != 0 && offset >= self.keyed_from && follows_listed)

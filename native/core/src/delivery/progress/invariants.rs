@@ -4,8 +4,8 @@
 
 use super::{Policy, Progress, Status, RESTORED_CONSUMER};
 
-/// Key order is not checked above this many held records, which the callers do not otherwise visit.
-const CHECKED_HELD_MAX: usize = 256;
+/// The queues are not checked above this many records, which the callers do not otherwise visit.
+const CHECKED_COUNT_MAX: u64 = 256;
 
 impl Progress {
     /// Returns whether one more lease stays within the in-flight limit.
@@ -21,9 +21,8 @@ impl Progress {
             return;
         }
         self.check_open_records();
-        self.check_overflows();
-        if self.held.len() <= CHECKED_HELD_MAX {
-            self.check_key_order();
+        if self.tracked_count() <= CHECKED_COUNT_MAX {
+            self.check_queues();
         }
     }
 
@@ -52,48 +51,34 @@ impl Progress {
         assert_eq!(ready.next(), None, "wrong set of ready records");
         assert_eq!(self.leased_count, leased, "wrong number of leases");
         assert_eq!(self.inherited_count, inherited, "wrong number of restored leases");
-        assert_eq!(self.waiting_count, waiting, "wrong number of retries");
+        assert_eq!(self.waiting.len(), waiting, "wrong number of retries");
         assert_eq!(self.fenced_count, fenced, "wrong number of fenced records");
         assert_eq!(self.dead_count, dead, "wrong number of dead records");
     }
 
-    /// Checks that each key's records form one ascending list, in which all but the first are held.
-    fn check_key_order(&self) {
-        let (mut keys_count, mut held_total) = (0, 0);
-        for (&first, open) in &self.open {
-            let Some(newest) = self.newest.get(&open.key) else { continue };
-            let (mut last, mut later, mut held_count) = (first, open.later, 0);
-            while later != 0 {
-                let held = self.held.get(&later).expect("the later records of a key are held");
-                assert!(last < later && held.key == open.key, "record {later} must not follow {last}");
-                (last, later, held_count) = (later, held.later, held_count + 1);
+    /// Checks that every queue can make progress, and that a restore would find its records.
+    fn check_queues(&self) {
+        for (key, offset) in &self.blockers {
+            let parked = self.parked.get(*offset).map(|(_, parked)| parked.key);
+            let found = self.open.get(offset).map(|open| open.key).or(parked);
+            assert_eq!(found, Some(*key), "blocker {offset} is neither open nor parked");
+        }
+        for (key, queue) in self.queues.iter() {
+            let blocker = self.blockers.get(&key);
+            assert_eq!(queue.is_blocked, blocker.is_some(), "key {key:#x} has the wrong blocker");
+            assert!(queue.held.iter().is_sorted_by_key(|held| held.offset), "key {key:#x} is out of order");
+            let active = self.open.values().filter(|open| open.key == key && open.has_turn).count();
+            assert_eq!(queue.active_count, active, "key {key:#x} has the wrong number of active records");
+            assert!(
+                queue.due.iter().all(|offset| self.parked.get(*offset).is_some()),
+                "key {key:#x} lost a retry"
+            );
+            if let Some(backlog) = queue.backlog().filter(|_| !queue.is_stored) {
+                let is_anchored = self.anchors.contains_key(&key) && queue.held.is_empty();
+                let is_inferred = |offset: &u64| *offset < backlog.first && !self.is_detached(*offset);
+                assert!(blocker.is_some_and(is_inferred) || is_anchored, "a replay would miss key {key:#x}");
             }
-            assert_eq!(newest.offset, last, "wrong newest record for the key of record {first}");
-            assert_eq!(newest.held_count, held_count, "wrong number of records held by record {first}");
-            keys_count += 1;
-            held_total += held_count;
         }
-        assert_eq!(self.newest.len(), keys_count, "each key must have one record that is not held");
-        assert_eq!(self.held.len(), held_total, "a held record has no predecessor");
-        assert_eq!(
-            self.early_count,
-            self.held.range(..self.keyed_from).count(),
-            "wrong number of held records that predate key order"
-        );
-    }
-
-    fn check_overflows(&self) {
-        let (mut evicted, mut rescans, mut free) = (0, 0, 0);
-        for (key, overflow) in &self.overflows {
-            let is_free = !self.newest.contains_key(key);
-            assert!(!is_free || overflow.after.is_some(), "key {key:#x} has no open record and no rescan");
-            evicted += overflow.count;
-            rescans += usize::from(overflow.after.is_some());
-            free += usize::from(is_free);
-        }
-        assert_eq!(self.overflow_count, evicted, "wrong number of evicted records");
-        assert_eq!(self.rescan_count, rescans, "wrong number of keys in the rescan");
-        assert_eq!(self.free_count, free, "wrong number of keys without an open record");
-        assert_eq!(self.rescan_from.is_some(), rescans > 0, "a rescan runs exactly while it has keys");
+        assert!(self.anchors.keys().all(|key| self.queues.get(*key).is_some()), "an anchor has no backlog");
     }
 }

@@ -1,204 +1,185 @@
-//! Holds records behind earlier ones with the same key, and rescans for those evicted from memory.
+//! Holds records behind earlier ones with the same key, and unblocks them in offset order.
 
-use super::{Attempts, Open, Policy, Progress, Status};
-
-/// A key with more than `held_max / HELD_SHARE` held records is eligible for eviction.
-const HELD_SHARE: usize = 8;
-
-/// The newest tracked open record of a key, and the key's number of held records.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Newest {
-    pub offset: u64,
-    pub held_count: usize,
-}
-
-/// Held records of one key that were evicted from memory and must be found by rescanning the log.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Overflow {
-    /// All of the records are in `from..=last`.
-    pub from: u64,
-    pub last: u64,
-    /// Number of records when first scanned. Some may expire and unreadable ones may reappear, so
-    /// only the offset range shows when a rescan is complete.
-    pub count: u64,
-    /// Offset of the key's last settled record. Set while a rescan for this key is in progress.
-    pub after: Option<u64>,
-}
+use super::key_queues::{Held, KeyQueue};
+use super::{Attempts, Open, Origin, Policy, Progress, Status};
 
 impl Progress {
     /// Returns the number of records blocked by key order.
     #[must_use]
-    pub fn held_count(&self) -> u64 {
-        (self.held.len() - self.early_count) as u64 + self.overflow_count
+    pub fn held_count(&self, policy: &Policy) -> u64 {
+        let turns = self.queues.turns().len() as u64;
+        if policy.by_key {
+            self.queues.backlog_count().saturating_sub(turns)
+        } else {
+            0
+        }
     }
 
-    /// Returns the offset of the first held record of each key.
-    pub fn next_of_keys(&self) -> impl Iterator<Item = u64> + '_ {
-        self.open.values().map(|open| open.later).filter(|later| *later != 0)
+    /// Returns the offset of a key's blocker, or else of the start of its backlog.
+    fn oldest_of_key(&self, key: u64) -> Option<u64> {
+        self.blockers.get(&key).copied().or_else(|| Some(self.queues.get(key)?.backlog()?.first))
     }
 
-    /// Remembers a settled record whose key has an open record. A replay would otherwise reopen it.
+    /// Remembers a settled record that follows an unsettled one with its key. A replay or a rescan
+    /// would otherwise reopen it.
     pub(super) fn note_out_of_order(&mut self, offset: u64, key: u64) {
-        if offset >= self.keyed_from && self.newest.contains_key(&key) {
+        let is_inferred = offset >= self.keyed_from && self.blockers.get(&key).is_some_and(|at| *at < offset);
+        let backlog = self.queues.get(key).and_then(KeyQueue::backlog);
+        if is_inferred || backlog.is_some_and(|backlog| backlog.first <= offset) {
             self.out_of_order.insert(offset, key);
         }
     }
 
-    /// Registers the newest record of a key. Holds it and returns `true` if an earlier one is open.
-    pub(super) fn hold_back(&mut self, offset: u64, open: Open) -> bool {
-        let Some(newest) = self.newest.get_mut(&open.key) else {
-            self.newest.insert(open.key, Newest { offset, held_count: 0 });
+    /// Adds a record that was never delivered to its key's backlog, if it has to wait there.
+    pub(super) fn hold(&mut self, policy: &Policy, offset: u64, key: u64) -> bool {
+        let blocker = self.blockers.get(&key).filter(|_| policy.by_key).copied();
+        let has_backlog = || self.queues.get(key).is_some_and(|queue| queue.backlog().is_some());
+        if !policy.is_fair && blocker.is_none() && !has_backlog() {
             return false;
-        };
-        let before = std::mem::replace(&mut newest.offset, offset);
-        debug_assert!(before < offset, "record {offset} is held by the later record {before}");
-        newest.held_count += 1;
-        self.find(before).expect("the newest of a key is open").later = offset;
-        self.due_ns = self.due_ns.min(open.status.until_ns());
-        self.held.insert(offset, open);
-        self.early_count += usize::from(offset < self.keyed_from);
+        }
+        let is_stored = policy.is_fair || blocker.is_some_and(|blocker| self.is_detached(blocker));
+        let append_ns = self.scanned_ns;
+        self.queues.update(key, |queue| {
+            queue.is_blocked = blocker.is_some();
+            queue.is_stored |= is_stored;
+            match &mut queue.overflow {
+                Some(rest) => (rest.last, rest.count) = (offset, rest.count + 1),
+                None => queue.held.push_back(Held { offset, append_ns }),
+            }
+        });
+        self.trim_queues(policy);
         true
     }
 
-    /// Evicts most held records of the heaviest key, so that it cannot block other keys. If no key
-    /// dominates, scanning simply pauses until records are settled.
-    pub(super) fn evict_heaviest_key(&mut self, policy: &Policy) {
-        let share = policy.held_max / HELD_SHARE;
-        let heaviest = self.newest.iter().max_by_key(|(_, newest)| newest.held_count);
-        let Some((&key, &Newest { held_count, .. })) =
-            heaviest.filter(|(_, newest)| newest.held_count > share)
-        else {
-            return;
+    /// Returns `true` if a restore does not read an unsettled record. A replay then cannot infer the
+    /// records behind it.
+    pub(super) fn is_detached(&self, offset: u64) -> bool {
+        self.open.get(&offset).or_else(|| self.early.get(&offset)).is_none_or(|open| open.is_detached)
+    }
+
+    /// Makes a record the blocker of its key. If an earlier record is unsettled, it queues the record
+    /// instead and returns `false`.
+    pub(super) fn claim_key(&mut self, offset: u64, key: u64, is_detached: bool) -> bool {
+        let Some(oldest) = self.oldest_of_key(key) else {
+            self.set_blocker(key, offset);
+            return true;
         };
-        let is_first = |(_, open): &(&u64, &Open)| open.key == key;
-        let (&first, _) =
-            self.open.iter().find(is_first).expect("the first open record of a key is not held");
-        let (mut last, mut kept) = (first, 0);
-        loop {
-            let later = self.find(last).expect("it is open").later;
-            // Records delivered before key order was enabled may have a lease or delay, so keep
-            // them.
-            if later == 0 || kept >= share / 2 && later >= self.keyed_from {
-                break;
+        let blocker = self.blockers.get(&key).copied();
+        if offset < oldest {
+            self.set_blocker(key, offset);
+        }
+        // Parked records are known before a replay finds the earlier listed ones.
+        if let Some(later) = if offset < oldest { blocker } else { Some(offset) } {
+            let is_stored = is_detached || blocker.is_some_and(|blocker| self.is_detached(blocker));
+            self.queues.update(key, |queue| {
+                queue.is_blocked = blocker.is_some();
+                queue.is_stored |= is_stored;
+                queue.early.insert(later);
+            });
+        }
+        offset < oldest
+    }
+
+    pub(super) fn set_blocker(&mut self, key: u64, offset: u64) {
+        self.blockers.insert(key, offset);
+        if self.queues.get(key).is_some() {
+            self.anchors.remove(&key);
+            self.queues.update(key, |queue| queue.is_blocked = true);
+        }
+    }
+
+    /// Takes a settled record out of the order of its key.
+    pub(super) fn release_key(&mut self, offset: u64, key: u64) {
+        if self.blockers.get(&key) == Some(&offset) {
+            self.blockers.remove(&key);
+            if let Some(queue) = self.queues.get(key) {
+                if queue.held.is_empty() && queue.overflow.is_some() && !queue.is_stored {
+                    self.anchors.insert(key, offset);
+                }
+                self.queues.update(key, |queue| queue.is_blocked = false);
+                self.unblock(key);
             }
-            (last, kept) = (later, kept + 1);
+        } else if self.queues.get(key).is_some_and(|queue| queue.early.contains(&offset)) {
+            self.queues.update(key, |queue| queue.early.remove(&offset));
+            self.note_out_of_order(offset, key);
         }
-        let open = self.find(last).expect("it is open");
-        let from = std::mem::take(&mut open.later);
-        let mut later = from;
-        while later != 0 {
-            later = self.held.remove(&later).expect("it was held").later;
-        }
-        let newest = self.newest.insert(key, Newest { offset: last, held_count: kept });
-        let count = (held_count - kept) as u64;
-        if count > 0 {
-            let last = newest.expect("its key has open records").offset;
-            self.overflows.insert(key, Overflow { from, last, count, after: None });
-            self.overflow_count += count;
+        if !self.out_of_order.is_empty() {
+            let oldest = self.oldest_of_key(key).unwrap_or(u64::MAX);
+            self.out_of_order.retain(|at, other| *other != key || oldest <= *at);
         }
     }
 
-    /// Returns the offset from which the caller must rescan the log up to `next`, using
-    /// [`Progress::offer_rescanned`] and [`Progress::advance_rescan`].
-    #[must_use]
-    pub fn rescan_from(&self) -> Option<u64> {
-        self.rescan_from
-    }
-
-    /// Registers a record found by a rescan. It becomes ready or held if the rescan is for its key.
-    pub fn offer_rescanned(&mut self, policy: &Policy, offset: u64, key: u64) {
-        let Some(rest) =
-            self.overflows.get_mut(&key).filter(|rest| rest.after.is_some() && offset >= rest.from)
-        else {
+    /// Opens the next record of a key that has no blocker. A stored backlog waits for its turn
+    /// instead, because more keys can become free at once than may be open.
+    pub(super) fn unblock(&mut self, key: u64) {
+        let Some(queue) = self.queues.get(key) else {
+            self.anchors.remove(&key);
             return;
         };
-        if self.open.contains_key(&offset) {
-            // The first scan found it delayed, and so exempt from key order.
+        if queue.is_blocked {
             return;
         }
-        rest.from = offset;
-        let newest = self.newest.get(&key);
-        if newest.is_some_and(|newest| newest.held_count >= policy.held_max / HELD_SHARE / 2) {
-            // Pause this key's rescan until its held records are settled.
-            rest.after = None;
-            self.end_key_rescan();
-            return;
-        }
-        rest.from += 1;
-        let counted = rest.count.min(1);
-        rest.count -= counted;
-        self.overflow_count -= counted;
-        // If records are missing, `advance_rescan` reports them when the rescan ends.
-        let is_last = rest.count == 0 && offset >= rest.last;
-        let open = Open::new(key, Attempts::default(), Status::Ready, self.batch_ns);
-        if !self.hold_back(offset, open) {
-            self.free_count -= 1;
-            self.enter(offset, open);
-        }
-        if is_last {
-            self.overflows.remove(&key);
-            self.end_key_rescan();
+        let first = queue.backlog().map_or(u64::MAX, |backlog| backlog.first);
+        if let Some(&offset) = queue.early.first().filter(|offset| **offset < first) {
+            self.set_blocker(key, offset);
+            self.queues.update(key, |queue| queue.early.remove(&offset));
+            match self.early.remove(&offset) {
+                Some(open) => self.enter(offset, open),
+                None => self.wake_parked(offset),
+            }
+        } else if !queue.is_stored && queue.held.is_empty() {
+            self.load_key(key);
+        } else if !queue.is_stored {
+            self.open_held(key, true);
         }
     }
 
-    /// Advances the rescan to `to`. When it ends, returns the number of records that were not
-    /// found.
-    pub fn advance_rescan(&mut self, to: u64) -> u64 {
-        let Some(rescan_from) = self.rescan_from else { return 0 };
-        self.rescan_from = Some(rescan_from.max(to));
-        if to < self.next {
-            return 0;
+    /// Opens the first held record of a key.
+    pub(super) fn open_held(&mut self, key: u64, is_ordered: bool) {
+        let (Held { offset, append_ns }, is_detached) = self.queues.update(key, |queue| {
+            queue.is_blocked = is_ordered;
+            (queue.held.pop_front().expect("the key has a held record"), queue.is_stored)
+        });
+        if is_ordered {
+            self.blockers.insert(key, offset);
+            self.anchors.remove(&key);
         }
-        let before = self.overflow_count;
-        self.overflows.retain(|_, rest| rest.after.is_none());
-        self.overflow_count = self.overflows.values().map(|rest| rest.count).sum();
-        (self.rescan_from, self.rescan_count, self.free_count) = (None, 0, 0);
-        before - self.overflow_count
+        let origin = Origin::appended(key, append_ns);
+        let open = Open::with_origin(origin, Attempts::default(), Status::Ready);
+        self.enter(offset, Open { is_detached, ..open });
     }
 
-    fn end_key_rescan(&mut self) {
-        self.rescan_count -= 1;
-        if self.rescan_count == 0 {
-            self.rescan_from = None;
+    /// Returns `true` if a record is in its key's backlog, as far as that is known without a rescan.
+    pub(super) fn is_in_backlog(&self, offset: u64, key: u64) -> bool {
+        self.queues.get(key).is_some_and(|queue| {
+            let is_evicted = queue.overflow.is_some_and(|rest| (rest.from..=rest.last).contains(&offset));
+            queue.position(offset).is_some() || is_evicted && !self.out_of_order.contains_key(&offset)
+        })
+    }
+
+    /// Removes a record from its key's backlog. The caller must keep it out of a rescan.
+    pub(super) fn remove_from_backlog(&mut self, offset: u64, key: u64) {
+        self.queues.update(key, |queue| match (queue.position(offset), &mut queue.overflow) {
+            (Some(at), _) => _ = queue.held.remove(at),
+            (None, Some(rest)) => rest.count = rest.count.saturating_sub(1),
+            (None, None) => {}
+        });
+        self.unblock(key);
+    }
+
+    /// Removes the records below `start_offset` from all backlogs. Returns the keys, which the caller
+    /// must unblock.
+    pub(super) fn remove_backlogs_below(&mut self, start_offset: u64) -> Vec<u64> {
+        let keys: Vec<u64> = self.queues.by_first().range(..(start_offset, 0)).map(|(_, key)| *key).collect();
+        for &key in &keys {
+            self.queues.update(key, |queue| {
+                queue.held.drain(..queue.held.partition_point(|held| held.offset < start_offset));
+                queue.overflow = queue.overflow.filter(|rest| rest.last >= start_offset);
+                if let Some(rest) = &mut queue.overflow {
+                    rest.from = rest.from.max(start_offset);
+                }
+            });
         }
-    }
-
-    /// Handles the settling of a key's last tracked record. Starts a rescan if any were evicted.
-    pub(super) fn free(&mut self, key: u64, offset: u64) {
-        self.newest.remove(&key);
-        let Some(rest) = self.overflows.get_mut(&key) else { return };
-        self.free_count += 1;
-        if rest.after.replace(offset).is_none() {
-            self.rescan_count += 1;
-            self.rescan_from =
-                Some(self.rescan_from.map_or(rest.from, |rescan_from| rescan_from.min(rest.from)));
-        }
-    }
-
-    /// Returns the last settled offset of each key that has only evicted records. A replay needs it
-    /// to discover the key.
-    pub(super) fn settled_before_overflows(&self) -> impl Iterator<Item = u64> + '_ {
-        let overflows = self.overflows.iter().filter(|_| self.free_count > 0);
-        overflows.filter(|(key, _)| !self.newest.contains_key(key)).filter_map(|(_, rest)| rest.after)
-    }
-
-    /// Removes a held record that was delivered before the state was restored.
-    pub(super) fn settle_held(&mut self, offset: u64) {
-        let Some(Open { key, later, .. }) = self.held.remove(&offset) else { return };
-        self.early_count -= usize::from(offset < self.keyed_from);
-        let mut earlier = self.open.range_mut(..offset).chain(self.held.range_mut(..offset)).rev();
-        let before = earlier.find(|(_, open)| open.later == offset);
-        let (before, open) = before.expect("an earlier one of its key is open");
-        open.later = later;
-        let before = *before;
-        self.count_held_out(key);
-        self.note_out_of_order(offset, key);
-        if later == 0 {
-            self.newest.get_mut(&key).expect("its key has open records").offset = before;
-        }
-    }
-
-    pub(super) fn count_held_out(&mut self, key: u64) {
-        self.newest.get_mut(&key).expect("its key has open records").held_count -= 1;
+        keys
     }
 }

@@ -1,6 +1,6 @@
 //! The in-memory state of one open record.
 
-use super::Policy;
+use super::{Origin, Policy};
 
 /// Why a record is dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,15 +60,15 @@ impl Attempts {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Open {
-    /// Key hash; 0 if the record has no key.
+    /// Key hash; 0 if the record has no key. A delayed record has one only for fair delivery.
     pub key: u64,
-    /// Offset of the next open record with the same key; 0 if none.
-    pub later: u64,
     pub attempts: Attempts,
     /// Encoded size of the last delivery.
     pub size: u32,
     pub status: Status,
-    pub append_ns: i64,
+    /// The append time. For a delayed record, the due time, or the time of the restore if that is not
+    /// known.
+    pub since_ns: i64,
     /// When its TTL ends; [`i64::MAX`] if it has none or this is not known yet.
     pub expiry_ns: i64,
     /// Position of its last delivery among all deliveries of the subscription.
@@ -79,25 +79,36 @@ pub(super) struct Open {
     pub is_refunded: bool,
     /// Whether it was published with a delay.
     pub was_delayed: bool,
-    /// The due time of such a record, or the time of the restore if that is not known.
-    pub delayed_until_ns: i64,
+    /// Whether the progress record stores its [`Origin`], so that a restore need not read it.
+    pub is_detached: bool,
+    /// Whether it counts as active for its key in fair delivery.
+    pub has_turn: bool,
 }
 
 impl Open {
-    pub(super) fn new(key: u64, attempts: Attempts, status: Status, append_ns: i64) -> Self {
+    pub(super) fn with_origin(origin: Origin, attempts: Attempts, status: Status) -> Self {
         Self {
-            key,
-            later: 0,
+            key: origin.key,
             attempts,
             size: 0,
             status,
-            append_ns,
-            expiry_ns: i64::MAX,
+            since_ns: origin.since_ns,
+            expiry_ns: origin.expiry_ns,
             sequence: 0,
             is_in_order: false,
             is_refunded: false,
-            was_delayed: false,
-            delayed_until_ns: 0,
+            was_delayed: origin.was_delayed,
+            is_detached: false,
+            has_turn: false,
+        }
+    }
+
+    pub(super) fn origin(&self) -> Origin {
+        Origin {
+            key: self.key,
+            since_ns: self.since_ns,
+            was_delayed: self.was_delayed,
+            expiry_ns: self.expiry_ns,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Restored state, which is matched against the log to find the keys of the open records.
 
-use super::{Attempts, Cause, Progress, Status};
+use super::{Attempts, Cause, Policy, Progress, Status};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The persisted state of one record.
@@ -52,14 +52,40 @@ impl Saved {
     }
 }
 
+/// What the log says about a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Origin {
+    /// Key hash, or 0.
+    pub key: u64,
+    /// The append time, or the due time of a delayed record.
+    pub since_ns: i64,
+    pub was_delayed: bool,
+    /// When its TTL ends; [`i64::MAX`] if it has none or this is not known yet.
+    pub expiry_ns: i64,
+}
+
+impl Origin {
+    pub(super) const fn appended(key: u64, append_ns: i64) -> Self {
+        Self { key, since_ns: append_ns, was_delayed: false, expiry_ns: i64::MAX }
+    }
+
+    pub(super) const fn delayed(key: u64, due_ns: i64) -> Self {
+        Self { key, since_ns: due_ns, was_delayed: true, expiry_ns: i64::MAX }
+    }
+}
+
 /// Restored state, kept until the log has been replayed up to `end`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Resumed {
     /// An unlisted record below this offset is settled, unless key order applies and an earlier
     /// record of its key is listed.
     pub end: u64,
-    /// Listed records below this offset were delayed, so their keys do not matter.
+    /// Listed records below this offset are reopened without reading the log. Those that have no
+    /// entry in `origins` were delayed, and have no key.
     pub replay_from: u64,
+    pub origins: BTreeMap<u64, Origin>,
+    /// Whether the restored parked records do not block their keys yet.
+    pub has_new_parked: bool,
     pub listed: BTreeMap<u64, Saved>,
     /// The listed records that may be leased or dead, so that finding them does not scan every retry.
     pub leased: BTreeSet<u64>,
@@ -127,6 +153,57 @@ impl Resumed {
 }
 
 impl Progress {
+    /// Returns `true` until the scan has passed all that the restored state covers.
+    #[inline]
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.next < self.resumed.end
+    }
+
+    /// Returns where a replay of `listed` can start if that is after its first record, and otherwise 0.
+    /// Also returns the origins that the records before that offset need.
+    ///
+    /// A record that was delayed, parked or in a stored backlog may be days behind the others. A
+    /// replay infers nothing from it, and so need not read the log from there.
+    pub(super) fn replay_from(&self, listed: &[(u64, Saved)]) -> (u64, Vec<(u64, Origin)>) {
+        let origin = |(offset, _): &(u64, Saved)| {
+            let open = self.open.get(offset).or_else(|| self.early.get(offset));
+            let restored = || {
+                let origin = self.resumed.origins.get(offset).copied().unwrap_or(Origin::delayed(0, 0));
+                (*offset < self.resumed.replay_from).then_some(origin)
+            };
+            let origin = open.filter(|open| open.was_delayed || open.is_detached).map(super::Open::origin);
+            Some((*offset, origin.or_else(restored)?))
+        };
+        let mut origins: Vec<_> = listed.iter().map_while(origin).collect();
+        if origins.is_empty() {
+            return (0, origins);
+        }
+        // An unfinished replay has yet to find the records that follow these.
+        let replayed = self.next.max(self.resumed.replay_from);
+        let from = listed.get(origins.len()).map_or(replayed, |(offset, _)| replayed.min(*offset));
+        origins.retain(|(_, origin)| !origin.was_delayed || origin.key != 0);
+        (from, origins)
+    }
+
+    /// Reopens the restored records below [`Progress::replay_from`] without reading the log.
+    pub fn reopen_detached(&mut self, policy: &Policy, now_ns: i64) {
+        let to = self.resumed.replay_from;
+        while self.next < to {
+            let Some((&offset, _)) = self.resumed.listed.range(self.next..to).next() else {
+                return self.advance(to);
+            };
+            let delayed = Origin::delayed(0, now_ns);
+            self.admit(policy, offset, self.resumed.origins.get(&offset).copied().unwrap_or(delayed), now_ns);
+        }
+    }
+
+    /// Applies the subscription's settings to freshly decoded state.
+    pub(crate) fn configure(&mut self, policy: &Policy, has_filter: bool) {
+        self.has_filter = has_filter;
+        self.mark_exhausted(policy);
+        self.adopt_parked(policy);
+    }
+
     /// Returns the first offset that was never scanned, not even before a restore.
     pub(crate) fn unread_from(&self) -> u64 {
         self.next.max(self.resumed.end)
@@ -161,7 +238,7 @@ impl Progress {
     pub fn up_to(mut self, end: u64) -> Self {
         debug_assert!(self.open.is_empty(), "the replay has already started");
         self.resumed.listed.split_off(&end);
-        self.cancelled.split_off(&end);
+        self.truncate_paged_state(end);
         self.resumed.end = self.resumed.end.min(end);
         self.resumed.replay_from = self.resumed.replay_from.min(end);
         if let Some(schedule) = &mut self.schedule {

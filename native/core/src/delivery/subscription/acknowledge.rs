@@ -9,7 +9,7 @@ use crate::log::Log;
 use xxhash_rust::xxh3::xxh3_64;
 
 fn has_unblocked(progress: &Progress) -> bool {
-    progress.first_ready(0).is_some() || progress.rescan_from().is_some()
+    progress.first_ready(0).is_some() || progress.rescan_from().is_some() || progress.has_unblocked_keys()
 }
 
 impl Subscription {
@@ -84,7 +84,7 @@ impl Subscription {
     ) -> Option<CancelOutcome> {
         let &at = self.by_partition_id.get(&partition_id)?;
         let key = key.map_or(0, |key| xxh3_64(key).max(1));
-        let outcome = self.sources[at as usize].progress.cancel(offset, key, due_ns, now_ns);
+        let outcome = self.sources[at as usize].progress.cancel(&self.policy, offset, key, due_ns, now_ns);
         if outcome == CancelOutcome::Cancelled {
             // The last dry run may have stopped at this record.
             self.sources[at as usize].checked.unread = None;
@@ -132,8 +132,8 @@ impl Subscription {
             }
             self.counts.expired += over as u64;
             timeouts.extend(source.progress.take_timeouts().into_iter().map(|timeout| (at, timeout)));
-            source.progress.release_due(&self.policy, now_ns);
-            is_ready |= source.progress.first_ready(0).is_some() || source.progress.needs_reload(now_ns);
+            is_ready |= source.progress.release_due(&self.policy, now_ns);
+            is_ready |= has_unblocked(&source.progress) || source.progress.needs_reload(now_ns);
             self.changed(at, if over > 0 { Unwritten::Delivered } else { Unwritten::Nothing });
         }
         if !timeouts.is_empty() {

@@ -34,7 +34,7 @@ impl Subscription {
         sources.retain_mut(|source| {
             let stays = has_slot(&slots, source.slot);
             if !stays {
-                source.progress.settle_below(u64::MAX);
+                source.progress.release_leases();
                 counts.released += in_flight.release(&mut source.progress);
                 let Source { handle, topic, slot, .. } = *source;
                 scope.add_remote((source.topic_id, source.number), PartitionRef { handle, topic, slot });
@@ -106,6 +106,7 @@ impl Subscription {
     /// Adds all matching topics from their first record, including deleted ones that can be
     /// restored.
     pub fn adopt_all(&mut self, log: &Log) {
+        self.apply_features(log);
         if has_pattern(&self.patterns) {
             let count = u32::try_from(log.topics().len()).expect("topics_max is below 2^32");
             for topic in 0..count {
@@ -198,12 +199,11 @@ impl Subscription {
         sources.retain_mut(|source| {
             let is_known = log.topics().find_id(source.topic_id).is_some();
             if !is_known {
-                source.progress.settle_below(u64::MAX);
+                source.progress.release_leases();
                 counts.released += in_flight.release(&mut source.progress);
                 if source.is_written {
-                    forgotten.extend(
-                        tombstones((source.topic_id, source.number)).map(|state| (source.slot, state)),
-                    );
+                    forgotten
+                        .extend(tombstones(source.id(), &source.progress).map(|state| (source.slot, state)));
                 }
             }
             is_known

@@ -45,14 +45,17 @@ impl Subscription {
     }
 
     /// Returns the state of a record with this key, or `None` if its partition is not served here.
+    /// `is_delayed` means that it was published with a delay.
     #[must_use]
     pub fn state_of(
         &self,
         partition_id: PartitionId,
         offset: u64,
         key: Option<&[u8]>,
+        is_delayed: bool,
     ) -> Option<RecordState> {
         let source = &self.sources[*self.by_partition_id.get(&partition_id)? as usize];
-        Some(source.progress.state_of(&self.policy, offset, key.map_or(0, |key| xxh3_64(key).max(1))))
+        let key = key.map_or(0, |key| xxh3_64(key).max(1));
+        Some(source.progress.state_of(&self.policy, offset, (!is_delayed).then_some(key)))
     }
 }

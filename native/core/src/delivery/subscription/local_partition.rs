@@ -1,7 +1,7 @@
 //! The state and statistics of one locally served partition.
 
 use super::requests_and_stats::PartitionStats;
-use crate::delivery::progress::Progress;
+use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
 use crate::log::{seconds, Log};
 use crate::problem::{Code, Problem};
@@ -53,8 +53,9 @@ pub(super) struct Source {
     pub in_flight: u64,
     /// Next time to check for expired leases and retry delays.
     pub due_ns: i64,
-    /// Whether the partition is waiting for a read from disk or cloud storage.
+    /// Whether the partition is waiting for a page from disk or cloud storage, and for single records.
     pub awaits_page: bool,
+    pub awaits_records: bool,
     pub unwritten: Unwritten,
     /// Whether the log contains a progress record for the partition.
     pub is_written: bool,
@@ -79,6 +80,7 @@ impl Source {
             in_flight: 0,
             due_ns: i64::MAX,
             awaits_page: false,
+            awaits_records: false,
             unwritten: Unwritten::Nothing,
             is_written: false,
             has_leases: false,
@@ -86,6 +88,10 @@ impl Source {
             unread: UnreadScan::new(0),
             checked: Checked::default(),
         }
+    }
+
+    pub fn id(&self) -> PartitionId {
+        (self.topic_id, self.number)
     }
 
     /// Lowers the retention hold after a backward seek has made records unsettled again.
@@ -174,7 +180,7 @@ impl Source {
     }
 
     /// Computes backlog and lag. `is_held` means that a retention hold overrides the topic's age limit.
-    pub fn stats(&self, log: &Log, is_held: bool) -> PartitionStats {
+    pub fn stats(&self, log: &Log, policy: &Policy, is_held: bool) -> PartitionStats {
         let (partition, progress) = (log.partition(self.handle), &self.progress);
         let (floor, last_stable) = (self.floor(log), partition.last_stable_offset());
         let behind =
@@ -195,9 +201,10 @@ impl Source {
             is_counted: self.is_counted(log),
             in_flight: self.in_flight + (inherited + ahead) as u64,
             waiting: (progress.unsettled_count() - dead - inherited - progress.fenced_count()) as u64
+                + progress.parked_count() as u64
                 - self.in_flight
                 - postponed,
-            held: progress.held_count() + progress.fenced_count() as u64,
+            held: progress.held_count(policy) + progress.fenced_count() as u64,
             delayed: progress.delayed_count() + postponed,
             dead: dead as u64,
             bytes: u64::try_from(bytes).unwrap_or(u64::MAX),

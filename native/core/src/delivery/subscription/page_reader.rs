@@ -1,25 +1,52 @@
-//! Schedules reads from disk or cloud storage, one page at a time, and caches the last page.
+//! Schedules reads from disk or cloud storage, one at a time, and caches the last page.
 
 use super::local_partition::Source;
+use crate::delivery::progress::Policy;
 use crate::delivery::ready_queue::ReadyQueue;
+use crate::delivery::record_read::RecordRead;
 use crate::delivery::shard_scope::PartitionId;
 use crate::edge::read::page::{Page, Want};
 use crate::log::Log;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+/// A read that a subscription needs in order to continue.
+#[derive(Clone, Debug)]
+pub enum Read {
+    /// Consecutive batches, from any tier.
+    Page(Want),
+    /// Single records from the log files.
+    Records(Arc<RecordRead>),
+}
+
+impl Read {
+    fn is_page(&self) -> bool {
+        matches!(self, Self::Page(_))
+    }
+}
+
+impl Source {
+    fn awaits(&mut self, is_page: bool) -> &mut bool {
+        if is_page {
+            &mut self.awaits_page
+        } else {
+            &mut self.awaits_records
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct PageReader {
     /// Source indexes that are waiting for a read, in request order.
-    queue: VecDeque<(u32, Want)>,
+    queue: VecDeque<(u32, Read)>,
     page: Option<Arc<Page>>,
     /// The read that the caller should perform next.
-    want: Option<Want>,
+    want: Option<Read>,
 }
 
 impl PageReader {
-    pub fn want(&self) -> Option<Want> {
-        self.want
+    pub fn want(&self) -> Option<&Read> {
+        self.want.as_ref()
     }
 
     pub fn clear_want(&mut self) {
@@ -30,47 +57,48 @@ impl PageReader {
         self.page.as_ref()
     }
 
-    pub fn release_page(&mut self) {
-        self.page = None;
+    pub fn set_page(&mut self, page: Option<Arc<Page>>) {
+        self.page = page;
     }
 
     pub fn clear_queue(&mut self) {
         self.queue.clear();
     }
 
-    /// Queues a read for a source, unless it already has one queued.
-    pub fn enqueue(&mut self, at: u32, source: &mut Source, want: Want) {
-        if !source.awaits_page {
-            source.awaits_page = true;
-            self.queue.push_back((at, want));
+    /// Queues a read for a source, unless it already has one of that kind queued.
+    pub fn enqueue(&mut self, at: u32, source: &mut Source, read: Read) {
+        if !std::mem::replace(source.awaits(read.is_page()), true) {
+            self.queue.push_back((at, read));
         }
     }
 
-    /// Caches the page that was read for a source and removes the source from the queue.
-    pub fn complete(&mut self, at: u32, source: &mut Source, page: Arc<Page>) {
-        if std::mem::take(&mut source.awaits_page) {
+    /// Removes a source's read of a page, or of records, from the queue.
+    pub fn complete(&mut self, at: u32, source: &mut Source, is_page: bool) {
+        if std::mem::take(source.awaits(is_page)) {
             // Usually the front entry, unless the queue changed during the read.
-            let partition_id = self.queue.iter().position(|(waiting, _)| *waiting == at);
-            self.queue.remove(partition_id.expect("a source that awaits a page is in the read queue"));
+            let found =
+                self.queue.iter().position(|(waiting, read)| *waiting == at && read.is_page() == is_page);
+            self.queue.remove(found.expect("a source that awaits a read is in the queue"));
         }
-        self.page = Some(page);
     }
 
-    /// Selects the next read after a pull. The rest of the cached page is delivered first.
+    /// Selects the next read after a pull. The rest of the cached page is delivered before another
+    /// page replaces it.
     pub fn choose_next(
         &mut self,
-        sources: &[Source],
-        by_partition_id: &HashMap<PartitionId, u32>,
+        (sources, by_partition_id): (&[Source], &HashMap<PartitionId, u32>),
+        policy: &Policy,
         has_delivered: bool,
     ) {
-        let has_page = self.drop_page(sources, by_partition_id) && has_delivered;
-        self.want = self.queue.front().filter(|_| !has_page).map(|(_, want)| *want);
+        let has_page = self.drop_page(sources, by_partition_id, policy) && has_delivered;
+        self.want =
+            self.queue.iter().map(|(_, read)| read).find(|read| !has_page || !read.is_page()).cloned();
     }
 
     /// Cancels reads at the front of the queue whose data was deleted, and requeues their
     /// partitions.
     pub fn cancel_deleted(&mut self, log: &Log, sources: &mut [Source], ready: &mut ReadyQueue) {
-        while let Some(&(at, want)) = self.queue.front() {
+        while let Some(&(at, Read::Page(want))) = self.queue.front() {
             let source = &mut sources[at as usize];
             if !log.topics().is_deleted(source.topic, source.topic_id)
                 && want.offset >= log.partition(source.handle).retained_start
@@ -85,7 +113,12 @@ impl PageReader {
 
     /// Drops the cached page if it is no longer needed. Returns `true` if it has deliverable
     /// records.
-    fn drop_page(&mut self, sources: &[Source], by_partition_id: &HashMap<PartitionId, u32>) -> bool {
+    fn drop_page(
+        &mut self,
+        sources: &[Source],
+        by_partition_id: &HashMap<PartitionId, u32>,
+        policy: &Policy,
+    ) -> bool {
         let Some(page) = &self.page else { return false };
         let (topic_id, partition) = page.partition_id();
         let has = |offset| page.covers(topic_id, partition, offset);
@@ -95,8 +128,7 @@ impl PageReader {
             let reload_from = progress.reload_range().map(|range| range.start);
             let due = [Some(progress.next()), progress.first_ready(0), progress.rescan_from()];
             is_due = due.into_iter().flatten().any(has);
-            // Keep the page for records blocked by key order, to avoid one read per message.
-            is_wanted = is_due || reload_from.is_some_and(has) || progress.next_of_keys().any(has);
+            is_wanted = is_due || [reload_from, progress.next_turn(policy)].into_iter().flatten().any(has);
         }
         if !is_wanted {
             self.page = None;

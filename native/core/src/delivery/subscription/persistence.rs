@@ -4,10 +4,16 @@ use super::local_partition::Unwritten;
 use super::requests_and_stats::{tombstones, RecordKind, Unsaved};
 use super::retention_hold::RetentionHold;
 use super::Subscription;
-use crate::delivery::progress::Progress;
+use crate::delivery::progress::{PageWrites, Progress};
 use crate::delivery::shard_scope::PartitionId;
 use crate::envelope::COORDINATOR_SLOT;
 use crate::log::Log;
+
+/// Returns `false` for a page. The slot of an unknown partition is not known, so its pages are left to
+/// the cleanup at startup.
+fn is_in_owner_slot((kind, ..): &Unsaved) -> bool {
+    !matches!(kind, RecordKind::Page(_))
+}
 
 impl Subscription {
     /// Restores a partition's persisted progress. Progress for an unknown partition is kept until
@@ -27,7 +33,7 @@ impl Subscription {
         // another node does not. Only the leader clamps it, because a follower may be lagging.
         let is_known = log.replication.check_leads(partition.slot).is_ok();
         let mut progress = if is_known { progress.up_to(partition.end) } else { progress };
-        progress.mark_exhausted(&self.policy);
+        progress.configure(&self.policy, !self.filter.is_empty());
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];
         source.has_leases = progress.inherited_counts().1 > 0;
@@ -46,47 +52,63 @@ impl Subscription {
         let pending_progress = std::mem::take(&mut self.pending_progress);
         // For a shard, only the caller knows which slots store these records.
         if self.scope.is_none() {
-            self.forgotten.extend(
-                pending_progress.into_keys().flat_map(tombstones).map(|state| (COORDINATOR_SLOT, state)),
-            );
+            let states = pending_progress.iter().flat_map(|(id, progress)| tombstones(*id, progress));
+            self.forgotten.extend(states.filter(is_in_owner_slot).map(|state| (COORDINATOR_SLOT, state)));
         }
     }
 
-    /// Takes the records to persist: tombstones, and the progress of partitions with
-    /// acknowledgements.
+    /// Takes the records to persist, each with its partition's slot: tombstones, and the progress of
+    /// partitions with acknowledgements. Pages must be appended before the other records, and their
+    /// tombstones after them.
     ///
     /// `all` adds partitions that only delivered. `with_leases` adds lease expiry records.
-    pub fn take_states(&mut self, all: bool, with_leases: bool) -> Vec<Unsaved> {
-        self.take_states_by_slot(all, with_leases).into_iter().map(|(_, state)| state).collect()
+    pub fn take_states(&mut self, log: &Log, all: bool, with_leases: bool) -> Vec<(u16, Unsaved)> {
+        self.apply_features(log);
+        let mut states = std::mem::take(&mut self.forgotten);
+        while let Some(at) = self.take_unwritten(all) {
+            let source = &mut self.sources[at];
+            let (slot, topic_id, number) = (source.slot, source.topic_id, source.number);
+            let mut push = |kind, value| states.push((slot, (kind, topic_id, number, value)));
+            // A page is written only once, so the log must not reject it.
+            if log.replication.check_leads(slot).is_ok() {
+                let PageWrites { added, deleted } = source.progress.take_page_writes(&self.policy);
+                let added = added.into_iter().map(|(number, page)| (number, Some(page)));
+                for (number, page) in added.chain(deleted.into_iter().map(|number| (number, None))) {
+                    push(RecordKind::Page(number), page);
+                }
+            }
+            let (state, leases) = source.progress.encode_record(&self.policy, with_leases);
+            push(RecordKind::Progress, Some(state));
+            if std::mem::replace(&mut source.has_leases, leases.is_some()) || leases.is_some() {
+                push(RecordKind::Leases, leases);
+            }
+        }
+        states
     }
 
-    /// Like [`Subscription::take_states`], but pairs each record with its partition's slot.
-    pub fn take_states_by_slot(&mut self, all: bool, with_leases: bool) -> Vec<(u16, Unsaved)> {
-        let mut states = std::mem::take(&mut self.forgotten);
-        while let Some(at) = self.settled.pop().or_else(|| if all { self.delivered.pop() } else { None }) {
-            let source = &mut self.sources[at as usize];
+    /// Like [`Subscription::take_states`], on a node that stores nothing.
+    pub fn discard_states(&mut self, all: bool) {
+        self.forgotten.clear();
+        while self.take_unwritten(all).is_some() {}
+    }
+
+    /// Returns the index of the next partition to persist, and marks it as written.
+    fn take_unwritten(&mut self, all: bool) -> Option<usize> {
+        loop {
+            let at = self.settled.pop().or_else(|| if all { self.delivered.pop() } else { None })? as usize;
+            let source = &mut self.sources[at];
             // A partition in both queues may already have been written.
             if source.unwritten != Unwritten::Nothing {
                 (source.unwritten, source.is_written) = (Unwritten::Nothing, true);
-                let (state, leases) = if with_leases {
-                    source.progress.encode_with_leases(&self.policy)
-                } else {
-                    (source.progress.encode(&self.policy), None)
-                };
                 if let Some(holding) = &mut self.holding {
                     holding.note_written(source);
                 }
                 if self.is_followed {
                     source.held = source.progress.kept_from();
                 }
-                states
-                    .push((source.slot, (RecordKind::Progress, source.topic_id, source.number, Some(state))));
-                if std::mem::replace(&mut source.has_leases, leases.is_some()) || leases.is_some() {
-                    states.push((source.slot, (RecordKind::Leases, source.topic_id, source.number, leases)));
-                }
+                return Some(at);
             }
         }
-        states
     }
 
     /// Marks all progress for rewriting, for replicas that ignored the earlier records.
@@ -156,12 +178,13 @@ impl Subscription {
     }
 
     /// Returns tombstones for all persisted records, to write when the subscription is deleted.
-    pub fn written(&self) -> impl Iterator<Item = Unsaved> + '_ {
+    pub fn written(&self) -> impl Iterator<Item = (u16, Unsaved)> + '_ {
         let written = self.sources.iter().filter(|source| source.is_written);
-        let partition_ids = written
-            .map(|source| (source.topic_id, source.number))
-            .chain(self.pending_progress.keys().copied());
-        partition_ids.flat_map(tombstones).chain(self.forgotten.iter().map(|(_, state)| state.clone()))
+        let local =
+            written.flat_map(|source| tombstones(source.id(), &source.progress).map(|it| (source.slot, it)));
+        let pending = self.pending_progress.iter().flat_map(|(id, progress)| tombstones(*id, progress));
+        let pending = pending.filter(is_in_owner_slot).map(|state| (COORDINATOR_SLOT, state));
+        local.chain(pending).chain(self.forgotten.iter().cloned())
     }
 
     /// Stops retention from deleting unsettled records. The hold covers whole partitions until

@@ -1,15 +1,16 @@
 //! Serves pulls by visiting the partitions with deliverable records in round-robin order.
 
 use super::local_partition::Unwritten;
+use super::page_reader::Read;
 use super::redrive::NO_FILTER;
 use super::requests_and_stats::{PullRequest, Pulled};
 use super::scan::Scan;
 use super::{has_pattern, Subscription};
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
+use crate::edge::read::encode::Form;
 use crate::edge::read::encode_cache::EncodeCache;
-use crate::edge::read::page::{Page, Want};
-use crate::limits::PULL_PARTITIONS_MAX;
+use crate::limits::{PULL_PARTITIONS_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Log;
 use crate::time_format::Clock;
 use std::collections::BTreeSet;
@@ -17,6 +18,45 @@ use std::sync::Arc;
 
 /// Maximum log changes to examine individually before marking all remote slots as updated.
 const UPDATES_MAX: usize = 1_024;
+
+/// The request of a scan that leases nothing.
+pub(super) const DRY_RUN: PullRequest =
+    PullRequest { messages_max: 1, bytes_max: usize::MAX, lease_ns: 0, form: Form::Json, consumer: 0 };
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScanKind {
+    Pull,
+    /// Only finds the keys for fair delivery.
+    LookAhead,
+    /// Only updates the counts.
+    DryRun,
+}
+
+/// What the scans of one pull share.
+pub(super) struct Pass<'a> {
+    clock: &'a mut Clock,
+    encoded: &'a mut EncodeCache,
+    keys: &'a AckKeys,
+    request: &'a PullRequest,
+    now_ns: i64,
+    out: &'a mut Vec<u8>,
+    /// The length of `out` before the pull.
+    start: usize,
+    scanned_bytes: usize,
+    delivered: Pulled,
+}
+
+impl<'a> Pass<'a> {
+    pub fn new(
+        (clock, encoded, keys): (&'a mut Clock, &'a mut EncodeCache, &'a AckKeys),
+        request: &'a PullRequest,
+        now_ns: i64,
+        out: &'a mut Vec<u8>,
+    ) -> Self {
+        let (start, delivered) = (out.len(), Pulled::default());
+        Self { clock, encoded, keys, request, now_ns, out, start, scanned_bytes: 0, delivered }
+    }
+}
 
 impl Subscription {
     /// Leases records and encodes them into `out` up to the request's limits. Within a partition,
@@ -32,12 +72,11 @@ impl Subscription {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Pulled {
-        let mut delivered = Pulled::default();
-        let start = out.len();
+        let mut pass = Pass::new((clock, encoded, keys), request, now_ns, out);
+        self.apply_features(log);
         self.take_updates(log);
         self.expire(now_ns);
         self.pages.cancel_deleted(log, &mut self.sources, &mut self.ready);
-        let mut scanned_bytes = 0;
         self.release_suspect(log);
         if !self.fences.is_empty() && self.fences.is_check_due(now_ns) {
             self.release_fenced(log, now_ns);
@@ -45,7 +84,7 @@ impl Subscription {
         let mut visits = 0;
         while self.ready.len() > 0 || self.release_withheld(log, now_ns) {
             if visits == PULL_PARTITIONS_MAX {
-                delivered.more = true;
+                pass.delivered.more = true;
                 break;
             }
             visits += 1;
@@ -59,70 +98,122 @@ impl Subscription {
             self.settle_below_start(log, at);
             let source = &mut self.sources[at as usize];
             let has_new = source.progress.next() < log.partition(source.handle).last_stable_offset();
-            let is_behind = source.progress.rescan_from().is_some() || source.progress.has_delayed();
+            let is_behind = source.progress.rescan_from().is_some() || source.progress.has_deferred();
             let has_fenced = source.progress.fenced_count() > 0;
             if !has_new && !is_behind && !has_fenced && source.progress.first_ready(0).is_none() {
                 continue;
             }
-            let partition_id = (source.topic_id, source.number);
-            let is_redrive = source.is_redrive(log);
-            let mut scan = Scan {
-                subscription: self.id,
-                policy: &self.policy,
-                filter: if is_redrive { &NO_FILTER } else { &self.filter },
-                page: self.pages.page(),
-                show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
-                fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
-                sequence: self.counts.delivered,
-                is_dry_run: false,
-                source,
-                log,
-                clock,
-                encoded,
-                keys,
-                request,
-                now_ns,
-                until_ns: now_ns.saturating_add(request.lease_ns),
-                start,
-                scanned_bytes,
-                lost: 0,
-                dropped: 0,
-                redelivered: 0,
-                gaps: &mut self.gaps,
-                unwritten: Unwritten::Nothing,
-                want: None,
-                delivered,
-                out,
-            };
-            let before = scan.out.len();
-            let is_done = scan.run();
-            let added = scan.delivered.messages - delivered.messages;
-            if added > 0 {
-                self.in_flight.add(request.consumer, partition_id, added, (scan.out.len() - before) as u64);
-            }
-            self.counts.redelivered += scan.redelivered;
-            let (want, unwritten) = (scan.want, scan.unwritten);
-            let totals = Totals { dead: 0, lost: scan.lost, dropped: scan.dropped };
-            (delivered, scanned_bytes) = (scan.delivered, scan.scanned_bytes);
-            self.tally(at, totals);
+            let (is_done, _) = self.scan(log, at, &mut pass, ScanKind::Pull);
             let source = &self.sources[at as usize];
             let has_more = source.progress.next() < log.partition(source.handle).last_stable_offset();
-            self.counts.blocked += u64::from(has_more && !source.progress.has_room(&self.policy));
-            self.counts.delivered += added;
-            self.sources[at as usize].in_flight += added;
-            self.schedule(at, unwritten);
-            if let Some(want) = want {
-                self.pages.enqueue(at, &mut self.sources[at as usize], want);
-            }
+            let is_blocked = !source.progress.has_room(&self.policy) && has_more
+                || self.policy.is_fair
+                    && source.progress.has_unblocked_keys()
+                    && source.progress.is_full(&self.policy);
+            self.counts.blocked += u64::from(is_blocked);
             if !is_done {
                 // The next pull begins with the next partition, so that a busy one does not starve the others.
                 self.ready.push(at);
-                delivered.more = true;
+                pass.delivered.more = true;
                 break;
             }
         }
-        self.pages.choose_next(&self.sources, &self.by_partition_id, delivered.messages > 0);
-        delivered
+        self.choose_read(pass.delivered.messages > 0);
+        pass.delivered
+    }
+
+    /// Returns `true` if [`Subscription::scan_ahead`] has work to do.
+    #[must_use]
+    pub fn has_unscanned(&self) -> bool {
+        self.unscanned.len() > 0
+    }
+
+    /// With fair delivery, continues the search for new keys that a pull has left unfinished, in one
+    /// partition. If that needs a read, [`Subscription::want`] requests it.
+    pub fn scan_ahead(&mut self, log: &Log, encoder: (&mut Clock, &mut EncodeCache, &AckKeys), now_ns: i64) {
+        let Some(at) = self.unscanned.pop() else { return };
+        let source = &self.sources[at as usize];
+        if !log.topics().is_deleted(source.topic, source.topic_id) {
+            self.settle_below_start(log, at);
+            let mut out = Vec::new();
+            let mut pass = Pass::new(encoder, &DRY_RUN, now_ns, &mut out);
+            if !self.scan(log, at, &mut pass, ScanKind::LookAhead).0 {
+                self.unscanned.push(at);
+            }
+            self.ready.push(at);
+        }
+        self.pages.cancel_deleted(log, &mut self.sources, &mut self.ready);
+        self.choose_read(false);
+    }
+
+    /// Runs a scan of one partition and applies its effects. Returns whether it stayed within the
+    /// limits of the pass, and whether the progress has changed.
+    pub(super) fn scan(&mut self, log: &Log, at: u32, pass: &mut Pass<'_>, kind: ScanKind) -> (bool, bool) {
+        let partitions_count = self.sources.len();
+        let source = &mut self.sources[at as usize];
+        let (partition_id, is_redrive, next) = (source.id(), source.is_redrive(log), source.progress.next());
+        self.index.remove_below(partition_id, || source.progress.floor());
+        let before = pass.out.len();
+        let mut scan = Scan {
+            subscription: self.id,
+            policy: &self.policy,
+            filter: if is_redrive { &NO_FILTER } else { &self.filter },
+            page: self.pages.page(),
+            index: &mut self.index,
+            cache: &mut self.cache,
+            partitions_count,
+            show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
+            fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
+            sequence: self.counts.delivered,
+            is_dry_run: kind == ScanKind::DryRun,
+            source,
+            log,
+            clock: pass.clock,
+            encoded: pass.encoded,
+            keys: pass.keys,
+            request: pass.request,
+            now_ns: pass.now_ns,
+            until_ns: pass.now_ns.saturating_add(pass.request.lease_ns),
+            start: pass.start,
+            scanned_bytes: pass.scanned_bytes,
+            budget_bytes: READ_SCAN_BYTES_MAX,
+            is_behind: false,
+            lost: 0,
+            dropped: 0,
+            redelivered: 0,
+            gaps: &mut self.gaps,
+            unwritten: Unwritten::Nothing,
+            want: None,
+            want_records: None,
+            delivered: pass.delivered,
+            out: pass.out,
+        };
+        let is_done = match kind {
+            ScanKind::Pull => scan.run(),
+            ScanKind::LookAhead => scan.look_ahead(),
+            ScanKind::DryRun => scan.dry_run(),
+        };
+        let Scan { want, want_records, unwritten, lost, dropped, redelivered, is_behind, .. } = scan;
+        let added = scan.sequence - self.counts.delivered;
+        pass.scanned_bytes = scan.scanned_bytes;
+        pass.delivered.messages += added;
+        if added > 0 {
+            self.in_flight.add(pass.request.consumer, partition_id, added, (pass.out.len() - before) as u64);
+        }
+        self.counts.delivered += added;
+        self.counts.redelivered += redelivered;
+        self.sources[at as usize].in_flight += added;
+        self.tally(at, Totals { dead: 0, lost, dropped });
+        self.schedule(at, unwritten);
+        let source = &mut self.sources[at as usize];
+        let records = want_records.map(|request| Read::Records(Arc::new(request)));
+        for read in records.into_iter().chain(want.map(Read::Page)) {
+            self.pages.enqueue(at, source, read);
+        }
+        if is_behind {
+            self.unscanned.push(at);
+        }
+        (is_done, unwritten != Unwritten::Nothing || source.progress.next() != next)
     }
 
     /// Makes records ready that were waiting for other partitions. Returns `true` if there were any.
@@ -166,42 +257,6 @@ impl Subscription {
     pub fn take_remote_updates(&mut self, log: &mut Log) -> BTreeSet<u16> {
         self.take_updates(log);
         self.scope.as_mut().map(|scope| scope.take_updates()).unwrap_or_default()
-    }
-
-    /// Returns the disk read that the last pull needs in order to continue.
-    #[must_use]
-    pub fn want(&self) -> Option<Want> {
-        self.pages.want()
-    }
-
-    /// Supplies the page that was read for [`Subscription::want`].
-    pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
-        self.pages.clear_want();
-        let Some(&at) = self.by_partition_id.get(&page.partition_id()) else { return };
-        let source = &mut self.sources[at as usize];
-        let (next, since_ns) = (source.progress.next(), source.progress.since_ns);
-        // A page requested before the seek cannot resolve the seek's timestamp.
-        let is_since = since_ns != 0 && page.since_ns() == since_ns;
-        if is_since && page.covers(source.topic_id, source.number, next) {
-            let in_memory = page.first_record() >= log.partition(source.handle).memory_start();
-            let first = log.storage.first_since(source.handle, since_ns, &log.replication);
-            source.progress.pass(if in_memory { first } else { page.first_record() });
-            source.progress.since_ns = 0;
-        }
-        let page = page.committed(log.partition(source.handle));
-        self.pages.complete(at, source, page);
-        self.ready.push_first(at);
-    }
-
-    /// Returns `true` if a page is cached.
-    #[must_use]
-    pub fn has_page(&self) -> bool {
-        self.pages.page().is_some()
-    }
-
-    /// Drops the cached page. The next pull requests it again if needed.
-    pub fn release_page(&mut self) {
-        self.pages.release_page();
     }
 
     /// Takes the unreported gaps as (topic id, partition, start, exclusive end, reason). The reason

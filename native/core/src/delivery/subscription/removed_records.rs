@@ -3,20 +3,15 @@
 //! A pull does this as it goes. These operations keep the counts current without a consumer.
 
 use super::local_partition::{Source, Unwritten};
-use super::redrive::NO_FILTER;
-use super::requests_and_stats::{PullRequest, Pulled};
-use super::scan::{widen, Scan};
+use super::pull::{Pass, ScanKind, DRY_RUN};
+use super::scan::widen;
 use super::Subscription;
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
-use crate::edge::read::encode::Form;
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::log::{Log, LOST_TAIL_OFFSETS};
 use crate::time_format::Clock;
 use std::ops::Range;
-
-const DRY_RUN: PullRequest =
-    PullRequest { messages_max: 1, bytes_max: usize::MAX, lease_ns: 0, form: Form::Json, consumer: 0 };
 
 /// The result of [`Subscription::reconcile`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,63 +107,30 @@ impl Subscription {
     pub fn reconcile(
         &mut self,
         log: &Log,
-        (clock, encoded, keys): (&mut Clock, &mut EncodeCache, &AckKeys),
+        encoder: (&mut Clock, &mut EncodeCache, &AckKeys),
         partitions: Range<usize>,
         now_ns: i64,
     ) -> Reconciled {
         let mut result = Reconciled { is_changed: self.settle_removed(log, partitions.clone()), more: false };
         self.pages.cancel_deleted(log, &mut self.sources, &mut self.ready);
-        let mut scanned_bytes = 0;
+        let mut out = Vec::new();
+        let mut pass = Pass::new(encoder, &DRY_RUN, now_ns, &mut out);
         for at in self.indexes(partitions) {
             let source = &mut self.sources[at as usize];
             if log.topics().is_deleted(source.topic, source.topic_id) || source.is_counted(log) {
                 continue;
             }
-            let next = source.progress.next();
-            let mut scan = Scan {
-                subscription: self.id,
-                policy: &self.policy,
-                filter: if source.is_redrive(log) { &NO_FILTER } else { &self.filter },
-                page: self.pages.page(),
-                show_topic: false,
-                fence_from_ns: i64::MAX,
-                sequence: 0,
-                is_dry_run: true,
-                source,
-                log,
-                clock,
-                encoded,
-                keys,
-                request: &DRY_RUN,
-                now_ns,
-                until_ns: now_ns,
-                start: 0,
-                scanned_bytes,
-                lost: 0,
-                dropped: 0,
-                redelivered: 0,
-                gaps: &mut self.gaps,
-                unwritten: Unwritten::Nothing,
-                want: None,
-                delivered: Pulled::default(),
-                out: &mut Vec::new(),
-            };
-            result.more = !scan.dry_run();
-            let Scan { want, unwritten, lost, dropped, .. } = scan;
-            scanned_bytes = scan.scanned_bytes;
-            if unwritten != Unwritten::Nothing || self.sources[at as usize].progress.next() != next {
-                self.tally(at, Totals { dead: 0, lost, dropped });
-                self.changed(at, unwritten);
+            let (is_done, is_changed) = self.scan(log, at, &mut pass, ScanKind::DryRun);
+            result.more = !is_done;
+            if is_changed {
+                self.ready.push(at);
                 result.is_changed = true;
-            }
-            if let Some(want) = want {
-                self.pages.enqueue(at, &mut self.sources[at as usize], want);
             }
             if result.more {
                 break;
             }
         }
-        self.pages.choose_next(&self.sources, &self.by_partition_id, false);
+        self.choose_read(false);
         result
     }
 

@@ -1,6 +1,6 @@
 //! Requests, results and counters of a subscription.
 
-use crate::delivery::progress::{Cause, Totals};
+use crate::delivery::progress::{Cause, Progress, Totals};
 use crate::delivery::shard_scope::PartitionId;
 use crate::edge::read::encode::Form;
 
@@ -16,6 +16,8 @@ pub enum RecordKind {
     Progress,
     /// Expiry times of the leases listed in the progress record.
     Leases,
+    /// The progress page with this number. It is always stored in the partition's slot.
+    Page(u64),
 }
 
 /// A record to persist: kind, topic id, partition and value. `None` is a tombstone.
@@ -148,6 +150,10 @@ pub struct PartitionStats {
 }
 
 /// Returns the tombstones that delete all persisted state of a partition.
-pub(super) fn tombstones((topic_id, number): (u64, u16)) -> [Unsaved; 2] {
-    [RecordKind::Progress, RecordKind::Leases].map(|kept| (kept, topic_id, number, None))
+pub(super) fn tombstones(
+    (topic_id, number): PartitionId,
+    progress: &Progress,
+) -> impl Iterator<Item = Unsaved> + '_ {
+    let kinds = [RecordKind::Progress, RecordKind::Leases].into_iter();
+    kinds.chain(progress.page_numbers().map(RecordKind::Page)).map(move |kind| (kind, topic_id, number, None))
 }

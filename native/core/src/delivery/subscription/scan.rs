@@ -2,22 +2,29 @@
 
 mod delayed;
 mod dry_run;
+mod fair;
+mod rescan;
+mod scattered;
 
+use super::batch_index::BatchIndex;
 use super::local_partition::{Source, Unwritten};
+use super::record_cache::RecordCache;
 use super::requests_and_stats::{PullRequest, Pulled, MS_NS};
 use crate::batch::{self, RecordRef};
 use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
+use crate::delivery::due_index::Due;
 use crate::delivery::progress::{Offer, Policy, Progress};
+use crate::delivery::record_read::{BatchInfo, RecordRead};
 use crate::edge::read::encode::{self, Form, Origin};
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::edge::read::page::{Page, Want};
 use crate::edge::read::reader::Filter;
 use crate::envelope::ENVELOPE_LEN;
-use crate::limits::READ_SCAN_BYTES_MAX;
-use crate::log::{expiry_ns, given_ttl_s};
+use crate::log::expiry_ns;
 use crate::log::{Batch, Log, LOST_TAIL_OFFSETS};
 use crate::time_format::Clock;
+use scattered::Found;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -27,6 +34,11 @@ pub(super) type Gaps = BTreeMap<(u64, u16, &'static str), (u64, u64)>;
 
 pub(super) fn widen(gaps: &mut Gaps, partition_id: (u64, u16, &'static str), from: u64, to: u64) {
     gaps.entry(partition_id).or_insert((from, to)).1 = to;
+}
+
+/// Returns the hash of a record's key; 0 if it has none.
+fn key_hash(record: &RecordRef<'_>) -> u64 {
+    record.key.map_or(0, |key| xxh3_64(key).max(1))
 }
 
 /// Where a record can be read.
@@ -53,6 +65,10 @@ pub(super) struct Scan<'a> {
     pub policy: &'a Policy,
     pub filter: &'a Filter,
     pub page: Option<&'a Arc<Page>>,
+    pub index: &'a mut BatchIndex,
+    pub cache: &'a mut RecordCache,
+    /// The number of partitions that share the cache.
+    pub partitions_count: usize,
     pub show_topic: bool,
     /// Append time from which keyed records wait for other partitions.
     pub fence_from_ns: i64,
@@ -71,21 +87,29 @@ pub(super) struct Scan<'a> {
     pub start: usize,
     /// Batch bytes scanned by the pull so far.
     pub scanned_bytes: usize,
+    /// The limit of `scanned_bytes`, beyond what the pull has delivered.
+    pub budget_bytes: usize,
+    /// With fair delivery, whether the search for new keys has stopped at that limit.
+    pub is_behind: bool,
     pub lost: u64,
     pub dropped: u64,
     pub redelivered: u64,
     pub gaps: &'a mut Gaps,
     pub unwritten: Unwritten,
     pub want: Option<Want>,
+    pub want_records: Option<RecordRead>,
     pub delivered: Pulled,
     pub out: &'a mut Vec<u8>,
 }
 
 impl Scan<'_> {
     pub fn run(&mut self) -> bool {
+        if self.policy.is_fair {
+            return self.deliver_fairly();
+        }
         let progress = &mut self.source.progress;
-        progress.reopen_released(self.policy, self.now_ns);
-        if progress.has_delayed() {
+        progress.reopen_detached(self.policy, self.now_ns);
+        if progress.has_deferred() {
             self.deliver_with_delayed()
         } else {
             self.deliver_available()
@@ -100,18 +124,19 @@ impl Scan<'_> {
             }
             loop {
                 let is_through = self.rescan();
+                let is_paused = self.source.progress.rescan_from().is_some();
                 if !self.deliver_ready() {
                     return false;
                 }
-                // Settling a rescanned record that was cancelled starts its key's next rescan.
-                if !is_through || self.want.is_some() || self.source.progress.rescan_from().is_none() {
+                // Settling a rescanned record that has expired may start its key's next rescan.
+                if is_paused || self.source.progress.rescan_from().is_none() {
                     return self.new_records() && is_through;
                 }
             }
         }
         // Scan everything, including records on disk, before delivering: only the newest survive.
         self.skip_dropped();
-        self.new_records() && (self.want.is_some() || self.deliver_ready())
+        self.rescan() && self.new_records() && (self.want.is_some() || self.deliver_ready())
     }
 
     /// Without a filter, drops the records that `drop_oldest` would discard without reading them.
@@ -202,165 +227,82 @@ impl Scan<'_> {
     }
 
     fn is_over_budget(&self) -> bool {
-        self.scanned_bytes >= READ_SCAN_BYTES_MAX + (self.out.len() - self.start)
+        self.scanned_bytes >= self.budget_bytes + (self.out.len() - self.start)
+    }
+
+    /// Returns `true` if the record at `offset` has left the memory tier.
+    fn is_evicted(&self, offset: u64) -> bool {
+        self.log.storage.disk.has_disk() && offset < self.log.partition(self.source.handle).memory_start()
     }
 
     /// Locates the record at `offset`. Sets `want` if it must first be read from disk.
     fn tier(&mut self, offset: u64) -> Tier {
-        let (source, partition) = (&*self.source, self.log.partition(self.source.handle));
-        let is_evicted = self.log.storage.disk.has_disk()
-            && (offset < partition.memory_start() || source.progress.since_ns != 0);
-        if !is_evicted {
+        let source = &*self.source;
+        let is_sought = self.log.storage.disk.has_disk() && source.progress.since_ns != 0;
+        if !is_sought && !self.is_evicted(offset) {
             return Tier::Memory;
         }
         let has = |page: &&Arc<Page>| page.covers(source.topic_id, source.number, offset);
-        if let Some(page) = self.page.filter(has).filter(|_| source.progress.since_ns == 0) {
+        if let Some(page) = self.page.filter(has).filter(|_| !is_sought) {
             return Tier::Page(Arc::clone(page));
         }
         // Keep the first request, so that redeliveries do not wait behind new records.
-        self.want.get_or_insert(Want {
-            topic_id: source.topic_id,
-            partition: source.number,
-            offset,
-            since_ns: source.progress.since_ns,
-            end: partition.memory_start(),
-            records: 0,
-        });
+        self.want = self.want.or(Some(self.page_request(offset)));
         Tier::Disk
+    }
+
+    fn page_request(&self, offset: u64) -> Want {
+        Want {
+            topic_id: self.source.topic_id,
+            partition: self.source.number,
+            offset,
+            since_ns: self.source.progress.since_ns,
+            end: self.log.partition(self.source.handle).memory_start(),
+            records: 0,
+        }
     }
 
     /// Delivers redeliveries and records that became due or were unblocked by key order.
     fn deliver_ready(&mut self) -> bool {
         let mut from = 0;
         while let Some(offset) = self.source.progress.first_ready(from) {
-            let leases_left = self.source.progress.leases_left(self.policy) as u64;
-            if leases_left == 0 {
+            from = offset + 1;
+            if self.policy.is_fair && !self.is_dry_run && !self.source.progress.has_turn(offset) {
+                continue;
+            }
+            if !self.source.progress.may_lease(self.policy) {
                 return true;
             }
             if self.is_full() || self.is_over_budget() {
                 return false;
             }
-            let (log, tier) = (self.log, self.tier(offset));
-            let batch = match &tier {
-                Tier::Disk => return true,
-                Tier::Page(page) if page.gap_at(offset).is_some() => {
-                    self.report_gap("damaged", offset, offset + 1);
-                    None
-                }
-                Tier::Page(page) => page.batches(offset).next(),
-                Tier::Memory => {
-                    log.partitions().batches(self.source.handle, offset, &log.storage.memory).next()
-                }
-            };
-            match batch.filter(|batch| batch.base <= offset) {
-                Some(batch) => self.deliver_ready_in(&batch, offset, leases_left),
-                None => self.lose(offset),
+            if !self.read_record(offset, |scan, found| scan.deliver_found(offset, found)) {
+                return true;
             }
-            from = offset + 1;
         }
         true
     }
 
-    /// Rescans the log for unblocked records that were evicted from the held set.
-    fn rescan(&mut self) -> bool {
-        while let Some(from) = self.source.progress.rescan_from() {
-            let (log, handle) = (self.log, self.source.handle);
-            let end = self.source.progress.next();
-            let to = match self.tier(from) {
-                Tier::Disk => return true,
-                Tier::Memory => self
-                    .rescan_batches(
-                        log.partitions().committed_batches(handle, from, &log.storage.memory),
-                        end,
-                    )
-                    .then_some(end),
-                Tier::Page(page) => self.rescan_batches(page.batches(from), end).then(|| {
-                    let after = self.source.progress.rescan_from().unwrap_or(end);
-                    let gap = page.gap_at(after).map(|(_, to)| to);
-                    gap.or_else(|| page.gap_after(after)).unwrap_or(page.end())
-                }),
-            };
-            // A rescan may use only half of the pull's scan budget.
-            let Some(to) = to else { return false };
-            self.lost += self.source.progress.advance_rescan(to);
-            self.unwritten = self.unwritten.max(Unwritten::Delivered);
-        }
-        true
-    }
-
-    /// Rescans the batches below `end`. Returns `false` if the scan budget ran out.
-    fn rescan_batches<'b>(&mut self, batches: impl Iterator<Item = Batch<'b>>, end: u64) -> bool {
-        for batch in batches.take_while(|batch| batch.base < end) {
-            let Some(from) = self.source.progress.rescan_from() else { break };
-            if self.scanned_bytes >= READ_SCAN_BYTES_MAX / 2 {
-                return false;
-            }
-            self.scanned_bytes += ENVELOPE_LEN + batch.bytes.len();
-            self.source.progress.begin_batch(batch.envelope.append_ns);
-            let default_ttl_s = self.default_ttl_s(&batch);
-            let mut scratch = Vec::new();
-            let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
-            for record in records {
-                let record = record.expect("stored batches were verified");
-                let offset = u64::try_from(record.offset).unwrap_or_default();
-                if let Some(key) = record.key.filter(|_| offset >= from && offset < end) {
-                    let is_ordered = delay::due_ns(record.headers, batch.envelope.append_ns).is_none();
-                    if is_ordered
-                        && !self.is_expired(&batch, default_ttl_s, &record)
-                        && self.filter.takes(&record)
-                    {
-                        self.source.progress.offer_rescanned(self.policy, offset, xxh3_64(key).max(1));
-                    }
-                }
-            }
-            self.lost += self.source.progress.advance_rescan(batch.end().min(end));
-        }
-        true
-    }
-
-    /// Delivers up to `count_max` ready records of a batch, starting at the ready offset `wanted`.
-    fn deliver_ready_in(&mut self, batch: &Batch<'_>, wanted: u64, count_max: u64) {
-        let messages_max = self.delivered.messages + count_max;
-        let mut wanted = Some(wanted);
-        let default_ttl_s = self.default_ttl_s(batch);
-        let mut scratch = Vec::new();
-        self.scanned_bytes += ENVELOPE_LEN + batch.bytes.len();
-        let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
-        for record in records {
-            let record = record.expect("stored batches were verified");
-            let offset = u64::try_from(record.offset).unwrap_or_default();
-            while let Some(missing) = wanted.filter(|wanted| *wanted < offset) {
-                self.lose(missing);
-                wanted = self.source.progress.first_ready(missing + 1);
-            }
-            if wanted != Some(offset) {
-                continue;
-            }
-            if self.is_full() || self.delivered.messages == messages_max {
-                return;
-            }
-            if self.is_expired(batch, default_ttl_s, &record) {
-                self.lose(offset);
-            } else if !self.filter.takes(&record) || self.source.progress.is_cancelled(offset) {
-                // The filter changed after this delayed record was released, or a rescan found a
-                // cancelled record.
-                self.source.progress.settle(offset);
-                self.unwritten = Unwritten::Settled;
-            } else if self.postpone_if_early(offset, self.wall_due_ns(batch, &record)) {
-                self.note_expiry(batch, &record, offset);
-            } else if self.is_dry_run {
-                // This ends the scan, which is limited to one message.
-                self.delivered.messages += 1;
-            } else {
-                self.deliver(batch, &record, offset);
-            }
-            wanted = self.source.progress.first_ready(offset + 1).filter(|next| *next < batch.end());
-            if wanted.is_none() {
-                return;
-            }
-        }
-        if let Some(missing) = wanted.filter(|wanted| *wanted < batch.end()) {
-            self.lose(missing);
+    /// Delivers or settles a ready record. Returns `true` if it was neither, and is needed again.
+    fn deliver_found(&mut self, offset: u64, found: Found<'_>) -> bool {
+        let Some((batch, record)) = found.filter(|(batch, record)| !self.is_expired(batch, record)) else {
+            self.lose(offset);
+            return false;
+        };
+        if !self.filter.takes(record) {
+            // The filter has changed since the record was scanned.
+            self.source.progress.settle(offset);
+            self.unwritten = Unwritten::Settled;
+            false
+        } else if self.postpone_if_early(offset, self.wall_due_ns(batch, record)) {
+            self.note_expiry(batch, record, offset);
+            true
+        } else if self.is_dry_run {
+            // This ends the scan, which is limited to one message.
+            self.delivered.messages += 1;
+            true
+        } else {
+            !self.deliver(batch, record, offset)
         }
     }
 
@@ -411,7 +353,10 @@ impl Scan<'_> {
 
     fn batches<'b>(&mut self, batches: impl Iterator<Item = Batch<'b>>, page: Option<&Page>) -> ScanEnd {
         for batch in batches {
-            if !self.batch(&batch, page) {
+            let mut blocked_count = 0;
+            let is_scanned = self.batch(&batch, page, &mut blocked_count);
+            self.index_batch(&batch, page, blocked_count);
+            if !is_scanned {
                 return ScanEnd::Full;
             }
             if !self.source.progress.has_room(self.policy) {
@@ -421,9 +366,11 @@ impl Scan<'_> {
         ScanEnd::Exhausted
     }
 
-    /// Scans the new records of one batch, which is in `page` or in memory.
-    fn batch(&mut self, batch: &Batch<'_>, page: Option<&Page>) -> bool {
-        if self.is_full() || self.is_over_budget() {
+    /// Scans the new records of one batch, which is in `page` or in memory. Counts those that it leaves
+    /// for later.
+    fn batch(&mut self, batch: &Batch<'_>, page: Option<&Page>, blocked_count: &mut usize) -> bool {
+        let leases = !self.policy.is_fair;
+        if leases && self.is_full() || self.is_over_budget() {
             return false;
         }
         self.scanned_bytes += ENVELOPE_LEN + batch.bytes.len();
@@ -435,7 +382,7 @@ impl Scan<'_> {
         let mut scratch = Vec::new();
         let from = self.source.progress.next();
         let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
-        let default_ttl_s = self.default_ttl_s(batch);
+        let (end, batch) = (batch.end(), &self.batch_info(batch, self.now_ns));
         for record in records {
             let record = record.expect("stored batches were verified");
             let offset = u64::try_from(record.offset).unwrap_or_default();
@@ -445,14 +392,14 @@ impl Scan<'_> {
             if !self.source.progress.has_room(self.policy) {
                 return true;
             }
-            if self.is_full() {
+            if leases && self.is_full() {
                 return false;
             }
-            let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
+            let due_ns = delay::due_ns(record.headers, batch.append_ns);
             let wall_due_ns = self.wall_due_ns(batch, &record);
-            let is_ordered = due_ns.is_none() && wall_due_ns.is_none();
-            let key = record.key.filter(|_| is_ordered).map_or(0, |key| xxh3_64(key).max(1));
-            let is_expired = self.is_expired(batch, default_ttl_s, &record);
+            let is_ordered = due_ns.is_none() && (wall_due_ns.is_none() || self.policy.is_fair);
+            let key = if is_ordered { key_hash(&record) } else { 0 };
+            let is_expired = self.is_expired(batch, &record);
             // A new filter does not apply to a record that is leased or dead.
             let is_unwanted = !self.filter.takes(&record) || self.source.progress.is_cancelled(offset);
             if is_unwanted && !self.source.progress.outlives_ttl(offset) {
@@ -469,14 +416,25 @@ impl Scan<'_> {
             }
             let mut offer = if let Some(due_ns) = due_ns {
                 self.unwritten = self.unwritten.max(Unwritten::Delivered);
-                self.source.progress.offer_delayed(self.policy, offset, due_ns, self.now_ns)
+                self.source.progress.offer_delayed(
+                    self.policy,
+                    Due { ns: due_ns, offset },
+                    key_hash(&record),
+                    self.now_ns,
+                )
             } else {
                 self.source.progress.offer(self.policy, offset, key, self.now_ns)
             };
             if wall_due_ns.is_some() && offer == Offer::Ready && self.postpone_if_early(offset, wall_due_ns) {
                 offer = Offer::Blocked;
             }
+            if !leases && offer == Offer::Ready && !self.source.progress.is_replaying() {
+                self.source.progress.queue_for_turn(offset, None);
+                offer = Offer::Blocked;
+            }
+            *blocked_count += usize::from(offer == Offer::Blocked);
             if offer == Offer::Ready
+                && leases
                 && !self.policy.drops_oldest
                 && !self.is_dry_run
                 && self.source.progress.may_lease(self.policy)
@@ -492,38 +450,29 @@ impl Scan<'_> {
             }
         }
         self.scanned_bytes += scratch.len();
-        self.source.progress.pass(batch.end());
+        self.source.progress.pass(end);
         true
     }
 
-    /// Returns the default TTL of a batch's records; `None` if no record in it has expired.
-    fn default_ttl_s(&self, batch: &Batch<'_>) -> Option<u64> {
-        let envelope = &batch.envelope;
-        let of_topic = || self.log.topics().ttl_s(self.source.topic, envelope.append_ns);
-        let is_any_over = (1..=self.now_ns).contains(&envelope.expiry_ns);
-        is_any_over.then(|| given_ttl_s(envelope, batch.bytes, of_topic))
-    }
-
-    fn is_expired(&self, batch: &Batch<'_>, default_ttl_s: Option<u64>, record: &RecordRef<'_>) -> bool {
-        let expiry_ns = |default_ttl_s| expiry_ns(record.ttl_s, default_ttl_s, batch.envelope.append_ns);
-        (1..=self.now_ns).contains(&default_ttl_s.map_or(0, expiry_ns))
+    fn is_expired(&self, batch: &BatchInfo, record: &RecordRef<'_>) -> bool {
+        let is_over = |ns: i64| (1..=self.now_ns).contains(&ns);
+        is_over(batch.expiry_ns) && is_over(expiry_ns(record.ttl_s, batch.default_ttl_s, batch.append_ns))
     }
 
     /// Passes the end of a record's TTL, if it has one, to the partition's progress.
-    fn note_expiry(&mut self, batch: &Batch<'_>, record: &RecordRef<'_>, offset: u64) {
-        let envelope = &batch.envelope;
-        if envelope.expiry_ns != 0 {
-            let topic_ttl_s = self.log.topics().ttl_s(self.source.topic, envelope.append_ns);
-            let end_ns = expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
+    fn note_expiry(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) {
+        if batch.expiry_ns != 0 {
+            let topic_ttl_s = self.log.topics().ttl_s(self.source.topic, batch.append_ns);
+            let end_ns = expiry_ns(record.ttl_s, topic_ttl_s, batch.append_ns);
             self.source.progress.set_expiry(offset, if end_ns > self.now_ns { end_ns } else { i64::MAX });
         }
     }
 
-    /// Delivers a ready record, unless it has to wait for other partitions.
-    fn deliver(&mut self, batch: &Batch<'_>, record: &RecordRef<'_>, offset: u64) {
-        let may_have_moved = self.policy.by_key && batch.envelope.append_ns >= self.fence_from_ns;
+    /// Delivers a ready record. Returns `false` instead if it has to wait for other partitions.
+    fn deliver(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
+        let may_have_moved = self.policy.by_key && batch.append_ns >= self.fence_from_ns;
         if may_have_moved && self.source.progress.fence(offset) {
-            return;
+            return false;
         }
         self.note_expiry(batch, record, offset);
         let source = &mut *self.source;
@@ -541,7 +490,7 @@ impl Scan<'_> {
             partition: source.number,
             offset,
             attempt: attempts.delivered,
-            epoch: batch.envelope.epoch,
+            epoch: batch.epoch,
             until_ms: until_ms as u64,
         };
         let topic = self.show_topic.then(|| source.topic_name(self.log, record));
@@ -577,5 +526,6 @@ impl Scan<'_> {
         source.progress.record_delivery(offset, self.out.len() - before, self.sequence);
         self.delivered.messages += 1;
         self.redelivered += u64::from(attempts.delivered > 1);
+        true
     }
 }

@@ -62,6 +62,8 @@ pub struct Page {
     has_markers: bool,
     /// Whether [`Page::committed`] has filtered `entries`, which then differ from `stored`.
     is_filtered: bool,
+    /// The base offset and the LSN of each entry, if they were read from this node's log files.
+    lsns: Arc<[(u64, u64)]>,
 }
 
 impl std::fmt::Debug for Page {
@@ -158,7 +160,23 @@ impl Page {
             hidden: hidden.into(),
             has_markers,
             is_filtered: false,
+            lsns: Arc::default(),
         })
+    }
+
+    /// Adds the base offset and the LSN of each entry in this node's log, in order.
+    #[must_use]
+    pub fn with_lsns(self, lsns: impl Iterator<Item = (u64, u64)>) -> Self {
+        Self { lsns: lsns.collect(), ..self }
+    }
+
+    /// Returns the LSN of the entry with this base offset, if the batch is stored there as the page has it.
+    #[must_use]
+    pub fn lsn_of(&self, base: u64) -> Option<u64> {
+        let entry = &self.entries[self.entries.binary_search_by_key(&base, |entry| entry.base).ok()?];
+        let is_stored = self.stored.as_ptr_range().contains(&entry.bytes.as_ptr());
+        let at = self.lsns.binary_search_by_key(&base, |(base, _)| *base).ok()?;
+        is_stored.then_some(self.lsns[at].1)
     }
 
     /// Returns the page without aborted batches, and up to the last stable offset of its partition.
@@ -189,7 +207,16 @@ impl Page {
         hidden.extend(holes.into_iter().filter(|hole| partition.may_be_hidden(hole.clone())));
         let gaps = self.gaps.iter().filter(|(from, _)| *from < end).map(|&(from, to)| (from, to.min(end)));
         let (stored, gaps, hidden) = (self.stored.clone(), gaps.collect(), hidden.into());
-        Arc::new(Self { end, stored, entries, gaps, hidden, is_filtered: true, ..*self })
+        Arc::new(Self {
+            end,
+            stored,
+            entries,
+            gaps,
+            hidden,
+            is_filtered: true,
+            lsns: self.lsns.clone(),
+            ..*self
+        })
     }
 
     /// Returns the log entries from which another node can build the same page.

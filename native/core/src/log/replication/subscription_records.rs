@@ -10,7 +10,8 @@ use crate::envelope::{COORDINATOR_SLOT, KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::log::disk::DiskTier;
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::topics::internal::{
-    key_in_slot, kind_of, StateRecord, CONFIG, IN_SLOT, LEASES, PROGRESS, SHARD_PROGRESS, START_OFFSET,
+    key_in_slot, kind_of, StateRecord, CONFIG, IN_SLOT, LEASES, PROGRESS, PROGRESS_PAGE, SHARD_PROGRESS,
+    START_OFFSET,
 };
 use crate::log::verified_entries::parsed;
 use crate::log::Log;
@@ -76,8 +77,9 @@ impl Replication {
                 let is_reported = match (kind_of(key), key) {
                     (None | Some(LEASES | START_OFFSET), _) => false,
                     (Some(PROGRESS), _) => may_hold,
-                    (Some(SHARD_PROGRESS), &[_, high, low, ..]) => {
-                        shard_slots.insert(u16::from_be_bytes([high, low])) || may_hold
+                    (Some(kind @ (SHARD_PROGRESS | PROGRESS_PAGE)), &[_, high, low, ..]) => {
+                        shard_slots.insert(u16::from_be_bytes([high, low]))
+                            || may_hold && kind == SHARD_PROGRESS
                     }
                     _ => true,
                 };
@@ -181,7 +183,7 @@ impl Log {
     /// Takes the subscription records committed since the last call, in any slot.
     ///
     /// Progress records are included only if there may be retention holds, plus the first shard
-    /// record of each slot. Lease and start offset records are never included.
+    /// record or page of each slot. Lease and start offset records are never included.
     pub fn take_subscription_records(&mut self) -> Vec<StateRecord> {
         self.read_committed();
         self.replication

@@ -35,6 +35,9 @@ pub const SHARD_PROGRESS: u8 = b'q';
 /// Key type of a subscription's lease deadlines in one partition.
 pub const LEASES: u8 = b'l';
 
+/// Key type of a page of a subscription's progress. The key ends with the page number.
+pub const PROGRESS_PAGE: u8 = b'P';
+
 /// Maximum size of an internal-topic batch.
 pub(crate) const STATES_BYTES_MAX: usize = 1024 * 1024;
 

@@ -2,13 +2,13 @@
 
 use super::*;
 use sprawl_core::delivery::progress::CancelOutcome;
-use sprawl_core::limits::{PROGRESS_BYTES_MAX, SUBSCRIPTION_CANCELLED_MAX, SUBSCRIPTION_OPEN_MAX};
+use sprawl_core::limits::{PROGRESS_BYTES_MAX, SUBSCRIPTION_OPEN_MAX};
 
 /// A subscription to a single partition.
-struct Queue(Harness);
+pub struct Queue(pub Harness);
 
 impl Queue {
-    fn new(in_flight_max: usize, held_max: usize, drops_oldest: bool) -> Self {
+    pub fn new(in_flight_max: usize, held_max: usize, drops_oldest: bool) -> Self {
         let mut harness = Harness::with_held(in_flight_max, held_max, true, drops_oldest);
         harness.log = new_log(1 << 25);
         harness.log.put_topic(b"jobs.a", &Config::default(), harness.now_ns).unwrap();
@@ -16,7 +16,7 @@ impl Queue {
         Self(harness)
     }
 
-    fn publish(&mut self, key: Option<u8>, delay_s: i64) {
+    pub fn publish(&mut self, key: Option<u8>, delay_s: i64) {
         let Harness { log, now_ns, .. } = &mut self.0;
         let delay = format!("sprawl-delay={delay_s}");
         let headers = [(&b""[..], delay.as_bytes())];
@@ -27,7 +27,7 @@ impl Queue {
     }
 
     /// Leases up to `count` records for longer than any test, and returns their offsets and ack ids.
-    fn pull(&mut self, count: u64) -> Vec<(usize, Vec<u8>)> {
+    pub fn pull(&mut self, count: u64) -> Vec<(usize, Vec<u8>)> {
         let Harness { subscription, log, clock, encoded, keys, now_ns, .. } = &mut self.0;
         let mut request = PullRequest {
             messages_max: count,
@@ -46,11 +46,11 @@ impl Queue {
         ids.map(|id| (keys.open(&id).unwrap().offset as usize, id)).collect()
     }
 
-    fn respond(&mut self, ack_id: &[u8], action: AckAction) {
+    pub fn respond(&mut self, ack_id: &[u8], action: AckAction) {
         self.0.subscription.acknowledge(&self.0.keys, ack_id, action, self.0.now_ns).unwrap();
     }
 
-    fn cancel(&mut self, offset: usize, key: Option<u8>, due_ns: Option<i64>) -> CancelOutcome {
+    pub fn cancel(&mut self, offset: usize, key: Option<u8>, due_ns: Option<i64>) -> CancelOutcome {
         let Harness { subscription, log, now_ns, .. } = &mut self.0;
         let topic = log.topic(b"jobs.a").unwrap();
         let key = key.as_ref().map(std::slice::from_ref);
@@ -58,7 +58,7 @@ impl Queue {
     }
 
     /// Acknowledges everything that is deliverable and returns the sorted offsets.
-    fn drain(&mut self) -> Vec<usize> {
+    pub fn drain(&mut self) -> Vec<usize> {
         let mut offsets = Vec::new();
         loop {
             let pulled = self.pull(1_000);
@@ -74,17 +74,17 @@ impl Queue {
     }
 
     /// Returns `true` if waiting consumers would be woken.
-    fn wait(&mut self, seconds: i64) -> bool {
+    pub fn wait(&mut self, seconds: i64) -> bool {
         self.0.log.end_tick(self.0.now_ns);
         self.0.now_ns += seconds * SECOND;
         self.0.subscription.expire(self.0.now_ns)
     }
 
-    fn state(&self) -> Vec<u8> {
+    pub fn state(&self) -> Vec<u8> {
         self.0.subscription.states().remove(0).2
     }
 
-    fn restore(&mut self, state: &[u8]) {
+    pub fn restore(&mut self, state: &[u8]) {
         let Harness { log, policy, .. } = &self.0;
         let mut next = subscription(log, policy);
         let topic_id = self.0.subscription.states()[0].0;
@@ -92,7 +92,7 @@ impl Queue {
         self.0.subscription = next;
     }
 
-    fn fail_over(&mut self) {
+    pub fn fail_over(&mut self) {
         self.restore(&self.state());
     }
 
@@ -209,9 +209,11 @@ fn one_pull_passes_cancelled_records_that_were_evicted_behind_their_key() {
 }
 
 #[test]
-fn cancellations_are_limited_until_the_subscription_has_passed_them() {
+fn cancellations_are_limited_during_an_upgrade() {
     let mut queue = Queue::new(100, 99, false);
-    let last = SUBSCRIPTION_CANCELLED_MAX + 1;
+    queue.0.log.replication.features.has_members_below_level_10 = true;
+    queue.fail_over();
+    let last = 20_001;
     (0..=last).for_each(|_| queue.publish(None, 0));
     queue.wait(1);
     assert!((1..last).all(|offset| queue.cancel(offset, None, None) == CancelOutcome::Cancelled));
@@ -294,9 +296,10 @@ fn drop_oldest_counts_delayed_records() {
 }
 
 #[test]
-fn retries_are_limited_only_by_the_progress_record() {
+fn retries_are_limited_by_the_progress_record_during_an_upgrade() {
     let limit = SUBSCRIPTION_OPEN_MAX;
     let mut queue = Queue::new(100, 99, false);
+    queue.0.log.replication.features.has_members_below_level_10 = true;
     (0..=limit).for_each(|_| queue.publish(None, 0));
     for _ in 0..limit / 100 {
         let pulled = queue.pull(1_000);

@@ -374,9 +374,13 @@ proptest! {
         (in_flight_max, held_max) in prop_oneof![(1..5usize, 1..20usize), Just((999, 999))],
         attempts_max in 0..4u16,
         has_failovers in any::<bool>(),
+        (listed_retries_max, is_fair) in (0..3usize, any::<bool>()),
         steps in prop::collection::vec(step(), 1..150),
     ) {
         let mut model = Model::new(in_flight_max, held_max, attempts_max, has_failovers);
+        let harness = &mut model.harness;
+        (harness.policy.listed_retries_max, harness.policy.is_fair) = (listed_retries_max, is_fair);
+        harness.subscription = subscription(&harness.log, &harness.policy);
         for step in steps {
             model.apply(step);
         }

@@ -2,6 +2,8 @@
 
 use super::{Scan, Tier, Unwritten};
 use crate::batch::RecordRef;
+use crate::delivery::record_read::BatchInfo;
+use crate::edge::read::page::Page;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::Batch;
@@ -15,11 +17,11 @@ const RECHECK_NS_MAX: i64 = 30 * SECOND_NS;
 impl Scan<'_> {
     /// Returns when a delayed record is due by the wall clock, if node time is ahead of that clock.
     #[inline(always)]
-    pub(super) fn wall_due_ns(&self, batch: &Batch<'_>, record: &RecordRef<'_>) -> Option<i64> {
+    pub(super) fn wall_due_ns(&self, batch: &BatchInfo, record: &RecordRef<'_>) -> Option<i64> {
         if self.log.storage.clock.lead_ns == 0 {
             return None;
         }
-        self.log.storage.clock.due_ns(record.headers, batch.envelope.append_ns)
+        self.log.storage.clock.due_ns(record.headers, batch.append_ns)
     }
 
     /// Postpones a ready record and returns `true` if `due_ns` is in the future.
@@ -34,7 +36,7 @@ impl Scan<'_> {
         true
     }
 
-    /// Like [`Scan::deliver_available`], for a partition with pending delayed records.
+    /// Like [`Scan::deliver_available`], for a partition with delayed or parked records.
     pub(super) fn deliver_with_delayed(&mut self) -> bool {
         // The reload takes priority over other disk reads only once it is holding up a message.
         if self.source.progress.has_overdue(self.now_ns) {
@@ -61,11 +63,12 @@ impl Scan<'_> {
                 Tier::Memory => self
                     .reload_batches(
                         log.partitions().committed_batches(self.source.handle, from, &log.storage.memory),
+                        None,
                         &range,
                     )
                     .then_some(range.end),
                 Tier::Page(page) => page.gap_at(from).map(|(_, to)| to).or_else(|| {
-                    self.reload_batches(page.batches(from), &range)
+                    self.reload_batches(page.batches(from), Some(&page), &range)
                         .then(|| page.gap_after(from).unwrap_or(page.end()))
                 }),
             };
@@ -77,14 +80,20 @@ impl Scan<'_> {
     }
 
     /// Registers the delayed records in `range`. Returns `false` at half of the pull's scan budget.
-    fn reload_batches<'b>(&mut self, batches: impl Iterator<Item = Batch<'b>>, range: &Range<u64>) -> bool {
+    fn reload_batches<'b>(
+        &mut self,
+        batches: impl Iterator<Item = Batch<'b>>,
+        page: Option<&Page>,
+        range: &Range<u64>,
+    ) -> bool {
         let mut scratch = Vec::new();
         for batch in batches.take_while(|batch| batch.base < range.end) {
-            if self.scanned_bytes >= READ_SCAN_BYTES_MAX / 2 {
+            if self.scanned_bytes >= self.budget_bytes / 2 {
                 return false;
             }
             // Even a huge batch must leave some of the budget to other messages.
             self.scanned_bytes += (ENVELOPE_LEN + batch.bytes.len()).min(READ_SCAN_BYTES_MAX / 2);
+            let mut count = 0;
             for record in batch::records(batch.bytes, &mut scratch).expect("stored batches were verified") {
                 let record = record.expect("stored batches were verified");
                 let offset = u64::try_from(record.offset).unwrap_or_default();
@@ -92,8 +101,10 @@ impl Scan<'_> {
                 if let Some(due_ns) = due_ns.filter(|_| range.contains(&offset) && self.filter.takes(&record))
                 {
                     self.source.progress.reload_delayed(offset, due_ns);
+                    count += 1;
                 }
             }
+            self.index_batch(&batch, page, count);
             self.lost += self.source.progress.advance_reload(batch.end().min(range.end));
         }
         true

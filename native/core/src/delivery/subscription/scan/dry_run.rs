@@ -14,7 +14,7 @@ impl Scan<'_> {
         let is_wanted =
             is_unknown && !is_checked || progress.may_count_removed_delays(partition.retained_start);
         if is_wanted && !progress.awaits_acks(self.now_ns) {
-            progress.reopen_released(self.policy, self.now_ns);
+            progress.reopen_detached(self.policy, self.now_ns);
             self.new_records();
             if self.is_interrupted() {
                 return !self.is_over_budget();
@@ -37,6 +37,9 @@ impl Scan<'_> {
     }
 
     fn is_interrupted(&self) -> bool {
-        self.want.is_some() || self.is_over_budget()
+        self.want.is_some()
+            || self.want_records.is_some()
+            || self.source.awaits_records
+            || self.is_over_budget()
     }
 }

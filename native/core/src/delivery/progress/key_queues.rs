@@ -1,0 +1,225 @@
+//! The records that wait for their key, as one queue per key, and the indexes over those queues.
+//!
+//! With key order, a key has a queue while records are held behind its *blocker*, the oldest open
+//! record. With fair delivery, every undelivered record is in the queue of its key.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+/// A record that was never delivered.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Held {
+    pub offset: u64,
+    pub append_ns: i64,
+}
+
+/// Held records of one key that are not in memory, and must be found by rescanning the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Overflow {
+    /// All of the records are in `from..=last`.
+    pub from: u64,
+    pub last: u64,
+    /// Number of records when first scanned. Some may expire and unreadable ones may reappear, so
+    /// only the offset range shows when a rescan is complete.
+    pub count: u64,
+    /// Whether the rescan is looking for them.
+    pub is_loading: bool,
+    /// Whether they were counted before a restore, and so possibly with another filter.
+    pub is_restored: bool,
+}
+
+/// A key's undelivered records: all records of the key in `first..=last`, about `count` of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Backlog {
+    pub first: u64,
+    pub last: u64,
+    pub count: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct KeyQueue {
+    /// In offset order. `overflow` follows them.
+    pub held: VecDeque<Held>,
+    pub overflow: Option<Overflow>,
+    /// Records behind the blocker that were delivered before key order was enabled.
+    pub early: BTreeSet<u64>,
+    /// Parked records that are due, and wait for the key's turn.
+    pub due: BTreeSet<u64>,
+    /// Number of open records that have had their turn and whose attempt has not ended.
+    pub active_count: usize,
+    /// Position of the key's last turn among all turns; 0 if it has had none.
+    pub last_turn: u64,
+    /// Whether the key has a blocker.
+    pub is_blocked: bool,
+    /// Whether the backlog is in the progress pages. Otherwise a replay infers it from the blocker.
+    pub is_stored: bool,
+}
+
+/// Keys take turns in this order: the fewest active records first, then the one served longest ago.
+type TurnOrder = (usize, u64, u64);
+
+/// What the indexes contain of one queue.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Indexed {
+    backlog: Option<Backlog>,
+    is_stored: bool,
+    turn: Option<TurnOrder>,
+    /// The start of the overflow, if it is being loaded, or if the key cannot go on without it.
+    loading: Option<u64>,
+    starved: Option<u64>,
+    /// Held records after the first.
+    trimmable: usize,
+}
+
+impl KeyQueue {
+    pub fn backlog(&self) -> Option<Backlog> {
+        let first = self.held.front().map(|held| held.offset).or(self.overflow.map(|rest| rest.from))?;
+        let last = self.overflow.map(|rest| rest.last).or(self.held.back().map(|held| held.offset))?;
+        let count = self.held.len() as u64 + self.overflow.map_or(0, |rest| rest.count);
+        Some(Backlog { first, last, count })
+    }
+
+    /// Returns the offset that the key delivers in its next turn.
+    pub fn next_offset(&self) -> Option<u64> {
+        let held = self.held.front().filter(|_| self.is_stored && !self.is_blocked);
+        self.due.first().copied().or(held.map(|held| held.offset))
+    }
+
+    /// Returns the index of a record in `held`.
+    pub fn position(&self, offset: u64) -> Option<usize> {
+        self.held.binary_search_by_key(&offset, |held| held.offset).ok()
+    }
+
+    fn is_needed(&self) -> bool {
+        self.backlog().is_some() || !self.early.is_empty() || !self.due.is_empty() || self.active_count > 0
+    }
+
+    fn indexed(&self, key: u64) -> Indexed {
+        // Keys that have had no turn come first, in offset order.
+        let age = |offset: u64| if self.last_turn == 0 { offset } else { 1 << 63 | self.last_turn };
+        let is_starved = self.held.is_empty() && !self.is_blocked;
+        Indexed {
+            backlog: self.backlog(),
+            is_stored: self.is_stored,
+            turn: self.next_offset().map(|offset| (self.active_count, age(offset), key)),
+            loading: self.overflow.filter(|rest| rest.is_loading).map(|rest| rest.from),
+            starved: self.overflow.filter(|rest| is_starved && !rest.is_loading).map(|rest| rest.from),
+            trimmable: self.held.len().saturating_sub(1),
+        }
+    }
+}
+
+/// The queues by key hash. Records without a key share the queue of key 0.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KeyQueues {
+    queues: HashMap<u64, KeyQueue>,
+    /// The first offset and the key of each backlog.
+    by_first: BTreeSet<(u64, u64)>,
+    turns: BTreeSet<TurnOrder>,
+    /// The overflow start and the key of the queues that are being loaded, and of those that must be.
+    loading: BTreeSet<(u64, u64)>,
+    starved: BTreeSet<(u64, u64)>,
+    /// The keys whose backlog is stored.
+    stored: BTreeSet<u64>,
+    backlog_count: u64,
+    trimmable_count: usize,
+    /// The keys whose stored backlog has changed; `None` while the progress has no pages.
+    pub changed: Option<BTreeSet<u64>>,
+}
+
+impl KeyQueues {
+    #[inline]
+    pub fn get(&self, key: u64) -> Option<&KeyQueue> {
+        if self.queues.is_empty() {
+            return None;
+        }
+        self.queues.get(&key)
+    }
+
+    pub fn len(&self) -> usize {
+        self.queues.len()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &KeyQueue)> {
+        self.queues.iter().map(|(key, queue)| (*key, queue))
+    }
+
+    /// Changes a key's queue, which is created if necessary and removed once it is empty.
+    pub fn update<R>(&mut self, key: u64, change: impl FnOnce(&mut KeyQueue) -> R) -> R {
+        let queue = self.queues.entry(key).or_default();
+        let before = queue.indexed(key);
+        let result = change(queue);
+        let after = queue.indexed(key);
+        if !queue.is_needed() {
+            self.queues.remove(&key);
+        } else if queue.held.capacity() > 4 * queue.held.len().max(16) {
+            queue.held.shrink_to(2 * queue.held.len());
+        }
+        self.reindex(key, &before, &after);
+        result
+    }
+
+    fn reindex(&mut self, key: u64, before: &Indexed, after: &Indexed) {
+        let with_key = |offset: Option<u64>| offset.map(|offset| (offset, key));
+        let first = |state: &Indexed| with_key(state.backlog.map(|backlog| backlog.first));
+        let count = |state: &Indexed| state.backlog.map_or(0, |backlog| backlog.count);
+        let stored = |state: &Indexed| state.backlog.filter(|_| state.is_stored);
+        replace(&mut self.by_first, first(before), first(after));
+        replace(&mut self.turns, before.turn, after.turn);
+        replace(&mut self.loading, with_key(before.loading), with_key(after.loading));
+        replace(&mut self.starved, with_key(before.starved), with_key(after.starved));
+        replace(&mut self.stored, stored(before).map(|_| key), stored(after).map(|_| key));
+        self.backlog_count = self.backlog_count - count(before) + count(after);
+        self.trimmable_count = self.trimmable_count - before.trimmable + after.trimmable;
+        if let Some(changed) = self.changed.as_mut().filter(|_| stored(before) != stored(after)) {
+            changed.insert(key);
+        }
+    }
+
+    /// Returns the number of records in all backlogs.
+    pub fn backlog_count(&self) -> u64 {
+        self.backlog_count
+    }
+
+    /// Returns the number of held records in memory, except the first of each key.
+    pub fn trimmable_count(&self) -> usize {
+        self.trimmable_count
+    }
+
+    /// Returns the first offset and the key of each backlog, in offset order.
+    pub fn by_first(&self) -> &BTreeSet<(u64, u64)> {
+        &self.by_first
+    }
+
+    /// Returns the keys that have a record to deliver, in the order of their turns.
+    pub fn turns(&self) -> impl ExactSizeIterator<Item = u64> + '_ {
+        self.turns.iter().map(|(.., key)| *key)
+    }
+
+    pub fn loading(&self) -> &BTreeSet<(u64, u64)> {
+        &self.loading
+    }
+
+    pub fn starved(&self) -> &BTreeSet<(u64, u64)> {
+        &self.starved
+    }
+
+    pub fn stored_keys(&self) -> &BTreeSet<u64> {
+        &self.stored
+    }
+
+    pub fn stored_backlog(&self, key: u64) -> Option<Backlog> {
+        self.get(key).filter(|queue| queue.is_stored)?.backlog()
+    }
+}
+
+#[inline]
+fn replace<T: Ord>(set: &mut BTreeSet<T>, before: Option<T>, after: Option<T>) {
+    if before != after {
+        if let Some(before) = before {
+            set.remove(&before);
+        }
+        if let Some(after) = after {
+            set.insert(after);
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Keeps records that wait for a retry out of the open set, so that their number slows nothing down.
+//!
+//! A *parked* record is stored in the progress pages with its key, and still blocks that key. It is
+//! opened again when it is due and the partition is below its in-flight limit.
+
+use super::{Attempts, Cause, Open, Origin, Policy, Progress, Status};
+use crate::delivery::due_index::Due;
+use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
+
+/// The due time of a parked record that is due, and waits for its key's turn or blocker.
+pub(super) const OVERDUE_NS: i64 = i64::MAX;
+/// A retry is parked once the scan is this many offsets ahead, because a replay would start at it.
+const REPLAY_OFFSETS_MAX: u64 = 16_384;
+/// Due records that one call moves to the queues of their keys.
+const QUEUED_AT_ONCE: usize = 4_096;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Parked {
+    /// Key hash; 0 if the record has no key.
+    pub key: u64,
+    /// The append time, or the due time of a delayed record.
+    pub since_ns: i64,
+    pub attempts: Attempts,
+    pub was_delayed: bool,
+    pub is_refunded: bool,
+}
+
+impl Parked {
+    fn ordering_key(self) -> u64 {
+        if self.was_delayed {
+            0
+        } else {
+            self.key
+        }
+    }
+}
+
+impl Progress {
+    /// Returns the number of parked records.
+    #[must_use]
+    pub fn parked_count(&self) -> usize {
+        self.parked.len()
+    }
+
+    /// Parks the records that wait for a retry, unless they are few and recent.
+    #[inline]
+    pub fn park_retries(&mut self, policy: &Policy) {
+        let Some(&oldest) = self.waiting.first() else { return };
+        let is_needed = self.waiting.len() > policy.listed_retries_max
+            || !self.parked.is_empty()
+            || self.next - oldest > REPLAY_OFFSETS_MAX
+            || policy.is_fair;
+        // During a replay, only a listed record shows that later ones with its key are unsettled.
+        if is_needed && policy.allows_pages && !policy.drops_oldest && !self.is_replaying() {
+            while let Some(&offset) = self.waiting.first() {
+                self.park(offset);
+            }
+        }
+    }
+
+    /// Parks an open record that is ready or waiting.
+    pub(super) fn park(&mut self, offset: u64) {
+        let open = self.open.remove(&offset).expect("only an open record is parked");
+        debug_assert!(!open.has_turn && !self.is_replaying(), "record {offset} must stay listed");
+        self.count_out(offset, open.status, open.size);
+        let Open { key, since_ns, attempts, was_delayed, is_refunded, .. } = open;
+        let parked = Parked { key, since_ns, attempts, was_delayed, is_refunded };
+        let ns = if open.status == Status::Ready { 0 } else { open.status.until_ns().min(OVERDUE_NS - 1) };
+        self.parked.insert(Due { ns, offset }, parked);
+        self.pages.note_parked(offset);
+        if ns != 0 {
+            self.release_ns = self.release_ns.min(ns);
+        }
+        if self.queues.get(key).is_some_and(|queue| !queue.is_stored && !was_delayed) {
+            self.queues.update(key, |queue| queue.is_stored = true);
+        }
+    }
+
+    /// Opens a parked record that is due.
+    pub(super) fn unpark(&mut self, policy: &Policy, offset: u64) {
+        let (_, parked) = self.parked.remove(offset).expect("the record is parked");
+        self.pages.note_parked(offset);
+        let Parked { key, since_ns, attempts, was_delayed, is_refunded } = parked;
+        let status = if attempts.are_used_up(policy) { Status::Dead(Cause::Attempts) } else { Status::Ready };
+        let open =
+            Open::with_origin(Origin { was_delayed, ..Origin::appended(key, since_ns) }, attempts, status);
+        self.enter(offset, Open { is_refunded, is_detached: true, ..open });
+    }
+
+    fn set_parked_due(&mut self, offset: u64, ns: i64) -> Parked {
+        let (_, parked) = self.parked.remove(offset).expect("the record is parked");
+        self.parked.insert(Due { ns, offset }, parked);
+        parked
+    }
+
+    /// Adds a parked record that is due to the queue of its key.
+    pub(super) fn queue_parked(&mut self, offset: u64) {
+        let Parked { key, .. } = self.set_parked_due(offset, OVERDUE_NS);
+        let is_blocked = self.blockers.contains_key(&key);
+        self.queues.update(key, |queue| {
+            queue.due.insert(offset);
+            queue.is_blocked = is_blocked;
+        });
+    }
+
+    /// Makes a parked record releasable that became due while it was behind its key's blocker.
+    pub(super) fn wake_parked(&mut self, offset: u64) {
+        if self.parked.get(offset).is_some_and(|(due, _)| due.ns == OVERDUE_NS) {
+            self.set_parked_due(offset, 0);
+        }
+    }
+
+    fn can_release(&self, policy: &Policy) -> bool {
+        if policy.is_fair {
+            self.can_queue()
+        } else {
+            self.can_open(policy)
+        }
+    }
+
+    /// With fair delivery, returns `true` if another due record may be opened to join its key's queue.
+    pub(super) fn can_queue(&self) -> bool {
+        self.ready.len() < 2 * SUBSCRIPTION_IN_FLIGHT_MAX
+    }
+
+    /// Opens or queues the parked records that are due. Returns `true` if there were any.
+    pub(super) fn release_parked(&mut self, policy: &Policy, now_ns: i64) -> bool {
+        let mut count = 0;
+        while count < QUEUED_AT_ONCE && self.can_release(policy) {
+            let is_due = |due: &Due| due.ns <= now_ns && due.ns != OVERDUE_NS && !self.is_replaying();
+            let Some(Due { offset, .. }) = self.parked.earliest().filter(is_due) else { break };
+            let (_, parked) = self.parked.get(offset).expect("it is the earliest");
+            // Without fair delivery, a delayed record is parked without its key.
+            let lacks_key = parked.was_delayed && parked.key == 0;
+            if self.queues.get(parked.ordering_key()).is_some_and(|queue| queue.early.contains(&offset)) {
+                self.set_parked_due(offset, OVERDUE_NS);
+            } else if policy.is_fair && !lacks_key {
+                self.queue_parked(offset);
+            } else {
+                self.unpark(policy, offset);
+            }
+            count += 1;
+        }
+        count > 0
+    }
+
+    /// Settles a record if it is parked.
+    pub(super) fn settle_parked(&mut self, offset: u64) {
+        let Some((due, parked)) = self.parked.remove(offset) else { return };
+        self.pages.note_parked(offset);
+        if due.ns == OVERDUE_NS {
+            self.queues.update(parked.key, |queue| queue.due.remove(&offset));
+        }
+        if !parked.was_delayed {
+            self.release_key(offset, parked.key);
+        }
+    }
+
+    /// Applies a policy to the parked records after a restore: they block their keys, and those
+    /// without attempts left are due at once.
+    #[inline]
+    pub(super) fn adopt_parked(&mut self, policy: &Policy) {
+        if std::mem::take(&mut self.resumed.has_new_parked) {
+            let parked = std::mem::take(&mut self.parked);
+            for (due, record) in parked.iter_from(0) {
+                let ns = if record.attempts.are_used_up(policy) { 0 } else { due.ns };
+                self.parked.insert(Due { ns, ..due }, record);
+                if policy.by_key && record.ordering_key() != 0 {
+                    self.claim_key(due.offset, record.key, true);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The settings that the delivery state machine follows.
+
+use crate::limits::{SUBSCRIPTION_HELD_MAX, SUBSCRIPTION_IN_FLIGHT_MAX};
+
+/// Limits, ordering and retry rules for delivery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Policy {
+    /// Maximum number of open records per partition, excluding held ones and those awaiting a retry.
+    pub in_flight_max: usize,
+    /// Maximum number of held records in memory per partition, beyond the first of each key.
+    pub held_max: usize,
+    /// Whether records with the same key are delivered one at a time.
+    pub by_key: bool,
+    /// Redelivery delay after each successive failure. The last entry repeats.
+    pub retry_ns: Vec<i64>,
+    /// Number of attempts before a record is dead-lettered; 0 means unlimited.
+    pub attempts_max: u16,
+    /// Whether a new record displaces the oldest open one at the in-flight limit.
+    pub drops_oldest: bool,
+    /// Whether keys take turns. This needs progress pages.
+    pub is_fair: bool,
+    /// With fair delivery, the maximum number of leases per key and partition; 0 means unlimited.
+    pub in_flight_per_key_max: usize,
+    /// Whether every node that may restore the progress can read pages.
+    pub allows_pages: bool,
+    /// Retries that the progress record lists before they are parked, and changes that it carries
+    /// before they become a page.
+    pub listed_retries_max: usize,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            in_flight_max: SUBSCRIPTION_IN_FLIGHT_MAX,
+            held_max: SUBSCRIPTION_HELD_MAX,
+            by_key: false,
+            retry_ns: Vec::new(),
+            attempts_max: 0,
+            drops_oldest: false,
+            is_fair: false,
+            in_flight_per_key_max: 0,
+            allows_pages: true,
+            listed_retries_max: 128,
+        }
+    }
+}
+
+impl Policy {
+    /// Returns how many cancellations the progress record lists before they move to pages.
+    pub(super) fn listed_cancellations_max(&self) -> usize {
+        if self.allows_pages {
+            4 * self.listed_retries_max
+        } else {
+            usize::MAX
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Bounds the held records in memory, and finds the evicted ones in the log again.
+//!
+//! One rescan serves every key that is *loading*. It moves forward through their overflows, and
+//! jumps back when a key with an earlier one runs out of records.
+
+use super::key_queues::{Held, Overflow};
+use super::{Policy, Progress};
+
+/// Keys on each side of a starved one that may join its rescan.
+const JOINING_KEYS_MAX: usize = 2_048;
+/// How many offsets earlier than the starved key a joining one may start.
+const JOINING_LEAD_MAX: u64 = 65_536;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Rescan {
+    /// No loading key has an undiscovered record below this offset.
+    position: u64,
+    /// The length to which the longest queues were last trimmed; 0 if they never were.
+    trimmed_len: usize,
+    /// Evicted records that were not found, and are not reported yet.
+    lost: u64,
+}
+
+impl Progress {
+    /// At the limit of held records, trims the longest queues to an equal length that frees half of
+    /// it. No key can therefore stop the scan.
+    pub(super) fn trim_queues(&mut self, policy: &Policy) {
+        if self.queues.trimmable_count() < policy.held_max {
+            return;
+        }
+        let mut lengths: Vec<_> = self.queues.iter().map(|(key, queue)| (queue.held.len(), key)).collect();
+        lengths.retain(|(len, _)| *len > 1);
+        lengths.sort_unstable();
+        let (mut budget, mut kept) = (policy.held_max / 2, 0);
+        while lengths[kept].0 - 1 <= budget / (lengths.len() - kept) {
+            budget -= lengths[kept].0 - 1;
+            kept += 1;
+        }
+        let len = 1 + budget / (lengths.len() - kept);
+        self.rescan.trimmed_len = len;
+        for &(_, key) in &lengths[kept..] {
+            self.queues.update(key, |queue| {
+                let backlog = queue.backlog().expect("the key has held records");
+                queue.overflow = Some(Overflow {
+                    from: queue.held[len].offset,
+                    last: backlog.last,
+                    count: backlog.count - len as u64,
+                    is_loading: false,
+                    is_restored: queue.overflow.is_some_and(|rest| rest.is_restored),
+                });
+                queue.held.truncate(len);
+                queue.held.shrink_to_fit();
+            });
+        }
+    }
+
+    /// Starts to load the keys that have only evicted records. Returns `true` if there were any.
+    pub(super) fn load_starved_keys(&mut self) -> bool {
+        let has_starved = !self.is_replaying() && !self.queues.starved().is_empty();
+        while let Some(&(_, key)) = self.queues.starved().first().filter(|_| has_starved) {
+            self.load_key(key);
+        }
+        has_starved
+    }
+
+    /// Starts to load a key's overflow, together with those of nearby keys that are running low.
+    pub(super) fn load_key(&mut self, key: u64) {
+        let idle = |key: u64| self.queues.get(key)?.overflow.filter(|rest| !rest.is_loading);
+        let Some(Overflow { from, .. }) = idle(key) else { return };
+        let (by_first, low_len) = (self.queues.by_first(), self.rescan.trimmed_len / 2);
+        let before = by_first.range(..(from, 0)).rev().take(JOINING_KEYS_MAX);
+        let nearby = before.chain(by_first.range((from, 0)..).take(JOINING_KEYS_MAX)).map(|(_, key)| *key);
+        let joins = |other: &u64| {
+            let is_near = |rest: Overflow| rest.from + JOINING_LEAD_MAX >= from && rest.last < self.next;
+            idle(*other).is_some_and(is_near)
+                && self.queues.get(*other).is_some_and(|it| it.held.len() <= low_len)
+        };
+        let keys: Vec<u64> = nearby.filter(joins).chain([key]).collect();
+        let first = keys.iter().filter_map(|key| idle(*key)).map(|rest| rest.from).fold(from, u64::min);
+        if first < self.rescan.position {
+            self.record_rescan_position();
+            self.rescan.position = first;
+        }
+        for key in keys {
+            self.queues
+                .update(key, |queue| queue.overflow.iter_mut().for_each(|rest| rest.is_loading = true));
+        }
+    }
+
+    /// Moves the overflows that are being loaded up to the rescan's position, before that moves back.
+    fn record_rescan_position(&mut self) {
+        let position = self.rescan.position;
+        let passed: Vec<u64> = self.queues.loading().range(..(position, 0)).map(|(_, key)| *key).collect();
+        for key in passed {
+            self.queues.update(key, |queue| queue.overflow.iter_mut().for_each(|rest| rest.from = position));
+            self.end_overflow_if_passed(key);
+        }
+    }
+
+    /// Removes a key's overflow once nothing is left of its range.
+    fn end_overflow_if_passed(&mut self, key: u64) {
+        let Some(rest) = self.queues.get(key).and_then(|queue| queue.overflow) else { return };
+        if rest.from > rest.last {
+            // A new filter may have rejected the records that are missing.
+            self.rescan.lost += if rest.is_restored && self.has_filter { 0 } else { rest.count };
+            self.queues.update(key, |queue| queue.overflow = None);
+            self.unblock(key);
+        }
+    }
+
+    /// Returns the offset from which the caller must rescan the log up to `next`, using
+    /// [`Progress::offer_rescanned`] and [`Progress::advance_rescan`].
+    #[must_use]
+    pub fn rescan_from(&self) -> Option<u64> {
+        self.queues.loading().first().map(|(from, _)| self.rescan.position.max(*from))
+    }
+
+    /// Registers a record without a delay that a rescan has found. `key` is its key hash, or 0.
+    /// Returns `true` if the rescan was looking for it.
+    pub fn offer_rescanned(&mut self, policy: &Policy, offset: u64, key: u64) -> bool {
+        let overflow = self.queues.get(key).and_then(|queue| queue.overflow);
+        if !overflow.is_some_and(|rest| rest.is_loading && (rest.from..=rest.last).contains(&offset)) {
+            return false;
+        }
+        let is_held = !self.is_cancelled(offset)
+            && !self.out_of_order.contains_key(&offset)
+            && self.find(offset).is_none()
+            && self.parked.get(offset).is_none();
+        let append_ns = self.batch_ns;
+        self.queues.update(key, |queue| {
+            let rest = queue.overflow.as_mut().expect("checked above");
+            rest.from = offset + 1;
+            if is_held {
+                rest.count = rest.count.saturating_sub(1);
+                queue.held.push_back(Held { offset, append_ns });
+            }
+        });
+        self.end_overflow_if_passed(key);
+        self.unblock(key);
+        self.trim_queues(policy);
+        is_held
+    }
+
+    /// Advances the rescan to `to`. Returns the number of evicted records that turned out to be gone.
+    pub fn advance_rescan(&mut self, to: u64) -> u64 {
+        self.rescan.position = self.rescan.position.max(to.min(self.next));
+        if to >= self.next {
+            self.record_rescan_position();
+        }
+        std::mem::take(&mut self.rescan.lost)
+    }
+}

@@ -1,0 +1,81 @@
+//! Hands a subscription's disk reads to the caller, and takes their results.
+
+use super::page_reader::Read;
+use super::record_cache::CachedRecord;
+use super::Subscription;
+use crate::delivery::record_read::LoadedRecords;
+use crate::edge::read::page::Page;
+use crate::log::Log;
+use std::sync::Arc;
+
+impl Subscription {
+    /// Returns the disk read that the last pull needs in order to continue.
+    #[must_use]
+    pub fn want(&self) -> Option<&Read> {
+        self.pages.want()
+    }
+
+    /// Supplies the page that was read for [`Subscription::want`].
+    pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
+        self.pages.clear_want();
+        let Some(&at) = self.by_partition_id.get(&page.partition_id()) else { return };
+        let source = &mut self.sources[at as usize];
+        let (next, since_ns) = (source.progress.next(), source.progress.since_ns);
+        // A page requested before the seek cannot resolve the seek's timestamp.
+        let is_since = since_ns != 0 && page.since_ns() == since_ns;
+        if is_since && page.covers(source.topic_id, source.number, next) {
+            let in_memory = page.first_record() >= log.partition(source.handle).memory_start();
+            let first = log.storage.first_since(source.handle, since_ns, &log.replication);
+            source.progress.pass(if in_memory { first } else { page.first_record() });
+            source.progress.since_ns = 0;
+        }
+        self.pages.set_page(Some(page.committed(log.partition(source.handle))));
+        self.complete_read(at, true);
+    }
+
+    /// Supplies the records that were read for [`Subscription::want`]. A record that was not at its
+    /// position is read with its page instead.
+    pub fn feed_records(&mut self, loaded: LoadedRecords) {
+        self.pages.clear_want();
+        let partition_id = loaded.request.partition_id;
+        let Some(&at) = self.by_partition_id.get(&partition_id) else { return };
+        for (location, bytes) in loaded.request.locations.iter().zip(loaded.records) {
+            match bytes {
+                Some(bytes) => {
+                    self.cache.insert(
+                        partition_id,
+                        location.offset,
+                        CachedRecord { batch: location.batch, bytes },
+                    );
+                }
+                None => self.index.remove(partition_id, location.batch.base),
+            }
+        }
+        self.complete_read(at, false);
+    }
+
+    fn complete_read(&mut self, at: u32, is_page: bool) {
+        self.pages.complete(at, &mut self.sources[at as usize], is_page);
+        self.ready.push_first(at);
+        if self.policy.is_fair {
+            self.unscanned.push_first(at);
+        }
+    }
+
+    /// Selects the read for [`Subscription::want`], and drops the cached page if it is used up.
+    pub(super) fn choose_read(&mut self, has_delivered: bool) {
+        self.pages.choose_next((&self.sources, &self.by_partition_id), &self.policy, has_delivered);
+    }
+
+    /// Returns `true` if a page or single records are cached.
+    #[must_use]
+    pub fn has_page(&self) -> bool {
+        self.pages.page().is_some() || !self.cache.is_empty()
+    }
+
+    /// Drops the cached page and records. The next pull requests them again if needed.
+    pub fn release_page(&mut self) {
+        self.pages.set_page(None);
+        self.cache.clear();
+    }
+}

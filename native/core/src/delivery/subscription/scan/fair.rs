@@ -1,0 +1,81 @@
+//! Delivers by key in turns, and scans ahead of the deliveries to find new keys.
+
+use super::Scan;
+use crate::limits::READ_SCAN_BYTES_MAX;
+
+/// The scan budget for finding keys. It covers a page, so that no page is read twice.
+const LOOK_AHEAD_BYTES: usize = 4 * READ_SCAN_BYTES_MAX;
+
+impl Scan<'_> {
+    /// Adds the records that are new or due to the queues of their keys. Returns `false` if the scan
+    /// budget ran out.
+    pub fn look_ahead(&mut self) -> bool {
+        let budget = std::mem::replace(&mut self.budget_bytes, LOOK_AHEAD_BYTES);
+        self.source.progress.reopen_detached(self.policy, self.now_ns);
+        if self.source.progress.has_overdue(self.now_ns) {
+            self.reload();
+        }
+        self.source.progress.release_due(self.policy, self.now_ns);
+        let is_done = loop {
+            let was_replaying = self.source.progress.is_replaying();
+            let is_queued = was_replaying || self.queue_ready();
+            let is_scanned = self.rescan() & self.new_records() && self.reload();
+            let has_replayed = was_replaying && !self.source.progress.is_replaying();
+            let has_more = self.source.progress.release_due(self.policy, self.now_ns) || has_replayed;
+            if !is_queued || !is_scanned || has_more && self.is_over_budget() {
+                break false;
+            }
+            if !has_more {
+                break true;
+            }
+            // Releasing records reads nothing, but must not go on without limit either.
+            self.scanned_bytes += LOOK_AHEAD_BYTES / 8;
+        };
+        self.budget_bytes = budget + self.scanned_bytes;
+        is_done
+    }
+
+    /// Moves the ready records that have not had a turn to the queues of their keys. Only a delayed
+    /// record must be read to find its key.
+    fn queue_ready(&mut self) -> bool {
+        let mut from = 0;
+        while let Some(offset) = self.source.progress.first_ready(from) {
+            from = offset + 1;
+            if !self.source.progress.lacks_key(offset) {
+                self.source.progress.queue_for_turn(offset, None);
+            } else if self.is_over_budget() {
+                return false;
+            } else if !self.read_record(offset, |scan, found| {
+                let key = found.map_or(0, |(_, record)| super::key_hash(record));
+                scan.source.progress.queue_for_turn(offset, Some(key));
+                true
+            }) {
+                break;
+            }
+        }
+        true
+    }
+
+    /// Like [`Scan::deliver_available`], with fair delivery.
+    pub(super) fn deliver_fairly(&mut self) -> bool {
+        let is_scanned = self.look_ahead();
+        self.is_behind = !is_scanned;
+        // A suspect or a fenced record has had its turn, and is ready again.
+        if !self.source.progress.is_replaying() && !self.deliver_ready() {
+            return false;
+        }
+        while let Some(offset) = self.source.progress.next_turn(self.policy) {
+            if self.is_full() || self.is_over_budget() {
+                return false;
+            }
+            if !self.read_record(offset, |scan, found| {
+                scan.source.progress.take_turn(scan.policy);
+                !scan.source.progress.is_dead(offset) && scan.deliver_found(offset, found)
+            }) {
+                break;
+            }
+        }
+        // Settled records may have left a key with only evicted ones.
+        is_scanned && !self.source.progress.release_due(self.policy, self.now_ns)
+    }
+}
