@@ -2073,7 +2073,7 @@ class Subscription:
 
     handles: list[int]
     has_page: bool
-    """Whether a page or single records are cached."""
+    """Whether a page, single records or their positions are cached."""
 
     in_flight_count: int
     """Number of records leased to consumers."""
@@ -2559,6 +2559,9 @@ def bundle_progress(record: bytes, pages: dict[int, bytes]) -> bytes:
 
     The progress from ``states`` and ``snapshot`` is already complete.
     """
+
+def progress_lacks_pages(progress: bytes) -> bool:
+    """Return True if progress names a page that is not bundled with it."""
 
 def progress_page_numbers(progress: bytes) -> list[int]:
     """Return the numbers of the stored pages that belong to bundled progress."""

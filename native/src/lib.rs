@@ -89,8 +89,8 @@ mod _native {
     use super::snapshots::SlotSnapshots;
     #[pymodule_export]
     use super::subscription::{
-        bundle_progress, progress_page_numbers, write_progress, AckSeal, PartitionStats, SlotSet,
-        Subscription,
+        bundle_progress, progress_lacks_pages, progress_page_numbers, write_progress, AckSeal,
+        PartitionStats, SlotSet, Subscription,
     };
     #[pymodule_export]
     use super::transaction_checkpoint::{abort_open_transactions, aborted_ranges_without, TransactionIndex};

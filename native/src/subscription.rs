@@ -249,6 +249,12 @@ pub fn bundle_progress<'py>(
     PyBytes::new(py, &progress::bundle(record, pages.iter().map(|(number, page)| (*number, &**page))))
 }
 
+/// Returns `true` if progress names a page that is not bundled with it.
+#[pyfunction]
+pub fn progress_lacks_pages(progress: &[u8]) -> bool {
+    progress::lacks_pages(progress)
+}
+
 /// Returns the numbers of the stored pages that belong to bundled progress.
 #[pyfunction]
 pub fn progress_page_numbers(progress: &[u8]) -> Vec<u64> {

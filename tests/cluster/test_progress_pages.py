@@ -7,7 +7,7 @@ from sprawl.delivery.state.records import by_slot, progress_pages
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
 from tests.cluster.backup_workload import bucket_options
-from tests.support.api.backlogs import Broker, assert_each_once, jobs_of, tenants
+from tests.support.api.backlogs import Broker, assert_each_once, drain, jobs_of, tenants
 from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, call
 from tests.support.api.queues import Queue, payloads
@@ -70,6 +70,23 @@ def test_one_node_keeps_its_pages_until_the_subscription_is_deleted(nodes, tmp_p
     node.start()
     call(node, "DELETE", "subscriptions/workers")
     assert stored_pages(node) == []
+
+
+@pytest.mark.medium
+def test_an_edit_keeps_the_pages_that_it_names(nodes):
+    """The leases are not yet written at the edit, and writing them deletes the pages."""
+    node = nodes.start("n0")
+    queue = Queue(node, "jobs", order="none")
+    queue.publish("job", "k" * 900)
+    taken = queue.take(900)
+    queue.respond("ack", taken[1::2])
+    queue.respond("nack", taken[::2], delay_s=0.2)
+    queue.take(450)
+    queue.edit(hold_retention=True)
+    node.kill()
+    node.start()
+    assert sorted(job["offset"] for job in drain(queue)) == list(range(0, 900, 2))
+    assert "are missing" not in node.log.read_text()
 
 
 @pytest.mark.medium

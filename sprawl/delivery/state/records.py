@@ -52,7 +52,6 @@ _CONFIG_KEY_FORMAT: Final = struct.Struct(">cQ")
 _PROGRESS_KEY_FORMAT: Final = struct.Struct(">cQQH")
 _PAGE_KEY_FORMAT: Final = struct.Struct(">cQQHQ")
 _REVISION_FORMAT: Final = struct.Struct("<I")
-_FIRST_PAGED_VERSION: Final = b"\6"
 _VERSION: Final = 1
 # Sharded subscriptions have their own version, because an older reader would miss their progress.
 _VERSION_SHARDED: Final = 2
@@ -270,11 +269,6 @@ def progress_keys(subscription_id: int, partition: Partition) -> list[bytes]:
     return [
         _PROGRESS_KEY_FORMAT.pack(kind, subscription_id, *partition) for kind in (b"p", b"q", b"l")
     ]
-
-
-def may_have_pages(progress: bytes) -> bool:
-    """Return True if progress has a version that can refer to pages."""
-    return progress[:1] >= _FIRST_PAGED_VERSION
 
 
 def page_key(subscription_id: int, partition: Partition, number: int) -> bytes:

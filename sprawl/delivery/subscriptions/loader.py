@@ -1,10 +1,11 @@
 """Load and unload subscriptions and shards. ``ownership`` and ``shards`` decide when."""
 
+import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from sprawl._native import SlotSet, progress_page_numbers, write_progress
+from sprawl._native import SlotSet, progress_lacks_pages, progress_page_numbers, write_progress
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress, progress_in_slot
@@ -13,7 +14,6 @@ from sprawl.delivery.state.records import (
     Records,
     StoredSubscription,
     config_key,
-    may_have_pages,
     read_records,
 )
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
@@ -24,6 +24,8 @@ from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.errors import SprawlError
 from sprawl.model import Slots, slot_bits, slots_of
+
+_log: Final = logging.getLogger("sprawl.delivery")
 
 # How long after a graceful restart the node may still be loading leases from before it.
 _RESTART_GRACE_NS: Final = 60 * SECOND_NS
@@ -83,18 +85,20 @@ class SubscriptionLoader:
             live.positioned, live.creator = of.positioned, of.creator
             live.former_dead_letters = of.former_dead_letters
             self._table.register_as_owner(live)
-            if (
-                self.can_shard
-                and not live.revision
-                and any(map(may_have_pages, of.progress.values()))
-            ):
-                # The pages are in the partitions' slots, so it must deliver nothing until it is sharded.
-                with suppress(SprawlError):
-                    self.shard(live)
+            if not live.revision and any(map(progress_lacks_pages, of.progress.values())):
+                self._find_pages(live)
         self._table.add_slots(slots)
         if stored:
             self._scheduler.start_unknown_topic_grace()
         return [of.name for _, of in stored]
+
+    def _find_pages(self, live: LiveSubscription) -> None:
+        """Shard a subscription before it delivers, because its pages are in its partitions' slots."""
+        with suppress(SprawlError):
+            if self.can_shard:
+                self.shard(live)
+                return
+        _report_missing_pages(live)
 
     def _restore_subscription(
         self, number: int, of: StoredSubscription, *, keeps_leases: bool
@@ -193,6 +197,8 @@ class SubscriptionLoader:
         resume from the (partition, progress, leases) entries in ``states``.
         """
         count = live.native.partitions_count
+        if any(progress_lacks_pages(progress) for _, progress, _ in states):
+            _report_missing_pages(live)
         live.native.serve(scope, states)
         live.scope = slots
         if states:
@@ -237,3 +243,11 @@ class SubscriptionLoader:
         if live.config.hold_retention:
             live.native.hold()
         self._table.connect_shards(live)
+
+
+def _report_missing_pages(live: LiveSubscription) -> None:
+    _log.error(
+        "Progress pages of subscription %s are missing. It redelivers the affected partitions from "
+        "their oldest unsettled message",
+        live.name,
+    )

@@ -410,12 +410,11 @@ class Subscriptions:
         means that topics are added.
         """
         if known is not None:
+            # The replacement treats the progress that it inherits as persisted, including its pages.
+            write_progress([known.native], True, self.now_ns())
             self._inherit_progress(live, known, has_new=has_new)
         self.keyring.renew_keys()
         record = live.config_record()
-        if known is not None:
-            # The replacement treats this tick's acks as persisted, so write them now.
-            write_progress([known.native], True, self.now_ns())
         write_progress([live.native], True, self.now_ns())
         # Write the configuration last, so that a crash cannot leave it without its progress.
         self._records.write(live.slot, *record)
@@ -430,14 +429,17 @@ class Subscriptions:
         """Give an unsharded subscription the progress and leases of the one that it replaces."""
         # Include topics created in this tick, which ``known`` has not adopted yet.
         heard_of = self._native_without_progress(known).states() if has_new else ()
-        leases = {}
-        if known.config.consumers_settle and live.config.consumers_settle:
-            leases = {partition: ends for _, partition, _, ends in known.native.snapshot()}
-        for topic_id, partition, progress in (*heard_of, *known.native.states()):
-            if (ends := leases.get((topic_id, partition))) is None:
-                live.native.restore(topic_id, partition, progress)
+        for state in heard_of:
+            live.native.restore(*state)
+        inherits = known.config.consumers_settle and live.config.consumers_settle
+        for _, partition, progress, leases in known.native.snapshot():
+            if inherits:
+                live.native.inherit(*partition, progress, leases)
             else:
-                live.native.inherit(topic_id, partition, progress, ends)
+                live.native.restore(*partition, progress)
+        for state in known.native.states() if known.native.has_pending_progress else ():
+            if not known.native.serves(state[:2]):
+                live.native.restore(*state)
 
     def _write_sharded(
         self, starts: LiveSubscription, known: LiveSubscription | None, *, has_new: bool

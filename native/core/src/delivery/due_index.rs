@@ -119,12 +119,15 @@ impl<T: Copy> DueIndex<T> {
         Some(removed)
     }
 
-    pub fn remove_below(&mut self, start_offset: u64) {
+    /// Removes the entries below `start_offset`, and returns them in offset order.
+    pub fn remove_below(&mut self, start_offset: u64) -> Vec<(Due, T)> {
+        let mut removed = Vec::new();
         while let Some((&first, _)) = self.blocks.range(..start_offset).next() {
             let mut entries = self.take(first);
-            entries.retain(|(due, _)| due.offset >= start_offset);
+            removed.extend(entries.drain(..entries.partition_point(|(due, _)| due.offset < start_offset)));
             self.put(entries);
         }
+        removed
     }
 
     fn block_of(&self, offset: u64) -> Option<u64> {

@@ -42,7 +42,7 @@ pub use cancellation::CancelOutcome;
 pub(crate) use cross_partition_waits::Timeout;
 pub use inspect::RecordState;
 pub use open_record::{Attempts, Cause};
-pub use paged_record::{bundle, bundled_page_numbers};
+pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
 pub use pages::PageWrites;
 pub use policy::Policy;
 
@@ -57,6 +57,7 @@ use pages::Pages;
 use parking::Parked;
 use replay::{Origin, Resumed, Saved};
 use rescan::Rescan;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::AddAssign;
 
@@ -127,6 +128,8 @@ pub struct Progress {
     out_of_order: BTreeMap<u64, u64>,
     /// Offsets that must not be delivered. They count as settled.
     cancelled: BTreeSet<u64>,
+    /// An offset and the number of cancellations from there on, once they have been counted.
+    cancelled_ahead: Cell<Option<(u64, u64)>>,
     resumed: Resumed,
     /// Target of a seek by time in Unix nanoseconds, until it is resolved to an offset; otherwise
     /// 0.
@@ -188,6 +191,7 @@ impl Progress {
             keyed_from: 0,
             out_of_order: BTreeMap::new(),
             cancelled: BTreeSet::new(),
+            cancelled_ahead: Cell::new(None),
             resumed: Resumed::default(),
             since_ns: 0,
             seeks: 0,
@@ -567,6 +571,9 @@ impl Progress {
         let before = self.tracked_count();
         for key in self.remove_backlogs_below(start_offset) {
             self.unblock(key);
+        }
+        for (due, parked) in self.parked.remove_below(start_offset) {
+            self.forget_parked(due, parked);
         }
         while let Some(offset) = self.oldest_tracked().filter(|offset| *offset < start_offset) {
             self.settle(offset);

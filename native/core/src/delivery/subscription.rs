@@ -71,7 +71,7 @@ pub struct Subscription {
     ready: ReadyQueue,
     /// With fair delivery, partitions that may have keys that no scan has found yet.
     unscanned: ReadyQueue,
-    pages: PageReader,
+    reads: PageReader,
     index: BatchIndex,
     cache: RecordCache,
     /// Partitions ordered by their next lease, retry or delay deadline.
@@ -123,7 +123,7 @@ impl Subscription {
             seen: 0,
             ready: ReadyQueue::default(),
             unscanned: ReadyQueue::default(),
-            pages: PageReader::default(),
+            reads: PageReader::default(),
             index: BatchIndex::default(),
             cache: RecordCache::default(),
             due: BTreeSet::new(),
@@ -222,7 +222,7 @@ impl Subscription {
     fn rebuild_queues(&mut self) {
         self.fences.invalidate();
         self.forget_ended_trial();
-        self.pages.clear_queue();
+        self.reads.clear_queue();
         self.due.clear();
         for queue in
             [&mut self.ready, &mut self.unscanned, &mut self.dead, &mut self.delivered, &mut self.settled]

@@ -6,6 +6,7 @@
 use super::{Policy, Progress, Saved, Status};
 use crate::delivery::due_index::Due;
 use crate::limits::SUBSCRIPTION_CANCELLED_MAX;
+use std::ops::Range;
 
 /// Cancelled offsets that are remembered although no scan can reach them, to answer a retry.
 const HISTORY_COUNT: usize = 256;
@@ -77,6 +78,9 @@ impl Progress {
         }
         self.cancelled.insert(offset);
         self.pages.note_cancelled(offset);
+        if let Some((from, count)) = self.cancelled_ahead.get_mut() {
+            *count += u64::from(offset >= *from);
+        }
         CancelOutcome::Cancelled
     }
 
@@ -89,10 +93,18 @@ impl Progress {
 
     /// Counts the cancelled records in `from..end`.
     pub(super) fn cancelled_count(&self, from: u64, end: u64) -> u64 {
-        if self.cancelled.is_empty() || from >= end {
-            return 0;
+        let count = |range: Range<u64>| self.cancelled.range(range).count() as u64;
+        match self.cancelled.last() {
+            Some(last) if from < end && *last >= end => count(from..end),
+            Some(_) if from < end => {
+                let known = self.cancelled_ahead.get().filter(|(before, _)| *before <= from);
+                let ahead =
+                    known.map_or_else(|| count(from..end), |(before, ahead)| ahead - count(before..from));
+                self.cancelled_ahead.set(Some((from, ahead)));
+                ahead
+            }
+            _ => 0,
         }
-        self.cancelled.range(from..end).count() as u64
     }
 
     /// Forgets the cancellations that no scan can reach, except the latest.
@@ -105,8 +117,11 @@ impl Progress {
 
     /// The pages may keep these offsets until a checkpoint, because restoring them does no harm.
     pub(super) fn forget_cancellations_below(&mut self, end: u64) {
-        while self.cancelled.first().is_some_and(|offset| *offset < end) {
+        while let Some(offset) = self.cancelled.first().copied().filter(|offset| *offset < end) {
             self.cancelled.pop_first();
+            if let Some((from, count)) = self.cancelled_ahead.get_mut() {
+                *count -= u64::from(offset >= *from);
+            }
         }
     }
 

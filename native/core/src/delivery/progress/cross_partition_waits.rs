@@ -3,7 +3,10 @@
 //! The subscription decides when a record is released; see its `partition_growth` and
 //! `crash_isolation` modules. None of this state is persisted: a withheld record is saved as ready.
 
-use super::{Cause, Policy, Progress, Status};
+use super::{Cause, Parked, Policy, Progress, Status};
+
+/// Parked records whose keys are reported. Later records count as not scanned.
+const REPORTED_PARKED_MAX: usize = 65_536;
 
 /// A lease that timed out.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +31,8 @@ impl Progress {
         if !self.queues.starved().is_empty() || self.queues.loading().iter().any(is_unknown) {
             // The next record of some key has yet to be found in the log.
             0
+        } else if let Some(omitted) = self.parked_in_order().nth(REPORTED_PARKED_MAX) {
+            omitted.since_ns
         } else if self.next < end {
             self.scanned_ns
         } else {
@@ -38,12 +43,19 @@ impl Progress {
     /// Returns the append time and key hash of the oldest unsettled record of each key.
     pub(crate) fn unsettled_keys(&self) -> impl Iterator<Item = (i64, u64)> + '_ {
         let open = self.open.values().filter(|open| !open.was_delayed).map(|open| (open.since_ns, open.key));
-        let parked = self.parked.iter_from(0).filter(|(_, parked)| !parked.was_delayed);
+        let parked = self.parked_in_order().take(REPORTED_PARKED_MAX);
         let held =
             self.queues.turns().filter_map(|key| Some((self.queues.get(key)?.held.front()?.append_ns, key)));
-        open.chain(parked.map(|(_, parked)| (parked.since_ns, parked.key)))
+        open.chain(parked.map(|parked| (parked.since_ns, parked.key)))
             .chain(held)
             .filter(|(_, key)| *key != 0)
+    }
+
+    /// Returns the parked records that take part in key order.
+    fn parked_in_order(&self) -> impl Iterator<Item = Parked> + '_ {
+        // Without blockers, no parked record has a key.
+        let from = if self.blockers.is_empty() { u64::MAX } else { 0 };
+        self.parked.iter_from(from).map(|(_, parked)| parked).filter(|parked| parked.ordering_key() != 0)
     }
 
     /// Withholds a ready record until [`Progress::unfence`] releases it. Returns `false` if the record need not wait.

@@ -25,6 +25,8 @@ pub(super) struct Overflow {
     pub is_loading: bool,
     /// Whether they were counted before a restore, and so possibly with another filter.
     pub is_restored: bool,
+    /// Whether a purge has removed an unknown number of them.
+    pub is_purged: bool,
 }
 
 /// A key's undelivered records: all records of the key in `first..=last`, about `count` of them.

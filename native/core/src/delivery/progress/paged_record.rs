@@ -6,6 +6,7 @@ use super::replay::Origin;
 use super::Progress;
 use crate::leb128;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Format version of a progress record with paged state. It ends with a record of an earlier version.
 const VERSION_WITH_PAGES: u8 = 6;
@@ -49,6 +50,23 @@ pub(super) fn unbundle(bytes: &[u8]) -> Option<(&[u8], PagesByNumber<'_>)> {
 pub fn bundled_page_numbers(bytes: &[u8]) -> Vec<u64> {
     let numbers = unbundle(bytes).into_iter().flat_map(|(_, pages)| pages.into_keys());
     numbers.filter(|number| *number != WHOLE_STATE).collect()
+}
+
+/// Returns `true` if progress names a page that is not bundled with it.
+#[must_use]
+pub fn lacks_pages(bytes: &[u8]) -> bool {
+    let Some(([VERSION_WITH_PAGES, _, rest @ ..], pages)) = unbundle(bytes) else { return false };
+    read_page_range(&mut &*rest).is_some_and(|(_, range)| !has_all(&pages, &range))
+}
+
+/// Consumes the first offset to retain and the range of pages in effect.
+fn read_page_range(rest: &mut &[u8]) -> Option<(u64, Range<u64>)> {
+    let (kept_from, first) = (leb128::read(rest)?, leb128::read(rest)?);
+    Some((kept_from, first..first.checked_add(leb128::read(rest)?)?))
+}
+
+fn has_all(pages: &PagesByNumber<'_>, range: &Range<u64>) -> bool {
+    pages.range(range.clone()).count() as u64 == range.end - range.start
 }
 
 fn write_sized(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -117,13 +135,12 @@ impl Progress {
             return Some(progress);
         };
         let mut rest = rest;
-        let (kept_from, first) = (leb128::read(&mut rest)?, leb128::read(&mut rest)?);
-        let range = first..first.checked_add(leb128::read(&mut rest)?)?;
+        let (kept_from, range) = read_page_range(&mut rest)?;
         let entries_count = leb128::read(&mut rest)?;
         let origins = read_origins(&mut rest)?;
         let latest = read_sized(&mut rest)?;
         let mut progress = Self::decode_unpaged(rest)?;
-        if stored.range(range.clone()).count() as u64 != range.end - range.start {
+        if !has_all(&stored, &range) {
             let Self { seeks, totals, since_ns, .. } = progress;
             progress = Self { since_ns, seeks, totals, ..Self::new(kept_from) };
             progress.pages.range = range.end..range.end;

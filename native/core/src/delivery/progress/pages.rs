@@ -126,7 +126,7 @@ impl Progress {
     }
 
     /// Moves the changes to pages if there are enough of them. The caller must write the result
-    /// together with the next output of [`Progress::encode_with_leases`].
+    /// together with the next output of [`Progress::encode_record`].
     pub fn take_page_writes(&mut self, policy: &Policy) -> PageWrites {
         self.forget_cancellations();
         let has_many = self.cancelled.len() > policy.listed_cancellations_max();
@@ -222,6 +222,7 @@ impl Progress {
                     count,
                     is_loading: false,
                     is_restored: true,
+                    is_purged: false,
                 });
             }),
         }
@@ -234,6 +235,7 @@ impl Progress {
             self.pages.note_parked(offset);
         }
         self.cancelled.split_off(&end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
+        self.cancelled_ahead.set(None);
         let is_cut = |key: &u64| self.queues.stored_backlog(*key).is_some_and(|backlog| backlog.last >= end);
         for key in self.queues.stored_keys().iter().copied().filter(is_cut).collect::<Vec<_>>() {
             self.queues.update(key, |queue| {

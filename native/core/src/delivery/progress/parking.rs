@@ -26,7 +26,7 @@ pub(super) struct Parked {
 }
 
 impl Parked {
-    fn ordering_key(self) -> u64 {
+    pub fn ordering_key(self) -> u64 {
         if self.was_delayed {
             0
         } else {
@@ -146,7 +146,14 @@ impl Progress {
 
     /// Settles a record if it is parked.
     pub(super) fn settle_parked(&mut self, offset: u64) {
-        let Some((due, parked)) = self.parked.remove(offset) else { return };
+        if let Some((due, parked)) = self.parked.remove(offset) {
+            self.forget_parked(due, parked);
+        }
+    }
+
+    /// Settles a record that was just removed from the parked ones.
+    pub(super) fn forget_parked(&mut self, due: Due, parked: Parked) {
+        let offset = due.offset;
         self.pages.note_parked(offset);
         if due.ns == OVERDUE_NS {
             self.queues.update(parked.key, |queue| queue.due.remove(&offset));
@@ -169,6 +176,8 @@ impl Progress {
                     self.claim_key(due.offset, record.key, true);
                 }
             }
+            self.release_ns =
+                self.parked.earliest().map_or(self.release_ns, |due| due.ns.min(self.release_ns));
         }
     }
 }

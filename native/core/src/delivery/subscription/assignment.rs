@@ -46,7 +46,7 @@ impl Subscription {
             scope.serve(slots).into_iter().map(|(partition_id, known)| Source::new(partition_id, known)),
         );
         if known < before || known < sources.len() {
-            self.pages.clear_want();
+            self.reads.clear_want();
             self.reindex();
         }
         for (partition_id, progress) in states {
@@ -217,6 +217,8 @@ impl Subscription {
 
     /// Rebuilds the index and the queues after partitions were added or removed.
     fn reindex(&mut self) {
+        // A partition that returns may have other records at the same offsets.
+        self.release_records();
         let partition_ids = (0..).zip(&self.sources);
         self.by_partition_id =
             partition_ids.map(|(at, source)| ((source.topic_id, source.number), at)).collect();

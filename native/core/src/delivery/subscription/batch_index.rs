@@ -43,6 +43,15 @@ pub(super) struct BatchIndex {
 }
 
 impl BatchIndex {
+    pub fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    /// Returns `true` if more batches may evict the earliest ones.
+    pub fn is_full(&self) -> bool {
+        self.batches.bytes() > SUBSCRIPTION_INDEX_BYTES_MAX / 8 * 7
+    }
+
     /// Notes that `count` more records will be read from the batch at `lsn`, and indexes it if it is
     /// new. Returns `false` if it cannot be indexed.
     pub fn add(

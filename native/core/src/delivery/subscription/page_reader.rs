@@ -19,18 +19,20 @@ pub enum Read {
     Records(Arc<RecordRead>),
 }
 
-impl Read {
-    fn is_page(&self) -> bool {
-        matches!(self, Self::Page(_))
-    }
+/// Why a partition needs a read. It can wait for one of each kind, so neither starves the other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// To continue a scan.
+    Scan,
+    /// To deliver records that a scan has passed.
+    Records,
 }
 
 impl Source {
-    fn awaits(&mut self, is_page: bool) -> &mut bool {
-        if is_page {
-            &mut self.awaits_page
-        } else {
-            &mut self.awaits_records
+    fn awaits(&mut self, purpose: Purpose) -> &mut bool {
+        match purpose {
+            Purpose::Scan => &mut self.awaits_page,
+            Purpose::Records => &mut self.awaits_records,
         }
     }
 }
@@ -38,7 +40,7 @@ impl Source {
 #[derive(Default)]
 pub(super) struct PageReader {
     /// Source indexes that are waiting for a read, in request order.
-    queue: VecDeque<(u32, Read)>,
+    queue: VecDeque<(u32, Purpose, Read)>,
     page: Option<Arc<Page>>,
     /// The read that the caller should perform next.
     want: Option<Read>,
@@ -57,29 +59,38 @@ impl PageReader {
         self.page.as_ref()
     }
 
-    pub fn set_page(&mut self, page: Option<Arc<Page>>) {
-        self.page = page;
+    pub fn release_page(&mut self) {
+        self.page = None;
     }
 
     pub fn clear_queue(&mut self) {
         self.queue.clear();
     }
 
-    /// Queues a read for a source, unless it already has one of that kind queued.
-    pub fn enqueue(&mut self, at: u32, source: &mut Source, read: Read) {
-        if !std::mem::replace(source.awaits(read.is_page()), true) {
-            self.queue.push_back((at, read));
+    /// Queues a read for a source, unless it already has one queued for that purpose.
+    pub fn enqueue(&mut self, at: u32, source: &mut Source, purpose: Purpose, read: Read) {
+        if !std::mem::replace(source.awaits(purpose), true) {
+            self.queue.push_back((at, purpose, read));
         }
     }
 
-    /// Removes a source's read of a page, or of records, from the queue.
-    pub fn complete(&mut self, at: u32, source: &mut Source, is_page: bool) {
-        if std::mem::take(source.awaits(is_page)) {
+    /// Removes a source's read from the queue.
+    pub fn complete(&mut self, at: u32, source: &mut Source, purpose: Purpose) {
+        if std::mem::take(source.awaits(purpose)) {
             // Usually the front entry, unless the queue changed during the read.
-            let found =
-                self.queue.iter().position(|(waiting, read)| *waiting == at && read.is_page() == is_page);
+            let found = self.queue.iter().position(|entry| (entry.0, entry.1) == (at, purpose));
             self.queue.remove(found.expect("a source that awaits a read is in the queue"));
         }
+    }
+
+    /// Caches a page, and removes the source's first request for one from the queue.
+    pub fn complete_page(&mut self, at: u32, source: &mut Source, page: Arc<Page>) {
+        let found =
+            self.queue.iter().find(|(waiting, _, read)| *waiting == at && matches!(read, Read::Page(_)));
+        if let Some(&(_, purpose, _)) = found {
+            self.complete(at, source, purpose);
+        }
+        self.page = Some(page);
     }
 
     /// Selects the next read after a pull. The rest of the cached page is delivered before another
@@ -91,21 +102,21 @@ impl PageReader {
         has_delivered: bool,
     ) {
         let has_page = self.drop_page(sources, by_partition_id, policy) && has_delivered;
-        self.want =
-            self.queue.iter().map(|(_, read)| read).find(|read| !has_page || !read.is_page()).cloned();
+        let mut reads = self.queue.iter().map(|(.., read)| read);
+        self.want = reads.find(|read| !has_page || matches!(read, Read::Records(_))).cloned();
     }
 
     /// Cancels reads at the front of the queue whose data was deleted, and requeues their
     /// partitions.
     pub fn cancel_deleted(&mut self, log: &Log, sources: &mut [Source], ready: &mut ReadyQueue) {
-        while let Some(&(at, Read::Page(want))) = self.queue.front() {
+        while let Some(&(at, purpose, Read::Page(want))) = self.queue.front() {
             let source = &mut sources[at as usize];
             if !log.topics().is_deleted(source.topic, source.topic_id)
                 && want.offset >= log.partition(source.handle).retained_start
             {
                 return;
             }
-            source.awaits_page = false;
+            *source.awaits(purpose) = false;
             self.queue.pop_front();
             ready.push(at);
         }

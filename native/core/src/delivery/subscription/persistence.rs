@@ -10,7 +10,7 @@ use crate::envelope::COORDINATOR_SLOT;
 use crate::log::Log;
 
 /// Returns `false` for a page. The slot of an unknown partition is not known, so its pages are left to
-/// the cleanup at startup.
+/// the next search for orphaned progress.
 fn is_in_owner_slot((kind, ..): &Unsaved) -> bool {
     !matches!(kind, RecordKind::Page(_))
 }

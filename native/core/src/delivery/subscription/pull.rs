@@ -1,7 +1,7 @@
 //! Serves pulls by visiting the partitions with deliverable records in round-robin order.
 
 use super::local_partition::Unwritten;
-use super::page_reader::Read;
+use super::page_reader::{Purpose, Read};
 use super::redrive::NO_FILTER;
 use super::requests_and_stats::{PullRequest, Pulled};
 use super::scan::Scan;
@@ -14,7 +14,6 @@ use crate::limits::{PULL_PARTITIONS_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Log;
 use crate::time_format::Clock;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Maximum log changes to examine individually before marking all remote slots as updated.
 const UPDATES_MAX: usize = 1_024;
@@ -76,7 +75,7 @@ impl Subscription {
         self.apply_features(log);
         self.take_updates(log);
         self.expire(now_ns);
-        self.pages.cancel_deleted(log, &mut self.sources, &mut self.ready);
+        self.reads.cancel_deleted(log, &mut self.sources, &mut self.ready);
         self.release_suspect(log);
         if !self.fences.is_empty() && self.fences.is_check_due(now_ns) {
             self.release_fenced(log, now_ns);
@@ -142,7 +141,7 @@ impl Subscription {
             }
             self.ready.push(at);
         }
-        self.pages.cancel_deleted(log, &mut self.sources, &mut self.ready);
+        self.reads.cancel_deleted(log, &mut self.sources, &mut self.ready);
         self.choose_read(false);
     }
 
@@ -158,7 +157,7 @@ impl Subscription {
             subscription: self.id,
             policy: &self.policy,
             filter: if is_redrive { &NO_FILTER } else { &self.filter },
-            page: self.pages.page(),
+            page: self.reads.page(),
             index: &mut self.index,
             cache: &mut self.cache,
             partitions_count,
@@ -206,9 +205,11 @@ impl Subscription {
         self.tally(at, Totals { dead: 0, lost, dropped });
         self.schedule(at, unwritten);
         let source = &mut self.sources[at as usize];
-        let records = want_records.map(|request| Read::Records(Arc::new(request)));
-        for read in records.into_iter().chain(want.map(Read::Page)) {
-            self.pages.enqueue(at, source, read);
+        if let Some(read) = want_records {
+            self.reads.enqueue(at, source, Purpose::Records, read);
+        }
+        if let Some(want) = want {
+            self.reads.enqueue(at, source, Purpose::Scan, Read::Page(want));
         }
         if is_behind {
             self.unscanned.push(at);

@@ -1,6 +1,7 @@
 //! Hands a subscription's disk reads to the caller, and takes their results.
 
-use super::page_reader::Read;
+use super::batch_index::BatchIndex;
+use super::page_reader::{Purpose, Read};
 use super::record_cache::CachedRecord;
 use super::Subscription;
 use crate::delivery::record_read::LoadedRecords;
@@ -12,12 +13,12 @@ impl Subscription {
     /// Returns the disk read that the last pull needs in order to continue.
     #[must_use]
     pub fn want(&self) -> Option<&Read> {
-        self.pages.want()
+        self.reads.want()
     }
 
     /// Supplies the page that was read for [`Subscription::want`].
     pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
-        self.pages.clear_want();
+        self.reads.clear_want();
         let Some(&at) = self.by_partition_id.get(&page.partition_id()) else { return };
         let source = &mut self.sources[at as usize];
         let (next, since_ns) = (source.progress.next(), source.progress.since_ns);
@@ -29,14 +30,15 @@ impl Subscription {
             source.progress.pass(if in_memory { first } else { page.first_record() });
             source.progress.since_ns = 0;
         }
-        self.pages.set_page(Some(page.committed(log.partition(source.handle))));
-        self.complete_read(at, true);
+        let page = page.committed(log.partition(source.handle));
+        self.reads.complete_page(at, source, page);
+        self.resume_after_read(at);
     }
 
     /// Supplies the records that were read for [`Subscription::want`]. A record that was not at its
     /// position is read with its page instead.
     pub fn feed_records(&mut self, loaded: LoadedRecords) {
-        self.pages.clear_want();
+        self.reads.clear_want();
         let partition_id = loaded.request.partition_id;
         let Some(&at) = self.by_partition_id.get(&partition_id) else { return };
         for (location, bytes) in loaded.request.locations.iter().zip(loaded.records) {
@@ -51,11 +53,11 @@ impl Subscription {
                 None => self.index.remove(partition_id, location.batch.base),
             }
         }
-        self.complete_read(at, false);
+        self.reads.complete(at, &mut self.sources[at as usize], Purpose::Records);
+        self.resume_after_read(at);
     }
 
-    fn complete_read(&mut self, at: u32, is_page: bool) {
-        self.pages.complete(at, &mut self.sources[at as usize], is_page);
+    fn resume_after_read(&mut self, at: u32) {
         self.ready.push_first(at);
         if self.policy.is_fair {
             self.unscanned.push_first(at);
@@ -64,18 +66,23 @@ impl Subscription {
 
     /// Selects the read for [`Subscription::want`], and drops the cached page if it is used up.
     pub(super) fn choose_read(&mut self, has_delivered: bool) {
-        self.pages.choose_next((&self.sources, &self.by_partition_id), &self.policy, has_delivered);
+        self.reads.choose_next((&self.sources, &self.by_partition_id), &self.policy, has_delivered);
     }
 
-    /// Returns `true` if a page or single records are cached.
+    /// Returns `true` if a page, single records or their positions are cached.
     #[must_use]
     pub fn has_page(&self) -> bool {
-        self.pages.page().is_some() || !self.cache.is_empty()
+        self.reads.page().is_some() || !self.cache.is_empty() || !self.index.is_empty()
     }
 
     /// Drops the cached page and records. The next pull requests them again if needed.
     pub fn release_page(&mut self) {
-        self.pages.set_page(None);
+        self.reads.release_page();
+        self.release_records();
+    }
+
+    pub(super) fn release_records(&mut self) {
         self.cache.clear();
+        self.index = BatchIndex::default();
     }
 }

@@ -55,7 +55,7 @@ impl Subscription {
         let purged_until = log.purged_until(source.handle, floor);
         if let Some(end) = purged_until {
             // A purge is deliberate, so it does not count as a loss.
-            source.progress.settle_below(end);
+            source.progress.purge_below(end);
             floor = source.progress.floor();
             self.schedule(at, Unwritten::Delivered);
         }
@@ -64,8 +64,9 @@ impl Subscription {
             let jumped =
                 log.storage.recovered.jumped_offsets(source.handle, source.progress.next(), start_offset);
             let hidden = source.unread_hidden_count(log, start_offset);
+            let has_evicted = source.progress.has_evicted_below(start_offset);
             let passed = source.progress.settle_below(start_offset).saturating_sub(hidden);
-            if passed > 0 {
+            if passed > 0 || has_evicted {
                 let lost = passed.saturating_sub(jumped);
                 widen(&mut self.gaps, (source.topic_id, source.number, "retention"), floor, start_offset);
                 self.tally(at, Totals { lost, ..Totals::default() });
@@ -112,7 +113,7 @@ impl Subscription {
         now_ns: i64,
     ) -> Reconciled {
         let mut result = Reconciled { is_changed: self.settle_removed(log, partitions.clone()), more: false };
-        self.pages.cancel_deleted(log, &mut self.sources, &mut self.ready);
+        self.reads.cancel_deleted(log, &mut self.sources, &mut self.ready);
         let mut out = Vec::new();
         let mut pass = Pass::new(encoder, &DRY_RUN, now_ns, &mut out);
         for at in self.indexes(partitions) {

@@ -8,6 +8,7 @@ mod scattered;
 
 use super::batch_index::BatchIndex;
 use super::local_partition::{Source, Unwritten};
+use super::page_reader::Read;
 use super::record_cache::RecordCache;
 use super::requests_and_stats::{PullRequest, Pulled, MS_NS};
 use crate::batch::{self, RecordRef};
@@ -15,7 +16,7 @@ use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::due_index::Due;
 use crate::delivery::progress::{Offer, Policy, Progress};
-use crate::delivery::record_read::{BatchInfo, RecordRead};
+use crate::delivery::record_read::BatchInfo;
 use crate::edge::read::encode::{self, Form, Origin};
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::edge::read::page::{Page, Want};
@@ -96,8 +97,9 @@ pub(super) struct Scan<'a> {
     pub redelivered: u64,
     pub gaps: &'a mut Gaps,
     pub unwritten: Unwritten,
+    /// The page with which a scan continues, and the read that a delivery needs.
     pub want: Option<Want>,
-    pub want_records: Option<RecordRead>,
+    pub want_records: Option<Read>,
     pub delivered: Pulled,
     pub out: &'a mut Vec<u8>,
 }
@@ -238,15 +240,15 @@ impl Scan<'_> {
     /// Locates the record at `offset`. Sets `want` if it must first be read from disk.
     fn tier(&mut self, offset: u64) -> Tier {
         let source = &*self.source;
-        let is_sought = self.log.storage.disk.has_disk() && source.progress.since_ns != 0;
-        if !is_sought && !self.is_evicted(offset) {
+        let has_unresolved_seek = self.log.storage.disk.has_disk() && source.progress.since_ns != 0;
+        if !has_unresolved_seek && !self.is_evicted(offset) {
             return Tier::Memory;
         }
         let has = |page: &&Arc<Page>| page.covers(source.topic_id, source.number, offset);
-        if let Some(page) = self.page.filter(has).filter(|_| !is_sought) {
+        if let Some(page) = self.page.filter(has).filter(|_| !has_unresolved_seek) {
             return Tier::Page(Arc::clone(page));
         }
-        // Keep the first request, so that redeliveries do not wait behind new records.
+        // Keep the first request, so that a rescan or a reload does not wait behind new records.
         self.want = self.want.or(Some(self.page_request(offset)));
         Tier::Disk
     }
@@ -355,7 +357,7 @@ impl Scan<'_> {
         for batch in batches {
             let mut blocked_count = 0;
             let is_scanned = self.batch(&batch, page, &mut blocked_count);
-            self.index_batch(&batch, page, blocked_count);
+            self.index_ahead(&batch, page, blocked_count);
             if !is_scanned {
                 return ScanEnd::Full;
             }

@@ -148,6 +148,21 @@ fn blocked_keys_do_not_stop_a_new_one() {
 }
 
 #[test]
+fn retention_inside_a_restored_backlog_is_reported() {
+    let mut queue = fair_queue(false, 1_000, 0);
+    (0..100).for_each(|at| queue.publish(Some(at % 2), 0));
+    queue.pull(2).iter().for_each(|(_, ack_id)| queue.respond(ack_id, AckAction::Ack));
+    queue.fail_over();
+    let config = Config { retention_count: 40, ..Config::default() };
+    queue.0.log.put_topic(b"jobs.a", &config, queue.0.now_ns).unwrap();
+    queue.wait(1);
+    queue.0.log.sweep(queue.0.now_ns);
+    assert_eq!((queue.drain(), queue.0.subscription.totals().lost), ((60..100).collect(), 58));
+    let gaps = queue.0.subscription.take_gaps();
+    assert_eq!(gaps.iter().map(|gap| (gap.2, gap.3, gap.4)).collect::<Vec<_>>(), [(2, 60, "retention")]);
+}
+
+#[test]
 fn a_new_key_is_served_in_the_next_turn() {
     for by_key in [false, true] {
         let mut queue = fair_queue(by_key, 8, 0);

@@ -104,7 +104,7 @@ impl Scan<'_> {
                     count += 1;
                 }
             }
-            self.index_batch(&batch, page, count);
+            self.index_ahead(&batch, page, count);
             self.lost += self.source.progress.advance_reload(batch.end().min(range.end));
         }
         true

@@ -67,7 +67,7 @@ impl Scan<'_> {
                     ));
                 }
             }
-            self.index_batch(&batch, page, count);
+            self.index_ahead(&batch, page, count);
             self.lost += self.source.progress.advance_rescan(batch.end().min(end));
         }
         true

@@ -7,15 +7,19 @@
 use super::Scan;
 use crate::batch::{self, RecordRef};
 use crate::delivery::record_read::{BatchInfo, RecordRead};
+use crate::delivery::subscription::page_reader::Read;
 use crate::delivery::subscription::record_cache::CachedRecord;
 use crate::edge::read::page::Page;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::{READ_SCAN_BYTES_MAX, SUBSCRIPTION_CACHE_BYTES_MAX};
 use crate::log::{given_ttl_s, Batch};
+use std::sync::Arc;
 
 /// Records in one read by position.
 const READ_RECORDS_MAX: usize = 2_048;
 const READ_BYTES_MAX: usize = SUBSCRIPTION_CACHE_BYTES_MAX / 4;
+/// The least that a record counts against the scan budget, also if it is gone.
+const RECORD_COST_BYTES: usize = 128;
 /// The cache is divided among at most this many partitions. Beyond that they evict each other's records.
 const SHARING_PARTITIONS_MAX: usize = 32;
 
@@ -46,9 +50,16 @@ impl Scan<'_> {
         Some(entry_lsn? + ENVELOPE_LEN as u64)
     }
 
-    /// Notes that `count` records of a batch, which is in `page` or in memory, will be read later.
-    pub(super) fn index_batch(&mut self, batch: &Batch<'_>, page: Option<&Page>, count: usize) {
-        if let Some(lsn) = self.lsn_of(batch, page).filter(|_| count > 0) {
+    /// Notes that `count` records of a batch, which is in `page` or in memory, will be read later. A full
+    /// index keeps the earlier batches, which are usually needed first.
+    pub(super) fn index_ahead(&mut self, batch: &Batch<'_>, page: Option<&Page>, count: usize) {
+        if count > 0 && !self.index.is_full() {
+            self.index_batch(batch, page, count);
+        }
+    }
+
+    fn index_batch(&mut self, batch: &Batch<'_>, page: Option<&Page>, count: usize) {
+        if let Some(lsn) = self.lsn_of(batch, page) {
             let mut index = std::mem::take(self.index);
             index.add(self.source.id(), (batch, lsn), count, || self.batch_info(batch, i64::MAX));
             *self.index = index;
@@ -88,6 +99,7 @@ impl Scan<'_> {
             }
         }
         let Some(cached) = cached else {
+            self.scanned_bytes += RECORD_COST_BYTES;
             consume(self, None);
             return true;
         };
@@ -103,7 +115,7 @@ impl Scan<'_> {
         bytes: &[u8],
         consume: impl FnOnce(&mut Self, Found<'_>) -> bool,
     ) -> bool {
-        self.scanned_bytes += bytes.len();
+        self.scanned_bytes += bytes.len().max(RECORD_COST_BYTES);
         let is_needed = consume(self, Some((info, &info.record(bytes))));
         if !is_needed {
             self.index.release(self.source.id(), info.base);
@@ -195,8 +207,7 @@ impl Scan<'_> {
         }
         let Some(first) = self.index.locate(id, offset) else {
             self.predict_with(offset);
-            // Redeliveries must not wait behind new records.
-            self.want = Some(self.page_request(offset));
+            self.want_records = Some(Read::Page(self.page_request(offset)));
             return;
         };
         let is_missing = |at: u64| self.is_evicted(at) && !self.cache.contains(id, at);
@@ -208,6 +219,7 @@ impl Scan<'_> {
                 bytes += location.length as usize;
                 bytes <= READ_BYTES_MAX
             });
-        self.want_records = Some(RecordRead::new(id, located.chain([first]).collect()));
+        self.want_records =
+            Some(Read::Records(Arc::new(RecordRead::new(id, located.chain([first]).collect()))));
     }
 }
