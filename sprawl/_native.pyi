@@ -1603,6 +1603,12 @@ class Engine:
     def complete_publishes(self, count: int, started_ns: int, now_ns: int) -> None:
         """Record the latency of ``publish_json`` calls that had to wait for a commit."""
 
+    def known_topics_count(self) -> int:
+        """Return the number of topics, including deleted ones that are not purged yet."""
+
+    def longest_ttl_history(self) -> tuple[int, str] | None:
+        """Return the length of the longest TTL history and its topic, or None if there is none."""
+
     def stats(self) -> Stats:
         """Return the engine's counters and gauges."""
 
@@ -1971,6 +1977,9 @@ class Reader:
 
     def refuse(self, now_ns: int) -> bytes:
         """Return a 503 response because the disk or cloud tier is temporarily unreadable."""
+
+    def live_size(self) -> tuple[int, int]:
+        """Return the number of topics and of partitions that it reads, without deleted ones."""
 
     def label(self) -> int:
         """Label binary frames with their partition for a proxy, and return the added bytes each."""

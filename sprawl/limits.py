@@ -371,6 +371,10 @@ QUOTA_IDLE_S: Final = 600
 
 # --- Topics, subscriptions, duplicates. ---
 
+# Usage of a limit at which `sprawlctl doctor` reports it.
+LIMIT_WARN_PERCENT: Final = 80
+# A shared table has a reserve of 1/N of its limit, for the credentials or topics that use little.
+TABLE_RESERVE_DIVISOR: Final = 10
 # Topics of the node, deleted ones within their grace time included; creating one more is 429.
 TOPICS_MAX: Final = 4_000_000
 # Default page size of a topic list.
@@ -424,7 +428,7 @@ SUBSCRIPTION_RATE_MAX: Final = 1_000_000
 RATE_BURST_S: Final = 0.1
 # Time that a request for a subscription waits for the count of its dead letters.
 DEAD_LETTER_DEPTH_WAIT_S: Final = 1
-# Schedules that one node runs.
+# Schedules that one node runs; the credential or topic that reached the limit then gets 429.
 SCHEDULES_MAX: Final = 10_000
 # Schedules of one credential, other than an admin, on one node.
 SCHEDULES_PER_CREDENTIAL_MAX: Final = 1_000
@@ -448,10 +452,20 @@ COMMANDS_AT_ONCE_BYTES_MAX: Final = 16 * KIB
 RETRY_STEPS_MAX: Final = 32
 # Highest `max_attempts` of a subscription.
 ATTEMPTS_MAX: Final = 10_000
-# Consumer groups of the node; one more is 429.
+# Consumer groups of the node; new groups of the topic that reached the limit then get 429.
 GROUPS_MAX: Final = 100_000
-# Offsets that all groups committed; one more is 429.
+# Offsets that a node's groups committed; new ones in the topic that reached the limit then get 429.
 GROUP_OFFSETS_MAX: Final = 1_000_000
+# Bytes of the metadata of those offsets.
+GROUP_COMMIT_METADATA_BYTES_MAX: Final = 128 * MIB
+# Usage of `GROUPS_MAX` or `GROUP_OFFSETS_MAX` at which abandoned groups expire, and at which that
+# stops.
+GROUP_EXPIRY_PERCENT: Final = 95
+GROUP_EXPIRY_TARGET_PERCENT: Final = 90
+# Part of either limit that a topic must use before its groups can expire.
+GROUP_EXPIRY_TOPIC_PERCENT: Final = 1
+# Time without a commit after which a group without members is abandoned: Kafka's default retention.
+GROUP_ABANDONED_S: Final = 7 * 86_400
 # Members of one group.
 GROUP_MEMBERS_MAX: Final = 1_000
 # Bytes of the name of a group.
@@ -487,7 +501,7 @@ GROUP_MEMBER_BYTES_MAX: Final = MIB
 GROUP_PROTOCOLS_MAX: Final = 16
 # Memory for the members of one Kafka group.
 GROUP_STATE_BYTES_MAX: Final = 16 * MIB
-# Memory for the members of a node's Kafka groups, and separately for their commit metadata.
+# Memory for the members of a node's Kafka groups.
 GROUPS_STATE_BYTES_MAX: Final = 128 * MIB
 # The last part of that memory for members, of which the groups of one credential get only a share.
 GROUPS_RESERVE_BYTES: Final = 32 * MIB
@@ -539,15 +553,15 @@ KNOWN_PULLS_MAX: Final = 16
 KNOWN_PULL_BYTES_MAX: Final = 256
 # Bytes of one reply to a request.
 REPLY_BYTES_MAX: Final = COLD_BODY_BYTES_MAX
-# Bytes of the replies that a node holds; one more is 429 `too_many_requests`.
+# Bytes of the replies that a node holds while no requester waits for them.
 REPLY_STORE_BYTES_MAX: Final = 64 * MIB
-# Bytes of one credential's replies that a node holds and that were not received.
-REPLY_CREDENTIAL_BYTES_MAX: Final = 8 * MIB
+# Age from which a full store evicts such a reply for a newer one of the same credential or topic.
+REPLY_ABANDONED_S: Final = 5
 # Time for which a node holds a reply.
 REPLY_TTL_S: Final = 30
 # Longest wait of one request for a reply.
 REPLY_WAIT_S_MAX: Final = 10
-# Subscriptions of the node; one more is 429.
+# Subscriptions of the cluster; the credential or topic that reached the limit then gets 429.
 SUBSCRIPTIONS_MAX: Final = 100_000
 # Subscriptions checked for idle expiry per second.
 IDLE_CHECKS_MAX: Final = 1_000
@@ -568,7 +582,8 @@ LOSS_HORIZON_S: Final = 7 * 86_400
 LOSS_LAG_S: Final = 5
 # Time for which the loss forecast caches a topic's retention settings.
 LOSS_CONFIG_S: Final = 60
-# Partitions that the loss forecast scans per second, and the weight of a lagging one.
+# Partitions that the loss forecast scans per second at the start of a pass, and the weight of a
+# lagging one.
 LOSS_CHECKS_MAX: Final = 1_024
 LOSS_CHECK_COST: Final = 32
 # Subscriptions named in the time-to-loss metric, most urgent first.
@@ -845,7 +860,11 @@ ABORTED_RANGES_TRIM_S: Final = 60
 START_OFFSETS_TAKEN_MAX: Final = 4_096
 # Queued transactions of start offsets for one caller.
 START_OFFSET_WRITES_MAX: Final = 32
-# Retention work: partitions per second, then cloud ranges, disk batches and records per lookup.
+# Time after which a round of retention leaves the rest to the next round.
+RETIRE_ROUND_S_MAX: Final = 0.25
+# Seconds that a pass of retention over the partitions on disk and in the cloud should take at most.
+RETENTION_LAG_S_MAX: Final = 600
+# Retention work: partitions per step, then cloud ranges, disk batches and records per lookup.
 RETIRE_PARTITIONS_MAX: Final = 256
 RETIRE_RANGES_MAX: Final = 1_024
 RETIRE_BATCHES_MAX: Final = 1_024
@@ -951,6 +970,8 @@ CLOUD_MISMATCHES_MAX: Final = 3
 # Interval between scans for orphaned objects, and the grace period before deletion.
 JANITOR_INTERVAL_S: Final = 3_600
 JANITOR_OBJECT_AGE_S: Final = 86_400
+# Segments that are deleted from the bucket at once. Uploads are not committed meanwhile.
+JANITOR_DELETES_MAX: Final = 16
 # Time after a leader change in which the previous leader may still complete an upload.
 JANITOR_LATE_S: Final = 300
 # Time that a replica keeps uploaded data for lagging peers.
