@@ -1,0 +1,79 @@
+"""Measure how much of each fixed limit is in use, for metrics and for the cluster's problems."""
+
+import time
+from collections.abc import Callable
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta, Struct
+
+from sprawl import limits
+from sprawl.limits import LIMIT_WARN_PERCENT
+
+Usage = tuple[int, str]
+"""The amount in use, and its largest user, such as ``topic orders``, or "" if that is unknown."""
+
+# Every peer polls the warnings once a second.
+_WARNINGS_CACHE_S: Final = 1.0
+
+
+class LimitWarning(Struct, frozen=True, array_like=True):
+    """A limit that is nearly or fully used. It is part of a load report, so append new fields."""
+
+    name: str
+    used: Annotated[int, Meta(ge=0)]
+    maximum: Annotated[int, Meta(ge=1)]
+    user: str
+    remedy: str
+
+
+class _Limit(NamedTuple):
+    maximum: int
+    measure: Callable[[], Usage]
+    remedy: str
+
+
+class LimitMonitor:
+    """The limits that a node reports on."""
+
+    def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
+        self._now_s: Final = now_s
+        self._limits: Final[dict[str, _Limit]] = {}
+        self._warnings: tuple[LimitWarning, ...] = ()
+        self._warnings_expire_at_s = 0.0
+
+    def register(
+        self, name: str, measure: Callable[[], Usage], remedy: str, *, maximum: int | None = None
+    ) -> None:
+        """Report on the limit ``name``, which is a constant of ``sprawl.limits`` in lower case.
+
+        ``measure`` runs on the event loop about once a second. For a limit that applies to each
+        topic, partition or client, it returns the highest usage. ``remedy`` tells the operator what
+        to do. ``maximum`` replaces the constant if the limit is configurable.
+        """
+        maximum = getattr(limits, name.upper()) if maximum is None else maximum
+        assert maximum > 0, f"{name} is not a limit"
+        self._limits[name] = _Limit(maximum, measure, remedy)
+
+    def ratios(self) -> dict[str, float]:
+        """Return the used fraction of each limit by name."""
+        return {
+            name: round(limit.measure()[0] / limit.maximum, 4)
+            for name, limit in self._limits.items()
+        }
+
+    def warnings(self) -> tuple[LimitWarning, ...]:
+        """Return the limits of which ``LIMIT_WARN_PERCENT`` or more was in use in the last second."""
+        if (now_s := self._now_s()) >= self._warnings_expire_at_s:
+            self._warnings_expire_at_s = now_s + _WARNINGS_CACHE_S
+            measured = ((name, limit, *limit.measure()) for name, limit in self._limits.items())
+            self._warnings = tuple(
+                LimitWarning(name, used, limit.maximum, user, limit.remedy)
+                for name, limit, used, user in measured
+                if is_nearly_reached(used, limit.maximum)
+            )
+        return self._warnings
+
+
+def is_nearly_reached(used: int, maximum: int) -> bool:
+    """Return True if this usage of a limit causes a warning."""
+    return 100 * used >= LIMIT_WARN_PERCENT * maximum
