@@ -19,6 +19,7 @@ from sprawl.broker.topics.config import put_topic
 from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.errors import NotFound, RateLimited
 from sprawl.limits import LOG_LINES_PER_EVENT_S_MAX, SUBSCRIPTIONS_MAX
+from sprawl.security.fair_share import table_capacity
 
 IDLE_EXPIRY_S: Final = 3_600
 
@@ -135,7 +136,7 @@ class LegacySubscriptionLogger:
         self._remove_idle_subscriptions(now_ns)
         subscription = self._by_id.get(subscription_id) if subscription_id else None
         if subscription is None:
-            if len(self._by_id) >= SUBSCRIPTIONS_MAX:
+            if len(self._by_id) >= table_capacity(SUBSCRIPTIONS_MAX):
                 raise RateLimited(f"{SUBSCRIPTIONS_MAX} subscriptions exist; delete one first")
             subscription = Subscription(subscription_id or self.new_id(), (), now_ns)
         for number, topic in enumerate(wanted):

@@ -48,7 +48,8 @@ class TemporarySubscriptions:
         is_generated_name = not name or group is not None
         name = name or self._new_name()
         authorized_config = partial(self._authorized_config, name, topics, start, is_generated_name)
-        authorized_config()
+        creator = self.principal.name if self.principal else ""
+        self.delivery.require_capacity(name, authorized_config(), creator)
         self.logged.subscribe(topics, name)
         while True:
             config = authorized_config()
@@ -67,7 +68,7 @@ class TemporarySubscriptions:
             replaces=True,
             offsets=offsets,
             positions=positions,
-            creator=self.principal.name if self.principal else "",
+            creator=creator,
         )
         self.pushing.sync_subscription(name)
         return name, config.topics

@@ -56,16 +56,14 @@ from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.delivery.transactions.table import TransactionTable
-from sprawl.errors import (
-    Conflict,
-    RateLimited,
-)
+from sprawl.errors import Conflict
 from sprawl.limits import (
     FORMER_DEAD_LETTER_TOPICS_MAX,
     IDLE_CHECKS_MAX,
     SLOTS_COUNT,
-    SUBSCRIPTIONS_MAX,
 )
+from sprawl.metrics.limit_usage import Usage
+from sprawl.security.fair_share import owner_of
 
 _CONSUMER_ID_MAX: Final = (1 << 32) - 1
 
@@ -203,6 +201,16 @@ class Subscriptions:
         if not self.serves(name):
             raise not_leader_error()
 
+    def require_capacity(self, name: str, config: SubscriptionConfig, creator: str) -> None:
+        """Raise RateLimited if ``name`` is new, and its creator or topic has no space left."""
+        if name not in self:
+            total = max(len(self), len(self.registry))
+            self.table.shares.require(owner_of(creator, config.topics[0]), total)
+
+    def usage(self) -> Usage:
+        """Return the usage of ``SUBSCRIPTIONS_MAX``, which applies to the whole cluster."""
+        return self.table.shares.usage(max(len(self), len(self.registry)))
+
     def adds_topics_at_start(
         self, name: str, config: SubscriptionConfig, *, replaces: bool
     ) -> bool:
@@ -246,8 +254,7 @@ class Subscriptions:
                 "?replace=true changes it",
                 code="subscription_conflict",
             )
-        if known is None and max(len(self), len(self.registry)) >= SUBSCRIPTIONS_MAX:
-            raise RateLimited(f"{SUBSCRIPTIONS_MAX} subscriptions exist; delete one first")
+        self.require_capacity(name, config, creator)
         if config.max_rate:
             self._engine.require_upgraded_cluster("max_rate")
         live = self.factory.create(

@@ -19,7 +19,9 @@ from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.errors import (
     NotFound,
 )
+from sprawl.limits import SUBSCRIPTIONS_MAX
 from sprawl.model import Slots, slots_of
+from sprawl.security.fair_share import FairShare, owner_of
 
 
 class SubscriptionTable:
@@ -37,6 +39,8 @@ class SubscriptionTable:
         """Their names in sorted order."""
         self.topic_counts: Final[Counter[str]] = Counter()
         """The number of owned subscriptions that list each topic or pattern."""
+        self.shares: Final = FairShare(SUBSCRIPTIONS_MAX, "subscriptions")
+        """The number of owned subscriptions by creator or, without one, by first topic."""
         self.unsharded: Final[dict[LiveSubscription, None]] = {}
         """Owned subscriptions that are not sharded."""
         self.new_shard_client: Callable[[LiveSubscription], RemoteShards] | None = None
@@ -113,6 +117,7 @@ class SubscriptionTable:
         self.by_name[live.name] = live
         insort(self.names, live.name)
         self.topic_counts.update(live.config.topics)
+        self.shares.add(owner_of(live.creator, live.config.topics[0]))
         if live.config.idle_expiry_s:
             self._idle_expiry.add(live)
         if live.config.max_rate:
@@ -139,6 +144,7 @@ class SubscriptionTable:
         if self.is_owner(live):
             del self.by_name[live.name]
             del self.names[bisect_left(self.names, live.name)]
+            self.shares.add(owner_of(live.creator, live.config.topics[0]), -1)
             for topic in live.config.topics:
                 self.topic_counts[topic] -= 1
                 if not self.topic_counts[topic]:
