@@ -1,7 +1,8 @@
 """Predict when retention or memory eviction will delete a subscription's unsettled messages.
 
 Predictions are stored in ``LiveSubscription.loss``. Each step checks a bounded number of
-partitions. A warning is logged once per subscription, and again only after it has recovered.
+partitions, which grows during a pass, so the time of a pass grows with the square root of its work.
+A warning is logged once per subscription, and again only after it has recovered.
 """
 
 import logging
@@ -18,6 +19,7 @@ from sprawl.limits import (
     LOSS_LAG_S,
     LOSS_LISTED_MAX,
 )
+from sprawl.metrics.limit_usage import Usage
 from sprawl.predictor.loss import (
     Loss,
     PositionHistory,
@@ -27,9 +29,11 @@ from sprawl.predictor.loss import (
     lost_by_size,
 )
 
-# Work budget for each of the ten steps per second, and partitions inspected per batch.
+# Initial work budget for each of the ten steps per second, and partitions inspected per batch.
 _STEP_COST_MAX: Final = LOSS_CHECKS_MAX // 10
 _PARTITIONS_PER_BATCH: Final = _STEP_COST_MAX // LOSS_CHECK_COST
+# The budget grows by this much with each step of a pass.
+_STEP_COST_GROWTH: Final = 2
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -67,11 +71,16 @@ class LossMonitor:
         self._log_growth_rate = RateEstimator(0, now_ns(), 0.0)
         self._current_pass: Iterator[None] = iter(())
         self._pass_started_ns = 0
+        self._delayed_usage: Usage = (0, "")
 
     @property
     def at_risk_count(self) -> int:
         """The number of subscriptions that are close to losing messages."""
         return len(self._at_risk_by_name)
+
+    def delayed_usage(self) -> Usage:
+        """Return the usage of ``SUBSCRIPTION_DELAYED_MAX`` as of the last complete pass."""
+        return self._delayed_usage
 
     def times_to_loss_s(self) -> Mapping[str, float]:
         """Return the seconds until loss for at-risk subscriptions by name, soonest first."""
@@ -100,7 +109,7 @@ class LossMonitor:
             self._limits, self._limits_cached_at_ns = {}, self._now_ns()
         near: dict[str, Loss] = {}
         memory = None if self._has_disk else self._measure_memory()
-        cost = 0
+        cost, cost_max, delayed_usage = 0, _STEP_COST_MAX, (0, "")
         for live in subscriptions:
             found: list[Loss] = []
             partitions_count = live.native.partitions_count
@@ -112,13 +121,16 @@ class LossMonitor:
                     cost += count * LOSS_CHECK_COST
                     for one in live.native.partition_stats(first, count):
                         found += filter(None, self._predict_losses(live, one, before, memory))
-                if cost >= _STEP_COST_MAX:
-                    cost = 0
+                        if one.delayed > delayed_usage[0]:
+                            place = f"partition {one.partition} of {one.topic}"
+                            delayed_usage = one.delayed, f"subscription {live.name}, in {place}"
+                if cost >= cost_max:
+                    cost, cost_max = 0, cost_max + _STEP_COST_GROWTH
                     yield
             live.loss = min(found, default=None)
             if live.loss is not None and self._is_loss_imminent(live, live.loss):
                 near[live.name] = live.loss
-        self._at_risk_by_name = near
+        self._at_risk_by_name, self._delayed_usage = near, delayed_usage
 
     def _is_loss_imminent(self, live: LiveSubscription, loss: Loss) -> bool:
         now_ns, was_near = self._now_ns(), live.name in self._at_risk_by_name

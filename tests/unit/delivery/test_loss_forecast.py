@@ -174,3 +174,28 @@ def test_highly_compressed_backlog_is_handled() -> None:
         harness.now_ns += SECOND_NS
         harness.tick()
     assert not harness.all.losses.at_risk_count
+
+
+def test_a_pass_over_many_lagging_partitions_takes_the_square_root_of_their_time() -> None:
+    harness = DeliveryHarness()
+    harness.engine.topic_put("jobs", {"partitions": 1_000, "retention": {"age_s": 600}})
+    for number in range(10):
+        harness.put(f"work-{number}")
+    harness.publish("jobs", *({"payload": "", "key": str(key)} for key in range(4_000)))
+    harness.now_ns += 590 * SECOND_NS
+    losses, steps_count = harness.all.losses, 0
+    while not losses.at_risk_count:
+        losses.update_predictions(harness.all.table.loaded_subscriptions)
+        steps_count += 1
+    # Ten steps run each second. With a constant budget, the pass takes 1,670 of them.
+    assert (losses.at_risk_count, steps_count < 550) == (10, True)
+
+
+async def test_the_pass_finds_the_partition_with_the_most_delayed_messages() -> None:
+    harness = DeliveryHarness()
+    harness.publish("jobs", *[{"payload": "", "delay_s": 3_600}] * 3)
+    harness.put("work")
+    assert await harness.pull("work") == []
+    harness.now_ns += SECOND_NS
+    harness.tick()
+    assert harness.all.losses.delayed_usage() == (3, "subscription work, in partition 0 of jobs")
