@@ -9,6 +9,7 @@ from sprawl._native import Engine
 from sprawl.clock import SECOND_NS
 from sprawl.limits import (
     ABORTED_RANGES_TRIM_S,
+    LOG_DELETES_MAX,
     PUBLISHER_IDS_SHARE,
     START_OFFSET_WRITES_MAX,
     START_OFFSETS_TAKEN_MAX,
@@ -108,9 +109,13 @@ class Checkpointer:
         """Persist the log start offsets, then delete the checkpoints of purged topics."""
         await self.save_start_offsets()
         purged, self._purged_topic_ids = self._purged_topic_ids, []
-        for topic_id in purged:
-            names = await self._run_in_pool(partial(states_of_topic, self._store.state, topic_id))
-            await self._committer.put_states({}, names)
+        names: list[bytes] = []
+        for count, topic_id in enumerate(purged, 1):
+            names += await self._run_in_pool(partial(states_of_topic, self._store.state, topic_id))
+            # Topics share a transaction, because each one is synced while retention waits.
+            if len(names) >= LOG_DELETES_MAX or count == len(purged):
+                await self._committer.put_states({}, names)
+                names = []
 
     # --- Transactions ---
 
