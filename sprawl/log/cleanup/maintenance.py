@@ -17,7 +17,7 @@ from sprawl.log.blocking_transactions import old_transactions
 from sprawl.log.cleanup.cleaning import WindowCleaner
 from sprawl.log.cleanup.deletion import FindLostSpans, WindowDeleter
 from sprawl.log.cleanup.disk_limit import DiskLimit
-from sprawl.log.cleanup.retention import apply_retention
+from sprawl.log.cleanup.retention import RetentionPass
 from sprawl.log.index.windows import Window, reporting_index_corruption
 from sprawl.log.open_log import OpenLog, log_task_failure
 from sprawl.log.pruning import Pruning
@@ -43,6 +43,7 @@ class LogMaintenance:
         self, log: OpenLog, sealer: WindowSealer, pruning: Pruning, bytes_max: int
     ) -> None:
         self.limit: Final = DiskLimit(log, bytes_max)
+        self.retention: Final = RetentionPass(log)
         self.deleter: Final = WindowDeleter(log, self.limit)
         self.cleaner: Final = WindowCleaner(log, self.limit, pruning)
         self.make_room: MakeRoom | None = None
@@ -109,7 +110,8 @@ class LogMaintenance:
     async def step(self, *, full_scan: bool = False) -> int:
         """Run one round and return the number of windows deleted.
 
-        Cleaning checks all windows if ``full_scan`` is set, and otherwise only the next few.
+        Retention checks all partitions and cleaning all windows if ``full_scan`` is set, and
+        otherwise only the next few.
         """
         log = self._log
         async with self._round_lock:
@@ -118,7 +120,7 @@ class LogMaintenance:
             await log.checkpointer.expire_dedup_states()
             if not log.pins.is_pinned():
                 await log.checkpointer.trim_transactions()
-            await apply_retention(log)
+            await self.retention.run_round(is_full=full_scan)
             deleted_bytes = 0
             async with log.index_repair.rebuild_on_corruption():
                 deleted_bytes = await self.deleter.delete_obsolete()

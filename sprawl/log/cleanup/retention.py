@@ -5,34 +5,98 @@ knows which records have expired. This module finds their oldest batches on disk
 """
 
 import asyncio
+from collections import deque
+from collections.abc import Sequence
 from functools import partial
+from typing import Final
 
 from sprawl._native import Engine, TtlIndex
+from sprawl.clock import SECOND_NS
 from sprawl.limits import (
     RETIRE_BATCHES_MAX,
     RETIRE_LOOKUP_BYTES,
     RETIRE_PARTITIONS_MAX,
     RETIRE_RECORDS_MAX,
+    RETIRE_ROUND_S_MAX,
 )
-from sprawl.log.index.windows import BatchSummary, IndexedBatch, Windows
+from sprawl.log.index.windows import BatchSummary, IndexCorrupted, IndexedBatch, Windows
 from sprawl.log.open_log import OpenLog
 from sprawl.native_types import CloudSpan, PartitionOverRetention
 
+_Candidates = tuple[list[BatchSummary], TtlIndex]
 
-async def apply_retention(log: OpenLog) -> None:
-    """Raise and persist the log start offsets of the partitions that exceed their limits."""
-    # Finish expiry first. With many TTLs ending each second, some are usually still counted.
-    has_more = True
-    while has_more:
-        has_more = log.engine.expire()
-        await asyncio.sleep(0)
-    for overdue in log.engine.overdue(RETIRE_PARTITIONS_MAX):
-        if overdue.cloud_end and log.has_cloud:
-            await _retire_from_cloud(log, overdue)
+
+class RetentionPass:
+    """Visits the partitions that exceed their limits in turn, in steps of a bounded size.
+
+    The first round of a pass takes one step, and each further round one more. The rate therefore
+    follows the work that is due, without a visit to every busy partition each second.
+    """
+
+    def __init__(self, log: OpenLog) -> None:
+        self._log: Final = log
+        self._rounds_count = 0
+        self._started_ns = 0
+        # The first partition of each step. The pass is complete when one of them returns.
+        self._first_partitions: Final[set[tuple[int, int]]] = set()
+
+    @property
+    def lag_s(self) -> int:
+        """The age of the pass in progress, or 0 if the last round completed one."""
+        if not self._first_partitions:
+            return 0
+        return (self._log.clock.monotonic_ns() - self._started_ns) // SECOND_NS
+
+    async def run_round(self, *, is_full: bool = False) -> None:
+        """Raise and persist log start offsets: of all partitions if ``is_full``, else the next."""
+        if is_full:
+            self._restart()
+            while await self._step():
+                pass
         else:
+            self._rounds_count += 1
+            clock = self._log.clock
+            end_ns = clock.monotonic_ns() + RETIRE_ROUND_S_MAX * SECOND_NS
+            for _ in range(self._rounds_count):
+                if not await self._step() or clock.monotonic_ns() >= end_ns:
+                    break
+        await self._log.checkpointer.save_start_offsets()
+
+    async def _step(self) -> bool:
+        """Apply retention to the next partitions. Return False if that completes the pass."""
+        log = self._log
+        # Finish expiry first. With many TTLs ending each second, some are usually still counted.
+        has_more = True
+        while has_more:
+            has_more = log.engine.expire()
+            await asyncio.sleep(0)
+        found = log.engine.overdue(RETIRE_PARTITIONS_MAX)
+        on_disk = deque[PartitionOverRetention]()
+        for overdue in found:
+            if overdue.cloud_end and log.has_cloud:
+                await _retire_from_cloud(log, overdue)
+            else:
+                on_disk.append(overdue)
+        while on_disk:
             async with log.index_repair.rebuild_on_corruption():
-                await _retire_from_disk(log, overdue)
-    await log.checkpointer.save_start_offsets()
+                look_up = partial(_look_up_next, log.windows, on_disk)
+                for overdue, candidates in await log.pool.run(look_up):
+                    async with log.index_repair.rebuild_on_corruption():
+                        await _retire_from_disk(log, overdue, candidates)
+        if len(found) < RETIRE_PARTITIONS_MAX or self._has_wrapped(found):
+            self._restart()
+            return False
+        if not self._first_partitions:
+            self._started_ns = log.clock.monotonic_ns()
+        self._first_partitions.add(found[0].partition)
+        return True
+
+    def _has_wrapped(self, found: Sequence[PartitionOverRetention]) -> bool:
+        return any(overdue.partition in self._first_partitions for overdue in found)
+
+    def _restart(self) -> None:
+        self._rounds_count = 0
+        self._first_partitions.clear()
 
 
 async def _retire_from_cloud(log: OpenLog, overdue: PartitionOverRetention) -> None:
@@ -49,22 +113,51 @@ async def _retire_from_cloud(log: OpenLog, overdue: PartitionOverRetention) -> N
         )
 
 
-async def _retire_from_disk(log: OpenLog, overdue: PartitionOverRetention) -> None:
-    offset = overdue.start_offset
-    while found := await log.pool.run(partial(retention_candidates, log.windows, overdue, offset)):
+def _look_up_next(
+    windows: Windows, pending: deque[PartitionOverRetention]
+) -> list[tuple[PartitionOverRetention, _Candidates | None]]:
+    """Take the next partitions from ``pending``, and find the first candidates of each. Blocks.
+
+    Raises IndexCorrupted only for the first one, so that a corrupt index delays no other partition.
+    """
+    results: list[tuple[PartitionOverRetention, _Candidates | None]] = []
+    batches_count = 0
+    while pending and batches_count < RETIRE_BATCHES_MAX:
+        overdue = pending.popleft()
+        try:
+            found = retention_candidates(windows, overdue, overdue.start_offset)
+        except IndexCorrupted:
+            if not results:
+                raise
+            pending.appendleft(overdue)
+            break
+        results.append((overdue, found))
+        batches_count += len(found[0]) if found else 0
+    return results
+
+
+async def _retire_from_disk(
+    log: OpenLog, overdue: PartitionOverRetention, found: _Candidates | None
+) -> None:
+    """Remove a partition's excess, starting with the candidates ``found`` at its start offset."""
+    while found:
         batches, ttls = found
         offset = batches[-1][0] + batches[-1][1]
         while batches:
-            if not (removed := log.engine.retire(overdue.partition, batches, ttls)):
-                return
-            del batches[:removed]
+            removed = log.engine.retire(overdue.partition, batches, ttls)
             # Let publishes run between steps.
             await asyncio.sleep(0)
+            if not removed:
+                return
+            del batches[:removed]
+        if offset >= overdue.memory_offset:
+            return
+        found = await log.pool.run(partial(retention_candidates, log.windows, overdue, offset))
 
 
 def retention_candidates(
     windows: Windows, overdue: PartitionOverRetention, offset: int
-) -> tuple[list[BatchSummary], TtlIndex] | None:
+) -> _Candidates | None:
     """Return the next batches from ``offset`` that retention may remove, with their TTLs.
 
     The partition must have no cloud-only data. Return None if no batch is left. Blocks.
@@ -84,7 +177,8 @@ def retention_candidates(
             or size <= overdue.excess_bytes
         )
         is_enough = records >= RETIRE_RECORDS_MAX or len(found) >= RETIRE_BATCHES_MAX
-        if is_enough or not is_over:
+        # Looking for a batch after the last one would search every later window.
+        if is_enough or not is_over or batch.end >= overdue.memory_offset:
             break
     if not found:
         return None

@@ -4,7 +4,7 @@ import asyncio
 import shutil
 from itertools import pairwise
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -204,4 +204,103 @@ async def test_a_round_ignores_windows_that_are_sealed_meanwhile(tmp_path, monke
     monkeypatch.setattr(job, work, seal_first)
     await storage.tier.maintenance.step()
     assert calls == 1
+    assert await storage.tier.stop()
+
+
+async def _with_wide_topic(directory: Path, partitions: int, **config: object) -> Storage:
+    """Create a log in which each partition of the topic ``wide`` has messages on disk."""
+    storage = Storage(directory, 1)
+    storage.open()
+    storage.engine.topic_put("wide", {"partitions": partitions, **config})
+    await _publish_to_all_partitions(storage, partitions)
+    return storage
+
+
+async def _publish_to_all_partitions(storage: Storage, partitions: int) -> None:
+    for key in range(20 * partitions):
+        storage.engine.publish_json("wide", b'{"payload":"","key":"%d"}' % key, storage.now_ns)
+    await storage.publish("other", 1)
+    await storage.tier.evict_memory()
+
+
+def _age_all_messages(storage: Storage) -> None:
+    storage.now_ns += 61 * SECOND
+    storage.engine.sweep(storage.now_ns)
+
+
+async def test_retention_visits_more_partitions_in_each_round_of_a_pass(
+    tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr(retention, "RETIRE_PARTITIONS_MAX", 4)
+    monkeypatch.setattr(retention, "RETIRE_ROUND_S_MAX", 3_600)
+    visits = Mock(wraps=retention._retire_from_disk)
+    monkeypatch.setattr(retention, "_retire_from_disk", visits)
+    storage = await _with_wide_topic(tmp_path, 58, retention={"age_s": 60})
+
+    async def count_visits(**options: bool) -> int:
+        visits.reset_mock()
+        await storage.tier.maintenance.step(**options)
+        return visits.call_count
+
+    for _ in range(2):
+        _age_all_messages(storage)
+        assert [await count_visits() for _ in range(6)] == [4, 8, 12, 16, 18, 0]
+        await _publish_to_all_partitions(storage, 58)
+    _age_all_messages(storage)
+    assert await count_visits(full_scan=True) == 58
+    assert await storage.tier.stop()
+
+
+async def test_a_retention_pass_ends_although_partitions_stay_over_their_limits(
+    tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr(retention, "RETIRE_PARTITIONS_MAX", 4)
+    monkeypatch.setattr(retention, "RETIRE_ROUND_S_MAX", 3_600)
+    monkeypatch.setattr(retention, "_retire_from_disk", visits := AsyncMock())
+    storage = await _with_wide_topic(tmp_path, 10, retention={"age_s": 60})
+    _age_all_messages(storage)
+    for _ in range(20):
+        await storage.tier.maintenance.step()
+    assert visits.call_count == 10 * (4 + 8)
+    await storage.tier.maintenance.step()
+    later_ns = storage.tier.clock.monotonic_ns() + 500 * SECOND
+    with monkeypatch.context() as patched:
+        patched.setattr(storage.tier, "clock", Mock(monotonic_ns=lambda: later_ns))
+        assert storage.tier.maintenance.retention.lag_s >= 500
+        await storage.tier.maintenance.step()
+        assert storage.tier.maintenance.retention.lag_s == 0
+    assert await storage.tier.stop()
+
+
+async def test_retention_looks_up_many_partitions_in_one_call_of_the_pool(
+    tmp_path: Path, monkeypatch
+) -> None:
+    storage = await _with_wide_topic(tmp_path, 100, retention={"age_s": 60})
+    _age_all_messages(storage)
+    calls = Mock(wraps=storage.tier.pool.run)
+    monkeypatch.setattr(storage.tier.pool, "run", calls)
+    await storage.tier.maintenance.retention.run_round()
+    assert (storage.engine.stats()["gauges"]["messages"], calls.call_count) == (1, 1)
+    assert await storage.tier.stop()
+
+
+async def test_purged_topics_share_a_transaction(tmp_path: Path, monkeypatch) -> None:
+    storage = Storage(tmp_path, 1)
+    storage.open()
+    topics = [f"t{number}" for number in range(50)]
+    for topic in topics:
+        storage.append(topic, 1, size=1)
+    await storage.publish("other", 1)
+    await storage.tier.evict_memory()
+    for topic in topics:
+        storage.engine.topic_delete(topic, storage.now_ns)
+    await storage.publish("other", 1)
+    storage.now_ns += 2 * 86_400 * SECOND
+    while storage.engine.sweep(storage.now_ns):
+        pass
+    writes = AsyncMock(wraps=storage.tier.committer.put_states)
+    monkeypatch.setattr(storage.tier.committer, "put_states", writes)
+    await storage.tier.checkpointer.delete_purged_topics()
+    (deleted,) = (call.args[1] for call in writes.call_args_list if len(call.args) > 1)
+    assert len(deleted) >= len(topics)
     assert await storage.tier.stop()
