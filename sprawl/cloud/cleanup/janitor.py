@@ -5,6 +5,7 @@ Any slot may reference an object, so nothing is deleted unless the leaders of al
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -16,6 +17,7 @@ from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.planner import Listed
 from sprawl.cloud.store.layout import build_name, manifest_key, object_name, topics_key
 from sprawl.cloud.store.objects import ObjectInfo
+from sprawl.limits import JANITOR_DELETES_MAX
 from sprawl.log.catalogue.manifest_records import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -101,8 +103,7 @@ class Janitor:
         trash = grace_periods.expired_trash(objects, now_ns)
         if self._ownership.is_owner and (expired or trash):
             await self._ownership.acquire(unmark=expired)
-            for key in trash:
-                await self._prefix.delete(key)
+            await self._delete_objects([[key] for key in trash])
         aborted = unreferenced - unknown - revisions
         return tuple(info for info in objects if object_name(info.key) in aborted)
 
@@ -128,14 +129,33 @@ class Janitor:
         report = await self._recorder.leaders.require(Expire(due), epoch)
         await self._recorder.update_inventory(epoch)
         segments = sorted(set(due).difference(report.segments))
-        deleted: set[str] = set()
+        objects: list[list[str]] = []
         for key in segments:
             keys = [manifest_key(key), key]
             is_first = original_key(key).endswith("-0000.parquet")
             if is_first and build_name(key) in self._ownership.disposable:
                 keys.append(topics_key(key))
-            for one in keys:
-                await self._prefix.delete(one)
-            deleted.update(map(object_name, keys))
-        await self._ownership.acquire(unmark=deleted)
+            objects.append(keys)
+        await self._delete_objects(objects)
+        await self._ownership.acquire(unmark={object_name(key) for keys in objects for key in keys})
         _log.info("deleted %d released segments after their grace period", len(segments))
+
+    async def _delete_objects(self, sequences: Sequence[Sequence[str]]) -> None:
+        """Delete the keys of each sequence in order, and several sequences at once.
+
+        After a failure it starts no further sequence, and raises once the others have finished.
+        """
+        pending = deque(sequences)
+
+        async def delete_pending() -> None:
+            try:
+                while pending:
+                    for key in pending.popleft():
+                        await self._prefix.delete(key)
+            finally:
+                pending.clear()
+
+        tasks = (delete_pending() for _ in range(min(len(pending), JANITOR_DELETES_MAX)))
+        for result in await asyncio.gather(*tasks, return_exceptions=True):
+            if result is not None:
+                raise result

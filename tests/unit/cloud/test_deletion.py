@@ -2,14 +2,17 @@
 
 import asyncio
 import os
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from sprawl.clock import SystemClock
+from sprawl.cloud.cleanup import janitor
 from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.verify import verify
+from sprawl.errors import Unavailable
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.stores import new_store
 from tests.unit.cloud.tiering import running, segments, upload_until
@@ -57,6 +60,34 @@ async def test_released_segment_stays_for_the_grace_period(storage, cloud, place
         assert verified(place)[1] == []
     assert list(top.glob("_sprawl/topics/*/*")) == []
     assert cloud.recorder.ownership.disposable == {}
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_segments_are_deleted_concurrently(storage, cloud, place, monkeypatch, fails):
+    monkeypatch.setattr(janitor, "JANITOR_DELETES_MAX", 3)
+    for count in range(2, 6):
+        await storage.publish("a", 1)
+        await upload_until(storage, cloud, lambda n=count: cloud.catalogue.segments_count == n)
+    storage.now_ns += 120 * SECOND
+    storage.engine.sweep(storage.now_ns)
+    await cloud.janitor.clean_up()
+    storage.now_ns += grace_periods.RELEASED_GRACE_S * SECOND
+    delete, running_keys, counts = cloud.recorder.prefix.delete, set(), []
+
+    async def counting_delete(key):
+        running_keys.add(key)
+        counts.append(len(running_keys))
+        try:
+            if fails and len(running_keys) == 3:
+                raise Unavailable("the store is down")
+            await delete(key)
+        finally:
+            running_keys.remove(key)
+
+    monkeypatch.setattr(cloud.recorder.prefix, "delete", counting_delete)
+    with pytest.raises(Unavailable) if fails else nullcontext():
+        await cloud.janitor.clean_up()
+    assert (max(counts), running_keys, len(segments(place))) == (3, set(), 3 if fails else 0)
 
 
 async def test_only_announced_uploads_are_discarded(storage, cloud, top):
