@@ -1,19 +1,25 @@
-"""Hold the replies of workers in memory until their requesters receive them.
+"""Pass the replies of workers to their requesters, and hold those that nobody waits for yet.
 
 A reply is stored under the SHA-256 hash of a secret, and is returned only for that secret. The
-leader of the topic's partition 0 holds it, and does not write it to the log.
+leader of the topic's partition 0 holds it in memory, and does not write it to the log.
+
+A reply whose requester is waiting needs no space, and is never rejected. A full store evicts the
+received replies first, and then the oldest replies of the owners that hold the most.
 """
 
 import asyncio
 import hashlib
 import time
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sprawl.errors import RateLimited
-from sprawl.limits import REPLY_CREDENTIAL_BYTES_MAX, REPLY_STORE_BYTES_MAX, REPLY_TTL_S
+from sprawl.limits import REPLY_ABANDONED_S, REPLY_STORE_BYTES_MAX, REPLY_TTL_S
+from sprawl.metrics.limit_usage import Usage
+from sprawl.security.fair_share import Owner, owner_of
 
 _Key = tuple[str, str]
 """A topic and a reply id."""
@@ -23,13 +29,58 @@ _ENTRY_BYTES: Final = 600
 
 
 class _Entry(NamedTuple):
-    expires_at_s: float
+    stored_at_s: float
     reply: bytes
-    author: str | None
+    owner: Owner
 
     @property
     def size(self) -> int:
         return len(self.reply) + _ENTRY_BYTES
+
+
+@dataclass(eq=False, slots=True)
+class _Backlog:
+    """One owner's replies that were not received, oldest first."""
+
+    owner: Owner
+    keys: OrderedDict[_Key, None] = field(default_factory=OrderedDict)
+    bytes_count: int = 0
+
+
+class _Backlogs:
+    """The backlogs of all owners. Finds the largest, within a factor of two, in constant time."""
+
+    def __init__(self) -> None:
+        self.bytes_count = 0
+        self.by_owner: Final[dict[Owner, _Backlog]] = {}
+        # By the bit length of their size.
+        self._by_size_class: Final[dict[int, OrderedDict[_Backlog, None]]] = {}
+
+    def largest(self) -> _Backlog:
+        return next(iter(self._by_size_class[max(self._by_size_class)]))
+
+    def add(self, key: _Key, entry: _Entry) -> None:
+        backlog = self.by_owner.get(entry.owner) or _Backlog(entry.owner)
+        backlog.keys[key] = None
+        self._resize(backlog, entry.size)
+
+    def remove(self, key: _Key, entry: _Entry) -> None:
+        backlog = self.by_owner[entry.owner]
+        del backlog.keys[key]
+        self._resize(backlog, -entry.size)
+
+    def _resize(self, backlog: _Backlog, added_bytes: int) -> None:
+        if old_class := backlog.bytes_count.bit_length():
+            del self._by_size_class[old_class][backlog]
+            if not self._by_size_class[old_class]:
+                del self._by_size_class[old_class]
+        backlog.bytes_count += added_bytes
+        self.bytes_count += added_bytes
+        if new_class := backlog.bytes_count.bit_length():
+            self._by_size_class.setdefault(new_class, OrderedDict())[backlog] = None
+            self.by_owner[backlog.owner] = backlog
+        else:
+            del self.by_owner[backlog.owner]
 
 
 class ReplyStore:
@@ -41,43 +92,38 @@ class ReplyStore:
         self._bytes_max = bytes_max
         self._now_s = now_s
         self._bytes_count = 0
-        self._unreceived_bytes_by_author: Counter[str | None] = Counter()
         # Oldest first.
         self._replies: OrderedDict[_Key, _Entry] = OrderedDict()
+        self._unreceived = _Backlogs()
         # A received reply is kept while there is space, in case the response was lost.
         self._received: OrderedDict[_Key, None] = OrderedDict()
-        self._waiters: dict[_Key, set[asyncio.Event]] = {}
+        self._waiters: dict[_Key, set[asyncio.Future[bytes]]] = {}
         self._expiry_timer: asyncio.TimerHandle | None = None
 
     def put(self, topic: str, reply_id: str, reply: bytes, author: str | None = None) -> None:
-        """Store a reply and wake its requester. Raises RateLimited if there is no space.
+        """Pass a reply to its waiting requester, or store it.
 
-        ``author`` names the worker's credential, and is None if authentication is off.
+        ``author`` names the worker's credential, and is None if authentication is off. Raises
+        RateLimited if the reply must be stored and its owner has filled the store with recent ones.
         """
-        key, entry = (topic, reply_id), _Entry(self._now_s() + REPLY_TTL_S, reply, author)
-        size = entry.size
+        key, entry = (topic, reply_id), _Entry(self._now_s(), reply, owner_of(author, topic))
         self._expire()
         if key in self._replies:
             return
-        held = self._unreceived_bytes_by_author[author]
-        if author is not None and held + size > REPLY_CREDENTIAL_BYTES_MAX:
-            raise RateLimited(
-                f"this node holds {held} bytes of replies from {author!r} that were not received; "
-                f"the limit for one credential is {REPLY_CREDENTIAL_BYTES_MAX}",
-                retry_after_s=1,
-            )
-        while self._received and self._bytes_count + size > self._bytes_max:
+        while self._received and not self._fits(entry):
             self._remove(next(iter(self._received)))
-        if self._bytes_count + size > self._bytes_max:
-            raise RateLimited(
-                f"this node holds {self._bytes_count} bytes of replies that were not received",
-                retry_after_s=1,
-            )
+        if waiters := [one for one in self._waiters.get(key, ()) if not one.done()]:
+            for waiter in waiters:
+                waiter.set_result(reply)
+            if not self._fits(entry):
+                return
+            self._received[key] = None
+        else:
+            while not self._fits(entry):
+                self._remove(self._choose_eviction(entry))
+            self._unreceived.add(key, entry)
         self._replies[key] = entry
-        self._bytes_count += size
-        self._unreceived_bytes_by_author[author] += size
-        for waiter in self._waiters.get(key, ()):
-            waiter.set()
+        self._bytes_count += entry.size
         if self._expiry_timer is None:
             self._on_expiry_timer()
 
@@ -86,23 +132,52 @@ class ReplyStore:
         key = topic, hashlib.sha256(secret.encode()).hexdigest()
         self._expire()
         if key not in self._replies and wait_s > 0:
-            waiter, waiters = asyncio.Event(), self._waiters.setdefault(key, set())
+            waiter: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+            waiters = self._waiters.setdefault(key, set())
             waiters.add(waiter)
             try:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(wait_s):
-                        await waiter.wait()
+                        await waiter
             finally:
                 waiters.remove(waiter)
                 if not waiters:
                     del self._waiters[key]
-        if key not in self._replies:
+            if not waiter.cancelled():
+                return waiter.result()
+        if (entry := self._replies.get(key)) is None:
             return None
-        entry = self._replies[key]
         if key not in self._received:
             self._received[key] = None
-            self._release_author_bytes(entry)
+            self._unreceived.remove(key, entry)
         return entry.reply
+
+    def usage(self) -> Usage:
+        """Return the bytes of the replies that were not received, and their largest owner."""
+        self._expire()
+        if not self._unreceived.bytes_count:
+            return 0, ""
+        largest = self._unreceived.largest()
+        return self._unreceived.bytes_count, f"{largest.owner}, with {largest.bytes_count}"
+
+    def _fits(self, entry: _Entry) -> bool:
+        return self._bytes_count + entry.size <= self._bytes_max
+
+    def _choose_eviction(self, entry: _Entry) -> _Key:
+        """Return the reply that ``entry`` replaces in a full store. Raises RateLimited if none."""
+        largest, own = self._unreceived.largest(), self._unreceived.by_owner.get(entry.owner)
+        own_bytes = 0 if own is None else own.bytes_count
+        if largest.bytes_count.bit_length() > (own_bytes + entry.size).bit_length():
+            return next(iter(largest.keys))
+        for backlog in filter(None, (own, largest)):
+            oldest = next(iter(backlog.keys))
+            if entry.stored_at_s - self._replies[oldest].stored_at_s >= REPLY_ABANDONED_S:
+                return oldest
+        raise RateLimited(
+            f"this node holds {self._bytes_count} bytes of recent replies that no requester is "
+            f"waiting for, {own_bytes} of them for {entry.owner}; retry, or receive them sooner",
+            retry_after_s=1,
+        )
 
     def _on_expiry_timer(self) -> None:
         """Free the memory of expired replies, also when no request arrives."""
@@ -116,7 +191,7 @@ class ReplyStore:
         now_s = self._now_s()
         while self._replies:
             key, oldest = next(iter(self._replies.items()))
-            if oldest.expires_at_s > now_s:
+            if oldest.stored_at_s + REPLY_TTL_S > now_s:
                 break
             self._remove(key)
 
@@ -126,9 +201,4 @@ class ReplyStore:
         if key in self._received:
             del self._received[key]
         else:
-            self._release_author_bytes(entry)
-
-    def _release_author_bytes(self, entry: _Entry) -> None:
-        self._unreceived_bytes_by_author[entry.author] -= entry.size
-        if not self._unreceived_bytes_by_author[entry.author]:
-            del self._unreceived_bytes_by_author[entry.author]
+            self._unreceived.remove(key, entry)

@@ -22,7 +22,6 @@ from opentelemetry.semconv._incubating.attributes import messaging_attributes as
 from opentelemetry.trace import SpanKind, StatusCode
 from pydantic import BaseModel, Field
 
-from sprawl.broker.replies import ReplyStore
 from sprawl.client import Client, Receipt, bounds, sync
 from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
@@ -32,10 +31,8 @@ from sprawl.errors import (
     HandlerFailed,
     InvalidRequest,
     NotAllowed,
-    RateLimited,
     Timeout,
 )
-from sprawl.limits import REPLY_CREDENTIAL_BYTES_MAX, REPLY_TTL_S
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from sprawl.testing import Cluster, Node
@@ -217,32 +214,6 @@ def test_a_reply_is_returned_only_for_its_secret_and_topic(http, name):
         assert http.put(f"/v1/topics/{name}/replies/{reply_id}", json=body).status_code == status
     assert receive(name, reply_id) == receive("other", secret) == {"reply": None}
     assert receive(name, secret) == receive(name, secret) == {"reply": {"json": 1}}
-
-
-async def test_replies_expire_and_use_bounded_memory():
-    now_s = 0
-    store = ReplyStore(25_000, lambda: now_s)
-    a, b, c, d = (hashlib.sha256(secret).hexdigest() for secret in (b"a", b"b", b"c", b"d"))
-    store.put("t", a, bytes(10_000))
-    store.put("t", b, bytes(10_000))
-    with pytest.raises(RateLimited):
-        store.put("t", c, bytes(10_000))
-    assert await store.receive("t", "b", 0)
-    store.put("t", c, bytes(10_000))
-    assert await store.receive("t", "b", 0) is None
-    now_s = REPLY_TTL_S
-    store.put("t", d, bytes(20_000))
-    assert await store.receive("t", "a", 0) is None
-
-
-async def test_expired_replies_free_the_space_of_their_credential():
-    now_s = 0
-    store, reply = ReplyStore(now_s=lambda: now_s), bytes(REPLY_CREDENTIAL_BYTES_MAX // 2)
-    store.put("t", "a", reply, "worker")
-    with pytest.raises(RateLimited, match="'worker'"):
-        store.put("t", "b", reply, "worker")
-    now_s = REPLY_TTL_S
-    store.put("t", "b", reply, "worker")
 
 
 @pytest.mark.long

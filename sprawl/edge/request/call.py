@@ -13,7 +13,6 @@ from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.messages.key_search import search_cluster
 from sprawl.broker.messages.lookup import FoundMessage, await_message
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.replies import ReplyStore
 from sprawl.edge.transport.interfaces import Body, Guard
 from sprawl.edge.transport.loopback import Connect
 from sprawl.security.principal import Principal
@@ -39,7 +38,6 @@ class Context:
     # The URL scheme of the HTTP port.
     scheme: str = "http"
     cors_origins: tuple[str, ...] = ()
-    replies: ReplyStore = field(default_factory=ReplyStore)
 
     def stats(self) -> Stats:
         """Collect the metrics of the engine, subscriptions, listeners and storage tiers."""

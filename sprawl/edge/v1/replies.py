@@ -31,7 +31,7 @@ def put(call: Call) -> Response:
         )
     author = None if call.principal is None else call.principal.name
     # The original text is kept, because encoding it again could round a number.
-    call.context.replies.put(topic, reply_id, call.body.removeprefix(codecs.BOM_UTF8), author)
+    call.broker.replies.put(topic, reply_id, call.body.removeprefix(codecs.BOM_UTF8), author)
     return Response(status_code=204)
 
 
@@ -42,5 +42,5 @@ async def receive(call: Call) -> Response:
     if request.secret is UNSET:
         raise InvalidRequest("secret is required", code="missing_member", location="/secret")
     wait_s = 0 if call.broker.pulls.is_draining else request.wait_s
-    reply = await call.context.replies.receive(topic, request.secret, wait_s)
+    reply = await call.broker.replies.receive(topic, request.secret, wait_s)
     return Response(b'{"reply":%b}' % (reply or b"null"), media_type="application/json")
