@@ -11,6 +11,8 @@ from sprawl.delivery.schedules.config import ScheduleConfig
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.errors import RateLimited
 from sprawl.limits import SCHEDULES_PER_CREDENTIAL_MAX
+from sprawl.metrics.limit_usage import Usage
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 
 # The shortest interval of a cron expression.
@@ -41,6 +43,15 @@ def check_schedule_quotas(
                 f"{author.name!r} would have {new:.10g} {unit} on this node, but its limit is "
                 f"{limit}; delete or reduce one of its schedules"
             )
+
+
+def largest_author(table: ScheduleTable, rules: RuleAuthenticator | None) -> Usage:
+    """Return the usage of ``SCHEDULES_PER_CREDENTIAL_MAX``, from which admins are exempt."""
+    if rules is not None:
+        for owner, count in table.shares.counts.most_common():
+            if owner.kind == "credential" and not rules.current_rights(owner.name).admin:
+                return count, str(owner)
+    return 0, ""
 
 
 def _usage(configs: Sequence[ScheduleConfig]) -> tuple[float, float, float]:

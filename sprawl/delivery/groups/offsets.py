@@ -11,6 +11,7 @@ subscription. Kafka members are stored by ``memberships``. Invariants of the HTT
 
 import re
 import struct
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -35,12 +36,15 @@ from sprawl.delivery.state.records import Records, slot_of_subscription
 from sprawl.delivery.transactions.records import Producer
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
 from sprawl.limits import (
+    GROUP_COMMIT_METADATA_BYTES_MAX,
+    GROUP_EXPIRY_TOPIC_PERCENT,
     GROUP_NAME_LENGTH_MAX,
     GROUP_OFFSETS_MAX,
     GROUPS_MAX,
-    GROUPS_STATE_BYTES_MAX,
     SUBSCRIPTION_TOPICS_MAX,
 )
+from sprawl.metrics.limit_usage import Usage
+from sprawl.security.fair_share import FairShare, Owner
 
 _GROUP_KEY_PREFIX: Final = b"g"
 _OFFSET_KEY_PREFIX: Final = b"o"
@@ -175,10 +179,17 @@ class Groups:
         self._groups: dict[str, Group] = {}
         # Partition counts of each group's topics as of its current generation.
         self._partition_counts: dict[str, tuple[int, ...]] = {}
-        self._offsets: dict[Place, Committed] = {}
+        # A plain dict would scan its deleted entries whenever the cleanup takes the first ones.
+        self._offsets: OrderedDict[Place, Committed] = OrderedDict()
         # The partitions that have an offset, by group and topic.
         self._committed_partitions: dict[str, dict[str, set[int]]] = {}
         self._metadata_bytes = 0
+        # A commit needs no membership, so it has no credential and counts against its topic.
+        self._group_shares: Final = FairShare(GROUPS_MAX, "consumer groups")
+        self._offset_shares: Final = FairShare(GROUP_OFFSETS_MAX, "committed offsets")
+        self._metadata_shares: Final = FairShare(
+            GROUP_COMMIT_METADATA_BYTES_MAX, "bytes of commit metadata"
+        )
         self.memberships: Final = Memberships(slot_of_group, self._write)
         self.configs: Final = GroupConfigs(self._write)
         self.pending: Final = PendingOffsets(self._write)
@@ -258,10 +269,52 @@ class Groups:
         return self._groups.get(name)
 
     def require_capacity(self, name: str) -> None:
-        """Raise RateLimited if a Kafka membership for ``name`` would exceed the node's limit."""
+        """Raise RateLimited if a Kafka membership for ``name`` would exceed the node's limit.
+
+        Groups with offsets are limited when they commit, and leave the whole limit to new groups.
+        """
         names = self.memberships.names
-        if name not in names and len(names) >= GROUPS_MAX:
+        if name not in names and len(names) >= GROUPS_MAX + len(self._committed_partitions):
             raise _too_many_groups()
+
+    def groups_usage(self) -> Usage:
+        """Return the usage of ``GROUPS_MAX`` by the kind of group that is closest to it."""
+        committed_count = len(self._committed_partitions)
+        without_offsets = len(self.memberships.names) - committed_count
+        others = max(without_offsets, len(self._groups), len(self.configs.names))
+        return max(self._group_shares.usage(committed_count), (others, ""))
+
+    def offsets_usage(self) -> Usage:
+        """Return the usage of ``GROUP_OFFSETS_MAX``."""
+        return self._offset_shares.usage(len(self._offsets))
+
+    def metadata_usage(self) -> Usage:
+        """Return the usage of ``GROUP_COMMIT_METADATA_BYTES_MAX``."""
+        return self._metadata_shares.usage(self._metadata_bytes)
+
+    def used_percent(self) -> float:
+        """Return the higher usage of the limits on groups with offsets and on offsets."""
+        return 100 * max(
+            len(self._committed_partitions) / GROUPS_MAX, len(self._offsets) / GROUP_OFFSETS_MAX
+        )
+
+    def is_expirable(self, name: str) -> bool:
+        """Return True if a group consists only of offsets, some in a topic with many of them."""
+        is_in_use = (
+            name in self._groups
+            or name in self.configs.names
+            or name in self.pending.names
+            or self.memberships.members_count(name)
+        )
+        return not is_in_use and any(
+            100 * shares.counts[Owner("topic", topic)] >= GROUP_EXPIRY_TOPIC_PERCENT * shares.limit
+            for topic in self._committed_partitions.get(name, ())
+            for shares in (self._group_shares, self._offset_shares)
+        )
+
+    def last_commit_ns(self, name: str) -> int:
+        """Return the time of the latest commit of a group that has offsets."""
+        return max(self._offsets[place].at_ns for place in self._offset_keys(name))
 
     def configure(self, name: str, config: GroupConfig) -> None:
         """Replace a group's config. Raises InvalidRequest, or RateLimited at the node's limit."""
@@ -370,20 +423,32 @@ class Groups:
 
     def _cache_offset(self, place: Place, committed: Committed) -> None:
         name, topic, partition = place
-        self._metadata_bytes += len(committed.metadata.encode()) - self._metadata_size(place)
+        self._count_metadata(topic, len(committed.metadata.encode()) - self._metadata_size(place))
+        if place not in self._offsets:
+            by_topic = self._committed_partitions.setdefault(name, {})
+            self._offset_shares.add(Owner("topic", topic))
+            if topic not in by_topic:
+                self._group_shares.add(Owner("topic", topic))
+            by_topic.setdefault(topic, set()).add(partition)
         self._offsets[place] = committed
-        self._committed_partitions.setdefault(name, {}).setdefault(topic, set()).add(partition)
 
     def _uncache_offset(self, place: Place) -> None:
         name, topic, partition = place
-        self._metadata_bytes -= self._metadata_size(place)
+        self._count_metadata(topic, -self._metadata_size(place))
         del self._offsets[place]
+        self._offset_shares.add(Owner("topic", topic), -1)
         by_topic = self._committed_partitions[name]
         by_topic[topic].remove(partition)
         if not by_topic[topic]:
             del by_topic[topic]
+            self._group_shares.add(Owner("topic", topic), -1)
         if not by_topic:
             del self._committed_partitions[name]
+
+    def _count_metadata(self, topic: str, added_bytes: int) -> None:
+        if added_bytes:
+            self._metadata_bytes += added_bytes
+            self._metadata_shares.add(Owner("topic", topic), added_bytes)
 
     def _metadata_size(self, place: Place) -> int:
         return len(self._offsets[place].metadata.encode()) if place in self._offsets else 0
@@ -459,8 +524,7 @@ class Groups:
             if committed.topic_id and not self._topic_lookup.is_known(committed.topic_id):
                 self.delete_offset(place)
             else:
-                # Move to the end.
-                self._offsets[place] = self._offsets.pop(place)
+                self._offsets.move_to_end(place)
 
     def reset_offset(self, place: Place, offset: int) -> Committed:
         """Set the offset of a (group, topic, partition), even backwards, in any generation.
@@ -541,8 +605,8 @@ class Groups:
         known = self._committed_partitions.get(name, {})
         if not (added_count := sum(topic not in known for topic in topics)):
             return
-        if not known and len(self._committed_partitions) >= GROUPS_MAX:
-            raise _too_many_groups()
+        for topic in () if known else topics:
+            self._group_shares.require(Owner("topic", topic), len(self._committed_partitions))
         if len(known) + added_count > SUBSCRIPTION_TOPICS_MAX:
             for topic in [topic for topic in known if not self.offsets_in(name, topic)]:
                 for number in tuple(known[topic]):
@@ -554,20 +618,21 @@ class Groups:
             )
 
     def _check_offset_limits(self, commits: Mapping[Place, Committed]) -> None:
-        if new_count := sum(place not in self._offsets for place in commits):
-            for _ in range(new_count if self._topic_lookup.has_all_metadata else 0):
+        if new_topics := [place[1] for place in commits if place not in self._offsets]:
+            for _ in new_topics if self._topic_lookup.has_all_metadata else ():
                 self._delete_offsets_of_purged_topics()
-            if len(self._offsets) + new_count > GROUP_OFFSETS_MAX:
-                raise RateLimited(
-                    f"{GROUP_OFFSETS_MAX} offsets are committed; delete a group first"
+            for topic in dict.fromkeys(new_topics):
+                self._offset_shares.require(
+                    Owner("topic", topic), len(self._offsets), len(new_topics)
                 )
         added_bytes = sum(
             len(one.metadata.encode()) - self._metadata_size(at) for at, one in commits.items()
         )
-        if added_bytes > max(0, GROUPS_STATE_BYTES_MAX - self._metadata_bytes):
-            raise RateLimited(
-                f"commit metadata exceeds {GROUPS_STATE_BYTES_MAX} bytes; delete a group first"
-            )
+        if added_bytes > 0:
+            for topic in {topic for _, topic, _ in commits}:
+                self._metadata_shares.require(
+                    Owner("topic", topic), self._metadata_bytes, added_bytes
+                )
 
     def commit(self, place: Place, offset: int, generation: int, end: int) -> Committed:
         """Advance the offset of a (group, topic, partition). A lower offset has no effect.

@@ -17,8 +17,9 @@ from msgspec.structs import replace
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.schedules.recurrence import occurrence_after
 from sprawl.delivery.state.records import Records, slot_of_subscription
-from sprawl.errors import RateLimited
 from sprawl.limits import SCHEDULES_MAX
+from sprawl.metrics.limit_usage import Usage
+from sprawl.security.fair_share import FairShare, Owner, owner_of
 
 _DEFINITION_KEY_PREFIX: Final = b"j"
 _PROGRESS_KEY_PREFIX: Final = b"h"
@@ -35,6 +36,11 @@ class ScheduleDefinition(Struct, frozen=True):
     secret: bytes
     author: str
     config: ScheduleConfig
+
+    @property
+    def owner(self) -> Owner:
+        """The credential or topic that the schedule counts against."""
+        return owner_of(self.author, self.config.topic)
 
 
 @dataclass(eq=False, slots=True)
@@ -53,6 +59,7 @@ class ScheduleTable:
     def __init__(self, records: Records, found: Mapping[bytes, bytes]) -> None:
         self._records: Final = records
         self.by_name: Final[dict[str, Schedule]] = {}
+        self.shares: Final = FairShare(SCHEDULES_MAX, "schedules")
         self.on_change: Callable[[str], None] = lambda _: None
         self.take_over(found)
 
@@ -69,8 +76,11 @@ class ScheduleTable:
     def give_up(self, slots: Collection[int]) -> None:
         """Unload the schedules of slots that moved to another node."""
         for name in [name for name, one in self.by_name.items() if one.slot in slots]:
-            del self.by_name[name]
-            self.on_change(name)
+            self._remove(name)
+
+    def usage(self) -> Usage:
+        """Return the usage of ``SCHEDULES_MAX``."""
+        return self.shares.usage(len(self.by_name))
 
     def put(self, name: str, config: ScheduleConfig, author: str, now_s: int) -> Schedule:
         """Create or replace a schedule. It keeps its next occurrence unless its times change.
@@ -78,8 +88,7 @@ class ScheduleTable:
         Raises RateLimited at the limit on schedules.
         """
         if (known := self.by_name.get(name)) is None:
-            if len(self.by_name) >= SCHEDULES_MAX:
-                raise RateLimited(f"the node has {SCHEDULES_MAX} schedules; delete one first")
+            self.shares.require(owner_of(author, config.topic), len(self.by_name))
             definition = ScheduleDefinition(name, secrets.token_bytes(16), author, config)
             progress = ScheduleProgress(occurrence_after(config, now_s))
         else:
@@ -101,11 +110,17 @@ class ScheduleTable:
     def delete(self, name: str) -> None:
         """Delete a loaded schedule."""
         self._write(name, None, None)
-        del self.by_name[name]
+        self._remove(name)
+
+    def _remove(self, name: str) -> None:
+        self.shares.add(self.by_name.pop(name).definition.owner, -1)
         self.on_change(name)
 
     def _add(self, definition: ScheduleDefinition, progress: ScheduleProgress) -> Schedule:
         name = definition.name
+        if (replaced := self.by_name.get(name)) is not None:
+            self.shares.add(replaced.definition.owner, -1)
+        self.shares.add(definition.owner)
         schedule = self.by_name[name] = Schedule(definition, slot_of_subscription(name), progress)
         self.on_change(name)
         return schedule
