@@ -88,7 +88,8 @@ PUBLIC_LIMITS = {
         body_idle_timeout_s body_progress_bytes_min write_stall_timeout_s write_progress_bytes_min
         heartbeat_s kafka_idle_timeout_s""",
     "Topics": """
-        topics_max topic_bytes_max partitions_max topics_page_max ttl_history_max dedup_keys_max
+        topics_max topic_bytes_max partitions_max topics_page_max retention_lag_s_max
+        ttl_history_max dedup_keys_max
         dedup_window_s_max""",
     "Subscriptions": """
         subscriptions_max subscription_topics_max subscription_in_flight_max subscription_open_max
@@ -98,7 +99,7 @@ PUBLIC_LIMITS = {
         push_in_flight_bytes_max push_response_s_max""",
     "Schedules and replies": """
         schedules_max schedules_per_credential_max schedule_payload_bytes_max reply_bytes_max
-        reply_wait_s_max""",
+        reply_wait_s_max reply_store_bytes_max""",
     "Transactions": """
         http_transaction_partitions_max http_transaction_timeout_s http_transaction_readable_wait_s
         http_transaction_bytes_in_flight_max transaction_partitions_max
@@ -106,7 +107,7 @@ PUBLIC_LIMITS = {
         transaction_age_warn_s""",
     "Consumer groups": """
         groups_max group_offsets_max group_members_max group_name_length_max
-        group_metadata_bytes_max""",
+        group_metadata_bytes_max group_commit_metadata_bytes_max groups_state_bytes_max""",
 }
 
 
@@ -125,6 +126,7 @@ def bounds() -> str:
     parts = [
         "# Limits",
         "Only the two limits on the number of connections can be [configured](settings.md).",
+        "[Limit usage](monitoring.md#limit-usage) shows how close a node is to those that fill up.",
     ]
     for section, names in PUBLIC_LIMITS.items():
         rows = ((code(n), f"{getattr(limits, n.upper()):,}", comments[n]) for n in names.split())
@@ -206,7 +208,7 @@ def metrics() -> str:
         "histograms": dict.fromkeys(STAGES, ()),
     }
     sample = SystemSample(**dict.fromkeys(SystemSample.__struct_fields__, 0))
-    exported = (*families(stats, sample, {}, 0), *labeled_families({}, {}, {}, {}))
+    exported = (*families(stats, sample, {}, 0), *labeled_families({}, {}, {}, {}, {}))
     suffixes = {"counter": "_total", "info": "_info"}
     rows = sorted(
         (code(metric.name + suffixes.get(metric.kind, "")), metric.kind, metric.help)

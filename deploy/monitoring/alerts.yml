@@ -100,6 +100,15 @@ groups:
           summary: "Uploads of {{ $labels.instance }} are more than 15 minutes late."
           description: Check the object store and the upload rate limit.
 
+      - alert: SprawlLimitNearlyReached
+        expr: sprawl_limit_usage_ratio >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of {{ $labels.limit }}."
+          description: Run sprawlctl doctor to see the largest user and what to do.
+
       - alert: SprawlPublishLatencyHigh
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(sprawl_publish_seconds_bucket[5m]))) > 0.5
         for: 10m

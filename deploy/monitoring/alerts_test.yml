@@ -178,6 +178,20 @@ tests:
           - {labels: '{alertname="SprawlDeadLettersUnhandled", subscription="work"}', value: 1}
       - {expr: ALERTS, eval_time: 80m, exp_samples: []}
 
+  - name: one of two limits is nearly reached
+    interval: 1m
+    input_series:
+      - series: 'sprawl_limit_usage_ratio{job="sprawl", instance="a", limit="groups_max"}'
+        values: 0.5x9 0.8x20
+      - series: 'sprawl_limit_usage_ratio{job="sprawl", instance="a", limit="topics_max"}'
+        values: 0.79x30
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlLimitNearlyReached", instance="a", limit="groups_max"}', value: 1}
+
   - name: the scrubber finds corruption
     interval: 1m
     input_series:

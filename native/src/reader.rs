@@ -193,6 +193,19 @@ impl Reader {
         self.lock().waiting.reader.positions().iter().map(|p| p.handle).collect()
     }
 
+    fn live_size(&self) -> (usize, usize) {
+        let inner = self.engine.lock();
+        let state = self.lock();
+        let topics = inner.edge.log.topics();
+        let live =
+            state.waiting.reader.positions().iter().filter(|p| !topics.is_deleted(p.topic, p.topic_id));
+        let mut indexes: Vec<u32> = live.map(|position| position.topic).collect();
+        let partitions_count = indexes.len();
+        indexes.sort_unstable();
+        indexes.dedup();
+        (indexes.len(), partitions_count)
+    }
+
     #[getter]
     fn awaited(&self) -> Vec<String> {
         let inner = self.engine.lock();

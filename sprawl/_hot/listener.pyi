@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing_extensions import disjoint_base
 
 from sprawl._hot.timing import NodeTime
-from sprawl._native import Page
+from sprawl._native import Page, Reader
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.interfaces import OpenStream, RequestHandler, Throttle
 from sprawl.native_types import ReadRequest
@@ -84,6 +84,9 @@ class Listener:
 
     def unwatch(self, reader: object) -> None:
         """Stop watching ``reader``. Does nothing if it is not watched."""
+
+    def pattern_readers(self) -> dict[str, Reader]:
+        """Return one open stream or waiting read for each pattern that is being read."""
 
     def use_remote_reads(
         self,

@@ -93,6 +93,10 @@ cdef class Listener:
         """Resume notifications for a parked reader."""
         self.port.watches.resume(reader)
 
+    def pattern_readers(self):
+        """Return one open stream or waiting read for each pattern that is being read."""
+        return self.port.watches.pattern_readers()
+
     # Storage and replication
 
     def use_disk(self, wake_committer, read_disk):

@@ -29,6 +29,7 @@ cdef class Watches:
     cdef void unlink(self, Watch watch, object handle)
     cdef void suspend(self, object reader)
     cdef void resume(self, object reader)
+    cdef dict pattern_readers(self)
     cdef void add_topics(self, list created)
     cdef void wake_readers(self, list woken)
     cdef void fire(self, Watch watch)

@@ -3,7 +3,7 @@
 
 from sprawl._hot.callbacks cimport ConnectionCallbacks
 
-from sprawl._native import TopicTrie
+from sprawl._native import Reader, TopicTrie
 
 
 cdef class Watch:
@@ -78,6 +78,17 @@ cdef class Watches:
             for handle in watch.left:
                 self.by_handle.setdefault(handle, {})[watch] = None
             watch.left = []
+
+    cdef dict pattern_readers(self):
+        """Return one topic reader for each pattern that is being read."""
+        cdef Watch watch
+        readers = {}
+        for watch in self.awaiting.values():
+            if type(watch.reader) is Reader:
+                pattern = watch.awaited[0][0]
+                if "*" in pattern or ">" in pattern:
+                    readers[pattern] = watch.reader
+        return readers
 
     cdef void add_topics(self, list created):
         """Offer newly created topics to the readers whose patterns match them."""

@@ -19,6 +19,7 @@ from sprawl.broker.disk_waits import DiskCallbacks, DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.explain.delivery import DeliveryExplainer
 from sprawl.broker.explain.message_state import inspect_message
+from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
 from sprawl.broker.messages.key_search import serve_search
@@ -30,6 +31,7 @@ from sprawl.broker.operations.access import Change, OperationAccess
 from sprawl.broker.operations.requests import AnyOperation, Caller, DeliveryStatus
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
+from sprawl.broker.replies import ReplyStore
 from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.broker.schedules.publisher import SchedulePublisher
 from sprawl.broker.subscriptions.acks import Acks
@@ -51,6 +53,7 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.metrics.limit_usage import LimitMonitor
 from sprawl.predictor.predictor import Predictor
 from sprawl.security.authenticator import RuleAuthenticator
 
@@ -101,6 +104,8 @@ class LocalBroker:
         self.partitions: Final = partitions
         self.predictor: Final = predictor
         self.authenticator: Final = authenticator
+        self.limits: Final = LimitMonitor()
+        self.replies: Final = ReplyStore()
         self.disk_waits: Final = DiskWaits(tiers.find_key)
         router = OperationRouter(
             engine, view, peers, self._execute_operation, lambda: self.groups.is_routed_by_name
@@ -168,9 +173,11 @@ class LocalBroker:
         self._schedule_publisher.start()
         self.transactions.start(self._blocking_transactions)
         retention = AcknowledgedRetention(self.engine, self.delivery, self.disk_waits)
+        group_expiry = GroupExpiry(self.engine, self.groups, self.view.now_ns)
         self._tasks = [
             self._spawn("broker.activity", self.activity.run()),
             self._spawn("broker.group-lag", self.group_lag.run()),
+            self._spawn("broker.group-expiry", group_expiry.run()),
             self._spawn("broker.dead-letters", self.dead_letter_writer.run(self.delivery)),
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),

@@ -1,6 +1,6 @@
 """Derive the problems of the whole cluster from the cluster view and the members' load reports.
 
-It performs no I/O, and no problem names a topic or a subscription.
+It performs no I/O. No problem names a topic, subscription or client unless the caller asks for it.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,6 +17,7 @@ from sprawl.limits import (
     TRANSACTION_AGE_WARN_S,
     VOLUME_WARN_PERCENT,
 )
+from sprawl.metrics.limit_usage import LimitWarning
 
 Severity = Literal["critical", "warning"]
 
@@ -82,6 +83,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         ),
     ),
     "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
+    "limit_nearly_reached": ("warning", "{remedy}"),
 }
 """The severity and the remedy of each problem code, most urgent first."""
 
@@ -124,8 +126,13 @@ class Diagnosis(NamedTuple):
     unavailable_count: int
 
 
-def diagnose(cluster: ClusterView, reports: Reports, missing_quorum: str | None) -> Diagnosis:
-    """Find the problems of all members. ``missing_quorum`` is why this node has no quorum."""
+def diagnose(
+    cluster: ClusterView, reports: Reports, missing_quorum: str | None, *, names_users: bool = False
+) -> Diagnosis:
+    """Find the problems of all members. ``missing_quorum`` is why this node has no quorum.
+
+    With ``names_users``, the problem of a limit names its largest user.
+    """
     outages = {
         m.node_id: found for m in cluster.members if (found := _member_outage_problem(m, reports))
     }
@@ -140,6 +147,11 @@ def diagnose(cluster: ClusterView, reports: Reports, missing_quorum: str | None)
         *_link_problems(unlinked),
         *(problem for name, load in loads.items() for problem in _node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
+        *(
+            _limit_problem(name, warning, names_user=names_users)
+            for name, load in loads.items()
+            for warning in load.limit_warnings
+        ),
     ]
     if missing_quorum or cluster.leader_id is None:
         problems.append(_problem("no_quorum", missing_quorum or "no cluster leader is known"))
@@ -153,9 +165,19 @@ def diagnose(cluster: ClusterView, reports: Reports, missing_quorum: str | None)
     return Diagnosis(problems, slots, len(outages))
 
 
-def _problem(code: str, detail: str, node_id: str | None = None) -> Problem:
+def _problem(code: str, detail: str, node_id: str | None = None, remedy: str = "") -> Problem:
     severity, action = PROBLEMS[code]
-    return Problem(code, severity, node_id, detail, action.format(node_id=node_id))
+    return Problem(code, severity, node_id, detail, action.format(node_id=node_id, remedy=remedy))
+
+
+def _limit_problem(node_id: str, warning: LimitWarning, *, names_user: bool) -> Problem:
+    percent = 100 * warning.used // warning.maximum
+    detail = f"{warning.name} is {percent}% used ({warning.used} of {warning.maximum})"
+    if warning.user and names_user:
+        detail += f"; the largest user is {warning.user}"
+    elif warning.user:
+        detail += "; an admin credential sees the largest user"
+    return _problem("limit_nearly_reached", detail, node_id, warning.remedy)
 
 
 def _member_outage_problem(member: MemberView, reports: Reports) -> Problem | None:

@@ -11,6 +11,7 @@ from msgspec import Meta, Struct
 
 from sprawl.errors import LinkBroken
 from sprawl.limits import BALANCE_MESSAGE_BYTES, SLOTS_COUNT
+from sprawl.metrics.limit_usage import LimitWarning
 
 LOAD_REQUEST: Final = b"load"
 """The body of a load request on the ``TABLE`` channel."""
@@ -61,6 +62,7 @@ class Load(Struct, frozen=True, array_like=True):
         lost_ranges: (topic id, partition, first offset, end offset) that no node has intact.
         process_cpu_percent: The node's own CPU use, where 100 is one core. None from version 0.2.0.
         oldest_transaction_s: The age of the oldest open transaction in a partition that it leads.
+        limit_warnings: The limits that the node has nearly reached.
     """
 
     uptime_s: Figure
@@ -93,6 +95,7 @@ class Load(Struct, frozen=True, array_like=True):
     lost_ranges: tuple[tuple[_TopicId, int, int, int], ...] = ()
     process_cpu_percent: Figure | None = None
     oldest_transaction_s: Figure = 0.0
+    limit_warnings: tuple[LimitWarning, ...] = ()
 
 
 class Reports(NamedTuple):

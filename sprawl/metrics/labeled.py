@@ -1,4 +1,4 @@
-"""The metrics that have a ``topic``, ``subscription``, ``group`` or ``follower`` label."""
+"""The metrics with a ``topic``, ``subscription``, ``group``, ``follower`` or ``limit`` label."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -74,6 +74,9 @@ _REPLICATION_LAG: Final = Metric(
     "gauge",
     "log entries of this leader that a connected follower has not synced, by follower",
 )
+_LIMIT_USAGE: Final = Metric(
+    "sprawl_limit_usage_ratio", "gauge", "used fraction of a fixed limit, by limit", "ratio"
+)
 
 
 def labeled_families(
@@ -81,6 +84,7 @@ def labeled_families(
     subscriptions: Mapping[str, SubscriptionValues],
     groups: Mapping[str, GroupValues],
     follower_lags: Mapping[str, int],
+    limit_ratios: Mapping[str, float],
 ) -> Iterator[Family]:
     """Yield the labeled families. ``topics`` maps a name to its message and byte counts."""
     yield from _families(_TOPIC_METRICS, "topic", topics)
@@ -88,6 +92,8 @@ def labeled_families(
     yield from _families(_GROUP_METRICS, "group", groups)
     lags = {node_id: (entries,) for node_id, entries in follower_lags.items()}
     yield from _families((_REPLICATION_LAG,), "follower", lags)
+    ratios = {name: (ratio,) for name, ratio in limit_ratios.items()}
+    yield from _families((_LIMIT_USAGE,), "limit", ratios)
 
 
 def _families(

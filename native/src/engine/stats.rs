@@ -14,6 +14,17 @@ impl Engine {
         self.lock().edge.log.counters().records
     }
 
+    fn known_topics_count(&self) -> usize {
+        self.lock().edge.log.topics().known()
+    }
+
+    fn longest_ttl_history(&self) -> Option<(usize, String)> {
+        let inner = self.lock();
+        let topics = inner.edge.log.topics();
+        let (length, topic) = topics.longest_ttl_history()?;
+        Some((length, String::from_utf8_lossy(&topics.get(topic).name).into_owned()))
+    }
+
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let mut inner = self.lock();
         let now_ns = inner.edge.log.now_ns();

@@ -68,6 +68,7 @@ def _metric_families(call: Call) -> Iterator[Family]:
         broker.delivery.metrics.scrape(partial(rights.may_describe_subscription, call.principal)),
         {} if broker.group_lag is None else broker.group_lag.values(is_group_visible),
         {} if broker.peers is None else broker.peers.follower_lags(),
+        broker.limits.ratios(),
     )
 
 

@@ -45,7 +45,7 @@ def health(call: Call) -> Response:
     }
     is_detailed = flag(call.query, "detailed")
     if rights.may_monitor(call.principal):
-        fields |= health_fields(call.broker)
+        fields |= health_fields(call.broker, call.principal)
         if is_detailed:
             fields |= _details(call, sample)
     return json_response(fields, 503 if status == "critical" else 200)

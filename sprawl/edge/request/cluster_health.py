@@ -3,11 +3,13 @@
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.cluster.diagnosis import Diagnosis, diagnose
 from sprawl.cluster.load import Reports
+from sprawl.security import rights
+from sprawl.security.principal import Principal
 
 
-def health_fields(broker: LocalBroker) -> dict[str, object]:
+def health_fields(broker: LocalBroker, principal: Principal | None) -> dict[str, object]:
     """Return the response fields ``problems`` and ``slots``, which need the monitor right."""
-    found = _diagnose(broker)
+    found = _diagnose(broker, names_users=rights.is_admin(principal))
     return {"problems": [one._asdict() for one in found.problems], "slots": found.slots._asdict()}
 
 
@@ -23,8 +25,8 @@ def health_gauges(broker: LocalBroker) -> dict[str, int]:
     }
 
 
-def _diagnose(broker: LocalBroker) -> Diagnosis:
+def _diagnose(broker: LocalBroker, *, names_users: bool = False) -> Diagnosis:
     cluster, peers = broker.view.cluster, broker.peers
     if peers is None:
         return diagnose(cluster, Reports({}, frozenset(cluster.node_ids)), None)
-    return diagnose(cluster, peers.reports(), peers.missing_quorum)
+    return diagnose(cluster, peers.reports(), peers.missing_quorum, names_users=names_users)

@@ -13,6 +13,7 @@ import orjson
 
 from sprawl.errors import Unavailable
 from sprawl.limits import CONNECTION_EVICTABLE_S, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX
+from sprawl.metrics.limit_usage import Usage
 
 
 class Evictable(Protocol):
@@ -112,6 +113,18 @@ class ConnectionCaps:
     def count(self) -> int:
         """Open connections."""
         return self._connection_count
+
+    def usage(self) -> Usage:
+        """Return the number of open connections, and the address with the most."""
+        count, address = self.address_usage()
+        return self._connection_count, address and f"{address}, with {count}"
+
+    def address_usage(self) -> Usage:
+        """Return the most open connections of one address, and that address."""
+        if not self._by_address:
+            return 0, ""
+        address = max(self._by_address, key=self._by_address.__getitem__)
+        return self._by_address[address], f"address {address}"
 
     def admit(self, address: str, is_forwarded: bool = False) -> bool:
         """Count a new connection. Return False, without counting it, if a limit is reached.

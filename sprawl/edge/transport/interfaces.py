@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
-from sprawl._native import Page
+from sprawl._native import Page, Reader
 from sprawl.cluster.reads.interfaces import Listener as ReadListener
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.errors import SprawlError
@@ -271,6 +271,9 @@ class Listener(Watcher, ReadListener, Protocol):
         read_disk: Callable[[ReadRequest, Callable[[Page | None], None]], None],
     ) -> None:
         """Attach the disk tier's callbacks for committing pending writes and reading pages."""
+
+    def pattern_readers(self) -> dict[str, Reader]:
+        """Return one open stream or waiting read for each pattern that is being read."""
 
     def use_reserve(self, take: Callable[[asyncio.Transport], None]) -> None:
         """Pass connections that exceed the limits to ``take`` instead of rejecting them."""

@@ -41,7 +41,7 @@ async def get(call: Call) -> Response:
                 "pending_slots": moves.pending_slots,
                 "under_replicated_slots": moves.under_replicated_slots,
             },
-            **({} if loads is None else health_fields(call.broker)),
+            **({} if loads is None else health_fields(call.broker, call.principal)),
         }
     )
 

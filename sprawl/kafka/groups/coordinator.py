@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
+from operator import itemgetter
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -38,6 +39,7 @@ from sprawl.limits import (
     KAFKA_HEARTBEAT_LEASE_S,
     SESSION_CHECK_S,
 )
+from sprawl.metrics.limit_usage import Usage
 from sprawl.security import audit
 
 _log: Final = logging.getLogger("sprawl.kafka")
@@ -72,6 +74,8 @@ class GroupCoordinator:
     async def run(self) -> None:
         """Coordinate groups until cancelled."""
         self._store.attach(self)
+        remedy = "Stop unused consumers, or subscribe each group to fewer topics."
+        self._node.limits.register("groups_state_bytes_max", self._memory_usage, remedy)
         if self._node.authenticator is not None:
             self._node.authenticator.on_change(self._needs_recheck.set)
         try:
@@ -304,6 +308,11 @@ class GroupCoordinator:
         active.charged_bytes, active.charged_owner = size_bytes, active.group.owner
         if size_bytes:
             self._bytes_by_owner[active.charged_owner] += size_bytes
+
+    def _memory_usage(self) -> Usage:
+        owner, size = max(self._bytes_by_owner.items(), key=itemgetter(1), default=("", 0))
+        used_bytes = GROUPS_STATE_BYTES_MAX - self._spare_bytes
+        return used_bytes, owner and f"credential {owner}, with {size}"
 
     def _spare_bytes_of(self, owner: str) -> int:
         """Return the memory that an owner's groups may add. No single owner can use it all up."""

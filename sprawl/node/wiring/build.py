@@ -78,6 +78,7 @@ def _wire_components(
     from sprawl.edge.server import EdgeServer
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.log.blocking_transactions import blocking_memory_tier
+    from sprawl.node.wiring.limit_usage import register_limits, register_read_limits
     from sprawl.upgrade.dead_letter_keys import dead_letter_key_in_upgrade
     from sprawl.upgrade.http_operations import HttpOperations
 
@@ -133,6 +134,7 @@ def _wire_components(
             replica_storage.use(listener)
         if cloud is not None:
             cloud.throttle.use(listener)
+        register_read_limits(broker, listener)
         cluster.use(listener, broker.operations)
 
     find_key = None if disk is None else disk.lookups.find_key
@@ -153,6 +155,8 @@ def _wire_components(
         predictor=predictor,
         authenticator=authenticator,
     )
+    register_limits(broker, engine, disk, caps, settings)
+    cluster.limit_warnings = broker.limits.warnings
     edge = EdgeServer(
         broker,
         spawn=tasks.start,

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +16,7 @@ from sprawl.cluster.balance import Meter, Plan
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
+from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
 from sprawl.node.components import ClusterService
 from sprawl.node.network.peer_settings import (
@@ -64,6 +65,8 @@ class LazyCluster:
         from sprawl.broker.storage.usage import describe_user_data
 
         settings, view, directory = context.settings, context.view, context.directory
+        self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
+        """Returns the limits that this node has nearly reached. Set once the broker exists."""
         self._partitions = partitions
         self._storage = storage
         self._cloud = cloud
@@ -295,6 +298,7 @@ class LazyCluster:
             blocked_slots=0 if self._cluster is None else self._cluster.blocked_slots_count(),
             lost_ranges=() if self._storage is None else self._storage.lost_ranges(),
             oldest_transaction_s=self._oldest_transaction_s(),
+            limit_warnings=self.limit_warnings(),
         )
 
     def _oldest_transaction_s(self) -> float:

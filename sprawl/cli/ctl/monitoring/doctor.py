@@ -28,6 +28,13 @@ class _Problem(Struct, frozen=True):
     detail: str
     action: str
 
+    @property
+    def identity(self) -> tuple[str, str | None, str]:
+        """The parts that are equal in every node's report of this problem."""
+        # The detail of a limit's problem starts with the limit's name.
+        limit = self.detail.partition(" ")[0] if self.code == "limit_nearly_reached" else ""
+        return self.code, self.node_id, limit
+
 
 class _Cluster(Struct):
     problems: list[_Problem] | None = None
@@ -88,7 +95,7 @@ class _Report:
     def __init__(self) -> None:
         self.status = exits.OK
         self._rows: list[dict[str, object]] = []
-        self._problems: dict[tuple[str, str | None], _Problem] = {}
+        self._problems: dict[tuple[str, str | None, str], _Problem] = {}
 
     def _add_check_result(self, url: str, check: str, status: object, detail: str = "") -> None:
         self._rows.append({"node": url, "check": check, "status": status, "detail": detail})
@@ -144,7 +151,7 @@ class _Report:
         elif problems:
             self._add_check_result(url, "cluster", "failed", _join_problem_codes(problems))
             named = await _with_topic_names(client, problems)
-            self._problems |= {(one.code, one.node_id): one for one in named}
+            self._problems |= {one.identity: one for one in named}
             self.status = self.status or exits.FAILED
         else:
             self._add_check_result(url, "cluster", "ok")
@@ -191,7 +198,7 @@ def doctor(nodes: tuple[str, ...], output: str) -> None:
     """Check the whole cluster; exit 1 on a problem and say what to do.
 
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
-    disks, an unreachable bucket, and members with different access rules.
+    disks, an unreachable bucket, nearly reached limits, and members with different access rules.
     """
     run(_run_checks(nodes, output, is_thorough=True))
 

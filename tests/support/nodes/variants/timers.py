@@ -47,6 +47,12 @@ PROFILES: Final = {
         "limits.CLOUD_ACCESS_CHECK_TIMEOUT_S": 0.3,
         "cloud.connection.session.CLOUD_OPEN_TIMEOUT_S": 3_600,
     },
+    # Has tables that a few requests fill.
+    "small-tables": {
+        "limits.SUBSCRIPTIONS_MAX": 20,
+        "limits.SCHEDULES_MAX": 20,
+        "limits.SCHEDULES_PER_CREDENTIAL_MAX": 10,
+    },
     # Warns about missing peers after one second instead of thirty.
     "lonely": {"cluster.membership.joining.discovery._NO_PEERS_WARNING_S": 1},
 }

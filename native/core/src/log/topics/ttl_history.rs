@@ -59,6 +59,13 @@ impl Topics {
         self.ttl_histories.get(&topic).cloned().unwrap_or_default()
     }
 
+    /// Returns the length of the longest TTL history of a live topic, and that topic's index.
+    #[must_use]
+    pub fn longest_ttl_history(&self) -> Option<(usize, u32)> {
+        let live = self.ttl_histories.iter().filter(|(topic, _)| self.get(**topic).deleted_ns == 0);
+        live.map(|(topic, changes)| (changes.len(), *topic)).max()
+    }
+
     /// Loads the TTL history from a topic's newest record.
     pub(crate) fn restore_ttl_history(
         &mut self,

@@ -1,0 +1,110 @@
+"""Register the limits whose usage appears in metrics and in ``sprawlctl doctor``."""
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sprawl._native import Engine
+from sprawl.broker.local_broker import LocalBroker
+from sprawl.broker.schedules.quotas import largest_author
+from sprawl.metrics.limit_usage import Usage
+from sprawl.settings import Settings
+
+if TYPE_CHECKING:
+    from sprawl.edge.transport.connection_limits import ConnectionCaps
+    from sprawl.edge.transport.interfaces import Listener
+    from sprawl.log.tier import DiskTier
+
+_DELETE_GROUPS: Final = "Find unused consumer groups with: sprawlctl group ls, and delete them."
+_USE_SUBSCRIPTION: Final = "The read ends at the limit. Use a subscription or a narrower pattern."
+
+
+def register_limits(
+    broker: LocalBroker,
+    engine: Engine,
+    disk: "DiskTier | None",
+    caps: "ConnectionCaps",
+    settings: Settings,
+) -> None:
+    """Register the limits of the broker's tables, of retention and of the client connections."""
+    register, delivery, groups = broker.limits.register, broker.delivery, broker.groups
+    register(
+        "connections_max",
+        caps.usage,
+        "Close connections, add nodes, or raise SPRAWL_CONNECTIONS_MAX.",
+        maximum=settings.connections_max,
+    )
+    register(
+        "connections_per_address_max",
+        caps.address_usage,
+        "Reuse connections in that client, or raise SPRAWL_CONNECTIONS_PER_ADDRESS_MAX.",
+        maximum=settings.connections_per_address_max,
+    )
+    register(
+        "topics_max",
+        lambda: (engine.known_topics_count(), ""),
+        "Delete unused topics. A deleted topic counts until its grace period ends.",
+    )
+    register(
+        "ttl_history_max",
+        partial(_ttl_history_usage, engine),
+        "Stop changing the topic's ttl_s. Give its messages a ttl_s of their own.",
+    )
+    if disk is not None:
+        register(
+            "retention_lag_s_max",
+            lambda: (disk.maintenance.retention.lag_s, ""),
+            "Too many partitions are due for retention. Use fewer, use ttl_s, or add nodes.",
+        )
+    register(
+        "subscriptions_max",
+        delivery.usage,
+        "Find unused subscriptions with: sprawlctl subscription ls, and delete them.",
+    )
+    register(
+        "subscription_delayed_max",
+        delivery.losses.delayed_usage,
+        "Add partitions to the topic, or spread the delayed messages over more keys.",
+    )
+    register(
+        "push_subscriptions_max",
+        lambda: (broker.push.gauges()["push_endpoints"], ""),
+        "Delete unused webhooks, or add nodes.",
+    )
+    register("schedules_max", delivery.schedules.usage, "Delete unused schedules, or add nodes.")
+    register(
+        "schedules_per_credential_max",
+        partial(largest_author, delivery.schedules, broker.authenticator),
+        "Delete unused schedules, or use delayed messages for one-time work.",
+    )
+    register("groups_max", groups.groups_usage, _DELETE_GROUPS)
+    register("group_offsets_max", groups.offsets_usage, _DELETE_GROUPS)
+    register(
+        "group_commit_metadata_bytes_max",
+        groups.metadata_usage,
+        "Commit offsets with less metadata, or delete unused consumer groups.",
+    )
+    register(
+        "reply_store_bytes_max",
+        broker.replies.usage,
+        "Requesters time out before their replies arrive. Add workers, or raise timeout_s.",
+    )
+
+
+def register_read_limits(broker: LocalBroker, listener: "Listener") -> None:
+    """Register the limits of the pattern reads that are open on the HTTP port."""
+    for dimension, name in enumerate(("read_topics_max", "read_partitions_max")):
+        broker.limits.register(name, partial(_widest_read, listener, dimension), _USE_SUBSCRIPTION)
+
+
+def _ttl_history_usage(engine: Engine) -> Usage:
+    longest = engine.longest_ttl_history()
+    return (0, "") if longest is None else (longest[0], f"topic {longest[1]}")
+
+
+def _widest_read(listener: "Listener", dimension: int) -> Usage:
+    """Return the largest value at index ``dimension`` of the pattern reads' ``live_size``."""
+    sizes = (
+        (reader.live_size()[dimension], f"pattern {pattern}")
+        for pattern, reader in listener.pattern_readers().items()
+    )
+    return max(sizes, default=(0, ""))
