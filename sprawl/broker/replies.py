@@ -1,4 +1,4 @@
-"""Pass the replies of workers to their requesters, and hold those that nobody waits for yet.
+"""Pass the replies of workers to their requesters, and hold those with no waiting requester.
 
 A reply is stored under the SHA-256 hash of a secret, and is returned only for that secret. The
 leader of the topic's partition 0 holds it in memory, and does not write it to the log.

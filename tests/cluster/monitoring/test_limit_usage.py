@@ -120,6 +120,7 @@ def test_an_open_pattern_read_counts_its_live_topics(nodes):
         assert ratio(node, "read_topics_max") == 0.75
 
 
+@pytest.mark.medium
 def test_ttl_changes_and_connections_have_a_usage(nodes):
     node = start_node(nodes, SPRAWL_CONNECTIONS_PER_ADDRESS_MAX="100")
     store(node, "t", "x")

@@ -1,4 +1,4 @@
-"""Consumer groups with random ids neither block other topics nor fill a node for good."""
+"""Consumer groups with random ids neither block other topics nor fill a node permanently."""
 
 from unittest.mock import Mock
 

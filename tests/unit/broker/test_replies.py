@@ -1,4 +1,4 @@
-"""Replies that nobody receives use bounded memory, and do not block other replies."""
+"""Unreceived replies use bounded memory, and do not block other replies."""
 
 import asyncio
 import hashlib
