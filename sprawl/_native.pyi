@@ -2349,7 +2349,8 @@ class Subscription:
 
         Its name is ``unread``, ``full`` (unread, and the partition is at its limit), ``ready``,
         ``leased``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
-        ``cancelled`` or ``retry_limit`` (unread, behind too many retries).
+        ``cancelled``, ``retry_limit`` (unread, behind too many retries), or with fair delivery
+        ``turn`` or ``key_limit``.
         """
 
     def count_unread_delayed(self, now_ns: int) -> int:

@@ -71,16 +71,16 @@ class LossMonitor:
         self._log_growth_rate = RateEstimator(0, now_ns(), 0.0)
         self._current_pass: Iterator[None] = iter(())
         self._pass_started_ns = 0
-        self._delayed_usage: Usage = (0, "")
+        self._largest: dict[str, Usage] = {}
 
     @property
     def at_risk_count(self) -> int:
         """The number of subscriptions that are close to losing messages."""
         return len(self._at_risk_by_name)
 
-    def delayed_usage(self) -> Usage:
-        """Return the usage of ``SUBSCRIPTION_DELAYED_MAX`` as of the last complete pass."""
-        return self._delayed_usage
+    def largest_count(self, field: str) -> Usage:
+        """Return the most ``delayed`` or ``waiting`` messages of a partition in the last pass."""
+        return self._largest.get(field, (0, ""))
 
     def times_to_loss_s(self) -> Mapping[str, float]:
         """Return the seconds until loss for at-risk subscriptions by name, soonest first."""
@@ -109,7 +109,8 @@ class LossMonitor:
             self._limits, self._limits_cached_at_ns = {}, self._now_ns()
         near: dict[str, Loss] = {}
         memory = None if self._has_disk else self._measure_memory()
-        cost, cost_max, delayed_usage = 0, _STEP_COST_MAX, (0, "")
+        cost, cost_max = 0, _STEP_COST_MAX
+        largest = {"delayed": (0, ""), "waiting": (0, "")}
         for live in subscriptions:
             found: list[Loss] = []
             partitions_count = live.native.partitions_count
@@ -121,16 +122,14 @@ class LossMonitor:
                     cost += count * LOSS_CHECK_COST
                     for one in live.native.partition_stats(first, count):
                         found += filter(None, self._predict_losses(live, one, before, memory))
-                        if one.delayed > delayed_usage[0]:
-                            place = f"partition {one.partition} of {one.topic}"
-                            delayed_usage = one.delayed, f"subscription {live.name}, in {place}"
+                        _note_largest(largest, live, one)
                 if cost >= cost_max:
                     cost, cost_max = 0, cost_max + _STEP_COST_GROWTH
                     yield
             live.loss = min(found, default=None)
             if live.loss is not None and self._is_loss_imminent(live, live.loss):
                 near[live.name] = live.loss
-        self._at_risk_by_name, self._delayed_usage = near, delayed_usage
+        self._at_risk_by_name, self._largest = near, largest
 
     def _is_loss_imminent(self, live: LiveSubscription, loss: Loss) -> bool:
         now_ns, was_near = self._now_ns(), live.name in self._at_risk_by_name
@@ -204,3 +203,10 @@ class LossMonitor:
         self._log_growth_rate.update(end_lsn, now_ns)
         room = max(gauges["memory_bytes_max"] - gauges["memory_bytes"], 0)
         return _MemoryTierUsage(end_lsn, gauges["log_bytes"] + room, self._log_growth_rate.per_s)
+
+
+def _note_largest(largest: dict[str, Usage], live: LiveSubscription, one: PartitionStats) -> None:
+    for field, count in (("delayed", one.delayed), ("waiting", one.waiting)):
+        if count > largest[field][0]:
+            place = f"partition {one.partition} of {one.topic}"
+            largest[field] = count, f"subscription {live.name}, in {place}"

@@ -62,8 +62,13 @@ def register_limits(
     )
     register(
         "subscription_delayed_max",
-        delivery.losses.delayed_usage,
+        partial(delivery.losses.largest_count, "delayed"),
         "Add partitions to the topic, or spread the delayed messages over more keys.",
+    )
+    register(
+        "subscription_retries_max",
+        partial(delivery.losses.largest_count, "waiting"),
+        "Fix the failing handler, set max_attempts, or add partitions to the topic.",
     )
     register(
         "push_subscriptions_max",

@@ -111,7 +111,7 @@ def give_a_free_worker_to_the_key_with_the_fewest_leases(broker):
 
 def limit_the_leases_of_each_key(broker):
     queue = broker.subscribe(fair=True, order="none", max_in_flight_per_key=2, retry=[3_600])
-    broker.publish(jobs_of(["a", "b", None], 10))
+    ids = broker.publish(jobs_of(["a", "b", None], 10))
 
     def take_exactly(count):
         taken = {message["payload"]: message for message in queue.take(count)}
@@ -120,6 +120,8 @@ def limit_the_leases_of_each_key(broker):
 
     leased = take_exactly(14)
     assert Counter(one.get("key") for one in leased.values()) == {"a": 2, "b": 2, None: 10}
+    (found,) = ask(broker.node, f"/v1/messages/{ids[2]}:explain")["subscriptions"]
+    assert found["reason"] == "its key is at max_in_flight_per_key"
     queue.respond("ack", [leased["a/1"]])
     assert take_exactly(1).keys() == {"a/2"}
     # A job that waits for a retry holds no lease.

@@ -198,4 +198,7 @@ async def test_the_pass_finds_the_partition_with_the_most_delayed_messages() -> 
     assert await harness.pull("work") == []
     harness.now_ns += SECOND_NS
     harness.tick()
-    assert harness.all.losses.delayed_usage() == (3, "subscription work, in partition 0 of jobs")
+    assert harness.all.losses.largest_count("delayed") == (
+        3,
+        "subscription work, in partition 0 of jobs",
+    )
