@@ -12,12 +12,14 @@ from sprawl.cloud.commit.slot_requests import SlotReport
 from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.catalogue.manifest_records import MANIFEST_STATE
 from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.checkpoint.records import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions, without_largest_pages
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
 _PAGE_PARTS: Final = 20_000
 _PAGE_BYTES: Final = 8 * MIB
+# Progress pages of one slot. With the slots before it, they must fit in one response.
+_PROGRESS_PAGES_BYTES_MAX: Final = 14 * MIB
 _OFFSET_BYTES: Final = 32
 _TOPICS_PER_LOCK: Final = 200
 # End offsets are rounded down to this, so that publishing rarely changes the metadata object.
@@ -101,8 +103,9 @@ def scan_subscription_records(
     for slot in slots:
         report.slots.append(slot)
         if slot in records:
-            report.subscriptions |= records[slot]
-            size += sum(len(key) + len(value) for key, value in records[slot].items())
+            kept = without_largest_pages(records[slot], _PROGRESS_PAGES_BYTES_MAX)
+            report.subscriptions |= kept
+            size += sum(len(key) + len(value) for key, value in kept.items())
         report.offsets += offsets.get(slot, ())
         if size + _OFFSET_BYTES * len(report.offsets) >= _PAGE_BYTES:
             break

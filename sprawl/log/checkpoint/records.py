@@ -17,6 +17,7 @@ replaces an earlier one, and counters never decrease. Keys end in fixed-size big
 """
 
 import struct
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
@@ -161,6 +162,25 @@ def stale_progress(
             if not (has_config and is_known(topic_id)):
                 stale[key] = _SUBSCRIPTION_KEY_PREFIX + key
     return stale
+
+
+def without_largest_pages(records: Mapping[bytes, bytes], bytes_max: int) -> dict[bytes, bytes]:
+    """Return a slot's records with at most ``bytes_max`` of progress pages.
+
+    It omits all pages of the largest progress first. Such progress restarts at its oldest unsettled
+    message when it is restored.
+    """
+    prefix_bytes = _SLOT_PREFIX_BYTES + _PROGRESS_KEY.size
+    sizes = Counter[bytes]()
+    for key, value in records.items():
+        if len(key) > prefix_bytes and key.startswith(_PAGE_RECORD_TYPE, _SLOT_PREFIX_BYTES):
+            sizes[key[:prefix_bytes]] += len(key) + len(value)
+    omitted, excess = set(), sizes.total() - bytes_max
+    for prefix, size in sizes.most_common():
+        if excess > 0:
+            omitted.add(prefix)
+            excess -= size
+    return {key: value for key, value in records.items() if key[:prefix_bytes] not in omitted}
 
 
 def start_offset_states(offsets: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:

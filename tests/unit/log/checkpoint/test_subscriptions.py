@@ -10,11 +10,19 @@ import pytest
 from sprawl._native import topic_id_parse
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.delivery.state.records import ACK_KEYS_KEY, Records, by_slot
+from sprawl.delivery.state.records import (
+    ACK_KEYS_KEY,
+    Records,
+    by_slot,
+    key_in_slot,
+    page_key,
+    progress_keys,
+)
 from sprawl.delivery.state.standalone import load_standalone
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
 from sprawl.log.checkpoint import records as checkpoint_module
+from sprawl.log.checkpoint.records import without_largest_pages
 from tests.support.storage.corruption import overwrite_index
 from tests.support.storage.local import Storage, copy_after_each_transaction
 
@@ -354,3 +362,14 @@ async def test_window_with_only_subscription_records_is_obsolete(
     again.open()
     assert again.tier.subscriptions == writer.known(again.engine.head_lsn())
     assert await again.tier.stop()
+
+
+def test_only_the_largest_progress_loses_its_pages_at_the_size_limit():
+    def pages(subscription_id, count):
+        keys = (key_in_slot(7) + page_key(subscription_id, (9, 0), page) for page in range(count))
+        return dict.fromkeys(keys, bytes(1_000))
+
+    progress = {key_in_slot(7) + progress_keys(2, (9, 0))[1]: bytes(9_000)}
+    records = pages(1, 3) | pages(2, 5) | progress
+    assert without_largest_pages(records, 9_000) == records
+    assert without_largest_pages(records, 8_000) == pages(1, 3) | progress
