@@ -18,6 +18,8 @@ use std::ops::Range;
 
 /// Entries in one page, which then takes at most about 200 KB.
 const PAGE_ENTRIES_MAX: usize = 4_096;
+/// Small pages of obsolete entries that are always tolerated, so that a small state is seldom copied.
+const SLACK_PAGES: usize = 32;
 /// Entries that a checkpoint copies for each change.
 const COPIES_PER_CHANGE: usize = 2;
 
@@ -140,17 +142,18 @@ impl Progress {
             self.pages = self.pages.cleared();
             self.queues.changed = None;
         } else if changed_count.is_none_or(|count| count > policy.listed_retries_max) {
-            added = self.add_pages();
+            added = self.add_pages(SLACK_PAGES * policy.listed_retries_max);
         }
         PageWrites { added, deleted: std::mem::take(&mut self.pages.obsolete).into_iter().collect() }
     }
 
-    fn add_pages(&mut self) -> Vec<(u64, Vec<u8>)> {
+    /// Pages the changes. A checkpoint starts once the obsolete entries outnumber the others by `slack`.
+    fn add_pages(&mut self, slack: usize) -> Vec<(u64, Vec<u8>)> {
         let mut changes = self.unpaged_changes();
         self.pages.changed.clear();
         self.queues.changed = Some(BTreeSet::new());
         let Pages { range, entries_count, .. } = &self.pages;
-        if self.pages.checkpoint.is_none() && *entries_count > 2 * self.paged_count() as u64 {
+        if self.pages.checkpoint.is_none() && *entries_count > (2 * self.paged_count() + slack) as u64 {
             let (first_page, entries_before) = (range.end, *entries_count);
             self.pages.checkpoint = Some(Checkpoint { first_page, entries_before, next: EntryId::Parked(0) });
         }
