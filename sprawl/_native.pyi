@@ -1538,6 +1538,9 @@ class Engine:
     def led_slots(self) -> list[int]:
         """Return the slots that this node serves as leader, in ascending order."""
 
+    def leads_slot(self, slot: int) -> bool:
+        """Return whether ``led_slots`` includes a slot."""
+
     def leads_topic(self, name: str) -> bool:
         """Return whether this node leads all of a topic's partitions, or would create the topic."""
 

@@ -172,6 +172,9 @@ class Engine(Protocol):
     def led_slots(self) -> list[int]:
         """Return the slots that this node leads."""
 
+    def leads_slot(self, slot: int) -> bool:
+        """Return True if this node leads the slot."""
+
     def add_unsent(self, size: int, /) -> None:
         """Adjust the count of response bytes that clients have not read yet."""
 

@@ -6,7 +6,7 @@ node itself, with no leader unless it runs standalone.
 
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from sprawl.cluster.control.commands import FEATURE_ENVELOPE_FLAGS, SUPPORTED_FEATURE_LEVEL
@@ -82,6 +82,9 @@ class ClusterView:
     """Nodes that must become replicas before this node first reports ready."""
     first_epoch: int = 1
     """The epoch of every slot while there is no table."""
+    _slot_views: dict[int, SlotView] = field(
+        default_factory=dict, init=False, repr=False, compare=False
+    )
 
     @property
     def node_ids(self) -> list[str]:
@@ -113,20 +116,24 @@ class ClusterView:
         if self.table is None:
             alone = tuple(self.node_ids) if self.leader_id else ()
             return [SlotView(self.leader_id, self.first_epoch, alone, alone)] * len(numbers)
-        names, requested = self.table.members, frozenset(numbers)
+        if not self._slot_views:
+            self._slot_views.update(self._build_slot_views(self.table))
+        return [self._slot_views[number] for number in numbers]
+
+    def _build_slot_views(self, table: "SlotTable") -> dict[int, SlotView]:
+        names = table.members
         # The table lists a dead replica until it is replaced.
         gone = {one.node_id for one in self.members if one.liveness in ("dead", "left")}
         held: dict[int, SlotView] = {}
         # Handle identical slots together: this blocks the event loop, and every client requests all
         # slots.
-        for (leader, epoch, indexes, in_sync), equal in self.table.groups():
-            if some := requested.intersection(equal):
-                replicas = tuple(names[at] for at in indexes)
-                synced = (name for bit, name in enumerate(replicas) if in_sync >> bit & 1)
-                living = tuple(name for name in synced if name not in gone)
-                slot = SlotView(None if leader is None else names[leader], epoch, replicas, living)
-                held |= dict.fromkeys(some, slot)
-        return [held[number] for number in numbers]
+        for (leader, epoch, indexes, in_sync), equal in table.groups():
+            replicas = tuple(names[at] for at in indexes)
+            synced = (name for bit, name in enumerate(replicas) if in_sync >> bit & 1)
+            living = tuple(name for name in synced if name not in gone)
+            slot = SlotView(None if leader is None else names[leader], epoch, replicas, living)
+            held |= dict.fromkeys(equal, slot)
+        return held
 
     def slot_counts(self) -> tuple[Counter[str | None], Counter[str]]:
         """Count the slots that each node leads (key None: leaderless) and that each replicates."""

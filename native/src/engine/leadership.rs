@@ -32,6 +32,11 @@ impl Engine {
         slots.filter(|slot| log.leadership().leader_of(*slot) == sprawl_core::log::SlotLeader::Here).collect()
     }
 
+    fn leads_slot(&self, slot: u16) -> bool {
+        usize::from(slot) < sprawl_core::limits::SLOTS_COUNT
+            && self.lock().edge.log.leadership().leader_of(slot) == sprawl_core::log::SlotLeader::Here
+    }
+
     fn leads_topic(&self, name: &str) -> bool {
         self.lock().edge.log.leads_topic(name.as_bytes())
     }

@@ -118,7 +118,7 @@ class OperationRouter:
 
     def _may_execute(self, operation: Operation[Any], slot: int) -> bool:
         """Return True if this node serves the slot. Raises Unavailable if it may have been replaced."""
-        is_leader = self._engine.leads_all or slot in self._engine.led_slots()
+        is_leader = self._engine.leads_all or self._engine.leads_slot(slot)
         if self._peers is None or self._peers.missing_quorum is None:
             return is_leader
         cluster = self._node_view.cluster
