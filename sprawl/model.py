@@ -21,6 +21,11 @@ After the marker, each subscription's records are stored in that subscription's 
 SHARDED_MARKER_KEY: Final = b"v\0\0"
 """Key of the layout marker after which subscription progress is stored per partition."""
 
+KEY_CLAIMS_KIND: Final = b"K"
+RECEIPT_INDEX_KIND: Final = b"I"
+RECEIPTS_KIND: Final = b"R"
+"""The types of the ``$sys.subscriptions`` records that deduplicate HTTP transactions."""
+
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
 

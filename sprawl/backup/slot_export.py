@@ -222,7 +222,7 @@ class SlotExport:
         """Read the consumer and compaction progress, which must not be ahead of the messages."""
         records = {
             key: record
-            for key, record in load_subscriptions(self._store.state).items()
+            for key, record in load_subscriptions(self._store.state, skipped_kinds=()).items()
             if slot_of_subscription_key(key) in self._slots
         }
         horizons = {

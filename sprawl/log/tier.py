@@ -103,7 +103,7 @@ class DiskTier(OpenLog):
         self.on_window_sealed: Callable[[], None] = lambda: None
         """Called after each seal. The cloud tier sets it."""
         self.subscriptions: Final = recovered.subscriptions
-        """The records of ``$sys.subscriptions`` at startup, by key."""
+        """The records of ``$sys.subscriptions`` at startup, by key, until delivery has them."""
         self.copied_downtime_end_ns = 0
         """The end of the latest downtime interval that came with a snapshot."""
         self._boot_number: Final = recovered.boot_number

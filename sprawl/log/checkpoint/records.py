@@ -17,7 +17,7 @@ replaces an earlier one, and counters never decrease. Keys end in fixed-size big
 """
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
@@ -33,6 +33,7 @@ from sprawl.log.store.state_store import (
     decode_counter,
     encode_counter,
 )
+from sprawl.model import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 
 TOPIC_STATE: Final = b"topic:"
 _START_OFFSET_STATE: Final = b"low:"
@@ -66,7 +67,7 @@ def restore_topics(engine: Engine, store: StateStore) -> None:
 
 def restore_metadata(engine: Engine, store: StateStore) -> None:
     """Load the subscription records that all nodes share, and each slot's metadata version."""
-    for name, value in store.items(_SUBSCRIPTION_KEY_PREFIX):
+    for name, value in _subscription_items(store, b"", [RECEIPTS_KIND]):
         engine.recovery.restore_metadata(name[len(_SUBSCRIPTION_KEY_PREFIX) :], value)
 
 
@@ -89,14 +90,38 @@ def subscriptions_state(end_lsn: int) -> dict[bytes, bytes]:
     return {_SUBSCRIPTIONS_END: encode_counter(end_lsn)}
 
 
-def load_subscriptions(store: StateStore, prefixes: Iterable[bytes] = (b"",)) -> dict[bytes, bytes]:
-    """Return the checkpointed ``$sys.subscriptions`` records whose keys have one of ``prefixes``."""
+def load_subscriptions(
+    store: StateStore,
+    prefixes: Iterable[bytes] = (b"",),
+    *,
+    skipped_kinds: Collection[bytes] = (KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND),
+) -> dict[bytes, bytes]:
+    """Return the checkpointed ``$sys.subscriptions`` records whose keys have one of ``prefixes``.
+
+    Records of ``skipped_kinds`` are read only for a prefix that includes their type. By default
+    these are the keys and receipts of HTTP transactions, which can be far larger than the rest.
+    """
     return {
         name[len(_SUBSCRIPTION_KEY_PREFIX) :]: value
         for prefix in prefixes
-        for name, value in store.items(_SUBSCRIPTION_KEY_PREFIX + prefix)
+        for name, value in _subscription_items(store, prefix, skipped_kinds)
         if not name.startswith(_METADATA_VERSION)
     }
+
+
+def _subscription_items(
+    store: StateStore, prefix: bytes, skipped_kinds: Collection[bytes]
+) -> Iterator[tuple[bytes, bytes]]:
+    slotted = _SUBSCRIPTION_KEY_PREFIX + _SLOT_KEY_MARKER
+    kind_at = len(_SUBSCRIPTION_KEY_PREFIX) + _SLOT_PREFIX_BYTES
+
+    def skip_to(name: bytes) -> bytes | None:
+        if name[kind_at : kind_at + 1] in skipped_kinds and name.startswith(slotted):
+            return name[:kind_at] + bytes([name[kind_at] + 1])
+        return None
+
+    names_kind = len(prefix) > _SLOT_PREFIX_BYTES
+    return store.items(_SUBSCRIPTION_KEY_PREFIX + prefix, None if names_kind else skip_to)
 
 
 def subscription_states(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:

@@ -47,7 +47,7 @@ def subscription_items(
     """List the slots' subscription and group records."""
     for slot in slots:
         for key, value in sorted(
-            load_subscriptions(store.state, [b"/" + slot.to_bytes(2)]).items()
+            load_subscriptions(store.state, [b"/" + slot.to_bytes(2)], skipped_kinds=()).items()
         ):
             yield (slot, key), len(key) + len(value), (slot, (key, value))
 

@@ -11,6 +11,7 @@ from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import unidentified_loss_end_lsn
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned
+from sprawl.model import RECEIPTS_KIND
 
 
 class LogLookups:
@@ -81,6 +82,9 @@ class LogLookups:
     ) -> dict[bytes, bytes]:
         """Return the checkpointed ``$sys.subscriptions`` records under the key ``prefixes``.
 
-        Records in the unsealed tail of the log are not included.
+        Records in the unsealed tail of the log are not included. Nor are the receipts of HTTP
+        transactions, unless a prefix names them.
         """
-        return await self._run_in_pool(partial(load_subscriptions, self._store.state, prefixes))
+        return await self._run_in_pool(
+            partial(load_subscriptions, self._store.state, prefixes, skipped_kinds=[RECEIPTS_KIND])
+        )

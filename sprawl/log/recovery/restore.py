@@ -1,6 +1,6 @@
 """Load a stored log into a new engine: topics, offsets, sequences, deduplication and time."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -65,6 +65,7 @@ from sprawl.log.store.journal import Journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 from sprawl.log.store.payloads import Corruption, LogBytes, PayloadStore
 from sprawl.log.store.state_store import StateStore, decode_counter
+from sprawl.model import RECEIPTS_KIND
 
 RESTORED_STATE: Final = b"restored"
 """State: creation time of the newest topic that was restored from a bucket."""
@@ -98,7 +99,7 @@ class RecoveredLog(Struct, frozen=True, kw_only=True):
     boot_number: int
     windows: Sequence[Window]
     catalogue: Catalogue | None
-    subscriptions: Mapping[bytes, bytes]
+    subscriptions: dict[bytes, bytes]
     corrupt: Sequence[Corruption]
 
 
@@ -204,7 +205,8 @@ def _restore_windows(
     LogDamaged if a topic has messages but its config record is corrupt.
     """
     restore_topics(engine, store.state)
-    subscriptions, settled_lsn = load_subscriptions(store.state), subscriptions_end(store.state)
+    subscriptions = load_subscriptions(store.state, skipped_kinds=[RECEIPTS_KIND])
+    settled_lsn = subscriptions_end(store.state)
     later: dict[bytes, bytes | None] = {}
     transactions: list[bytes] = []
     for window in found.windows:

@@ -51,6 +51,9 @@ from sprawl.log.store.reader_table import ReaderTable
 
 T = TypeVar("T")
 
+SkipTo = Callable[[bytes], bytes | None]
+"""Returns the key at which a scan continues if it skips the given one, or else None."""
+
 Database = Literal["log", "index", "state"]
 """The name of an LMDB database: extents, window indexes or state records."""
 
@@ -216,7 +219,9 @@ class Environment:
                 self._reading_since_ns.pop(token, None)
                 self._reopen_condition.notify_all()
 
-    def items(self, database: Database, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def items(
+        self, database: Database, prefix: bytes, skip_to: SkipTo | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the raw pairs whose keys start with ``prefix``, in key order.
 
         Uses one transaction per ``INDEX_SCAN_COUNT`` pairs. None is open while the caller runs.
@@ -230,6 +235,9 @@ class Environment:
                     key = bytes(cursor.key())
                     if not key.startswith(prefix):
                         break
+                    if skip_to is not None and (next_key := skip_to(key)) is not None:
+                        has_item = cursor.set_range(next_key)
+                        continue
                     found.append((key, bytes(cursor.value())))
                     has_item = cursor.next()
             yield from found

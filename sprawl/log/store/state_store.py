@@ -16,6 +16,7 @@ from sprawl.log.store.environment import (
     FOLDER_NAME,
     Cursor,
     Environment,
+    SkipTo,
     Transaction,
     View,
     read_closed,
@@ -76,9 +77,11 @@ class StateStore:
         value = self.get(name)
         return default if value is None else decode_counter(name, value)
 
-    def items(self, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+    def items(
+        self, prefix: bytes = b"", skip_to: SkipTo | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records whose keys start with ``prefix``, in key order."""
-        for name, stored in self._environment.items("state", prefix):
+        for name, stored in self._environment.items("state", prefix, skip_to):
             yield name, _verified(name, stored)
 
     def names(self, prefix: bytes) -> list[bytes]:
