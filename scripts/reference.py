@@ -101,7 +101,9 @@ PUBLIC_LIMITS = {
         reply_wait_s_max""",
     "Transactions": """
         http_transaction_partitions_max http_transaction_timeout_s http_transaction_readable_wait_s
-        http_transaction_bytes_in_flight_max transaction_partitions_max
+        http_transaction_bytes_in_flight_max http_transaction_keys_max
+        http_transaction_receipts_bytes_max http_transaction_receipts_memory_bytes_max
+        transaction_partitions_max
         transactional_id_length_max transactional_ids_max transactions_state_bytes_max
         transaction_age_warn_s""",
     "Consumer groups": """

@@ -520,12 +520,18 @@ TRANSACTION_RECEIPT_BYTES_MAX: Final = 256 * KIB
 HTTP_TRANSACTION_PARTITIONS_MAX: Final = 1_024
 # Time after which an HTTP transaction is aborted, for example because its node has failed.
 HTTP_TRANSACTION_TIMEOUT_S: Final = PUBLISH_TIMEOUT_S
-# Time after which the record of an aborted HTTP transaction expires.
+# Time after which the record of an HTTP transaction expires, unless it holds the receipts.
 HTTP_TRANSACTION_ABORTED_RETENTION_S: Final = 30
 # Time for which a committed HTTP transaction waits for earlier ones that hide it from readers.
 HTTP_TRANSACTION_READABLE_WAIT_S: Final = 2
 # Bytes of the HTTP transactions that a node has in progress; more is 429.
 HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX: Final = 64 * MIB
+# Idempotency keys of HTTP transactions that a node remembers for one credential; more is 429.
+HTTP_TRANSACTION_KEYS_MAX: Final = 16_000_000
+# Bytes of the receipts of HTTP transactions that a node stores for one credential; more is 429.
+HTTP_TRANSACTION_RECEIPTS_BYTES_MAX: Final = 2 * GIB
+# The same limit on a node without a disk tier, which keeps them in memory.
+HTTP_TRANSACTION_RECEIPTS_MEMORY_BYTES_MAX: Final = 256 * MIB
 # Age at which an open transaction is reported as a problem of the cluster.
 TRANSACTION_AGE_WARN_S: Final = 120
 # Open transactions that each node contributes to a list.

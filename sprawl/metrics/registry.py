@@ -158,6 +158,12 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
         "age of the oldest transaction in progress that this node coordinates",
         "seconds",
     ),
+    "transaction_keys": ("idempotency keys of HTTP transactions that this node remembers", ""),
+    "transaction_receipt_bytes": ("bytes of HTTP transaction receipts on this node", "bytes"),
+    "transaction_keys_used_percent": (
+        "the largest share of its limit on transaction keys or receipts that a credential uses",
+        "",
+    ),
     "moved_messages": ("messages stored only on disk", ""),
     "cold_messages": ("messages stored only in the cloud tier", ""),
     "unsynced_messages": ("messages not on disk yet", ""),

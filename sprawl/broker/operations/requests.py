@@ -170,6 +170,20 @@ class BeginResult(Struct, array_like=True, frozen=True):
     receipt: bytes | None
 
 
+class KeyClaim(Struct, array_like=True, frozen=True, gc=False):
+    """An idempotency key, and the producer ids of earlier claims that cannot have committed it."""
+
+    key_id: str
+    replaces: tuple[int, ...]
+
+
+class KeyLookup(Struct, array_like=True, frozen=True):
+    """The receipts of the transaction that committed a key, if any, and the claims examined."""
+
+    receipts: bytes | None
+    producer_ids: tuple[int, ...]
+
+
 class TransactionDescription(Struct, array_like=True, frozen=True):
     """A transactional id. ``age_ms`` is 0 unless it has an open transaction."""
 
@@ -413,7 +427,7 @@ class AwaitStableOffsets(Operation[None], tag=18, frozen=True):
 
 
 class BeginTransaction(Operation[BeginResult], tag=20, frozen=True):
-    """Begin a one-request transaction, unless its id has committed."""
+    """Begin an unshared HTTP transaction as version 0.3.0 does, unless its id has committed."""
 
     is_write: ClassVar[bool] = True
     transactional_id: str
@@ -424,12 +438,55 @@ class BeginTransaction(Operation[BeginResult], tag=20, frozen=True):
 
 
 class EndTransaction(Operation[None], tag=21, frozen=True):
-    """Commit a one-request transaction with a receipt, or abort it if that is None."""
+    """Commit an HTTP transaction with a receipt, or abort it if that is None.
+
+    A shared one gives the number of its requests, and the ``partitions`` that it has sent batches to.
+    """
 
     is_write: ClassVar[bool] = True
     transactional_id: str
     producer: Producer
     receipt: bytes | None
+    requests_count: Annotated[int, Meta(ge=0)] = 1
+    partitions: tuple[TopicPartition, ...] | None = None
+
+
+class BeginSharedTransaction(Operation[Producer], tag=50, frozen=True):
+    """Begin a shared transaction under a new id. Its receipts will be kept for ``window_s``."""
+
+    is_write: ClassVar[bool] = True
+    transactional_id: str
+    partitions: Annotated[tuple[TopicPartition, ...], Meta(min_length=1)]
+    owner: str
+    timeout_ms: int
+    window_s: Annotated[int, Meta(ge=0)]
+
+
+class ClaimKeys(Operation[list[int]], tag=51, frozen=True):
+    """Durably claim keys of one leader for a transaction. Return the indexes of the rejected ones."""
+
+    is_write: ClassVar[bool] = True
+    producer_id: int
+    owner: str
+    window_s: Annotated[int, Meta(ge=1)]
+    claims: Annotated[list[KeyClaim], Meta(min_length=1)]
+
+
+class FindReceipts(Operation[KeyLookup], tag=52, frozen=True):
+    """Find out whether a transaction has committed a key. One that stays open is aborted."""
+
+    is_write: ClassVar[bool] = True
+    key_id: str
+    owner: str
+
+
+class ReadReceipts(Operation[bytes | None], tag=53, frozen=True):
+    """Return a key's receipts if this transaction commits it. One that stays open is aborted."""
+
+    is_write: ClassVar[bool] = True
+    producer_id: int
+    key_id: str
+    owner: str
 
 
 class VerifyParticipants(Operation[tuple[Reason, str] | None], tag=22, frozen=True):
@@ -501,6 +558,10 @@ class ListOpenTransactions(Operation[list[TransactionDescription]], tag=28, froz
 CoordinatorOperation = (
     BeginTransaction
     | EndTransaction
+    | BeginSharedTransaction
+    | ClaimKeys
+    | FindReceipts
+    | ReadReceipts
     | VerifyParticipants
     | FindOrphans
     | AbortTransaction
@@ -565,13 +626,17 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
         case (
             BeginTransaction(name)
             | EndTransaction(name)
+            | BeginSharedTransaction(name)
+            | FindReceipts(name)
             | AbortTransaction(name)
             | DescribeTransaction(name)
         ):
             return slot_of_transaction(name)
         case VerifyParticipants(producer) | AbortProducer(producer):
             return slot_of_producer(producer.producer_id)
-        case FindOrphans(producer_id):
+        case ClaimKeys(claims=claims):
+            return slot_of_transaction(claims[0].key_id)
+        case FindOrphans(producer_id) | ReadReceipts(producer_id):
             return slot_of_producer(producer_id)
         case AppendTransaction(_, batches):
             return batches[0].target.slot

@@ -18,6 +18,8 @@ identifies the record type. Keys differ in length from those of the other system
 | ``j``, XXH3-128 of the schedule name | JSON: a schedule's definition; see ``schedules.table`` |
 | ``h``, same hash | JSON: its progress |
 | ``y``, 15 bytes of a transactional id's BLAKE2b, chunk u8 | its state; see ``transactions.table`` |
+| ``K`` or ``I``, creation time i64, 8 bytes of a list's BLAKE2b | see ``transactions.expiring_index`` |
+| ``R``, producer id i64, position u64 | receipts; see ``transactions.receipt_store`` |
 | ``w``, XXH3-128 of group, producer id, topic and partition | an offset in an open transaction |
 | ``p``, subscription u64, topic u64, partition u16 | progress, encoded by native code |
 | ``q``, same fields | revision u32, then the progress of a sharded subscription |
