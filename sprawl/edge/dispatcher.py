@@ -1,7 +1,7 @@
 """Dispatch the requests that the native edge passes to Python.
 
-They go to the pull fast path, the ASGI application or a WebSocket. A cross-origin or invalid
-WebSocket handshake gets an ordinary HTTP error response.
+They go to the fast path of pulls or of transactions, the ASGI application or a WebSocket. A
+cross-origin or invalid WebSocket handshake gets an ordinary HTTP error response.
 """
 
 import asyncio
@@ -26,6 +26,7 @@ from sprawl.edge.request.problems import error_response, request_ids
 from sprawl.edge.streams.pull_fast_path import PullFastPath
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
+from sprawl.edge.streams.transaction_fast_path import TransactionFastPath
 from sprawl.edge.transport.asgi import AsgiServer
 from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn, Watcher
 from sprawl.edge.transport.response_headers import DateCache, head
@@ -76,14 +77,20 @@ class Dispatcher:
             now_ns=self._now_ns,
             loop=loop,
         )
+        self._transaction_fast_path = TransactionFastPath(
+            broker.atomic_publisher, reject=partial(self._reject, closes=False), now_ns=self._now_ns
+        )
 
     def attach(self, watcher: Watcher) -> None:
         """Provide the reader notifications that topic WebSockets need."""
         self._watcher = watcher
 
     def request(self, protocol: Connection, request: ParsedRequest) -> None:
-        """Handle a request on the pull fast path if possible, else in the ASGI application."""
-        if self._is_health_port or not self._fast_path.handle(protocol, request):
+        """Handle a request on a fast path if possible, else in the ASGI application."""
+        if self._is_health_port or not (
+            self._fast_path.handle(protocol, request)
+            or self._transaction_fast_path.handle(protocol, request)
+        ):
             self._asgi.request(protocol, request)
 
     def disconnected(self, protocol: Connection) -> None:

@@ -122,17 +122,21 @@ class Context:
             for number, topic in enumerate(topics)
         ]
 
-    def commit_transaction(self, drafts: list[dict[str, Any]]) -> None:
-        """Send a transaction twice, with the first payload as its key, and record its messages."""
-        body, headers = {"messages": drafts}, {"Idempotency-Key": drafts[0]["payload"]}
-        first, second = (
-            self.deployment.call("POST", "/v1/transactions", body, headers=headers)["results"]
-            for _ in range(2)
-        )
-        if second != [receipt | {"duplicate": True} for receipt in first]:
-            raise Violation(f"a transaction got the receipts {first}, and its retry {second}")
+    def commit_transaction(self, *transactions: list[dict[str, Any]]) -> None:
+        """Send each transaction twice, with its first payload as the key, and record the messages."""
+        stored: list[tuple[dict[str, Any], dict[str, Any]]] = []
+        for drafts in transactions:
+            body, headers = {"messages": drafts}, {"Idempotency-Key": drafts[0]["payload"]}
+            first, second = (
+                self.deployment.call("POST", "/v1/transactions", body, headers=headers)["results"]
+                for _ in range(2)
+            )
+            if second != [receipt | {"duplicate": True} for receipt in first]:
+                raise Violation(f"a transaction got the receipts {first}, and its retry {second}")
+            stored += zip(drafts, first, strict=True)
         topics = {topic.name: topic for topic in self.model.live_topics}
-        for draft, receipt in zip(drafts, first, strict=True):
+        # Concurrent transactions may have been stored in any order.
+        for draft, receipt in sorted(stored, key=lambda pair: pair[1]["offset"]):
             position = topics[draft["topic"]], receipt["partition"], receipt["offset"]
             message = Message(receipt["id"], draft["payload"], *position, draft["key"])
             self.model.publish(message)

@@ -14,7 +14,7 @@ from sprawl.client.replies import ReplyAddress
 from tests.accounting.context import TOPIC_CONFIGS, VERBS, Context, NotApplicable
 from tests.accounting.deployment import DEADLINE_S
 from tests.accounting.model import DeadLetter, Delivery, Message, Subscription, Topic, Violation
-from tests.support.api.transactions import open_transaction, send
+from tests.support.api.transactions import open_transaction, send, send_together
 
 Operation = Callable[[Context], None]
 
@@ -72,6 +72,19 @@ def expire(context: Context) -> None:
 @operation(4)
 def commit_transaction(context: Context) -> None:
     context.commit_transaction(context.draft_transaction())
+
+
+@operation(2)
+def commit_transactions_together(context: Context) -> None:
+    """Send requests that share a transaction, with an invalid one among them, and retry each."""
+    groups = [context.draft_transaction() for _ in range(context.random.randint(2, 4))]
+    for number, drafts in enumerate(groups):
+        for draft in drafts:
+            draft["payload"] += f".{number}"
+    invalid = [*context.draft_transaction("rejected"), {"topic": "a/b", "payload": "rejected"}]
+    node = context.choose(context.deployment.running)
+    send_together(node, [(drafts, drafts[0]["payload"]) for drafts in (invalid, *groups)])
+    context.commit_transaction(*groups)
 
 
 @operation(1)

@@ -58,14 +58,20 @@ def _administer(cluster, step, *, has_bucket):
         until(lambda: _uploaded_count(cluster) > before)
 
 
-def _use_transactions_and_schedules(cluster, step):
-    """Commit, cancel and schedule through each node, and see the result through the next one."""
+def _use_transactions_and_schedules(cluster, step, committed):
+    """Commit, cancel and schedule through each node, and see the result through the next one.
+
+    ``committed`` has the messages and receipts of earlier steps by key, and gets those of this one.
+    """
+    for key, (messages, receipts) in committed.items():
+        assert [commit(node, messages, key) for node in cluster] == [receipts] * len(cluster)
     for node, other in zip(cluster, [*cluster[1:], cluster[0]], strict=True):
         name = f"atomic-{node.name}-{step}"
         call(node, "PUT", f"/v1/topics/{name}", {"partitions": 4})
         call(node, "PUT", f"/v1/subscriptions/{name}", {"topics": [name], "from": "earliest"})
         messages = [{"topic": name, "partition": at, "payload": str(at)} for at in range(4)]
         receipts = commit(node, messages, name)
+        committed[name] = messages, receipts
         assert [one["id"] for one in commit(other, messages, name)] == [
             one["id"] for one in receipts
         ]
@@ -95,6 +101,7 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
         node.spawn()
     cluster = nodes.all
     _until_healthy(cluster)
+    committed = {}
 
     with Traffic(cluster) as traffic:
         traffic.wait_for_progress()
@@ -107,7 +114,7 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
             traffic.wait_for_progress()
             _administer(cluster, step, has_bucket=has_bucket)
             if release.name != RELEASES["0.2.0"] or node is cluster[-1]:
-                _use_transactions_and_schedules(cluster, step)
+                _use_transactions_and_schedules(cluster, step, committed)
         traffic.finish()
 
     for node in cluster:

@@ -48,7 +48,10 @@ def test_an_open_transaction_is_listed_measured_and_aborted(node, topics, capsys
     records = [
         json.loads(line) for line in node.log.read_text().splitlines() if "sprawl.audit" in line
     ]
-    (record,) = (one for one in records if one["action"] == "abort_transaction")
+    # Other tests of this node try to abort other ids.
+    (record,) = (
+        one for one in records if one["action"] == "abort_transaction" and "billing" in one["path"]
+    )
     assert (record["outcome"], record["path"]) == ("ok", "/v1/transactions/billing%2Feu:1:abort")
 
 

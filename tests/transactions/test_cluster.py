@@ -5,7 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.api.calls import call, payloads
-from tests.support.api.transactions import commit
+from tests.support.api.tiers import metric, to_disk
+from tests.support.api.transactions import commit, send_together
 from tests.support.nodes.cluster import DISKLESS
 from tests.support.nodes.sharded import start_sharded, until_settled
 
@@ -57,4 +58,52 @@ def test_any_node_commits_once_also_concurrently_and_after_a_failover(nodes):
         victim.spawn()
         until_settled(cluster)
     for node in everyone:
+        assert "Traceback" not in node.log.read_text()
+
+
+@pytest.mark.medium
+@pytest.mark.no_failover
+def test_a_message_that_only_its_leader_rejects_fails_only_its_own_request(nodes):
+    leader = nodes.start("n0", SPRAWL_ENABLE_AI="false")
+    call(leader, "PUT", "topics/strict", max_message_bytes=1)
+    call(leader, "PUT", "topics/other", partitions=1)
+    # A proxy node has no topic settings to check messages against.
+    proxy = nodes.start("proxy", leader, **DISKLESS)
+    commit(proxy, [{"topic": "other", "payload": "first"}], "first")
+    transactions = [
+        ([{"topic": topic, "payload": key} for topic in ("other", "strict")], key)
+        for key in ("a", "too large", "b")
+    ]
+    responses = send_together(proxy, [*transactions, ([{"topic": "other", "payload": "c"}], "c")])
+    assert [one.status_code for one in responses] == [201, 413, 201, 201]
+    assert responses[1].json()["location"] == "/messages/1"
+    assert sorted(payloads(leader, "strict")) == ["a", "b"]
+    assert sorted(payloads(leader, "other")) == ["a", "b", "c", "first"]
+    # The invalid request aborts a shared transaction, and then one of its own.
+    assert metric(leader, "sprawl_transactions_aborted_total") > 1
+
+
+@pytest.mark.long
+def test_the_receipts_of_shared_transactions_move_with_their_slots(nodes):
+    first = nodes.start("n0", SPRAWL_ENABLE_AI="false")
+    call(first, "PUT", "topics/wide", partitions=PARTITIONS)
+    transactions = [(spread(str(number))[:PARTITIONS], str(number)) for number in range(48)]
+
+    def send_all(node, some):
+        # Each call has another transaction, and so another coordinator slot.
+        groups = [send_together(node, some[at : at + 3]) for at in range(0, len(some), 3)]
+        return [one.json()["results"] for group in groups for one in group]
+
+    receipts = send_all(first, transactions[:24])
+    # These receipts are now only in the checkpoint, which a snapshot must copy.
+    to_disk(first, "wide")
+    others = [nodes.start(f"n{at}", first, SPRAWL_ENABLE_AI="false") for at in range(1, 4)]
+    until_settled(nodes.all)
+    receipts += send_all(others[0], transactions[24:])
+    assert sum(metric(node, "sprawl_transaction_keys") for node in nodes.all) == len(transactions)
+
+    first.kill()
+    assert [commit(others[1], *one) for one in transactions] == receipts
+    assert len(payloads(others[2], "wide")) == len(transactions) * PARTITIONS
+    for node in nodes.all:
         assert "Traceback" not in node.log.read_text()

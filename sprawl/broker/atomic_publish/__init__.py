@@ -1,5 +1,10 @@
-"""Transactions in one request (``POST /v1/transactions``).
+"""Transactions in one request (``POST /v1/transactions``); see docs/design/transactions.md.
 
-``publisher`` drives one on the node that received it. ``batches`` groups its messages by partition,
-and ``appender`` stores them on the partition leaders.
+| Module | Job |
+|---|---|
+| ``publisher`` | Validates a request on the node that received it. Start here |
+| ``group_commit`` | Queues concurrent requests, and retries those that a transaction left out |
+| ``shared_transaction`` | Runs one transaction for a group of requests |
+| ``writer``, ``appender`` | Send its batches to the partition leaders, and store them there |
+| ``request``, ``batches`` | A request, and the messages of requests by partition |
 """

@@ -108,7 +108,8 @@ class TransactionAppender:
                 or batch.target.partition >= len(topic["partitions"])
             ):
                 detail = f"topic {batch.topic} has just been created, changed or deleted"
-                raise Unavailable(detail, code="no_leader", retry_after_s=1)
+                location = f"/messages/{batch.first_index}"
+                raise Unavailable(detail, code="no_leader", location=location, retry_after_s=1)
 
 
 def _parse_receipt(batch: TransactionBatch, text: bytes) -> BatchReceipt:

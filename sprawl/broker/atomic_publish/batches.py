@@ -1,14 +1,12 @@
 """Choose a partition for each message of a transaction, and group the messages into batches."""
 
-import hashlib
 import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
 
-import msgspec
-
 from sprawl._native import slot_of, topic_id_parse
+from sprawl.broker.atomic_publish.request import Message, TransactionRequest
 from sprawl.broker.operations.requests import TopicDescription, TransactionBatch
 from sprawl.client.routing import partition_of
 from sprawl.delivery.transactions.records import TopicPartition
@@ -16,20 +14,14 @@ from sprawl.errors import InvalidRequest, SprawlError, TooLarge, error_for
 from sprawl.limits import HTTP_TRANSACTION_PARTITIONS_MAX
 
 
-class Message(NamedTuple):
-    """A valid message. ``text`` is its JSON, and ``content_hash`` what must match in a retry."""
+class Layout(NamedTuple):
+    """One batch per partition, and for each request the batch of each of its messages.
 
-    topic: str
-    partition: int | None
-    key: bytes | None
-    content_hash: int
-    text: str
+    The messages are numbered across the requests, in order.
+    """
 
-
-def fingerprint(messages: Sequence[Message]) -> bytes:
-    """Return a digest that is equal for a transaction and its retry."""
-    identities = [(one.topic, one.partition, one.content_hash) for one in messages]
-    return hashlib.sha256(msgspec.msgpack.encode(identities)).digest()[:16]
+    batches: list[TransactionBatch]
+    batch_numbers: list[list[int]]
 
 
 def group_by_topic(messages: Sequence[Message]) -> dict[str, list[tuple[int, str]]]:
@@ -53,31 +45,43 @@ def check_partitions(messages: Sequence[Message], topics: Mapping[str, TopicDesc
             )
 
 
-def group_by_partition(
-    messages: Sequence[Message], topics: Mapping[str, TopicDescription]
-) -> list[TransactionBatch]:
-    """Return one batch per partition. A topic's messages without a key share one partition.
+def check_partitions_count(request: TransactionRequest) -> None:
+    """Raise TooLarge if a request writes to too many partitions."""
+    if len(request.messages) > HTTP_TRANSACTION_PARTITIONS_MAX:
+        group_by_partition([request], {})
 
-    Raises TooLarge if there are too many partitions.
+
+def group_by_partition(requests: Sequence[TransactionRequest], unkeyed: dict[str, int]) -> Layout:
+    """Group the messages of requests. Raises TooLarge if there are too many partitions.
+
+    A topic's messages without a key share one partition. ``unkeyed`` has that choice by topic id,
+    and is filled in as needed.
     """
-    unkeyed = {name: _random_partition(topic) for name, topic in topics.items()}
-    batches: dict[tuple[str, int], TransactionBatch] = {}
-    for index, (name, chosen, key, _, text) in enumerate(messages):
-        topic = topics[name]
-        if chosen is not None:
-            partition = chosen
-        elif key is not None:
-            partition = partition_of(key, len(topic.partitions), topic.config["partitioner"])
-        else:
-            partition = unkeyed[name]
-        if (name, partition) not in batches:
-            topic_id = topic_id_parse(topic.topic_id)
-            assert topic_id is not None, "the engine formats valid ids"
-            target = TopicPartition(topic_id, partition, slot_of(name, partition))
-            batches[name, partition] = TransactionBatch(name, target, [])
-        batches[name, partition].messages.append((index, text))
-    _check_partitions_count(len(batches))
-    return list(batches.values())
+    layout, numbers, index = Layout([], []), dict[tuple[str, int], int](), 0
+    for request in requests:
+        batch_numbers = []
+        for name, chosen, key, _, text in request.messages:
+            topic = request.topics[name]
+            if chosen is not None:
+                partition = chosen
+            elif key is not None:
+                partition = partition_of(key, len(topic.partitions), topic.config["partitioner"])
+            elif topic.topic_id in unkeyed:
+                partition = unkeyed[topic.topic_id]
+            else:
+                partition = unkeyed[topic.topic_id] = _random_partition(topic)
+            number = numbers.setdefault((topic.topic_id, partition), len(numbers))
+            if number == len(layout.batches):
+                topic_id = topic_id_parse(topic.topic_id)
+                assert topic_id is not None, "the engine formats valid ids"
+                target = TopicPartition(topic_id, partition, slot_of(name, partition))
+                layout.batches.append(TransactionBatch(name, target, []))
+            layout.batches[number].messages.append((index, text))
+            batch_numbers.append(number)
+            index += 1
+        layout.batch_numbers.append(batch_numbers)
+    _check_partitions_count(len(numbers))
+    return layout
 
 
 @contextmanager
@@ -88,10 +92,13 @@ def locate_errors(index: int, field: str = "") -> Iterator[None]:
     except SprawlError as error:
         if error.location:
             raise
-        location = f"/messages/{index}/{field}".removesuffix("/")
-        raise error_for(
-            error.code, error.detail, location, retry_after_s=error.retry_after_s
-        ) from error
+        raise located(error, index, field) from error
+
+
+def located(error: SprawlError, index: int, field: str = "") -> SprawlError:
+    """Return a copy of an error that points to the message ``index``, or to its ``field``."""
+    location = f"/messages/{index}/{field}".removesuffix("/")
+    return error_for(error.code, error.detail, location, retry_after_s=error.retry_after_s)
 
 
 def _random_partition(topic: TopicDescription) -> int:

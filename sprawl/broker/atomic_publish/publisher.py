@@ -1,99 +1,52 @@
-"""Run a transaction for one request: validate, begin, append on the leaders, and commit.
+"""Validate an HTTP transaction on the node that received it, and pass it to the group commit.
 
-The idempotency key selects the transactional id. The coordinator stores the receipts together with
-the commit decision, so a retry on any node gets them instead of a new transaction.
+Every check that depends only on the request and its topics runs here, so that an invalid request
+does not abort a transaction that it would share with others.
 """
 
 import asyncio
-import hashlib
-import secrets
-from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
-from typing import Final, NamedTuple, TypeVar
-
-import msgspec
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final, Protocol
 
 from sprawl.broker.atomic_publish.batches import (
-    Message,
     check_partitions,
-    fingerprint,
-    group_by_partition,
+    check_partitions_count,
     group_by_topic,
     locate_errors,
 )
+from sprawl.broker.atomic_publish.group_commit import GroupCommit
+from sprawl.broker.atomic_publish.request import Message, TransactionRequest, failing_on_error
+from sprawl.broker.atomic_publish.writer import not_committed
 from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import (
-    AppendResult,
-    AppendTransaction,
-    AwaitStableOffsets,
-    BatchReceipt,
-    BeginResult,
     Caller,
     DescribeTopic,
+    FindReceipts,
     PutTopic,
     TopicDescription,
-    TransactionBatch,
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.lookup import describe_topic
+from sprawl.broker.transactions.receipts import TransactionResult
 from sprawl.broker.transactions.service import Transactions
 from sprawl.delivery.push.endpoint import Spawn
-from sprawl.delivery.transactions.records import HTTP_ID_PREFIX, Producer
-from sprawl.errors import (
-    Conflict,
-    InvalidRequest,
-    NotFound,
-    PreconditionFailed,
-    RateLimited,
-    SprawlError,
-    TooLarge,
-    Unavailable,
-)
-from sprawl.limits import HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX, HTTP_TRANSACTION_TIMEOUT_S
+from sprawl.errors import InvalidRequest, NotFound, PreconditionFailed, RateLimited, TooLarge
+from sprawl.limits import HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX
 from sprawl.security import rights
 
-_T = TypeVar("_T")
-
-# The coordinator must remember a commit for as long as this node may repeat it.
-_RETENTION_S_MIN: Final = 30
-_LOST_ATTEMPT_CODES: Final = frozenset(
-    {"transaction_aborted", "producer_fenced", "invalid_transaction_state"}
-)
+_MessagesByTopic = Mapping[str, Sequence[tuple[int, str]]]
 
 
-class MessageReceipt(NamedTuple):
-    """The position of one message, and the receipt of the batch that contains it."""
+class Unshared(Protocol):
+    """Runs each request as a transaction of its own, while a member runs version 0.3.0."""
 
-    topic: str
-    offset: int
-    batch: BatchReceipt
+    async def run(self, request: TransactionRequest) -> None:
+        """Finish a request whose topics are set, or raise."""
 
-
-class TransactionResult(NamedTuple):
-    """The receipts in message order. ``is_duplicate`` means that an earlier request committed."""
-
-    receipts: list[MessageReceipt]
-    is_duplicate: bool
-
-
-class _StoredReceipts(msgspec.Struct, array_like=True):
-    """The receipts that the coordinator stores. ``batch_numbers`` has an entry per message."""
-
-    fingerprint: bytes
-    batches: list[BatchReceipt]
-    batch_numbers: list[int]
-
-    def expand(self, messages: Sequence[Message]) -> list[MessageReceipt]:
-        """Return the receipt of each message."""
-        next_offsets = [batch.base_offset for batch in self.batches]
-        receipts = []
-        for message, number in zip(messages, self.batch_numbers, strict=True):
-            receipts.append(
-                MessageReceipt(message.topic, next_offsets[number], self.batches[number])
-            )
-            next_offsets[number] += 1
-        return receipts
+    async def find_receipts(self, request: TransactionRequest) -> bytes | None:
+        """Return the receipts of an earlier attempt that commits."""
 
 
 class AtomicPublisher:
@@ -107,19 +60,24 @@ class AtomicPublisher:
         transactions: Transactions,
         spawn: Spawn,
     ) -> None:
+        self.unshared: Unshared | None = None
         self._engine: Final = engine
         self._node_view: Final = view
         self._router: Final = router
         self._transactions: Final = transactions
+        self._group_commit: Final = GroupCommit(view, router, transactions, spawn)
         self._spawn: Final = spawn
         self._bytes_in_flight = 0
+        # The topics that were looked up in this event loop iteration.
+        self._topic_cache: Final[dict[str, TopicDescription]] = {}
 
-    async def publish(
+    def submit(
         self, body: bytes, idempotency_key: str | None, caller: Caller
-    ) -> TransactionResult:
-        """Publish the messages of a JSON body. Raises like a publish, with the message's location.
+    ) -> "asyncio.Future[TransactionResult]":
+        """Publish the messages of a JSON body. Errors are those of a publish, with a location.
 
-        Cancelling the call does not interrupt the transaction, which would block readers.
+        If the call itself raises, it has had no effect. Cancelling the result does not interrupt
+        the transaction, which would block readers.
         """
         self._transactions.require_enabled()
         if self._bytes_in_flight + len(body) > HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX:
@@ -129,136 +87,97 @@ class AtomicPublisher:
             )
             raise RateLimited(detail, retry_after_s=1)
         messages = list(map(Message._make, self._engine.parse_transaction(body)))
-        result: asyncio.Future[TransactionResult] = asyncio.get_running_loop().create_future()
-
-        async def run() -> None:
-            try:
-                published = await self._publish(messages, idempotency_key, caller)
-            except Exception as error:  # noqa: BLE001 - it fails the request, not the node
-                if not result.done():
-                    result.set_exception(error)
-            else:
-                if not result.done():
-                    result.set_result(published)
-            finally:
-                self._bytes_in_flight -= len(body)
-                result.cancel()
-
-        self._bytes_in_flight += len(body)
-        self._spawn("broker.transaction", run())
-        return await result
-
-    async def _publish(
-        self, messages: Sequence[Message], idempotency_key: str | None, caller: Caller
-    ) -> TransactionResult:
-        owner = "" if caller.principal is None else caller.principal.name
         by_topic = group_by_topic(messages)
         for name, indexed in by_topic.items():
-            with locate_errors(indexed[0][0], "topic"):
-                rights.require_publish(caller.principal, name)
+            if not rights.may_publish(caller.principal, name):
+                with locate_errors(indexed[0][0], "topic"):
+                    rights.require_publish(caller.principal, name)
+        request = TransactionRequest(messages, len(body), idempotency_key, caller, self._release)
+        is_ready = self._transactions.can_share and self._try_prepare(request, by_topic)
+        if not is_ready:
+            self._spawn("broker.transaction", self._prepare_and_run(request, by_topic))
+        self._bytes_in_flight += len(body)
+        if is_ready:
+            self._group_commit.add(request)
+        return request.result
+
+    def _release(self, size_bytes: int) -> None:
+        self._bytes_in_flight -= size_bytes
+
+    def _try_prepare(self, request: TransactionRequest, by_topic: _MessagesByTopic) -> bool:
+        """Set a request's topics. Return False unless this node has them all and it is valid."""
+        try:
+            topics = self._check_local_topics(by_topic)
+            if len(topics) < len(by_topic):
+                return False
+            check_partitions(request.messages, topics)
+            request.set_topics(topics)
+            check_partitions_count(request)
+        except (InvalidRequest, TooLarge):
+            return False
+        return True
+
+    async def _prepare_and_run(
+        self, request: TransactionRequest, by_topic: _MessagesByTopic
+    ) -> None:
+        with failing_on_error(request):
+            if (receipts := await self._prepare(request, by_topic)) is not None:
+                request.replay(receipts)
+            elif self._transactions.can_share or self.unshared is None:
+                self._group_commit.add(request)
+            else:
+                await self.unshared.run(request)
+
+    async def _prepare(
+        self, request: TransactionRequest, by_topic: _MessagesByTopic
+    ) -> bytes | None:
+        """Find or create a request's topics, or else return the receipts of an earlier attempt."""
         # A topic may have been changed or deleted since an earlier attempt committed.
         try:
-            topics = await self._check_topics(messages, by_topic)
+            topics = self._check_local_topics(by_topic)
+            for name in by_topic.keys() - topics.keys():
+                # This node may lag, or store no metadata.
+                with suppress(NotFound):
+                    topics[name] = await self._router.run(DescribeTopic(name))
+            check_partitions(request.messages, topics)
         except (InvalidRequest, TooLarge):
-            if (receipt := await self._find_receipt(owner, idempotency_key)) is None:
+            if (receipts := await self._find_receipts(request)) is None:
                 raise
-            return _replay(receipt, messages)
+            return receipts
         if missing := [name for name in by_topic if name not in topics]:
-            if (receipt := await self._find_receipt(owner, idempotency_key)) is not None:
-                return _replay(receipt, messages)
+            if (receipts := await self._find_receipts(request)) is not None:
+                return receipts
             for name in missing:
-                with _not_committed(), locate_errors(by_topic[name][0][0], "topic"):
+                with not_committed(), locate_errors(by_topic[name][0][0], "topic"):
                     topics[name] = await self._create_topic(name)
-        batches = group_by_partition(messages, topics)
-        window_s = max(topic.config["dedup_window_s"] for topic in topics.values())
-        key = idempotency_key if window_s else None
-        transactional_id = _transactional_id(owner, key)
-        # With a key, the outcome stays unknown until the coordinator has looked for a commit.
-        with _not_committed() if key is None else nullcontext():
-            begun = await self._begin(transactional_id, batches, owner, window_s if key else 0)
-        if begun.receipt is not None:
-            return _replay(begun.receipt, messages)
-        stored = await self._append_and_commit(
-            transactional_id, begun.producer, batches, fingerprint(messages), caller.address
-        )
-        return TransactionResult(stored.expand(messages), is_duplicate=False)
+        request.set_topics(topics)
+        check_partitions_count(request)
+        return None
 
-    async def _begin(
-        self, transactional_id: str, batches: Sequence[TransactionBatch], owner: str, window_s: int
-    ) -> BeginResult:
-        return await self._transactions.begin(
-            transactional_id,
-            [batch.target for batch in batches],
-            owner=owner,
-            timeout_ms=HTTP_TRANSACTION_TIMEOUT_S * 1000,
-            retention_ms=max(_RETENTION_S_MIN, window_s) * 1000,
-        )
-
-    async def _find_receipt(self, owner: str, idempotency_key: str | None) -> bytes | None:
-        """Return the receipt of an earlier attempt that commits. One that stays open is aborted."""
-        if idempotency_key is None:
+    async def _find_receipts(self, request: TransactionRequest) -> bytes | None:
+        """Return the receipts of an earlier attempt that commits. One that stays open is aborted."""
+        if not request.key_id:
             return None
-        transactional_id = _transactional_id(owner, idempotency_key)
-        try:
-            await self._transactions.describe(transactional_id)
-        except NotFound:
-            return None
-        begun = await self._begin(transactional_id, (), owner, 0)
-        if begun.receipt is None:
-            await self._transactions.abort(transactional_id, begun.producer)
-        return begun.receipt
+        if self._transactions.can_share or self.unshared is None:
+            return (await self._router.run(FindReceipts(request.key_id, request.owner))).receipts
+        return await self.unshared.find_receipts(request)
 
-    async def _append_and_commit(
-        self,
-        transactional_id: str,
-        producer: Producer,
-        batches: Sequence[TransactionBatch],
-        digest: bytes,
-        address: str,
-    ) -> _StoredReceipts:
-        groups = self._group_by_leader(batches)
-        try:
-            with _not_committed():
-                results = await _gather_all(
-                    self._router.run(AppendTransaction(producer, group, address))
-                    for group in groups
-                )
-        except SprawlError:
-            await self._transactions.abort(transactional_id, producer)
-            raise
-        stored = _collect_receipts(digest, groups, results)
-        try:
-            await self._transactions.commit(
-                transactional_id, producer, msgspec.msgpack.encode(stored)
-            )
-        except Conflict as error:
-            raise _retry_error(error) from error
-        # Readers stop at an earlier open transaction, which usually ends within milliseconds.
-        with suppress(SprawlError):
-            await _gather_all(
-                self._router.run(AwaitStableOffsets(result.blocked))
-                for result in results
-                if result.blocked
-            )
-        if pause_s := max(result.pause_s for result in results):
-            await asyncio.sleep(pause_s)
-        return stored
-
-    async def _check_topics(
-        self, messages: Sequence[Message], by_topic: Mapping[str, Sequence[tuple[int, str]]]
-    ) -> dict[str, TopicDescription]:
-        """Apply the topics' rules to their messages, and describe the topics that exist."""
-        topics = {}
+    def _check_local_topics(self, by_topic: _MessagesByTopic) -> dict[str, TopicDescription]:
+        """Apply the rules of the topics that this node knows to their messages, and describe them."""
+        topics, now_ns = {}, self._node_view.now_ns()
         for name, indexed in by_topic.items():
-            self._engine.check_transaction_messages(name, indexed, self._node_view.now_ns())
-            if (known := self._engine.topic_get(name)) is not None:
-                topics[name] = describe_topic(known, self._node_view.cluster)
-                continue
-            # This node may lag, or store no metadata.
-            with suppress(NotFound):
-                topics[name] = await self._router.run(DescribeTopic(name))
-        check_partitions(messages, topics)
+            self._engine.check_transaction_messages(name, indexed, now_ns)
+            if (topic := self._topic_cache.get(name) or self._describe_local(name)) is not None:
+                topics[name] = topic
         return topics
+
+    def _describe_local(self, name: str) -> TopicDescription | None:
+        if (known := self._engine.topic_get(name)) is None:
+            return None
+        if not self._topic_cache:
+            asyncio.get_running_loop().call_soon(self._topic_cache.clear)
+        topic = self._topic_cache[name] = describe_topic(known, self._node_view.cluster)
+        return topic
 
     async def _create_topic(self, name: str) -> TopicDescription:
         if not self._node_view.auto_create_topics:
@@ -267,61 +186,3 @@ class AtomicPublisher:
         with suppress(PreconditionFailed):
             return await self._router.run(PutTopic(name, {}, "create"))
         return await self._router.run(DescribeTopic(name))
-
-    def _group_by_leader(self, batches: Sequence[TransactionBatch]) -> list[list[TransactionBatch]]:
-        slots = self._node_view.cluster.slots([batch.target.slot for batch in batches])
-        groups: dict[str | int, list[TransactionBatch]] = {}
-        for batch, slot in zip(batches, slots, strict=True):
-            # Leaderless slots may get different leaders.
-            groups.setdefault(slot.leader or batch.target.slot, []).append(batch)
-        return list(groups.values())
-
-
-def _transactional_id(owner: str, idempotency_key: str | None) -> str:
-    if idempotency_key is None:
-        return HTTP_ID_PREFIX + secrets.token_hex(16)
-    identity = msgspec.msgpack.encode((owner, idempotency_key))
-    return HTTP_ID_PREFIX + hashlib.sha256(identity).hexdigest()[:32]
-
-
-def _replay(receipt: bytes, messages: Sequence[Message]) -> TransactionResult:
-    """Return the result of an earlier attempt. Raises Conflict if it had other messages."""
-    stored = msgspec.msgpack.decode(receipt, type=_StoredReceipts)
-    if stored.fingerprint != fingerprint(messages):
-        detail = "this idempotency key was already used for a different transaction"
-        raise Conflict(detail, code="idempotency_conflict")
-    return TransactionResult(stored.expand(messages), is_duplicate=True)
-
-
-def _collect_receipts(
-    digest: bytes, groups: Sequence[Sequence[TransactionBatch]], results: Sequence[AppendResult]
-) -> _StoredReceipts:
-    batches = [batch for group in groups for batch in group]
-    numbers = {index: at for at, batch in enumerate(batches) for index, _ in batch.messages}
-    receipts = [receipt for result in results for receipt in result.receipts]
-    return _StoredReceipts(digest, receipts, [numbers[index] for index in range(len(numbers))])
-
-
-async def _gather_all(requests: Iterable[Awaitable[_T]]) -> list[_T]:
-    """Wait for every request, even after a failure. Raise a final error before a retryable one."""
-    results = await asyncio.gather(*requests, return_exceptions=True)
-    if errors := [result for result in results if isinstance(result, BaseException)]:
-        raise min(errors, key=lambda error: getattr(error, "retryable", False))
-    return [result for result in results if not isinstance(result, BaseException)]
-
-
-@contextmanager
-def _not_committed() -> Iterator[None]:
-    """Report an unknown outcome before the commit as a definite, retryable failure."""
-    try:
-        yield
-    except SprawlError as error:
-        if error.outcome == "unknown" or error.code in _LOST_ATTEMPT_CODES:
-            raise _retry_error(error) from error
-        raise
-
-
-def _retry_error(cause: SprawlError) -> Unavailable:
-    reason = cause.detail.removesuffix("; the outcome is unknown")
-    detail = f"this attempt did not commit: {reason}; retry with the same Idempotency-Key, if any"
-    return Unavailable(detail, retry_after_s=1)

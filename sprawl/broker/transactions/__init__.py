@@ -1,5 +1,6 @@
 """Transactions. Start with ``service``; see docs/design/transactions.md.
 
 ``coordinator`` and ``marker_sender`` run on the leader of a transactional id's slot. ``participant``
-and ``monitor`` run on the leaders of its partitions and consumer groups.
+and ``monitor`` run on the leaders of its partitions and consumer groups. ``idempotency_keys``
+deduplicates HTTP transactions with their stored ``receipts``.
 """

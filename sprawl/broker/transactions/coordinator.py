@@ -26,6 +26,7 @@ from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_erro
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions import state_machine
+from sprawl.delivery.transactions.key_index import hash_key
 from sprawl.delivery.transactions.records import (
     Producer,
     TopicPartition,
@@ -34,7 +35,7 @@ from sprawl.delivery.transactions.records import (
     slot_of_producer,
     slot_of_transaction,
 )
-from sprawl.delivery.transactions.state_machine import TransactionRejected
+from sprawl.delivery.transactions.state_machine import HttpSummary, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import SprawlError
 from sprawl.limits import TRANSACTIONAL_ID_IDLE_S, TRANSACTIONAL_ID_IDLE_S_MIN
@@ -168,7 +169,7 @@ class Coordinator:
         *,
         is_commit: bool,
         bumps_epoch: bool,
-        receipt: bytes = b"",
+        summary: HttpSummary | None = None,
     ) -> Producer:
         """Durably decide an outcome, and return the next producer. The markers follow."""
 
@@ -181,12 +182,35 @@ class Coordinator:
                 _id_generator(name),
                 is_commit=is_commit,
                 bumps_epoch=bumps_epoch,
-                receipt=receipt,
+                summary=summary,
             )
 
         return (await self._apply(name, end)).producer
 
     # Requests of the HTTP API and of participants
+
+    def begin_shared(
+        self,
+        name: str,
+        partitions: Collection[TopicPartition],
+        owner: str,
+        timeout_ms: int,
+        retention_ms: int,
+    ) -> Producer:
+        """Begin a transaction under a new id, without waiting until that is durable.
+
+        Participants wait for it when they verify. If the record is lost, its random producer id
+        is never assigned again, so the transaction cannot commit.
+        """
+        if self._record(name) is not None:
+            raise TransactionRejected("invalid_txn_state", f"transactional id {name} is in use")
+        if retention_ms:
+            self.table.receipts.check_limit(owner)
+        fresh = self._new_record(name, timeout_ms, retention_ms, owner)
+        self._write(
+            state_machine.add_participants(fresh, fresh.producer, partitions, (), fresh.updated_ns)
+        )
+        return fresh.producer
 
     async def begin_one_request(
         self,
@@ -196,11 +220,17 @@ class Coordinator:
         timeout_ms: int,
         retention_ms: int,
     ) -> TransactionRecord:
-        """Begin a transaction with one write, or return the record of the one that committed."""
+        """Begin an unshared transaction, or return the record of the one that committed.
+
+        Only a node that knows of a 0.3.0 member requests this.
+        """
 
         def begin(record: TransactionRecord | None) -> TransactionRecord:
-            if record is not None and record.is_committed and not self._is_expired(record):
+            if record is not None and record.is_committed and not self.is_expired(record):
                 return record
+            if self.table.keys.find_claims(slot_of_transaction(name), owner, hash_key(name)):
+                detail = "a shared transaction has claimed the idempotency key"
+                raise TransactionRejected("invalid_txn_state", detail)
             fresh = self._new_record(name, timeout_ms, retention_ms, owner)
             record = state_machine.init_producer(record, fresh, None, _id_generator(name))
             if record.is_ending:
@@ -263,7 +293,7 @@ class Coordinator:
     async def delete_expired(self) -> None:
         """Delete the ids that have been idle for too long."""
         async for name in paced(tuple(self.table.by_id)):
-            if (record := self.table.by_id.get(name)) is not None and self._is_expired(record):
+            if (record := self.table.by_id.get(name)) is not None and self.is_expired(record):
                 with suppress(SprawlError):
                     self.table.delete(name)
 
@@ -320,7 +350,8 @@ class Coordinator:
             detail = rights.forbidden(principal, f"use transactional id {name[:256]!r}").detail
             raise TransactionRejected("transactional_id_authorization_failed", detail)
 
-    def _is_expired(self, record: TransactionRecord) -> bool:
+    def is_expired(self, record: TransactionRecord) -> bool:
+        """Return True if an id has been idle for longer than its retention."""
         deadline_ns, now_ns = state_machine.deadline_ns(record), self._now_ns()
         if self.table.is_nearly_full and not record.is_one_request:
             deadline_ns = record.updated_ns + TRANSACTIONAL_ID_IDLE_S_MIN * SECOND_NS
@@ -334,7 +365,7 @@ class Coordinator:
         name = record.transactional_id
         self.table.put(record)
         if record.is_ending:
-            self._totals["committed" if record.is_committed else "aborted"] += 1
+            self._totals["committed" if record.is_committed else "aborted"] += record.requests_count
         if mark := self._slots.engine.mark():
             self._unsynced_marks[name] = mark
             self._slots.disk_waits.when_synced(mark, partial(self._on_synced, name, mark))

@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
@@ -12,18 +11,19 @@ from sprawl.broker.operations.requests import BeginResult, Participants, Transac
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.tiers import BlockingTransactions
 from sprawl.broker.transactions.coordinator import Coordinator
+from sprawl.broker.transactions.idempotency_keys import IdempotencyKeys
 from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.monitor import OrphanMonitor
 from sprawl.broker.transactions.participant import Participant, aborted_error
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
+from sprawl.cluster.control.commands import FEATURE_SHARED_TRANSACTIONS
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.endpoint import Spawn
-from sprawl.delivery.transactions.records import Producer, TopicPartition, TransactionRecord
-from sprawl.delivery.transactions.state_machine import Reason, TransactionRejected
+from sprawl.delivery.transactions.records import Producer, TransactionRecord
+from sprawl.delivery.transactions.state_machine import HttpSummary, Reason, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
-from sprawl.errors import Conflict, InvalidRequest, NotFound, SprawlError, TooLarge, Unavailable
+from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge, Unavailable
 from sprawl.limits import (
-    TRANSACTION_PARTITIONS_MAX,
     TRANSACTION_RECEIPT_BYTES_MAX,
     TRANSACTIONS_LISTED_MAX,
 )
@@ -55,6 +55,7 @@ class Transactions:
         markers = MarkerSender(slots, router)
         self.coordinator: Final = Coordinator(slots, table, markers, authenticator, spawn)
         self.participant: Final = Participant(slots, groups, router)
+        self.keys: Final = IdempotencyKeys(slots, self.coordinator, router)
         self.orphans: Final = OrphanMonitor(slots, groups, self.participant, router)
         self._router: Final = router
         self._spawn: Final = spawn
@@ -77,40 +78,23 @@ class Transactions:
         """Raise NotAvailable while a member runs a release without transactions."""
         self.slots.engine.require_upgraded_cluster("transactions")
 
-    async def begin(
-        self,
-        transactional_id: str,
-        partitions: Collection[TopicPartition],
-        *,
-        owner: str,
-        timeout_ms: int,
-        retention_ms: int,
-    ) -> BeginResult:
-        """Begin a one-request transaction, or return the receipt if its id has committed.
+    @property
+    def can_share(self) -> bool:
+        """Whether every member supports shared transactions."""
+        return not self.slots.view.cluster.members_below(FEATURE_SHARED_TRANSACTIONS)
 
-        An earlier attempt that does not end within two seconds is aborted.
-        """
-        self.require_enabled()
-        if len(partitions) > TRANSACTION_PARTITIONS_MAX:
-            detail = f"a transaction has at most {TRANSACTION_PARTITIONS_MAX} partitions"
-            raise InvalidRequest(detail, code="too_many_partitions")
-        return await self._router.run(
-            requests.BeginTransaction(
-                transactional_id, tuple(partitions), owner, timeout_ms, retention_ms
-            )
-        )
-
-    async def commit(self, transactional_id: str, producer: Producer, receipt: bytes) -> None:
-        """Commit a one-request transaction, and wait briefly until its messages are readable.
+    async def commit(self, request: requests.EndTransaction) -> None:
+        """Commit an HTTP transaction, and wait briefly until its messages are readable.
 
         Raises Conflict if it was aborted, or Timeout if the outcome is unknown.
         """
-        if len(receipt) > TRANSACTION_RECEIPT_BYTES_MAX:
+        assert request.receipt is not None, "a request without a receipt aborts"
+        if len(request.receipt) > TRANSACTION_RECEIPT_BYTES_MAX:
             raise TooLarge(f"the response would exceed {TRANSACTION_RECEIPT_BYTES_MAX} bytes")
         deadline_s = time.monotonic() + _COMMIT_RETRIES_S
         while True:
             try:
-                await self._router.run(requests.EndTransaction(transactional_id, producer, receipt))
+                await self._router.run(request)
             except Conflict:
                 raise
             except SprawlError as error:
@@ -120,10 +104,11 @@ class Transactions:
             else:
                 return
 
-    async def abort(self, transactional_id: str, producer: Producer) -> None:
-        """Try to abort a one-request transaction. If that fails, its timeout aborts it."""
+    async def abort(self, request: requests.EndTransaction) -> None:
+        """Try to abort an HTTP transaction. If that fails, its timeout aborts it."""
+        assert request.receipt is None, "a request with a receipt commits"
         with suppress(SprawlError):
-            await self._router.run(requests.EndTransaction(transactional_id, producer, None))
+            await self._router.run(request)
 
     async def describe(self, transactional_id: str) -> TransactionDescription:
         """Describe a transactional id. Raises NotFound."""
@@ -190,7 +175,9 @@ class Transactions:
             for _ in range(_EXPIRY_ROUNDS):
                 await asyncio.sleep(_MAINTENANCE_INTERVAL_S)
                 await self.orphans.check()
+                await self.keys.evict_sealed_receipts()
             await self.coordinator.delete_expired()
+            await self.keys.delete_expired()
 
     async def _free_space(self, blocking: BlockingTransactions) -> None:
         reason = (
@@ -216,6 +203,14 @@ class Transactions:
                 return await self.participant.write_markers(operation)
             case requests.VerifyParticipants():
                 return await self._verify(operation)
+            case requests.BeginSharedTransaction():
+                return self._begin_shared(operation)
+            case requests.ClaimKeys():
+                return await self.keys.claim(operation)
+            case requests.FindReceipts():
+                return await self.keys.find_receipts(operation)
+            case requests.ReadReceipts():
+                return await self.keys.read_receipts(operation)
             case requests.BeginTransaction():
                 return await self._begin(operation)
             case requests.EndTransaction():
@@ -253,6 +248,21 @@ class Transactions:
             return error.reason, error.detail
         return None
 
+    def _begin_shared(self, request: requests.BeginSharedTransaction) -> Producer:
+        # The sender may have started so recently that it did not know all members.
+        if not self.can_share:
+            raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
+        try:
+            return self.coordinator.begin_shared(
+                request.transactional_id,
+                request.partitions,
+                request.owner,
+                request.timeout_ms,
+                request.window_s * 1000,
+            )
+        except TransactionRejected as error:
+            raise Unavailable(error.detail, retry_after_s=1) from error
+
     async def _begin(self, request: requests.BeginTransaction) -> BeginResult:
         name = request.transactional_id
         try:
@@ -275,7 +285,9 @@ class Transactions:
                 None,
                 is_commit=is_commit,
                 bumps_epoch=True,
-                receipt=request.receipt or b"",
+                summary=HttpSummary(
+                    request.receipt or b"", request.requests_count, request.partitions
+                ),
             )
         except TransactionRejected as error:
             # Once the id has expired, nothing tells whether an earlier attempt committed.

@@ -1,4 +1,5 @@
 """The state of transactional ids. Start with ``state_machine``.
 
-``sprawl.broker.transactions`` drives it; see docs/design/transactions.md.
+``key_index`` and ``receipt_store`` deduplicate HTTP transactions.
+``sprawl.broker.transactions`` drives them all; see docs/design/transactions.md.
 """

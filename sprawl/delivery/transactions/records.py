@@ -10,6 +10,9 @@ from sprawl.limits import SLOTS_COUNT
 HTTP_ID_PREFIX: Final = "$http/"
 """Starts the ids of one-request transactions. Kafka clients cannot use it."""
 
+SHARED_ID_PREFIX: Final = HTTP_ID_PREFIX + "shared-"
+"""Starts the ids of shared transactions, each of which commits one or more HTTP requests."""
+
 TransactionState = Literal[
     "Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"
 ]
@@ -50,7 +53,7 @@ class TransactionRecord(Struct, array_like=True, frozen=True, gc=False):
     """The only producer that may begin or continue a transaction."""
     timeout_ms: int
     retention_ms: int
-    """How long the record is kept without an open transaction."""
+    """How long the record is kept without an open transaction. If shared: its receipts."""
     owner: str
     """The name of the credential that the id belongs to, if authentication is on."""
     updated_ns: int
@@ -63,7 +66,9 @@ class TransactionRecord(Struct, array_like=True, frozen=True, gc=False):
     previous_producer: Producer | None = None
     """The same client before the last epoch bump, which it may not know about. None if fenced."""
     receipt: bytes = b""
-    """The response to a committed one-request transaction."""
+    """The response to a committed one-request transaction. If shared: until it is complete."""
+    requests_count: int = 1
+    """The number of transactions that it ends, as their clients count them."""
 
     @property
     def is_ending(self) -> bool:
@@ -84,6 +89,11 @@ class TransactionRecord(Struct, array_like=True, frozen=True, gc=False):
     def is_one_request(self) -> bool:
         """Whether the id belongs to a one-request transaction."""
         return self.transactional_id.startswith(HTTP_ID_PREFIX)
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the id belongs to a shared transaction."""
+        return self.transactional_id.startswith(SHARED_ID_PREFIX)
 
 
 def slot_of_transaction(transactional_id: str) -> int:

@@ -12,7 +12,7 @@ A transition returns the next record, returns the same object for a repeated req
 """
 
 from collections.abc import Callable, Iterable
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -39,6 +39,17 @@ Reason = Literal[
 """Why a request was rejected: the name of a Kafka error code."""
 
 NewProducerId = Callable[[], int]
+
+
+class HttpSummary(NamedTuple):
+    """The data that an HTTP transaction stores with its decision.
+
+    ``partitions`` may name the only ones that it has sent batches to. The others get no marker.
+    """
+
+    receipt: bytes
+    requests_count: int
+    partitions: tuple[TopicPartition, ...] | None
 
 
 class TransactionRejected(Exception):
@@ -129,7 +140,7 @@ def end_transaction(
     *,
     is_commit: bool,
     bumps_epoch: bool,
-    receipt: bytes = b"",
+    summary: HttpSummary | None = None,
 ) -> TransactionRecord:
     """Decide the outcome of a transaction. ``bumps_epoch`` selects transaction version 2."""
     # A process that resumes another's transaction may repeat its commit in the older version.
@@ -154,8 +165,14 @@ def end_transaction(
         state="PrepareCommit" if is_commit else "PrepareAbort",
         updated_ns=now_ns,
         ending_producer=producer,
-        receipt=receipt,
     )
+    if summary is not None:
+        ended = replace(
+            ended,
+            receipt=summary.receipt,
+            requests_count=summary.requests_count,
+            partitions=record.partitions if summary.partitions is None else summary.partitions,
+        )
     return _bump_epoch(ended, new_producer_id, producer) if bumps_epoch else ended
 
 
@@ -195,7 +212,7 @@ def deadline_ns(record: TransactionRecord) -> int:
     """Return when an open transaction times out, or when an idle id expires."""
     if record.is_open:
         return record.started_ns + record.timeout_ms * SECOND_NS // 1000
-    if record.is_one_request and not record.is_committed:
+    if record.is_shared or (record.is_one_request and not record.is_committed):
         # It has no receipt that a retry could need.
         return record.updated_ns + HTTP_TRANSACTION_ABORTED_RETENTION_S * SECOND_NS
     return record.updated_ns + record.retention_ms * SECOND_NS // 1000

@@ -10,8 +10,11 @@ from hashlib import blake2b
 from typing import Final
 
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from sprawl.delivery.state.records import Records
+from sprawl.delivery.transactions.key_index import KeyIndex
+from sprawl.delivery.transactions.receipt_store import ReceiptStore
 from sprawl.delivery.transactions.records import TransactionRecord, slot_of_producer
 from sprawl.errors import RateLimited
 from sprawl.limits import (
@@ -37,6 +40,8 @@ class TransactionTable:
         self._records: Final = records
         self.by_id: Final[dict[str, TransactionRecord]] = {}
         self.open_ids: Final[set[str]] = set()
+        self.keys: Final = KeyIndex(records)
+        self.receipts: Final = ReceiptStore(records)
         self.on_change: Callable[[str], None] = lambda _: None
         self._ids_by_producer_id: Final[dict[int, str]] = {}
         self._sizes: Final[dict[str, int]] = {}
@@ -55,10 +60,14 @@ class TransactionTable:
             chunks.setdefault(key[:-1], []).append(found[key])
         for data in map(b"".join, chunks.values()):
             self._add(_decoder.decode(data), len(data))
+        self.keys.take_over(found)
+        self.receipts.take_over(found)
 
     def give_up(self, slots: Collection[int]) -> None:
         """Unload the transactional ids of slots that moved to another node."""
         self._unload_counts.update(slots)
+        self.keys.give_up(slots)
+        self.receipts.give_up(slots)
         for name in [name for name, one in self.by_id.items() if _slot_of(one) in slots]:
             self._remove(name)
             self.on_change(name)
@@ -82,6 +91,10 @@ class TransactionTable:
 
     def put(self, record: TransactionRecord) -> None:
         """Append a record. Raises RateLimited, but never for the end of a transaction."""
+        if record.is_shared and record.state == "CompleteCommit" and record.receipt:
+            # The receipts precede the record in its slot, so no failure loses both copies.
+            self.receipts.add(record)
+            record = replace(record, receipt=b"")
         name, data = record.transactional_id, msgpack.encode(record)
         if name not in self.by_id or record.state == "Ongoing":
             self._check_limits(record, len(data) - self._sizes.get(name, 0))

@@ -61,6 +61,7 @@ class Context:
         }
         gauges["transactions_open"] = transactions.open_count
         gauges["transaction_oldest_age_seconds"] = transactions.oldest_age_ms // 1000
+        gauges |= broker.transactions.keys.gauges()
         stages = {**ports.stages, "publish": broker.engine.publish_latency()}
         if broker.disk_tier is not None:
             disk = broker.disk_tier.stats()

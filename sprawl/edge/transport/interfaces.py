@@ -48,6 +48,10 @@ class ParsedRequest(Protocol):
         """``1.1`` or ``1.0``."""
 
     @property
+    def keep_alive(self) -> bool:
+        """Whether the connection stays open after the response."""
+
+    @property
     def consumer_call(self) -> tuple[str, str] | None:
         """The subscription name and operation of a plain JSON request such as a pull, else None."""
 

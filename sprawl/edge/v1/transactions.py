@@ -5,13 +5,12 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl._native import topic_id_text
-from sprawl.broker.atomic_publish.publisher import MessageReceipt
 from sprawl.broker.operations.requests import Caller, TransactionDescription
 from sprawl.broker.transactions.access import may_describe_id
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
+from sprawl.edge.request.transaction_receipts import encode_receipts
 from sprawl.edge.schemas.requests import Nothing
 from sprawl.edge.schemas.transactions import State, Transaction, TransactionList
 from sprawl.errors import InvalidRequest, NotFound
@@ -32,13 +31,11 @@ _IN_PROGRESS: Final = ("open", "committing", "aborting")
 
 async def publish(call: Call) -> Response:
     """Store all messages (201), or return the receipts of an earlier attempt (200)."""
-    receipts, is_duplicate = await call.broker.atomic_publisher.publish(
+    result = await call.broker.atomic_publisher.submit(
         call.body, _idempotency_key(call), Caller(call.principal, call.peer)
     )
-    if is_duplicate:
-        results = [_receipt(one) | {"duplicate": True} for one in receipts]
-        return json_response({"results": results}, 200, {"Sprawl-Duplicate": "true"})
-    return json_response({"results": list(map(_receipt, receipts))}, 201)
+    status, headers = (200, {"Sprawl-Duplicate": "true"}) if result.is_duplicate else (201, None)
+    return Response(encode_receipts(result), status, headers, "application/json")
 
 
 async def list_open(call: Call) -> Response:
@@ -81,18 +78,6 @@ def _idempotency_key(call: Call) -> str | None:
             code="invalid_header",
         )
     return key
-
-
-def _receipt(receipt: MessageReceipt) -> dict[str, object]:
-    topic, offset, batch = receipt
-    return {
-        "id": f"{topic_id_text(batch.topic_id)}-{batch.partition}-{offset}",
-        "topic": topic,
-        "partition": batch.partition,
-        "offset": offset,
-        "timestamp": batch.timestamp,
-        "durability": batch.durability,
-    }
 
 
 def _may_see(principal: Principal | None, transaction: TransactionDescription) -> bool:

@@ -80,6 +80,7 @@ def _wire_components(
     from sprawl.log.blocking_transactions import blocking_memory_tier
     from sprawl.upgrade.dead_letter_keys import dead_letter_key_in_upgrade
     from sprawl.upgrade.http_operations import HttpOperations
+    from sprawl.upgrade.unshared_transactions import UnsharedTransactions
 
     context = NodeContext(settings, view, tasks, directory)
     caps = ConnectionCaps(settings.connections_max, settings.connections_per_address_max)
@@ -164,6 +165,9 @@ def _wire_components(
     )
     over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)
     broker.operations.upgrade_fallback = over_http.run
+    broker.atomic_publisher.unshared = UnsharedTransactions(
+        view, broker.operations, broker.transactions
+    )
     broker.dead_letter_writer.key_in_upgrade = dead_letter_key_in_upgrade
     return Components(
         engine,

@@ -65,6 +65,9 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
 
     from sprawl.delivery.ownership import Ownership
 
+    # The records of the startup may include millions of transaction keys.
+    disk.subscriptions.clear()
+    subscriptions.transactions.receipts.read_sealed = disk.lookups.checkpointed_subscriptions
     ownership = Ownership(
         engine,
         records,

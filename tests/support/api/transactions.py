@@ -1,9 +1,14 @@
 """Transactions over HTTP, and open ones of a Kafka producer."""
 
+import json
+import signal
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from typing import Any
 
 import httpx
+import psutil
 from confluent_kafka import Producer
 
 from tests.support.nodes.process import NodeProcess
@@ -14,13 +19,45 @@ def send(
     node: NodeProcess, messages: Sequence[Any], key: str | None = None, token: str | None = None
 ) -> httpx.Response:
     """Send a transaction once."""
-    headers = {"Idempotency-Key": key, "Authorization": token and f"Bearer {token}"}
     return httpx.post(
         f"{node.url}/v1/transactions",
         json={"messages": messages},
-        headers={name: value for name, value in headers.items() if value is not None},
+        headers=_headers(key, token),
         timeout=TIMEOUT_S,
     )
+
+
+def send_together(
+    node: NodeProcess,
+    transactions: Sequence[tuple[Sequence[Any], str | None]],
+    token: str | None = None,
+) -> list[httpx.Response]:
+    """Send (messages, key) pairs so that the node reads them all in one event loop iteration."""
+    with ExitStack() as stack:
+        address = httpx.URL(node.url)
+        connections = [
+            stack.enter_context(closing(HTTPConnection(address.host, address.port, TIMEOUT_S)))
+            for _ in transactions
+        ]
+        for connection in connections:
+            # The response shows that the node has accepted the connection.
+            connection.request("GET", "/status")
+            connection.getresponse().read()
+        node.signal(signal.SIGSTOP)
+        try:
+            until(lambda: psutil.Process(node.pid).status() == psutil.STATUS_STOPPED)
+            for connection, (messages, key) in zip(connections, transactions, strict=True):
+                body = json.dumps({"messages": messages}).encode()
+                connection.request("POST", "/v1/transactions", body, _headers(key, token))
+        finally:
+            node.signal(signal.SIGCONT)
+        responses = [connection.getresponse() for connection in connections]
+        return [httpx.Response(one.status, content=one.read()) for one in responses]
+
+
+def _headers(key: str | None, token: str | None) -> dict[str, str]:
+    headers = {"Idempotency-Key": key, "Authorization": token and f"Bearer {token}"}
+    return {name: value for name, value in headers.items() if value is not None}
 
 
 def commit(node: NodeProcess, messages: Sequence[Any], key: str) -> list[dict[str, Any]]:

@@ -5,20 +5,36 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
+from msgspec import msgpack
 
 from sprawl._native import slot_of
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.operations.requests import Participants, VerifyParticipants, WriteMarkers
+from sprawl.broker.operations.requests import (
+    BatchReceipt,
+    BeginSharedTransaction,
+    BeginTransaction,
+    ClaimKeys,
+    EndTransaction,
+    FindReceipts,
+    KeyClaim,
+    KeyLookup,
+    Participants,
+    ReadReceipts,
+    VerifyParticipants,
+    WriteMarkers,
+)
+from sprawl.broker.transactions.receipts import KeyedRequest, RequestReceipts, SharedReceipts
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.broker.transactions.service import Transactions
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.view import ClusterView
 from sprawl.delivery.groups.offsets import Commit
 from sprawl.delivery.state.records import Records
-from sprawl.delivery.transactions.records import Producer, TopicPartition
+from sprawl.delivery.transactions.key_index import hash_key
+from sprawl.delivery.transactions.records import SHARED_ID_PREFIX, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
-from sprawl.errors import Conflict, SprawlError, Timeout
+from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
 from sprawl.limits import SLOTS_COUNT, TRANSACTIONAL_ID_IDLE_S
 from sprawl.native_types import PartitionTransaction
 from sprawl.node.tasks import Tasks
@@ -28,6 +44,9 @@ from tests.support.polling import async_until
 PARTITION = TopicPartition(1, 0, 0)
 ALL_SLOTS = range(SLOTS_COUNT)
 OFFSETS = {"t": {0: Commit(5)}}
+KEY, WINDOW_S = "$http/k", 600
+BATCHES = [BatchReceipt(1, 0, 5, "", {})]
+RECEIPTS = msgpack.encode(RequestReceipts(b"fingerprint", BATCHES, [0]))
 
 
 class Node(Log):
@@ -120,6 +139,25 @@ class Node(Log):
     def commit_offsets(self, producer):
         request = VerifyParticipants(producer, Participants(groups=("g",)))
         return self.service.participant.commit_offsets(request, lambda: OFFSETS)
+
+    def begin_unshared(self):
+        return self.run(BeginTransaction(KEY, (PARTITION,), "", 60_000, 1000))
+
+    def begin_shared(self, name):
+        name = SHARED_ID_PREFIX + name
+        return self.run(BeginSharedTransaction(name, (PARTITION,), "", 60_000, WINDOW_S))
+
+    async def claim(self, producer, replaces=()):
+        request = ClaimKeys(producer.producer_id, "", WINDOW_S, [KeyClaim(KEY, replaces)])
+        return not await self.run(request)
+
+    def commit_shared(self, name, producer, key_id=KEY):
+        receipts = SharedReceipts(BATCHES, [KeyedRequest(hash_key(key_id), b"fingerprint", [0])])
+        request = EndTransaction(SHARED_ID_PREFIX + name, producer, msgpack.encode(receipts))
+        return self.service.commit(request)
+
+    def find_receipts(self):
+        return self.run(FindReceipts(KEY, ""))
 
     async def wait_for_state(self, state):
         await async_until(lambda: self.table.by_id["id"].state == state)
@@ -259,18 +297,97 @@ async def test_a_loaded_transaction_times_out_and_its_idle_id_expires(node):
     assert not node.records
 
 
-async def test_a_one_request_transaction_commits_once_until_it_expires(node):
-    def begin():
-        options = {"owner": "", "timeout_ms": 60_000, "retention_ms": 1000}
-        return node.service.begin("$http/k", [PARTITION], **options)
-
-    aborted = (await begin()).producer
+async def test_an_unshared_transaction_commits_once_until_it_expires(node):
+    aborted = (await node.begin_unshared()).producer
     assert await node.service.abort_producer(aborted, "the disk is nearly full")
     with pytest.raises(Conflict):
-        await node.service.commit("$http/k", aborted, b"first")
-    await node.service.commit("$http/k", (await begin()).producer, b"second")
+        await node.service.commit(EndTransaction(KEY, aborted, b"first"))
+    producer = (await node.begin_unshared()).producer
+    await node.service.commit(EndTransaction(KEY, producer, b"second"))
     assert [is_commit for _, is_commit in node.markers] == [False, True]
     node.reload(node.records)
-    assert (await begin()).receipt == b"second"
+    assert (await node.begin_unshared()).receipt == b"second"
     node.time_ns += 2 * SECOND_NS
-    assert (await begin()).receipt is None
+    assert (await node.begin_unshared()).receipt is None
+
+
+async def test_a_key_is_never_used_by_both_a_shared_and_an_unshared_transaction(node):
+    producer = (await node.begin_unshared()).producer
+    shared = await node.begin_shared("a")
+    assert not await node.claim(shared)
+    await node.service.commit(EndTransaction(KEY, producer, b"of 0.3.0"))
+    assert not await node.claim(shared)
+    assert (await node.find_receipts()).receipts == b"of 0.3.0"
+    node.time_ns += 2 * SECOND_NS
+    assert await node.claim(shared)
+    with pytest.raises(Unavailable, match="claimed"):
+        await node.begin_unshared()
+
+
+async def test_a_claim_is_replaced_only_after_its_transaction_cannot_commit(node, monkeypatch):
+    monkeypatch.setattr("sprawl.broker.transactions.idempotency_keys._DECISION_WAIT_S", 0)
+    stalled, retry, late = [await node.begin_shared(name) for name in "abc"]
+    assert await node.claim(stalled)
+    assert not await node.claim(retry)
+    found = await node.find_receipts()
+    assert found == KeyLookup(None, (stalled.producer_id,))
+    with pytest.raises(Conflict):
+        await node.commit_shared("a", stalled)
+    assert await node.claim(retry, found.producer_ids)
+    assert not await node.claim(late, found.producer_ids)
+    await node.commit_shared("b", retry)
+    assert (await node.find_receipts()).receipts == RECEIPTS
+
+
+async def test_a_key_is_free_if_its_transaction_committed_without_it(node):
+    producer = await node.begin_shared("a")
+    assert await node.claim(producer)
+    await node.commit_shared("a", producer, key_id="$http/other")
+    assert await node.find_receipts() == KeyLookup(None, (producer.producer_id,))
+
+
+async def test_a_claim_that_was_lost_with_the_slot_is_not_acknowledged(node):
+    producer = await node.begin_shared("a")
+    committed = dict(node.records)
+    with node.holding_commits(are_durable=True):
+        attempt = asyncio.create_task(node.claim(producer))
+        await settle()
+        node.reload(committed)
+    with pytest.raises(Unavailable):
+        await attempt
+
+
+async def test_a_lost_transaction_is_reported_only_after_a_commit_in_its_slot(node):
+    producer = await node.begin_shared("a")
+    await node.claim(producer)
+    node.reload({key: value for key, value in node.records.items() if key[:1] != b"y"})
+    node.slots.clear()
+    assert await node.find_receipts() == KeyLookup(None, (producer.producer_id,))
+    assert node.slots == {producer.producer_id % SLOTS_COUNT}
+
+
+async def test_a_deposed_leader_does_not_report_that_a_key_is_free(node):
+    node.is_deposed = True
+    for request in (FindReceipts(KEY, ""), ReadReceipts(7, KEY, "")):
+        with pytest.raises(SprawlError, match="does not serve"):
+            await node.run(request)
+
+
+async def test_receipts_outlive_their_transactional_id_and_expire_with_the_window(node):
+    async def advance(seconds):
+        node.time_ns += seconds * SECOND_NS
+        await node.coordinator.delete_expired()
+        await node.service.keys.delete_expired()
+        node.reload(node.records)
+
+    producer = await node.begin_shared("a")
+    await node.claim(producer)
+    await node.commit_shared("a", producer)
+    await advance(WINDOW_S - 1)
+    assert not node.table.by_id
+    assert (await node.find_receipts()).receipts == RECEIPTS
+    node.time_ns += SECOND_NS
+    assert (await node.find_receipts()).receipts is None
+    await advance(30)
+    assert not node.records
+    assert set(node.service.keys.gauges().values()) == {0}

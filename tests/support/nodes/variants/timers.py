@@ -47,6 +47,10 @@ PROFILES: Final = {
         "limits.CLOUD_ACCESS_CHECK_TIMEOUT_S": 0.3,
         "cloud.connection.session.CLOUD_OPEN_TIMEOUT_S": 3_600,
     },
+    # Remembers 100 keys of HTTP transactions per credential.
+    "few-transaction-keys": {
+        "limits.HTTP_TRANSACTION_KEYS_MAX": 100,
+    },
     # Warns about missing peers after one second instead of thirty.
     "lonely": {"cluster.membership.joining.discovery._NO_PEERS_WARNING_S": 1},
 }

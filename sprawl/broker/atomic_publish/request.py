@@ -1,0 +1,141 @@
+"""An HTTP transaction between its validation and its response."""
+
+import asyncio
+import hashlib
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+from msgspec import msgpack
+
+from sprawl.broker.operations.requests import BatchReceipt, Caller, TopicDescription
+from sprawl.broker.transactions.receipts import (
+    MessageReceipt,
+    RequestReceipts,
+    TransactionResult,
+    base_offsets,
+)
+from sprawl.delivery.transactions.records import HTTP_ID_PREFIX
+from sprawl.errors import Conflict
+
+# A client needs some time for a retry, however short the window of the topics is.
+_WINDOW_S_MIN: Final = 30
+
+
+class Message(NamedTuple):
+    """A valid message. ``text`` is its JSON, and ``content_hash`` what must match in a retry."""
+
+    topic: str
+    partition: int | None
+    key: bytes | None
+    content_hash: int
+    text: str
+
+
+class TransactionRequest:
+    """The messages of one request, and the future for its result.
+
+    The request is finished exactly once, also if its caller has cancelled ``result``.
+    ``on_finished`` then receives its size.
+    """
+
+    __slots__ = (
+        "_on_finished",
+        "address",
+        "key_id",
+        "messages",
+        "owner",
+        "received_s",
+        "replaced_claims",
+        "result",
+        "size_bytes",
+        "topics",
+        "window_s",
+    )
+
+    def __init__(
+        self,
+        messages: Sequence[Message],
+        size_bytes: int,
+        idempotency_key: str | None,
+        caller: Caller,
+        on_finished: Callable[[int], None],
+    ) -> None:
+        self.messages: Final = messages
+        self.size_bytes: Final = size_bytes
+        self.owner: Final = "" if caller.principal is None else caller.principal.name
+        self.address: Final = caller.address
+        self.key_id: Final = "" if idempotency_key is None else _key_id(self.owner, idempotency_key)
+        """Identifies the credential's idempotency key, and selects its slot. Empty without one."""
+        self.topics: Mapping[str, TopicDescription] = {}
+        self.window_s = 0
+        """How long the key is remembered. 0 means that the request is not deduplicated."""
+        self.replaced_claims: tuple[int, ...] = ()
+        """The producer ids of transactions that have claimed the key, but cannot commit it."""
+        self.received_s: Final = time.monotonic()
+        self.result: Final[asyncio.Future[TransactionResult]] = asyncio.Future()
+        self._on_finished: Final = on_finished
+
+    def set_topics(self, topics: Mapping[str, TopicDescription]) -> None:
+        """Set the topics of all messages, whose longest window applies to the key."""
+        self.topics = topics
+        if self.key_id:
+            window_s = max([topic.config["dedup_window_s"] for topic in topics.values()])
+            self.window_s = window_s and max(_WINDOW_S_MIN, window_s)
+
+    def fingerprint(self) -> bytes:
+        """Return a digest that is equal for a transaction and its retry."""
+        identities = [(one.topic, one.partition, one.content_hash) for one in self.messages]
+        return hashlib.sha256(msgpack.encode(identities)).digest()[:16]
+
+    def succeed(
+        self,
+        batches: Sequence[BatchReceipt],
+        batch_numbers: Sequence[int],
+        next_offsets: list[int],
+        *,
+        is_duplicate: bool = False,
+    ) -> None:
+        """Finish with receipts, and advance each batch's ``next_offsets`` past these messages."""
+        receipts = []
+        for message, number in zip(self.messages, batch_numbers, strict=True):
+            receipts.append(MessageReceipt(message.topic, next_offsets[number], batches[number]))
+            next_offsets[number] += 1
+        self._on_finished(self.size_bytes)
+        if not self.result.done():
+            self.result.set_result(TransactionResult(receipts, is_duplicate))
+
+    def replay(self, encoded: bytes) -> None:
+        """Finish with an earlier attempt's ``RequestReceipts``, or fail if it had other messages."""
+        stored = msgpack.decode(encoded, type=RequestReceipts)
+        if stored.fingerprint == self.fingerprint():
+            offsets = base_offsets(stored.batches)
+            self.succeed(stored.batches, stored.batch_numbers, offsets, is_duplicate=True)
+        else:
+            detail = "this idempotency key was already used for a different transaction"
+            self.fail(Conflict(detail, code="idempotency_conflict"))
+
+    def fail(self, error: BaseException) -> None:
+        """Finish with an error. A cancellation, as at shutdown, cancels the result."""
+        self._on_finished(self.size_bytes)
+        if not isinstance(error, Exception):
+            self.result.cancel()
+        elif not self.result.done():
+            self.result.set_exception(error)
+
+
+def _key_id(owner: str, idempotency_key: str) -> str:
+    digest = hashlib.sha256(msgpack.encode((owner, idempotency_key)))
+    return HTTP_ID_PREFIX + digest.hexdigest()[:32]
+
+
+@contextmanager
+def failing_on_error(request: TransactionRequest) -> Iterator[None]:
+    """Fail the request, and not the node, if the block raises."""
+    try:
+        yield
+    except BaseException as error:
+        request.fail(error)
+        if not isinstance(error, Exception):
+            raise

@@ -1,0 +1,204 @@
+"""Run one transaction for a group of requests: begin, claim the keys, append, and commit."""
+
+import secrets
+from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
+from typing import Final, Protocol
+
+from msgspec import msgpack
+
+from sprawl.broker.atomic_publish.batches import Layout, group_by_partition, located
+from sprawl.broker.atomic_publish.request import TransactionRequest
+from sprawl.broker.atomic_publish.writer import (
+    Appended,
+    AppendFailure,
+    TransactionWriter,
+    gather_outcomes,
+    not_committed,
+    retry_error,
+)
+from sprawl.broker.operations.requests import (
+    BeginSharedTransaction,
+    ClaimKeys,
+    EndTransaction,
+    KeyClaim,
+)
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.transactions.receipts import KeyedRequest, SharedReceipts, base_offsets
+from sprawl.broker.transactions.service import Transactions
+from sprawl.delivery.transactions.key_index import hash_key
+from sprawl.delivery.transactions.records import (
+    SHARED_ID_PREFIX,
+    Producer,
+    TopicPartition,
+    slot_of_transaction,
+)
+from sprawl.errors import Conflict, RateLimited, SprawlError
+from sprawl.limits import HTTP_TRANSACTION_TIMEOUT_S
+
+_LOCAL_ID_ATTEMPTS: Final = 64
+
+
+class Scheduler(Protocol):
+    """Takes back the requests that a shared transaction has not committed."""
+
+    def look_up(self, request: TransactionRequest, error: SprawlError | None = None) -> None:
+        """Replay the key's receipts. If it has none, fail with ``error``, or else queue it again."""
+
+    def retry(self, request: TransactionRequest, error: SprawlError, *, is_alone: bool) -> None:
+        """Run the request in another transaction, or fail it with ``error`` if it is too old."""
+
+    def isolate_topics(self, topics: Iterable[str]) -> None:
+        """Keep the requests for these topics apart from other requests for a short time."""
+
+
+class SharedTransaction:
+    """One transaction for requests that have the same credential and the same ``window_s``."""
+
+    def __init__(
+        self,
+        requests: Sequence[TransactionRequest],
+        scheduler: Scheduler,
+        transactions: Transactions,
+        router: OperationRouter,
+        writer: TransactionWriter,
+    ) -> None:
+        # The requests that this transaction must still finish or hand back.
+        self._requests = requests
+        self._scheduler: Final = scheduler
+        self._transactions: Final = transactions
+        self._router: Final = router
+        self._writer: Final = writer
+        self._owner: Final = requests[0].owner
+        self._window_s: Final = requests[0].window_s
+        self._id: Final = _new_id(transactions)
+
+    async def run(self) -> None:
+        """Finish every request, or hand it back."""
+        try:
+            await self._run()
+        except BaseException as error:
+            for request in self._take_requests():
+                request.fail(error)
+            # An error fails the requests, not the node.
+            if not isinstance(error, Exception):
+                raise
+
+    async def _run(self) -> None:
+        unkeyed: dict[str, int] = {}
+        layout = group_by_partition(self._requests, unkeyed)
+        try:
+            producer = await self._begin(layout)
+        except RateLimited as error:
+            if not self._window_s:
+                raise
+            for request in self._take_requests():
+                self._scheduler.look_up(request, error)
+            return
+        if self._window_s:
+            await self._claim_keys(producer)
+            if not self._requests:
+                await self._transactions.abort(EndTransaction(self._id, producer, None, 0, ()))
+                return
+            if len(self._requests) < len(layout.batch_numbers):
+                layout = group_by_partition(self._requests, unkeyed)
+        appended = await self._writer.append(producer, layout.batches, self._requests[0].address)
+        if isinstance(appended, AppendFailure):
+            self._scheduler.isolate_topics(
+                layout.batches[number].topic for number in appended.batch_numbers
+            )
+            await self._transactions.abort(
+                EndTransaction(self._id, producer, None, 1, _partitions(layout))
+            )
+            self._hand_back(producer, layout, appended)
+            return
+        await self._commit(producer, layout, appended)
+
+    async def _begin(self, layout: Layout) -> Producer:
+        timeout_ms = HTTP_TRANSACTION_TIMEOUT_S * 1000
+        # With a key, the outcome stays unknown until an earlier commit has been ruled out.
+        with nullcontext() if self._window_s else not_committed():
+            return await self._router.run(
+                BeginSharedTransaction(
+                    self._id, _partitions(layout), self._owner, timeout_ms, self._window_s
+                )
+            )
+
+    async def _claim_keys(self, producer: Producer) -> None:
+        """Keep only the requests whose keys this transaction has durably claimed."""
+        requests = self._requests
+
+        def claim(group: list[int]) -> ClaimKeys:
+            claims = [KeyClaim(requests[at].key_id, requests[at].replaced_claims) for at in group]
+            return ClaimKeys(producer.producer_id, self._owner, self._window_s, claims)
+
+        groups = self._writer.group_by_leader([slot_of_transaction(one.key_id) for one in requests])
+        outcomes = await gather_outcomes(lambda group: self._router.run(claim(group)), groups)
+        rejected: dict[int, SprawlError | None] = {}
+        for group, outcome in zip(groups, outcomes, strict=True):
+            if isinstance(outcome, SprawlError):
+                rejected.update(dict.fromkeys(group, outcome))
+            else:
+                rejected.update((group[at], None) for at in outcome)
+        self._requests = [one for at, one in enumerate(requests) if at not in rejected]
+        for at, error in rejected.items():
+            # A retry gets its receipts even at the limit on keys.
+            if error is None or isinstance(error, RateLimited):
+                self._scheduler.look_up(requests[at], error)
+            else:
+                requests[at].fail(error)
+
+    async def _commit(self, producer: Producer, layout: Layout, appended: Appended) -> None:
+        pairs = list(zip(self._requests, layout.batch_numbers, strict=True))
+        stored = b""
+        if self._window_s:
+            keyed = [KeyedRequest(hash_key(one.key_id), one.fingerprint(), of) for one, of in pairs]
+            stored = msgpack.encode(SharedReceipts(appended.receipts, keyed))
+        try:
+            await self._transactions.commit(
+                EndTransaction(self._id, producer, stored, len(pairs), _partitions(layout))
+            )
+        except Conflict as error:
+            self._hand_back(producer, layout, AppendFailure(retry_error(error), []))
+            return
+        await self._writer.wait_until_readable(appended)
+        self._take_requests()
+        next_offsets = base_offsets(appended.receipts)
+        for request, batch_numbers in pairs:
+            request.succeed(appended.receipts, batch_numbers, next_offsets)
+
+    def _hand_back(self, producer: Producer, layout: Layout, failure: AppendFailure) -> None:
+        """After an abort, fail the requests that the error is about, and retry the others."""
+        requests, error, failed = self._take_requests(), failure.error, set(failure.batch_numbers)
+        if len(requests) == 1:
+            requests[0].fail(error)
+            return
+        for request, numbers in zip(requests, layout.batch_numbers, strict=True):
+            request.replaced_claims += (producer.producer_id,)
+            index = next((at for at, number in enumerate(numbers) if number in failed), None)
+            if index is not None and error.retryable:
+                request.fail(located(error, index) if error.location else error)
+            else:
+                # A final error may be about another request's message in the same batch. The
+                # error of another request is not shown to this one's client.
+                self._scheduler.retry(request, retry_error(_ABORTED), is_alone=index is not None)
+
+    def _take_requests(self) -> Sequence[TransactionRequest]:
+        requests, self._requests = self._requests, ()
+        return requests
+
+
+_ABORTED: Final = Conflict("a transaction that it shared was aborted", code="transaction_aborted")
+
+
+def _partitions(layout: Layout) -> tuple[TopicPartition, ...]:
+    return tuple(batch.target for batch in layout.batches)
+
+
+def _new_id(transactions: Transactions) -> str:
+    """Return a random transactional id, preferably one that this node coordinates."""
+    for _ in range(_LOCAL_ID_ATTEMPTS):
+        name = SHARED_ID_PREFIX + secrets.token_hex(12)
+        if slot_of_transaction(name) in transactions.slots:
+            break
+    return name

@@ -1,0 +1,138 @@
+"""Send the batches of an HTTP transaction to their leaders, with one request per leader."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final, NamedTuple, TypeVar
+
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations.requests import (
+    AppendResult,
+    AppendTransaction,
+    AwaitStableOffsets,
+    BatchReceipt,
+    TransactionBatch,
+)
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.delivery.transactions.records import Producer
+from sprawl.errors import SprawlError, Unavailable
+
+_T = TypeVar("_T")
+
+_LOST_ATTEMPT_CODES: Final = frozenset(
+    {"transaction_aborted", "producer_fenced", "invalid_transaction_state"}
+)
+
+
+class Appended(NamedTuple):
+    """A receipt per batch, and the result of each leader."""
+
+    receipts: list[BatchReceipt]
+    results: list[AppendResult]
+
+
+class AppendFailure(NamedTuple):
+    """Why a transaction must abort, and the numbers of the batches that the error is about."""
+
+    error: SprawlError
+    batch_numbers: list[int]
+
+
+class TransactionWriter:
+    """Appends to the partitions of transactions that have begun."""
+
+    def __init__(self, view: NodeView, router: OperationRouter) -> None:
+        self._node_view: Final = view
+        self._router: Final = router
+
+    def group_by_leader(self, slots: Sequence[int]) -> list[list[int]]:
+        """Return the indexes in ``slots`` that each leader serves."""
+        table = self._node_view.cluster.table
+        if table is None:
+            return [list(range(len(slots)))]
+        groups: dict[str | int, list[int]] = {}
+        for index, slot in enumerate(slots):
+            # Leaderless slots may get different leaders.
+            groups.setdefault(table.leader_id(slot) or slot, []).append(index)
+        return list(groups.values())
+
+    async def append(
+        self, producer: Producer, batches: Sequence[TransactionBatch], address: str
+    ) -> Appended | AppendFailure:
+        """Append durably, and wait for every leader. A final error precedes a retryable one."""
+        groups = self.group_by_leader([batch.target.slot for batch in batches])
+        outcomes = await gather_outcomes(
+            lambda group: self._router.run(
+                AppendTransaction(producer, [batches[number] for number in group], address)
+            ),
+            groups,
+        )
+        receipts, results, failures = dict[int, BatchReceipt](), [], []
+        for group, outcome in zip(groups, outcomes, strict=True):
+            if isinstance(outcome, SprawlError):
+                failures.append(_failure(outcome, batches, group))
+            else:
+                receipts.update(zip(group, outcome.receipts, strict=True))
+                results.append(outcome)
+        if failures:
+            return min(failures, key=lambda failure: failure.error.retryable)
+        return Appended([receipts[number] for number in range(len(batches))], results)
+
+    async def wait_until_readable(self, appended: Appended) -> None:
+        """After the commit, wait briefly until readers get the batches, and obey any throttling."""
+        # Readers stop at an earlier open transaction, which usually ends within milliseconds.
+        if blocked := [result.blocked for result in appended.results if result.blocked]:
+            await gather_outcomes(lambda one: self._router.run(AwaitStableOffsets(one)), blocked)
+        if pause_s := max(result.pause_s for result in appended.results):
+            await asyncio.sleep(pause_s)
+
+
+_Item = TypeVar("_Item")
+
+
+async def gather_outcomes(
+    call: Callable[[_Item], Awaitable[_T]], items: Iterable[_Item]
+) -> list[_T | SprawlError]:
+    """Make a call for each item concurrently, and return each result or SprawlError."""
+
+    async def outcome_of(item: _Item) -> _T | SprawlError:
+        try:
+            return await call(item)
+        except SprawlError as error:
+            return error
+
+    first, *others = items
+    if not others:
+        return [await outcome_of(first)]
+    return await asyncio.gather(*map(outcome_of, (first, *others)))
+
+
+@contextmanager
+def not_committed() -> Iterator[None]:
+    """Report an unknown outcome before the commit as a definite, retryable failure."""
+    try:
+        yield
+    except SprawlError as error:
+        if _is_lost_attempt(error):
+            raise retry_error(error) from error
+        raise
+
+
+def retry_error(cause: SprawlError) -> Unavailable:
+    """Return the error for an attempt that has definitely not committed, and may be repeated."""
+    reason = cause.detail.removesuffix("; the outcome is unknown")
+    detail = f"this attempt did not commit: {reason}; retry with the same Idempotency-Key, if any"
+    return Unavailable(detail, retry_after_s=1)
+
+
+def _is_lost_attempt(error: SprawlError) -> bool:
+    return error.outcome == "unknown" or error.code in _LOST_ATTEMPT_CODES
+
+
+def _failure(
+    error: SprawlError, batches: Sequence[TransactionBatch], numbers: list[int]
+) -> AppendFailure:
+    if error.location.startswith("/messages/"):
+        index = int(error.location.split("/")[2])
+        numbers = [one for one in numbers if index in dict(batches[one].messages)]
+    return AppendFailure(retry_error(error) if _is_lost_attempt(error) else error, numbers)

@@ -1,0 +1,162 @@
+"""The key claims and the receipts of shared transactions: what they store, read and keep in memory."""
+
+import tracemalloc
+
+import pytest
+
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.state.records import Records, split_key
+from sprawl.delivery.transactions.key_index import KeyIndex, hash_key
+from sprawl.delivery.transactions.receipt_store import ReceiptStore
+from sprawl.delivery.transactions.records import Producer, TransactionRecord
+from sprawl.errors import RateLimited, Unavailable
+from sprawl.limits import SLOTS_COUNT, TRANSACTION_RECEIPT_BYTES_MAX
+from sprawl.model import RECEIPTS_KIND
+
+SLOT, WINDOW_S = 7, 600
+
+
+class Log:
+    """Keeps the latest record of each key, and counts writes and reads."""
+
+    def __init__(self):
+        self.records, self.sealed = {}, {}
+        self.written_bytes = self.reads_count = 0
+        self.is_leader = True
+        self.appender = Records(self, has_disk=True, now_ns=int)
+        self.appender.has_markers = True
+
+    def record_subscriptions(self, _slot, records, _now_ns):
+        if not self.is_leader:
+            raise Unavailable("the slot has moved", code="no_leader")
+        for key, value in records:
+            self.written_bytes += len(value or b"")
+            self.records[key] = value
+            if value is None:
+                del self.records[key]
+
+    async def read_sealed(self, keys):
+        self.reads_count += 1
+        return {key: self.sealed[key] for key in keys if key in self.sealed}
+
+    def load(self, kind):
+        """Return a new ``kind`` with what a slot's leader loads, which excludes sealed receipts."""
+        loaded = kind(self.appender)
+        loaded.read_sealed = self.read_sealed
+        loaded.take_over(
+            {
+                split_key(key)[1]: value
+                for key, value in self.records.items()
+                if key not in self.sealed or key[3:4] != RECEIPTS_KIND
+            }
+        )
+        return loaded
+
+
+def expired_at(now_s):
+    return lambda written_ns, retention_s: written_ns / SECOND_NS + retention_s <= now_s
+
+
+def claim(keys, number, at_s, owner="", window_s=WINDOW_S):
+    keys.claim(SLOT, owner, hash_key(str(number)), number, window_s, int(at_s * SECOND_NS))
+
+
+def claims_of(keys, number, owner=""):
+    return keys.find_claims(SLOT, owner, hash_key(str(number)))
+
+
+def committed(number, receipt, owner=""):
+    producer = Producer(number * SLOTS_COUNT + SLOT, 1)
+    return TransactionRecord("", producer, 0, WINDOW_S * 1000, owner, 0, receipt=receipt)
+
+
+@pytest.mark.parametrize("count", [1_000, 10_000])
+def test_a_key_costs_a_fixed_number_of_bytes(count):
+    log = Log()
+    keys = log.load(KeyIndex)
+    for number in range(count):
+        claim(keys, number, number / count)
+    assert len(log.records) <= count / 15
+    assert log.written_bytes <= 160 * count
+    tracemalloc.start()
+    loaded = log.load(KeyIndex)
+    memory_bytes, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert memory_bytes <= 24 * count
+    assert [claims_of(loaded, one) for one in (0, count - 1, count)] == [[0], [count - 1], []]
+
+
+def test_keys_last_for_their_window_and_are_then_deleted():
+    log = Log()
+    keys = log.load(KeyIndex)
+    for second in range(0, 3_000, 10):
+        claim(keys, second, second)
+        claim(keys, second, second, "brief", window_s=30)
+        for scope in keys.scopes():
+            keys.delete_expired(scope, expired_at(second))
+        keys = log.load(KeyIndex)
+        assert all(claims_of(keys, one) for one in range(max(0, second - WINDOW_S), second, 10))
+        assert keys.usage[""] <= 2 * WINDOW_S / 10
+        assert keys.usage["brief"] <= 10
+    for scope in keys.scopes():
+        keys.delete_expired(scope, expired_at(4_000))
+    assert (log.records, keys.scopes(), dict(keys.usage)) == ({}, [], {})
+
+
+def test_the_latest_claim_of_each_window_counts_even_if_the_clock_goes_back():
+    log, key_hash = Log(), hash_key("key")
+    keys = log.load(KeyIndex)
+    for producer_id in range(40):
+        keys.claim(SLOT, "", key_hash, producer_id, WINDOW_S, 1_000 - producer_id)
+    keys.claim(SLOT, "", key_hash, 99, 2 * WINDOW_S, 0)
+    keys = log.load(KeyIndex)
+    assert sorted(keys.find_claims(SLOT, "", key_hash)) == [39, 99]
+    assert keys.find_claims(SLOT, "another credential", key_hash) == []
+    keys.give_up({SLOT})
+    assert (keys.find_claims(SLOT, "", key_hash), dict(keys.usage)) == ([], {})
+
+
+def test_a_rejected_write_changes_nothing():
+    log = Log()
+    keys = log.load(KeyIndex)
+    claim(keys, 1, 0)
+    log.is_leader = False
+    with pytest.raises(Unavailable):
+        claim(keys, 2, 0)
+    with pytest.raises(Unavailable):
+        keys.delete_expired(keys.scopes()[0], expired_at(4_000))
+    assert (claims_of(keys, 1), claims_of(keys, 2), keys.usage[""]) == ([1], [], 1)
+
+
+async def test_receipts_leave_memory_once_they_are_sealed():
+    log = Log()
+    store = log.load(ReceiptStore)
+    large = bytes(range(256)) * (TRANSACTION_RECEIPT_BYTES_MAX // 256)
+    records = [committed(0, large), *(committed(n, b"%d" % n) for n in range(1, 1_000))]
+    for record in records[:-1]:
+        store.add(record)
+    log.sealed = dict(log.records)
+    store.add(records[-1])
+    await store.evict_sealed()
+    assert log.reads_count <= 5
+    for one in (store, log.load(ReceiptStore)):
+        assert one.unsealed_count == 1
+        for record in (records[0], records[1], records[-1]):
+            assert (await one.read(SLOT, "", record.producer.producer_id)).data == record.receipt
+        assert await one.read(SLOT, "another credential", SLOT) is None
+    (scope,) = store.index.scopes()
+    store.delete_expired(scope, expired_at(WINDOW_S + 1))
+    assert (log.records, store.unsealed_count, dict(store.index.usage)) == ({}, 0, {})
+
+
+def test_the_limit_on_receipts_applies_to_one_credential(monkeypatch):
+    limit = "sprawl.delivery.transactions.receipt_store.HTTP_TRANSACTION_RECEIPTS_BYTES_MAX"
+    monkeypatch.setattr(limit, 1_000)
+    store = Log().load(ReceiptStore)
+    store.add(committed(0, bytes(500), "busy"))
+    store.check_limit("busy")
+    assert store.usage_percent() == 51
+    store.add(committed(1, bytes(500), "busy"))
+    with pytest.raises(RateLimited, match="receipts"):
+        store.check_limit("busy")
+    store.check_limit("quiet")
