@@ -1,14 +1,20 @@
 """``POST /v1/transactions`` on four nodes and a proxy node."""
 
+import random
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import chain, count, cycle, takewhile
 
+import httpx
 import pytest
 
-from tests.support.api.calls import call, payloads
+from tests.support.api.calls import ask, call, payloads
 from tests.support.api.tiers import metric, to_disk
 from tests.support.api.transactions import commit, send_together
 from tests.support.nodes.cluster import DISKLESS
 from tests.support.nodes.sharded import start_sharded, until_settled
+from tests.support.polling import TIMEOUT_S, until
 
 PARTITIONS = 12
 
@@ -106,4 +112,54 @@ def test_the_receipts_of_shared_transactions_move_with_their_slots(nodes):
     assert [commit(others[1], *one) for one in transactions] == receipts
     assert len(payloads(others[2], "wide")) == len(transactions) * PARTITIONS
     for node in nodes.all:
+        assert "Traceback" not in node.log.read_text()
+
+
+@pytest.mark.long
+def test_shared_transactions_commit_each_key_once_through_failovers(nodes):
+    cluster = start_sharded(nodes, 4, SPRAWL_ENABLE_AI="false")
+    call(cluster[0], "PUT", "topics/wide", partitions=PARTITIONS)
+    receipts, stopping = {}, threading.Event()
+
+    def messages_of(key):
+        partitions = random.Random(key).sample(range(PARTITIONS), 2)
+        return [{"topic": "wide", "partition": one, "payload": key} for one in partitions]
+
+    def write(name, node):
+        """Commit a sequence of keys, through any other node while ``node`` is down."""
+        with httpx.Client(timeout=TIMEOUT_S) as http:
+            for key in takewhile(
+                lambda _: not stopping.is_set(), map(f"{name}-{{}}".format, count())
+            ):
+                body, headers = {"messages": messages_of(key)}, {"Idempotency-Key": key}
+                for target in chain([node], cycle(cluster)):
+                    with suppress(httpx.TransportError):
+                        url = f"{target.url}/v1/transactions"
+                        response = http.post(url, json=body, headers=headers)
+                        if response.status_code not in (503, 504):
+                            break
+                ids = [one["id"] for one in response.raise_for_status().json()["results"]]
+                assert receipts.setdefault(key, ids) == ids
+
+    def wait_for_commits():
+        goal = len(receipts) + 100
+        until(lambda: len(receipts) >= goal or any(one.done() for one in writers))
+
+    # Two nodes get each sequence, so most keys are sent twice at about the same time.
+    with ThreadPoolExecutor(24) as threads:
+        writers = [threads.submit(write, at // 2, cluster[at % 4]) for at in range(24)]
+        try:
+            for victim in cluster[:2]:
+                wait_for_commits()
+                victim.kill()
+                wait_for_commits()
+                victim.spawn()
+                until_settled(cluster)
+        finally:
+            stopping.set()
+    for writer in writers:
+        writer.result()
+    until(lambda: not ask(cluster[-1], "/v1/transactions")["transactions"])
+    assert sorted(payloads(cluster[-1], "wide")) == sorted([*receipts] * 2)
+    for node in cluster:
         assert "Traceback" not in node.log.read_text()

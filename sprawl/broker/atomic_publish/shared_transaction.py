@@ -37,6 +37,8 @@ from sprawl.errors import Conflict, RateLimited, SprawlError
 from sprawl.limits import HTTP_TRANSACTION_TIMEOUT_S
 
 _LOCAL_ID_ATTEMPTS: Final = 64
+# The cause of an abort is not reported to the other requests, because it may name their topics.
+_ABORTED: Final = Conflict("the shared transaction was aborted", code="transaction_aborted")
 
 
 class Scheduler(Protocol):
@@ -179,16 +181,12 @@ class SharedTransaction:
             if index is not None and error.retryable:
                 request.fail(located(error, index) if error.location else error)
             else:
-                # A final error may be about another request's message in the same batch. The
-                # error of another request is not shown to this one's client.
+                # A final error may be about another request's message in the same batch.
                 self._scheduler.retry(request, retry_error(_ABORTED), is_alone=index is not None)
 
     def _take_requests(self) -> Sequence[TransactionRequest]:
         requests, self._requests = self._requests, ()
         return requests
-
-
-_ABORTED: Final = Conflict("a transaction that it shared was aborted", code="transaction_aborted")
 
 
 def _partitions(layout: Layout) -> tuple[TopicPartition, ...]:
