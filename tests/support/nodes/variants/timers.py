@@ -53,6 +53,10 @@ PROFILES: Final = {
         "limits.SCHEDULES_MAX": 20,
         "limits.SCHEDULES_PER_CREDENTIAL_MAX": 10,
     },
+    # Remembers 100 keys of HTTP transactions per credential.
+    "few-transaction-keys": {
+        "limits.HTTP_TRANSACTION_KEYS_MAX": 100,
+    },
     # Warns about missing peers after one second instead of thirty.
     "lonely": {"cluster.membership.joining.discovery._NO_PEERS_WARNING_S": 1},
 }
