@@ -464,8 +464,10 @@ GROUP_EXPIRY_PERCENT: Final = 95
 GROUP_EXPIRY_TARGET_PERCENT: Final = 90
 # Part of either limit that a topic must use before its groups can expire.
 GROUP_EXPIRY_TOPIC_PERCENT: Final = 1
-# Time without a commit after which a group without members is abandoned: Kafka's default retention.
+# Time without commits or members after which a group is abandoned: Kafka's default retention.
 GROUP_ABANDONED_S: Final = 7 * 86_400
+# Time after a start or failover in which the loaded groups do not expire, so that members can rejoin.
+GROUP_EXPIRY_GRACE_S: Final = 3_600
 # Members of one group.
 GROUP_MEMBERS_MAX: Final = 1_000
 # Bytes of the name of a group.
