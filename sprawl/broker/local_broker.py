@@ -173,7 +173,9 @@ class LocalBroker:
         self._schedule_publisher.start()
         self.transactions.start(self._blocking_transactions)
         retention = AcknowledgedRetention(self.engine, self.delivery, self.disk_waits)
-        group_expiry = GroupExpiry(self.engine, self.groups, self.view.now_ns)
+        group_expiry = GroupExpiry(
+            self.engine, self.groups, self.delivery.table.by_name, self.view.now_ns
+        )
         self._tasks = [
             self._spawn("broker.activity", self.activity.run()),
             self._spawn("broker.group-lag", self.group_lag.run()),

@@ -1,21 +1,26 @@
 """Delete abandoned consumer groups when a node is about to run out of groups or offsets.
 
 Kafka clients often use a random group id and rely on the broker to expire it. Offsets are kept
-without a time limit while there is space, and the groups of topics that use little are always kept.
+without a time limit while there is space, and a group is kept if all its topics use little.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from typing import Final
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.clock import SECOND_NS, until_next_tick
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.offsets import Groups, group_subscription_name
 from sprawl.errors import SprawlError
-from sprawl.limits import GROUP_ABANDONED_S, GROUP_EXPIRY_PERCENT, GROUP_EXPIRY_TARGET_PERCENT
+from sprawl.limits import (
+    GROUP_ABANDONED_S,
+    GROUP_EXPIRY_GRACE_S,
+    GROUP_EXPIRY_PERCENT,
+    GROUP_EXPIRY_TARGET_PERCENT,
+)
 
 _INTERVAL_S: Final = 60
 
@@ -23,11 +28,18 @@ _log: Final = logging.getLogger("sprawl.delivery")
 
 
 class GroupExpiry:
-    """Expires the groups that this node coordinates, least recently committed first."""
+    """Expires the groups that this node coordinates, least recently used first."""
 
-    def __init__(self, engine: Engine, groups: Groups, now_ns: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        groups: Groups,
+        subscription_names: Container[str],
+        now_ns: Callable[[], int],
+    ) -> None:
         self._engine: Final = engine
         self._groups: Final = groups
+        self._subscription_names: Final = subscription_names
         self._now_ns: Final = now_ns
 
     async def run(self) -> None:
@@ -44,9 +56,9 @@ class GroupExpiry:
         if groups.used_percent() < GROUP_EXPIRY_PERCENT:
             return 0
         candidates = [
-            (committed_ns, name)
+            (used_ns, name)
             async for name in paced(groups.names())
-            if (committed_ns := self._abandoned_since_ns(name)) is not None
+            if (used_ns := self._abandoned_since_ns(name)) is not None
         ]
         async for _, name in paced(sorted(candidates)):
             if groups.used_percent() <= GROUP_EXPIRY_TARGET_PERCENT:
@@ -57,7 +69,7 @@ class GroupExpiry:
                 deleted_count += 1
         if deleted_count:
             _log.warning(
-                "deleted %d consumer groups without a commit for %d days, because the node is "
+                "deleted %d consumer groups that were unused for %d days, because the node is "
                 "near groups_max or group_offsets_max",
                 deleted_count,
                 GROUP_ABANDONED_S // 86_400,
@@ -65,9 +77,22 @@ class GroupExpiry:
         return deleted_count
 
     def _abandoned_since_ns(self, name: str) -> int | None:
-        """Return the time of a group's last commit, or None if the group must be kept."""
-        if not self._groups.is_expirable(name):
+        """Return the time of a group's last use, or None if the group must be kept."""
+        groups = self._groups
+        if (
+            not groups.is_expirable(name)
+            or group_subscription_name(name) in self._subscription_names
+        ):
             return None
-        committed_ns = self._groups.last_commit_ns(name)
-        end_ns = self._engine.kept_until(committed_ns, committed_ns + GROUP_ABANDONED_S * SECOND_NS)
-        return committed_ns if end_ns <= self._now_ns() else None
+        # Members that the stored snapshot lacks need time to rejoin after a failover or restore.
+        loaded_ns = groups.loaded_at_ns(name)
+        if loaded_ns is not None and not self._has_elapsed(loaded_ns, GROUP_EXPIRY_GRACE_S):
+            return None
+        used_ns = groups.last_used_ns(name)
+        return used_ns if self._has_elapsed(used_ns, GROUP_ABANDONED_S) else None
+
+    def _has_elapsed(self, since_ns: int, duration_s: int) -> bool:
+        """Return True if ``duration_s`` has passed since ``since_ns``, not counting downtime."""
+        return (
+            self._engine.kept_until(since_ns, since_ns + duration_s * SECOND_NS) <= self._now_ns()
+        )

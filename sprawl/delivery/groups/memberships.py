@@ -96,6 +96,8 @@ class Membership(Struct, frozen=True):
     group_type: GroupType = "classic"
     topic_metadata: dict[str, TopicMetadata] | None = None
     """The subscribed topics that existed when the generation started, or None if unknown."""
+    saved_at_ns: int = 0
+    """When it was stored, or 0 if unknown. An empty group has had no members since then."""
 
     @property
     def topics(self) -> set[str]:
@@ -129,9 +131,11 @@ class Memberships:
         self,
         slot_of: Callable[[str], int],
         write: Callable[[str, Sequence[tuple[bytes, bytes | None]]], None],
+        now_ns: Callable[[], int],
     ) -> None:
         self._slot_of: Final = slot_of
         self._write: Final = write
+        self._now_ns: Final = now_ns
         self._stored_by_group: Final[dict[str, Membership]] = {}
         self._chunk_counts: Final[dict[str, int]] = {}
         self._coordinator: Coordinator | None = None
@@ -187,6 +191,7 @@ class Memberships:
 
     def save(self, membership: Membership) -> None:
         """Append a snapshot. One that is too large omits the members, which rejoin on failover."""
+        membership = structs.replace(membership, saved_at_ns=self._now_ns())
         chunks = _encode(membership)
         if len(chunks) > _CHUNKS_MAX:
             chunks = _encode(membership.without_members())

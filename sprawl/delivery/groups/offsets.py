@@ -190,15 +190,17 @@ class Groups:
         self._metadata_shares: Final = FairShare(
             GROUP_COMMIT_METADATA_BYTES_MAX, "bytes of commit metadata"
         )
-        self.memberships: Final = Memberships(slot_of_group, self._write)
+        self.memberships: Final = Memberships(slot_of_group, self._write, now_ns)
         self.configs: Final = GroupConfigs(self._write)
         self.pending: Final = PendingOffsets(self._write)
         # Slots that have contained a group or an offset.
         self._slots_with_groups: set[int] = set()
+        self._loaded_at_ns_by_slot: Final[dict[int, int]] = {}
         self.take_over(found)
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
         """Load the groups and offsets from the records of newly acquired slots."""
+        now_ns = self._now_ns()
         for key, value in found.items():
             if is_group(key):
                 group = read_group(value)
@@ -211,7 +213,9 @@ class Groups:
                 # Both exist if an older version committed last.
                 place, committed = _read_offset(found, key[1:])
                 self._cache_offset(place, committed)
-                self._slots_with_groups.add(slot_of_group(place[0]))
+                slot = slot_of_group(place[0])
+                self._slots_with_groups.add(slot)
+                self._loaded_at_ns_by_slot[slot] = now_ns
             elif is_membership(key):
                 self._slots_with_groups.add(slot_of_membership(key))
             elif is_group_config(key):
@@ -305,6 +309,8 @@ class Groups:
             or name in self.configs.names
             or name in self.pending.names
             or self.memberships.members_count(name)
+            # A node without a Kafka listener has no live members, but the next leader may.
+            or self.memberships.stored(name).members
         )
         return not is_in_use and any(
             100 * shares.counts[Owner("topic", topic)] >= GROUP_EXPIRY_TOPIC_PERCENT * shares.limit
@@ -312,9 +318,14 @@ class Groups:
             for shares in (self._group_shares, self._offset_shares)
         )
 
-    def last_commit_ns(self, name: str) -> int:
-        """Return the time of the latest commit of a group that has offsets."""
-        return max(self._offsets[place].at_ns for place in self._offset_keys(name))
+    def last_used_ns(self, name: str) -> int:
+        """Return the time of the latest commit or membership change of a group that has offsets."""
+        committed_ns = max(self._offsets[place].at_ns for place in self._offset_keys(name))
+        return max(committed_ns, self.memberships.stored(name).saved_at_ns)
+
+    def loaded_at_ns(self, name: str) -> int | None:
+        """Return when this node last loaded offsets of a group's slot, or None if it never did."""
+        return self._loaded_at_ns_by_slot.get(slot_of_group(name))
 
     def configure(self, name: str, config: GroupConfig) -> None:
         """Replace a group's config. Raises InvalidRequest, or RateLimited at the node's limit."""

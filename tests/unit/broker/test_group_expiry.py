@@ -7,10 +7,11 @@ import pytest
 from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import offsets
-from sprawl.delivery.groups.offsets import Commit, Groups
+from sprawl.delivery.groups.memberships import Member, Membership
+from sprawl.delivery.groups.offsets import Commit, Groups, group_subscription_name
 from sprawl.delivery.state.records import Records
 from sprawl.errors import RateLimited
-from sprawl.limits import GROUP_ABANDONED_S
+from sprawl.limits import GROUP_ABANDONED_S, GROUP_EXPIRY_GRACE_S
 from tests.support.fakes.group_log import Log
 
 
@@ -19,10 +20,16 @@ class Node:
 
     def __init__(self):
         self.now_ns, self.downtime_ns, self.log = 0, 0, Log()
+        self.subscriptions = set()
+        self.restart()
+
+    def restart(self):
         records = Records(self.log, has_disk=True, now_ns=int)
-        self.groups = Groups({}, records, self.log, now_ns=lambda: self.now_ns)
+        self.groups = Groups(self.log.records, records, self.log, now_ns=lambda: self.now_ns)
         engine = Mock(kept_until=lambda _, until_ns: until_ns + self.downtime_ns)
-        self.expire = GroupExpiry(engine, self.groups, lambda: self.now_ns).expire
+        self.expire = GroupExpiry(
+            engine, self.groups, self.subscriptions, lambda: self.now_ns
+        ).expire
 
     def commit(self, group, topic, partitions=1, metadata=""):
         self.now_ns += 1
@@ -69,3 +76,48 @@ async def test_the_oldest_abandoned_groups_of_a_large_topic_expire_near_the_limi
     node.downtime_ns, before = 0, node.groups.names()
     assert await node.expire() == 10
     assert before - node.log.open().names() == {f"random-{number}" for number in range(1, 11)}
+
+
+MEMBER = Member(member_id="m", session_timeout_s=45, rebalance_timeout_s=300)
+
+
+@pytest.fixture
+def full_node(monkeypatch):
+    """Return a node that is full with one group, whose last commit is seven days old."""
+    monkeypatch.setattr(offsets, "GROUPS_MAX", 1)
+    node = Node()
+    node.commit("quiet", "clicks")
+    node.now_ns += GROUP_ABANDONED_S * SECOND_NS
+    return node
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_group_is_kept_for_seven_days_after_its_last_member_left(full_node, restarts):
+    full_node.groups.memberships.save(Membership("quiet", "Empty", 2))
+    if restarts:
+        full_node.restart()
+    full_node.now_ns += GROUP_ABANDONED_S * SECOND_NS - 1
+    assert await full_node.expire() == 0
+    full_node.now_ns += 1
+    assert await full_node.expire() == 1
+
+
+async def test_members_have_time_to_rejoin_a_new_coordinator(full_node):
+    full_node.restart()
+    full_node.now_ns += GROUP_EXPIRY_GRACE_S * SECOND_NS - 1
+    assert await full_node.expire() == 0
+    full_node.now_ns += 1
+    assert await full_node.expire() == 1
+
+
+async def test_a_node_without_a_kafka_listener_keeps_a_group_with_stored_members(full_node):
+    full_node.groups.memberships.save(Membership("quiet", "Stable", 1, members=(MEMBER,)))
+    full_node.now_ns += GROUP_ABANDONED_S * SECOND_NS
+    assert await full_node.expire() == 0
+
+
+async def test_a_group_is_kept_while_http_consumers_share_its_subscription(full_node):
+    full_node.subscriptions.add(group_subscription_name("quiet"))
+    assert await full_node.expire() == 0
+    full_node.subscriptions.clear()
+    assert await full_node.expire() == 1
