@@ -2,7 +2,8 @@
 
 import time
 from collections.abc import Callable
-from typing import Annotated, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
@@ -14,6 +15,10 @@ Usage = tuple[int, str]
 
 # Every peer polls the warnings once a second.
 _WARNINGS_CACHE_S: Final = 1.0
+# A measurement that takes this much CPU time is reused for a multiple of that time.
+_SLOW_MEASUREMENT_S: Final = 0.002
+_REUSE_FACTOR: Final = 1_000
+_REUSE_S_MAX: Final = 60
 
 
 class LimitWarning(Struct, frozen=True, array_like=True):
@@ -26,17 +31,25 @@ class LimitWarning(Struct, frozen=True, array_like=True):
     remedy: str
 
 
-class _Limit(NamedTuple):
+@dataclass(slots=True)
+class _Limit:
     maximum: int
     measure: Callable[[], Usage]
     remedy: str
+    usage: Usage = (0, "")
+    usage_expires_at_s: float = 0.0
 
 
 class LimitMonitor:
     """The limits that a node reports on."""
 
-    def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self,
+        now_s: Callable[[], float] = time.monotonic,
+        cpu_time_s: Callable[[], float] = time.thread_time,
+    ) -> None:
         self._now_s: Final = now_s
+        self._cpu_time_s: Final = cpu_time_s
         self._limits: Final[dict[str, _Limit]] = {}
         self._warnings: tuple[LimitWarning, ...] = ()
         self._warnings_expire_at_s = 0.0
@@ -46,9 +59,10 @@ class LimitMonitor:
     ) -> None:
         """Report on the limit ``name``, which is a constant of ``sprawl.limits`` in lower case.
 
-        ``measure`` runs on the event loop about once a second. For a limit that applies to each
-        topic, partition or client, it returns the highest usage. ``remedy`` tells the operator what
-        to do. ``maximum`` replaces the constant if the limit is configurable.
+        ``measure`` runs on the event loop about once a second, or less often if it is slow. For a
+        limit that applies to each topic, partition or client, it returns the highest usage.
+        ``remedy`` tells the operator what to do. ``maximum`` replaces the constant if the limit is
+        configurable.
         """
         maximum = getattr(limits, name.upper()) if maximum is None else maximum
         assert maximum > 0, f"{name} is not a limit"
@@ -57,21 +71,30 @@ class LimitMonitor:
     def ratios(self) -> dict[str, float]:
         """Return the used fraction of each limit by name."""
         return {
-            name: round(limit.measure()[0] / limit.maximum, 4)
+            name: round(self._usage(limit)[0] / limit.maximum, 4)
             for name, limit in self._limits.items()
         }
 
     def warnings(self) -> tuple[LimitWarning, ...]:
-        """Return the limits of which ``LIMIT_WARN_PERCENT`` or more was in use in the last second."""
+        """Return the limits of which ``LIMIT_WARN_PERCENT`` or more is in use."""
         if (now_s := self._now_s()) >= self._warnings_expire_at_s:
             self._warnings_expire_at_s = now_s + _WARNINGS_CACHE_S
-            measured = ((name, limit, *limit.measure()) for name, limit in self._limits.items())
+            measured = ((name, limit, *self._usage(limit)) for name, limit in self._limits.items())
             self._warnings = tuple(
                 LimitWarning(name, used, limit.maximum, user, limit.remedy)
                 for name, limit, used, user in measured
                 if is_nearly_reached(used, limit.maximum)
             )
         return self._warnings
+
+    def _usage(self, limit: _Limit) -> Usage:
+        """Measure a limit, unless a slow measurement, such as a scan of many topics, is recent."""
+        if (now_s := self._now_s()) >= limit.usage_expires_at_s:
+            started_s = self._cpu_time_s()
+            limit.usage = limit.measure()
+            if (cost_s := self._cpu_time_s() - started_s) >= _SLOW_MEASUREMENT_S:
+                limit.usage_expires_at_s = now_s + min(_REUSE_FACTOR * cost_s, _REUSE_S_MAX)
+        return limit.usage
 
 
 def is_nearly_reached(used: int, maximum: int) -> bool:

@@ -18,3 +18,21 @@ def test_warnings_start_at_80_percent_and_are_measured_once_a_second():
         LimitWarning("groups_max", GROUPS_MAX * 4 // 5, GROUPS_MAX, "topic t", "Delete some."),
     )
     assert monitor.ratios() == {"groups_max": 0.8, "configured": 0.25}
+
+
+def test_a_slow_measurement_is_repeated_less_often():
+    now_s, cpu_time_s, scans_count = 0, 0.0, 0
+
+    def scan():
+        nonlocal cpu_time_s, scans_count
+        cpu_time_s += 0.0395
+        scans_count += 1
+        return 9, "topic t"
+
+    monitor = LimitMonitor(lambda: now_s, lambda: cpu_time_s)
+    monitor.register("slow", scan, "Delete some.", maximum=10)
+    monitor.register("fast", lambda: (now_s, ""), "Raise it.", maximum=1_000)
+    while (now_s := now_s + 1) <= 100:
+        assert [one.name for one in monitor.warnings()] == ["slow"]
+        assert monitor.ratios() == {"slow": 0.9, "fast": now_s / 1_000}
+    assert scans_count == 3
