@@ -88,8 +88,8 @@ PUBLIC_LIMITS = {
         body_idle_timeout_s body_progress_bytes_min write_stall_timeout_s write_progress_bytes_min
         heartbeat_s kafka_idle_timeout_s""",
     "Topics": """
-        topics_max topic_bytes_max partitions_max topics_page_max ttl_history_max dedup_keys_max
-        dedup_window_s_max""",
+        topics_max topic_bytes_max partitions_max topics_page_max ttl_history_max
+        dedup_window_s_max dedup_memory_percent dedup_disk_percent""",
     "Subscriptions": """
         subscriptions_max subscription_topics_max subscription_in_flight_max subscription_open_max
         subscription_delayed_max subscription_cancelled_max subscription_rate_max pull_messages_max

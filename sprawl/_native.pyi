@@ -390,6 +390,9 @@ def find_key(parts: Sequence[_Buffer], keyed: _Buffer, key: str) -> list[tuple[i
 def key_hash(key: str) -> bytes:
     """Return the 16-byte hash by which index section 6 sorts an idempotency key."""
 
+def key_hash_range(value: _Buffer) -> tuple[int, int]:
+    """Return the first and last key hash in a value of a key index. Raises LogDamaged."""
+
 def find_key_entries(value: _Buffer, hash: bytes) -> tuple[list[tuple[int, int, int]], bool]:
     """Find an idempotency key hash in a value of index section 6.
 
@@ -1216,6 +1219,30 @@ class Engine:
     def tail_lsn(self) -> int:
         """Return the LSN of the oldest byte in memory."""
 
+    def index_keys(self, source: int, value: _Buffer, now_ns: int) -> None:
+        """Keep only fingerprints of the unexpired keys in a stored index value. Raises LogDamaged.
+
+        A ``KeySearch`` names the index by ``source``. In recovery, record all downtime first.
+        """
+
+    def without_expired_keys(self, value: _Buffer, now_ns: int) -> bytes | None:
+        """Return an index value with only the keys that have a fingerprint. Raises LogDamaged."""
+
+    def set_key_index_bytes_max(self, bytes_max: int) -> None:
+        """Limit the disk space for the index entries of unexpired idempotency keys."""
+
+    def awaits_key_lookup(self, topic: str, key: str, now_ns: int) -> bool:
+        """Return whether a publish with this key must wait for a disk lookup, and request it."""
+
+    def has_key_lookups(self) -> bool:
+        """Return whether a disk lookup of idempotency keys is requested or in progress."""
+
+    def begin_key_search(self, now_ns: int) -> KeySearch | None:
+        """Take the requested lookups. Return None if there are none or a search is in progress."""
+
+    def finish_key_search(self, search: KeySearch, now_ns: int) -> None:
+        """Make the results of a search available to publishes."""
+
     def published_count(self) -> int:
         """Return the number of records that publishers have appended on this node."""
 
@@ -1720,6 +1747,22 @@ def aborted_ranges_without(
     """Remove ascending offset ranges from records of aborted ranges. An emptied one is None."""
 
 @final
+class KeySearch:
+    """Idempotency keys to find in the indexes on disk. Any one thread may use it."""
+
+    def sources(self) -> list[int]:
+        """Return the indexes to search."""
+
+    def wants(self, source: int, first: int, last: int) -> bool:
+        """Return whether a key hash from ``first`` to ``last`` is wanted from ``source``."""
+
+    def read(self, source: int, value: _Buffer) -> tuple[int, int]:
+        """Search an index value, and return its first and last key hash. Raises LogDamaged."""
+
+    def fail(self, source: int) -> None:
+        """Record that ``source`` cannot be read, so that publishes of its keys are rejected."""
+
+@final
 class LogRecovery:
     """Rebuilds an engine's state from indexes, checkpoints and manifests."""
 
@@ -1742,12 +1785,6 @@ class LogRecovery:
 
     def restore_sequences(self, value: _Buffer) -> None:
         """Recover sequences and epochs from a slot index value. Raises LogDamaged."""
-
-    def restore_keys(self, value: _Buffer, now_ns: int) -> None:
-        """Recover the unexpired idempotency keys in an index value. Raises LogDamaged.
-
-        Call this after all downtime is recorded, oldest window first.
-        """
 
     def restore_producers(self, first_lsn: int, value: _Buffer) -> None:
         """Recover producer sequences from an index value. Raises LogDamaged.

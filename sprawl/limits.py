@@ -396,8 +396,12 @@ ACTIVITY_LIST_SAMPLES_MAX: Final = 30
 ACTIVITY_SERIES_MAX: Final = 1_000
 # How long `/v1/activity` waits for another node.
 ACTIVITY_WAIT_S: Final = 2
-# Idempotency keys remembered, whole node; at the bound a new one is 429.
-DEDUP_KEYS_MAX: Final = 1_000_000
+# Percentage of the machine's or container's memory that idempotency keys may use.
+DEDUP_MEMORY_PERCENT: Final = 25
+# Percentage of the log's size limit that unexpired idempotency keys may use, at 56 bytes each.
+DEDUP_DISK_PERCENT: Final = 62
+# Bytes of memory budgeted for a key that is not indexed on disk. An indexed one takes a twentieth.
+DEDUP_KEY_BYTES: Final = 128
 # Seconds for which a topic may have idempotency keys remembered.
 DEDUP_WINDOW_S_MAX: Final = 86_400
 # Time that a pull waits for a disk read, regardless of its `wait_s`.
