@@ -125,6 +125,12 @@ fn find_key_entries(value: View, hash: [u8; 16]) -> PyResult<(Vec<PyPlace>, bool
 }
 
 #[pyfunction]
+fn key_hash_range(value: View) -> PyResult<(u128, u128)> {
+    let entries = disk::key_entries(&value).map_err(corrupt)?;
+    Ok(entries.fold((u128::MAX, 0), |(first, _), entry| (first.min(entry.key), entry.key)))
+}
+
+#[pyfunction]
 fn window_header(py: Python<'_>, value: View) -> PyResult<Bound<'_, PyDict>> {
     header_dict(py, &Header::parse(&value).map_err(corrupt)?)
 }
@@ -265,6 +271,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(build_window, module)?)?;
     module.add_function(wrap_pyfunction!(index_without_slots, module)?)?;
     module.add_function(wrap_pyfunction!(dedup_without_partitions, module)?)?;
+    module.add_function(wrap_pyfunction!(key_hash_range, module)?)?;
     module.add_function(wrap_pyfunction!(seal_window, module)?)?;
     module.add_function(wrap_pyfunction!(find_key, module)?)?;
     module.add_function(wrap_pyfunction!(key_hash, module)?)?;

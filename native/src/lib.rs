@@ -58,7 +58,7 @@ mod _native {
     #[pymodule_export]
     use super::dispatcher::Dispatcher;
     #[pymodule_export]
-    use super::engine::{Engine, LogRecovery, LogTransactions};
+    use super::engine::{Engine, KeySearch, LogRecovery, LogTransactions};
     #[pymodule_export]
     use super::journal::{CommitWriter, JournalFile};
     #[pymodule_export]

@@ -93,7 +93,16 @@ class Listener:
         """Call ``send_requests`` after each tick, and try ``read_remote`` before a disk read."""
 
     def retry_leaderless(self) -> None:
-        """Retry the requests that wait for a leader or for its offsets."""
+        """Retry the requests that wait for a leader, for its offsets or for a key lookup."""
+
+    def use_key_lookups(self, start: Callable[[], None]) -> None:
+        """Call ``start`` after each tick in which publishes wait for a disk lookup of their keys."""
+
+    def after_key_lookup(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` when the next lookup of idempotency keys has finished."""
+
+    def key_lookup_finished(self) -> None:
+        """Retry the publishes that wait for a lookup of idempotency keys."""
 
     def use_disk(
         self,

@@ -20,6 +20,7 @@ cdef class Listener:
     cdef bint is_sweeping
     # (commit sequence, callback, deadline) for each pending ``when_synced`` call.
     cdef list commit_callbacks
+    cdef list key_lookup_callbacks
     # The commit sequences last released, for disk and for quorum durability.
     cdef object released_mark
     cdef object released_quorum
@@ -32,6 +33,7 @@ cdef class Listener:
         self.swept_ns = 0
         self.is_sweeping = False
         self.commit_callbacks = []
+        self.key_lookup_callbacks = []
         self.released_mark = 0
         self.released_quorum = 0
         self.slots_changes = 0
@@ -104,6 +106,22 @@ cdef class Listener:
         self.port.wake_committer = wake_committer
         self.port.read_disk = read_disk
 
+    def use_key_lookups(self, start):
+        """Call ``start()`` after each tick in which publishes wait for a disk lookup of their keys."""
+        self.port.start_key_lookups = start
+
+    def after_key_lookup(self, callback):
+        """Call ``callback()`` when the next lookup of idempotency keys has finished."""
+        self.key_lookup_callbacks.append(callback)
+        self.port.schedule()
+
+    def key_lookup_finished(self):
+        """Retry the publishes that wait for a lookup of idempotency keys."""
+        callbacks, self.key_lookup_callbacks = self.key_lookup_callbacks, []
+        for callback in callbacks:
+            callback()
+        self.retry_leaderless()
+
     def use_remote_reads(self, send_requests, read_remote):
         """Enable reads of partitions on other nodes.
 
@@ -164,7 +182,7 @@ cdef class Listener:
             self.port.schedule()
 
     cpdef void retry_leaderless(self):
-        """Retry the requests that wait for a leader or for its offsets."""
+        """Retry the requests that wait for a leader, for its offsets or for a key lookup."""
         cdef Protocol protocol
         if self.port.leaderless:
             self.slots_changes = self.port.engine.slots_changes
@@ -259,7 +277,9 @@ cdef class Listener:
             self.swept_ns = now
             self.close_silent(now)
             self._sweep()
-        if self.port.engine.is_dirty():
+        if self.port.engine.is_dirty() or (
+            self.port.start_key_lookups is not None and self.port.engine.has_key_lookups()
+        ):
             self.port.schedule()
 
     cdef void close_silent(self, long long now):

@@ -19,6 +19,7 @@ cdef class Port:
     cdef unsigned long long next_id
     cdef object wake_committer
     cdef object read_disk
+    cdef object start_key_lookups
     cdef object read_remote
     cdef object send_remote_requests
     cdef object client_address
@@ -45,7 +46,7 @@ cdef class Port:
     cdef list held
     # Connections with a response to write at the end of the tick.
     cdef list deferring
-    # Connections whose next request waits for a slot leader.
+    # Connections whose next request waits for a slot leader or for a key lookup.
     cdef list leaderless
     # Connections with an upstream timer, in the order in which they were queued.
     cdef object forwarding

@@ -50,6 +50,7 @@ cdef class Port:
         self.deferring = []
         self.wake_committer = None
         self.read_disk = None
+        self.start_key_lookups = None
         self.read_remote = None
         self.send_remote_requests = None
         self.client_address = None
@@ -96,6 +97,8 @@ cdef class Port:
             self.watches.add_topics(created)
         if woken:
             self.watches.wake_readers(woken)
+        if self.start_key_lookups is not None and self.engine.has_key_lookups():
+            self.start_key_lookups()
         if self.send_remote_requests is not None:
             self.send_remote_requests()
         cdef long long elapsed = read_clock(CLOCK_MONOTONIC) - started

@@ -412,6 +412,8 @@ cdef class Protocol(ConnectionCallbacks):
             if not self.is_leaderless:
                 self.is_leaderless = True
                 port.leaderless.append(self)
+            # The end of the tick starts a key lookup.
+            port.schedule()
             self.check_input()
             return
         port.receiving.discard(self)

@@ -34,6 +34,9 @@ class DiskCallbacks(Protocol):
     def schedule_tick(self) -> None:
         """End the current tick soon, which makes its appends visible on a node without a disk tier."""
 
+    def after_key_lookup(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` when the next lookup of idempotency keys has finished."""
+
     def read_page(self, want: ReadRequest, done: Callable[[Page | None], None]) -> None:
         """Read the batches that ``want`` describes. Pass them to ``done``, or None on failure."""
 
@@ -97,6 +100,13 @@ class DiskWaits:
             return
         assert self._disk_callbacks is not None, "attach must be called first"
         self._disk_callbacks.when_synced(mark, callback, is_patient)
+
+    async def key_lookup(self) -> None:
+        """Wait until a disk lookup of idempotency keys finishes. One must be pending."""
+        assert self._disk_callbacks is not None, "attach must be called first"
+        finished = asyncio.Event()
+        self._disk_callbacks.after_key_lookup(finished.set)
+        await finished.wait()
 
     async def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
         """Search the next part of the disk log below position ``below_lsn`` for an idempotency key.

@@ -276,7 +276,7 @@ class Engine(Protocol):
     def message_by_key(self, key: str) -> tuple[str, int, int] | None:
         """Return the topic id, partition and offset of the message with this idempotency key.
 
-        Returns None if the key is not within the deduplication window.
+        Returns None if the key has expired or is indexed on disk.
         """
 
     def unindexed(self, below_lsn: int) -> tuple[int, list[Slice], bytes] | None:
@@ -307,6 +307,12 @@ class Engine(Protocol):
 
     def publish_record(self, topic: str, batch: bytes, now_ns: int) -> tuple[bytes, int]:
         """Publish a one-record batch of the node's own. The result is as for ``publish_json``."""
+
+    def awaits_key_lookup(self, topic: str, key: str, now_ns: int) -> bool:
+        """Return whether a publish with an idempotency key must wait for a disk lookup."""
+
+    def has_key_lookups(self) -> bool:
+        """Return whether a disk lookup of idempotency keys is requested or in progress."""
 
     def parse_transaction(
         self, body: bytes

@@ -63,6 +63,7 @@ class OpenLog:
         self.store: Final = store
         self.engine: Final = engine
         self.windows: Final = Windows(store.index, recovered.windows)
+        self.key_sources: Final = recovered.key_sources
         self.catalogue: Final = recovered.catalogue
         self.has_cloud: Final = self.catalogue is not None
         self.locator: Final = PartitionLocator(engine, self.catalogue)
@@ -87,7 +88,7 @@ class OpenLog:
         # Everything that the engine holds after recovery came from disk.
         self.synced: Final = SyncProgress(engine.head_lsn())
         self.checkpointer: Final = Checkpointer(
-            store, engine, self.committer, self.pool.run, now_ns
+            store, engine, self.committer, self.pool.run, now_ns, self.key_sources
         )
         self.replica: Final = ReplicaStatus(
             store, self.committer.put_states, has_cloud=self.has_cloud

@@ -15,13 +15,14 @@ from msgspec import Struct
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import Conflict, SprawlError
-from sprawl.limits import TIME_SAVE_INTERVAL_S, WINDOW_BYTES
+from sprawl.limits import DEDUP_DISK_PERCENT, TIME_SAVE_INTERVAL_S, WINDOW_BYTES
 from sprawl.log.cleanup.maintenance import LogMaintenance, MakeRoom
 from sprawl.log.cleanup.reclaim import SpaceReclaimer
 from sprawl.log.compaction.compactor import Compactor
 from sprawl.log.compaction.disk import WindowRewriter
 from sprawl.log.open_log import OpenLog, log_task_failure
 from sprawl.log.pruning import Pruning
+from sprawl.log.read.key_lookups import KeyLookups
 from sprawl.log.read.lookups import LogLookups
 from sprawl.log.read.oldest_message import OldestMessageTimes
 from sprawl.log.read.page_reader import PageCallback, PageReader, ReadCloud
@@ -80,6 +81,12 @@ class Listener(Protocol):
     ) -> None:
         """Register the functions that trigger a commit and read evicted messages."""
 
+    def use_key_lookups(self, start: Callable[[], None]) -> None:
+        """Register the function that starts the disk lookups of idempotency keys."""
+
+    def key_lookup_finished(self) -> None:
+        """Retry the publishes that wait for a lookup."""
+
 
 class DiskTier(OpenLog):
     """An open log with all its components, which callers use through the public attributes.
@@ -121,6 +128,7 @@ class DiskTier(OpenLog):
 
         self.reader: Final = PageReader(self, self.batch_repair, self.pruning.fetch_parts)
         self.lookups: Final = LogLookups(self, self.batch_repair, self.pruning.fetch_entries)
+        self.key_lookups: Final = KeyLookups(self)
         self.oldest_times: Final = OldestMessageTimes(self, self.reader.page)
 
         self.maintenance: Final[LogMaintenance] = LogMaintenance(
@@ -137,6 +145,7 @@ class DiskTier(OpenLog):
             self, self.sealer, self.maintenance, self.compactor, self.pruning
         )
         self.reclaimer: Final = SpaceReclaimer(self, self.maintenance.limit)
+        self._limit_key_indexes()
 
     # --- Lifecycle ---
 
@@ -144,6 +153,8 @@ class DiskTier(OpenLog):
         """Connect the client listener and start the committer."""
         self._listener = listener
         listener.use_disk(self.committer.wake, self.reader.read)
+        listener.use_key_lookups(self.key_lookups.start)
+        self.key_lookups.on_finished = listener.key_lookup_finished
         self.synced.request_commit = listener.schedule_tick
         self.committer.start()
 
@@ -176,6 +187,7 @@ class DiskTier(OpenLog):
             self._compaction_task.cancel()
         for component in (self.maintenance, self.slot_dropper, self.sealer, self.reader):
             component.cancel()
+        self.key_lookups.cancel()
         # The listener may have deferred the commit of its last appends.
         self.engine.end_tick(self.now_ns())
         self.checkpointer.submit_start_offsets()
@@ -215,6 +227,11 @@ class DiskTier(OpenLog):
         """Apply retention, reclaim obsolete space and enforce the size limit. Call every second."""
         if self._listener is not None:
             await self.maintenance.maintain()
+            self._limit_key_indexes()
+
+    def _limit_key_indexes(self) -> None:
+        bytes_max = self.maintenance.limit.bytes_max * DEDUP_DISK_PERCENT // 100
+        self.engine.set_key_index_bytes_max(bytes_max)
 
     async def save_start_offsets(self) -> None:
         """Persist the log start offsets that retention has raised, and wait for the sync."""

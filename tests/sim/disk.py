@@ -141,6 +141,8 @@ class Disk:
         if (found := engine.window(bytes_min)) is not None:
             first_lsn, parts, end_lsn, keyed = found
             self._keep(first_lsn, end_lsn, *seal_window(first_lsn, parts, keyed))
+            for value in self.windows[-1].sections.get(_KEYS, ()):
+                engine.index_keys(first_lsn, value, engine.newest_ns())
             engine.window_sealed(end_lsn)
 
     def _keep(self, first_lsn: int, end_lsn: int, header: Any, pairs: Any) -> None:
@@ -183,9 +185,19 @@ class Disk:
         self.restore_transactions(engine)
         for window in self.windows:
             for value in window.sections.get(_KEYS, ()):
-                engine.recovery.restore_keys(value, now_ns)
+                engine.index_keys(window.first_lsn, value, now_ns)
             for value in window.sections.get(_PRODUCERS, ()):
                 engine.recovery.restore_producers(window.first_lsn, value)
+
+    def look_up_keys(self, engine: Engine, now_ns: int) -> None:
+        """Search the segments for the idempotency keys that publishes have requested."""
+        if (search := engine.begin_key_search(now_ns)) is None:
+            return
+        sources = search.sources()
+        for window in self.windows:
+            for value in window.sections.get(_KEYS, ()) if window.first_lsn in sources else ():
+                search.read(window.first_lsn, value)
+        engine.finish_key_search(search, now_ns)
 
     def restore_transactions(self, engine: Engine) -> None:
         """Load the transaction checkpoint that sealing the segments would have stored."""

@@ -534,6 +534,8 @@ class Host(ReplicaNode):
         line = {"payload": message.value}
         if message.key:
             line["idempotency_key"] = message.key
+            if self.engine.awaits_key_lookup(message.topic, message.key, self.node_ns()):
+                self.disk.look_up_keys(self.engine, self.node_ns())
         if message.order_key:
             line["key"] = message.order_key
         data, mark = self.engine.publish_json(

@@ -5,6 +5,7 @@ mod durability;
 mod http_transactions;
 mod isolation;
 mod kafka_config;
+mod keys;
 mod leadership;
 mod messages;
 mod recovery;
@@ -16,6 +17,7 @@ mod topics;
 mod transactions;
 mod windows;
 
+pub use keys::KeySearch;
 pub use recovery::LogRecovery;
 pub use transactions::LogTransactions;
 

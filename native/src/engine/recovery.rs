@@ -111,24 +111,6 @@ impl LogRecovery {
         self.state.lock().edge.log.replication.restore_sequence(slot, sequence, epoch);
     }
 
-    fn restore_keys(&self, py: Python<'_>, value: View, now_ns: i64) -> PyResult<()> {
-        let value: &[u8] = &value;
-        let entries = disk::key_entries(value).map_err(|corruption| to_py(corruption.into()))?;
-        released(py, value.len(), || {
-            let log = &mut self.state.lock().edge.log;
-            entries.for_each(|entry| {
-                log.storage.dedup.restore_key(
-                    &entry,
-                    now_ns,
-                    &log.storage.topics,
-                    &log.storage.partitions,
-                    &log.storage.clock,
-                );
-            });
-        });
-        Ok(())
-    }
-
     fn restore_producers(&self, first_lsn: u64, value: View) -> PyResult<()> {
         let entries = disk::producer_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
         let log = &mut self.state.lock().edge.log;

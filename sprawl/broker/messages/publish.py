@@ -59,6 +59,8 @@ async def publish_local(
     engine: Engine, disk: DiskWaits, request: PublishRecord, now_ns: int
 ) -> None:
     """Append a record on its partition's leader, and wait for the topic's durability level."""
+    while engine.awaits_key_lookup(request.topic, request.idempotency_key, now_ns):
+        await disk.key_lookup()
     result, mark = engine.publish_record(request.topic, request.batch, now_ns)
     receipt = orjson.loads(result)
     # The caller relies on the record with which its key conflicts, so that must be durable too.

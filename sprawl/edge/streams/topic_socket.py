@@ -33,6 +33,7 @@ _PULL_BYTES_MAX: Final = 256 * 1024
 _PULL_MESSAGES_MAX: Final = 1_000
 _NDJSON_HEADERS: Final = (("Content-Type", "application/x-ndjson"),)
 _SUBSCRIPTION_COMMANDS: Final = frozenset({"ack", "nack", "extend", "term"})
+_BUSY: Final = b'"code":"busy"'
 _HTTP_OK: Final = 200
 _NORMAL_CLOSURE: Final = 1000
 _INTERNAL_ERROR: Final = 1011
@@ -158,18 +159,25 @@ class TopicSocket:
             require_publish(self._guard.principal, self._topic)
         line = orjson.dumps(value)
         if self._is_forwarding or not self._engine.leads_topic(self._topic):
-            self._forward_queue.append(line)
-            self._forward_queue_bytes += len(line)
-            if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
-                self.socket.set_backpressure(True)
-            self._forward()
+            self._enqueue(line)
             return
         now_ns = self._now_ns()
         reply, mark = self._engine.publish_json(self._topic, line, now_ns, self._peer[0])
+        if _BUSY in reply and self._engine.has_key_lookups():
+            # An HTTP publish waits for the disk lookup of its idempotency key.
+            self._enqueue(line)
+            return
         if mark:
             count, started_ns = self._publish_timings.get(mark) or (0, now_ns)
             self._publish_timings[mark] = count + 1, started_ns
         self._send_result(reply, mark)
+
+    def _enqueue(self, line: bytes) -> None:
+        self._forward_queue.append(line)
+        self._forward_queue_bytes += len(line)
+        if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
+            self.socket.set_backpressure(True)
+        self._forward()
 
     def _send_result(self, reply: bytes, mark: int = 0) -> None:
         result = orjson.loads(reply)

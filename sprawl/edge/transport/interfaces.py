@@ -272,6 +272,15 @@ class Listener(Watcher, ReadListener, Protocol):
     ) -> None:
         """Attach the disk tier's callbacks for committing pending writes and reading pages."""
 
+    def use_key_lookups(self, start: Callable[[], None]) -> None:
+        """Attach the disk tier's callback that starts the lookups of idempotency keys."""
+
+    def after_key_lookup(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` when the next lookup of idempotency keys has finished."""
+
+    def key_lookup_finished(self) -> None:
+        """Retry the publishes that wait for a lookup of idempotency keys."""
+
     def use_reserve(self, take: Callable[[asyncio.Transport], None]) -> None:
         """Pass connections that exceed the limits to ``take`` instead of rejecting them."""
 

@@ -13,11 +13,12 @@ from sprawl.limits import (
     START_OFFSET_WRITES_MAX,
     START_OFFSETS_TAKEN_MAX,
 )
+from sprawl.log.checkpoint.dedup_expiry import DedupExpiry
+from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.checkpoint.publisher_ids import excess_publisher_id_keys, publisher_id_states
 from sprawl.log.checkpoint.records import (
     dedup_states,
-    expired_dedup_keys,
     start_offset_states,
     states_of_topic,
     states_of_windows,
@@ -39,12 +40,15 @@ class Checkpointer:
         committer: Committer,
         run: RunInPool,
         now_ns: Callable[[], int],
+        key_sources: KeySources,
     ) -> None:
         self._store: Final = store
         self._engine: Final = engine
         self._committer: Final = committer
         self._run_in_pool: Final = run
         self._now_ns: Final = now_ns
+        self._key_sources: Final = key_sources
+        self._dedup_expiry: Final = DedupExpiry(store.state, engine, committer, run)
         self._purged_topic_ids: list[int] = []
         self._pending_time_write: asyncio.Future[None] | None = None
         self._next_trim_ns = 0
@@ -152,12 +156,9 @@ class Checkpointer:
         return await self._run_in_pool(lambda: list(dedup_states(self._store, window)))
 
     async def expire_dedup_states(self) -> None:
-        """Delete expired deduplication checkpoints."""
-        names = await self._run_in_pool(
-            partial(expired_dedup_keys, self._store.state, self._dedup_since_ns())
-        )
-        if names:
-            await self._committer.put_states({}, names)
+        """Delete expired deduplication checkpoints, and the expired keys of older ones."""
+        self._key_sources.forget_checkpoints(self._dedup_since_ns())
+        await self._dedup_expiry.run(self._now_ns())
 
     async def save_publisher_ids(self, window: Window, disk_bytes_max: int) -> None:
         """Save a window's idempotency key index, so that lookups work after its upload.

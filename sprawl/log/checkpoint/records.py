@@ -19,7 +19,7 @@ replaces an earlier one, and counters never decrease. Keys end in fixed-size big
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl._native import Engine, last_entries, last_sequences, state_entries
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, STATES_PUT_MAX
@@ -206,6 +206,24 @@ def cleaned_windows(store: StateStore) -> dict[int, int]:
     }
 
 
+class DedupState(NamedTuple):
+    """Identifies one section of a deduplication checkpoint."""
+
+    first_lsn: int
+    newest_ns: int
+    section: int
+
+
+def dedup_state_of(name: bytes) -> DedupState:
+    """Decode the key of a deduplication checkpoint's state record."""
+    return DedupState(*_DEDUP_KEY.unpack_from(name, len(DEDUP_STATE))[:3])
+
+
+def dedup_state_prefix(first_lsn: int) -> bytes:
+    """Return the prefix of the keys of a window's deduplication checkpoint."""
+    return DEDUP_STATE + _U64_KEY_STRUCT.pack(first_lsn)
+
+
 def dedup_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
     """Yield a window's idempotency keys and producer sequences as batches of state records.
 
@@ -216,7 +234,7 @@ def dedup_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]
     """
     if window.cleaned_bytes:
         return
-    saved = set(store.state.names(DEDUP_STATE + _U64_KEY_STRUCT.pack(window.first_lsn)))
+    saved = set(store.state.names(dedup_state_prefix(window.first_lsn)))
     for section in DEDUP_SECTIONS:
         key_fields = window.first_lsn, window.newest_ns, section
         named = (
@@ -228,23 +246,10 @@ def dedup_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]
             yield some
 
 
-def load_dedup_states(store: StateStore, since_ns: int) -> dict[int, list[tuple[int, bytes]]]:
-    """Return the deduplication checkpoints of windows with appends at or after ``since_ns``.
-
-    The result maps each window's first position to its (section, index value) pairs.
-    """
-    found: dict[int, list[tuple[int, bytes]]] = {}
-    for name, value in store.items(DEDUP_STATE):
-        first_lsn, newest_ns, section, _ = _DEDUP_KEY.unpack(name[len(DEDUP_STATE) :])
-        if newest_ns >= since_ns:
-            found.setdefault(first_lsn, []).append((section, value))
-    return found
-
-
 def dedup_state_names(store: StateStore, since_ns: int) -> Iterator[tuple[int, bytes]]:
     """Yield the window and key of each deduplication checkpoint from ``since_ns`` onwards."""
     for name in store.names(DEDUP_STATE):
-        first_lsn, newest_ns, _, _ = _DEDUP_KEY.unpack(name[len(DEDUP_STATE) :])
+        first_lsn, newest_ns, _ = dedup_state_of(name)
         if newest_ns >= since_ns:
             yield first_lsn, name
 
@@ -255,15 +260,6 @@ def imported_dedup_states(values: Iterable[bytes], now_ns: int) -> dict[bytes, b
         DEDUP_STATE + _DEDUP_KEY.pack(0, now_ns, value[1], number): value
         for number, value in enumerate(values)
     }
-
-
-def expired_dedup_keys(store: StateStore, since_ns: int) -> list[bytes]:
-    """Return the keys of the deduplication checkpoints that are older than ``since_ns``."""
-    return [
-        name
-        for name in store.names(DEDUP_STATE)
-        if _DEDUP_KEY.unpack(name[len(DEDUP_STATE) :])[1] < since_ns
-    ]
 
 
 def states_of_topic(store: StateStore, topic_id: int) -> list[bytes]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import groupby
 from typing import Final
 
 from msgspec import Struct
@@ -24,11 +25,13 @@ from sprawl.log.catalogue.manifest_records import (
     window_ends,
 )
 from sprawl.log.catalogue.segments import Catalogue, unapplied_states
+from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.node_time import load_time, time_state
 from sprawl.log.checkpoint.records import (
     cleaned_state,
+    dedup_state_names,
+    dedup_state_of,
     last_deleted_sequence,
-    load_dedup_states,
     load_subscriptions,
     restore_metadata,
     restore_offsets_and_sequences,
@@ -60,7 +63,7 @@ from sprawl.log.recovery.replica_status import LOST_LOG_STATE, LOST_REPLICA, UNV
 from sprawl.log.recovery.scan import UNCLEAN_STATE, ScannedLog, scan_log
 from sprawl.log.recovery.tail import open_journal
 from sprawl.log.store.boot_records import LogLocation, boot_state
-from sprawl.log.store.index_store import DEDUP_SECTIONS, IndexStore, Section, section_values
+from sprawl.log.store.index_store import IndexStore, Section, section_values
 from sprawl.log.store.journal import Journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 from sprawl.log.store.payloads import Corruption, LogBytes, PayloadStore
@@ -97,6 +100,7 @@ class RecoveredLog(Struct, frozen=True, kw_only=True):
     engine: Engine
     boot_number: int
     windows: Sequence[Window]
+    key_sources: KeySources
     catalogue: Catalogue | None
     subscriptions: Mapping[bytes, bytes]
     corrupt: Sequence[Corruption]
@@ -129,7 +133,7 @@ def recover_log(
         downtime.append((newest_ns, began_ns))
     for interval in downtime:
         engine.add_downtime(*interval)
-    _restore_dedup(engine, store, found.windows, began_ns)
+    key_sources = _restore_dedup(engine, store, found.windows, began_ns)
     # Save before any append, or a crash would make this downtime count towards retention.
     store.state.put(time_state(began_ns, engine.downtime()))
 
@@ -161,6 +165,7 @@ def recover_log(
         engine=engine,
         boot_number=boot_number,
         windows=found.windows,
+        key_sources=key_sources,
         catalogue=catalogue,
         subscriptions={key: subscriptions[key] for key in subscriptions.keys() - stale},
         corrupt=found.corrupt,
@@ -265,26 +270,35 @@ def _restore_windows(
     return {key: record for key, record in (subscriptions | later).items() if record is not None}
 
 
-def _restore_dedup(engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int) -> None:
+def _restore_dedup(engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int) -> KeySources:
     """Restore the idempotency keys and producer sequences used for deduplication.
 
     Call this after adding all downtime intervals, which do not count towards the deduplication
     period, and before the first publish.
     """
     since_ns = engine.remembered_since(now_ns)
-    known = load_dedup_states(store.state, since_ns)
-    recent = {window.first_lsn for window in windows if window.newest_ns >= since_ns}
+    key_sources = KeySources(engine, store)
+    saved: dict[int, list[bytes]] = {}
+    for first_lsn, name in dedup_state_names(store.state, since_ns):
+        saved.setdefault(first_lsn, []).append(name)
+    recent = {window.first_lsn: window for window in windows if window.newest_ns >= since_ns}
     # A cleaned window has both a checkpoint and an index. Each batch counts once, in log order.
-    for first_lsn in sorted(known.keys() | recent):
-        values = known.get(first_lsn, [])
-        if first_lsn in recent:
-            for section in DEDUP_SECTIONS:
-                values += [(section, value) for value in store.index.values(first_lsn, section)]
-        for number, value in values:
-            if number == Section.KEYS:
-                engine.recovery.restore_keys(value, now_ns)
+    for first_lsn in sorted(saved.keys() | recent.keys()):
+        for checkpoint, names in groupby(saved.get(first_lsn, ()), dedup_state_of):
+            states = ((name, value) for name in names if (value := store.state.get(name)))
+            if checkpoint.section == Section.KEYS:
+                key_sources.load_checkpoint(states, now_ns)
             else:
-                engine.recovery.restore_producers(first_lsn, value)
+                for _, value in states:
+                    engine.recovery.restore_producers(first_lsn, value)
+        if (window := recent.get(first_lsn)) is None:
+            continue
+        if not (window.cleaned_bytes and first_lsn in saved):
+            for value in store.index.values(first_lsn, Section.KEYS):
+                engine.index_keys(first_lsn, value, now_ns)
+        for value in store.index.values(first_lsn, Section.PRODUCERS):
+            engine.recovery.restore_producers(first_lsn, value)
+    return key_sources
 
 
 def _restore_cloud_ranges(

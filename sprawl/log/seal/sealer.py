@@ -1,8 +1,8 @@
 """Seal synced, committed ranges of the log into indexed windows.
 
 Windows are sealed one at a time and in log order. Sealing builds the index on a pool thread, stores
-it through the committer and, on a replica, applies the window's cloud manifest records. Only then
-may the engine evict the range from memory.
+it through the committer, replaces the window's idempotency keys in memory with fingerprints and, on
+a replica, applies its cloud manifest records. Only then may the engine evict the range from memory.
 """
 
 import asyncio
@@ -33,6 +33,9 @@ _REAPPEND_AFTER_S: Final = 0.3
 _NO_PROGRESS_TIMEOUT_S: Final = 2.0
 # Delay between repairing an older window's index and retrying the seal that needed it.
 _BUILD_RETRY_S: Final = 1.0
+# Indexing keys yields after one index value, and takes one more for this many bytes that were
+# appended in between. They hold fewer keys than a value does, so indexing outruns the publishers.
+_LOG_BYTES_PER_KEY_VALUE: Final = 16 * 1024
 # Later than any append time.
 _END_OF_TIME_NS: Final = (1 << 63) - 1
 
@@ -203,31 +206,48 @@ class WindowSealer:
             () if rest else items,
             partial(self._store_window, window, items, rest, update)
             if rest
-            else partial(self._on_stored, window, update),
+            else partial(self._on_stored, window, items, update),
             state={**states, **self._log.checkpointer.time_state()},
             state_deletes=deletes,
         )
 
-    def _on_stored(self, window: Window, update: CatalogueUpdate | None) -> None:
-        if update is None:
+    def _on_stored(
+        self, window: Window, items: Sequence[Item], update: CatalogueUpdate | None
+    ) -> None:
+        if update is None and not window.has_keys:
             self._finish(window)
         else:
-            apply = self._apply_manifests(window, update)
-            self._task = self._loop.create_task(apply, name="log.apply_manifests")
+            apply = self._apply_index(window, items, update)
+            self._task = self._loop.create_task(apply, name="log.apply_index")
 
-    async def _apply_manifests(self, window: Window, update: CatalogueUpdate) -> None:
-        """Apply the window's catalogue changes, then finish the seal.
+    async def _apply_index(
+        self, window: Window, items: Sequence[Item], update: CatalogueUpdate | None
+    ) -> None:
+        """Apply the window's keys and catalogue changes, then finish the seal.
 
         The index is stored first, because recovery expects the entries that the catalogue covers
         to be in sealed windows.
         """
-        assert self._manifest_applier is not None, "the cloud tier is off"
         try:
-            await self._manifest_applier.apply(update)
+            await self._index_keys(window, items)
+            if update is not None:
+                assert self._manifest_applier is not None, "the cloud tier is off"
+                await self._manifest_applier.apply(update)
         except SprawlError as error:
             self._log.on_failed(error)
         else:
             self._finish(window)
+
+    async def _index_keys(self, window: Window, items: Sequence[Item]) -> None:
+        """Let the engine look up the window's idempotency keys on disk from now on."""
+        engine, values_left = self._engine, 1
+        for value in section_values(items, Section.KEYS):
+            if not values_left:
+                before_lsn = engine.head_lsn()
+                await asyncio.sleep(0)
+                values_left = 1 + (engine.head_lsn() - before_lsn) // _LOG_BYTES_PER_KEY_VALUE
+            engine.index_keys(window.first_lsn, value, self._log.now_ns())
+            values_left -= 1
 
     def _finish(self, window: Window) -> None:
         self._log.windows.append(window)

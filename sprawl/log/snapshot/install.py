@@ -8,13 +8,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
-from typing import Final
 
-from sprawl._native import Engine, Replicas
+from sprawl._native import Engine, Replicas, key_hash_range
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.slot_export import cloud_index_states, load_cloud_index
 from sprawl.log.checkpoint.publisher_ids import imported_publisher_id_states
-from sprawl.log.checkpoint.records import imported_dedup_states
+from sprawl.log.checkpoint.records import dedup_state_of, imported_dedup_states
 from sprawl.log.checkpoint.slot_ends import resume_state, slot_end_states
 from sprawl.log.checkpoint.transactions import (
     partitions_with_aborts,
@@ -24,9 +23,8 @@ from sprawl.log.checkpoint.transactions import (
 )
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.snapshot.messages import Page, PageContent, Record, decode
+from sprawl.log.store.index_store import Section
 from sprawl.log.tier import DiskTier
-
-_KEYS_SECTION: Final = b"\6"
 
 
 class SnapshotInstaller:
@@ -59,9 +57,11 @@ class SnapshotInstaller:
         if content.cloud:
             await self._install_cloud_index(content.cloud)
         await self._append(partial(self._slot_snapshots.install_entries, content.entries))
-        states = await self._install_positions(content) | self._install_dedup(content.dedup)
-        if states := states | imported_publisher_id_states(content.publisher_ids):
+        states = await self._install_positions(content)
+        dedup, keys = self._install_dedup(content.dedup)
+        if states := states | dedup | imported_publisher_id_states(content.publisher_ids):
             await disk.committer.put_states(states)
+        disk.key_sources.load_checkpoint(keys, disk.now_ns())
         for slot, records in _by_slot(content.records):
             self._replicas.append_local_records(slot, records)
         for metadata in content.metadata:
@@ -141,15 +141,20 @@ class SnapshotInstaller:
                     )
                 end = batch.end
 
-    def _install_dedup(self, values: list[bytes]) -> dict[bytes, bytes]:
-        """Load idempotency keys and producer sequences, and return them as state records."""
-        now_ns = self._disk.now_ns()
-        for value in values:
-            if value[1:2] == _KEYS_SECTION:
-                self._engine.recovery.restore_keys(value, now_ns)
+    def _install_dedup(self, values: list[bytes]) -> tuple[dict[bytes, bytes], list[Record]]:
+        """Verify ``values`` and load their producer sequences.
+
+        Return all as state records, and those with idempotency keys, to load once they are stored.
+        """
+        stamp_ns = self._disk.key_sources.next_import_ns(self._disk.now_ns())
+        states, keys = imported_dedup_states(values, stamp_ns), []
+        for name, value in states.items():
+            if dedup_state_of(name).section == Section.KEYS:
+                key_hash_range(value)
+                keys.append((name, value))
             else:
                 self._engine.recovery.restore_producers(0, value)
-        return imported_dedup_states(values, now_ns)
+        return states, keys
 
 
 def _by_slot(page: Iterable[tuple[int, Record]]) -> Iterator[tuple[int, list[Record]]]:

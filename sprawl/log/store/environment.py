@@ -386,6 +386,19 @@ class View:
         """Return the value for ``key``, or None."""
         return self._cursor.value() if self._cursor.set_key(key) else None
 
+    def has(self, key: bytes) -> bool:
+        """Return whether ``key`` exists, without reading its value."""
+        return bool(self._cursor.set_key(key))
+
+    def keys(self, prefix: bytes) -> list[bytes]:
+        """Return the sorted keys that start with ``prefix``, without reading their values."""
+        cursor, found = self._cursor, list[bytes]()
+        has_item = cursor.set_range(prefix)
+        while has_item and (key := bytes(cursor.key())).startswith(prefix):
+            found.append(key)
+            has_item = cursor.next()
+        return found
+
     def seek_le(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, memoryview] | None:
         """Return the entry with the greatest key <= ``key``, if it has ``prefix``."""
         cursor = self._cursor

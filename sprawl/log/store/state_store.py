@@ -83,7 +83,8 @@ class StateStore:
 
     def names(self, prefix: bytes) -> list[bytes]:
         """Return the sorted keys that start with ``prefix``, without reading their values."""
-        return [name for name, _ in self.sizes(prefix)]
+        with self.view() as states:
+            return states.keys(prefix)
 
     def sizes(self, prefix: bytes) -> list[tuple[bytes, int]]:
         """Return the sorted keys that start with ``prefix``, each with its value's size."""

@@ -44,7 +44,7 @@ def open_storage(
         Engine,
         memory_bytes_max=settings.memory_max_size,
         chunk_bytes=limits.CHUNK_BYTES,
-        dedup_keys_max=limits.DEDUP_KEYS_MAX,
+        dedup_keys_max=_dedup_keys_max(settings.processes),
         topics_max=limits.TOPICS_MAX,
         seed=int.from_bytes(os.urandom(8)),
         node_id=view.node_id,
@@ -61,6 +61,16 @@ def open_storage(
         storage = _open_log(context, new_engine, time, clock, on_failure)
     clock.report_lead_to(storage.engine.set_clock_lead)
     return storage
+
+
+def _dedup_keys_max(processes: int) -> int:
+    """Return how many idempotency keys that are not indexed on disk fit in their memory budget."""
+    from sprawl.metrics.cgroups import Cgroups
+
+    memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    if limit := Cgroups().memory(memory_bytes):
+        memory_bytes = limit.limit_bytes
+    return memory_bytes * limits.DEDUP_MEMORY_PERCENT // (100 * processes * limits.DEDUP_KEY_BYTES)
 
 
 def _memory_only(engine: "Engine", clock: NodeClock) -> Storage:

@@ -295,6 +295,12 @@ class PlainEngine:
         self.readers.append(reader)
         return reader
 
+    def awaits_key_lookup(self, topic: str, key: str, now_ns: int) -> bool:
+        return False
+
+    def has_key_lookups(self) -> bool:
+        return False
+
     def publish_json(
         self, topic: str, line: bytes, now_ns: int, address: str | None = None
     ) -> tuple[bytes, int]:

@@ -193,6 +193,9 @@ class PlainWatcher:
     ) -> None:
         self.unsynced.append((mark, callback))
 
+    def after_key_lookup(self, callback: Callable[[], None]) -> None:
+        callback()
+
     def sync(self, mark: int) -> None:
         ready = [callback for due, callback in self.unsynced if due <= mark]
         self.unsynced = [entry for entry in self.unsynced if entry[0] > mark]

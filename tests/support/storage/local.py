@@ -83,6 +83,7 @@ class Storage:
     engine: Engine = field(init=False)
     tier: DiskTier = field(init=False)
     marks: "asyncio.Queue[int]" = field(default_factory=asyncio.Queue)
+    keys_looked_up: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def tiering(self) -> TieringSource:
@@ -127,6 +128,19 @@ class Storage:
         read_disk: Callable[[ReadRequest, Callable[[Page | None], None]], None],
     ) -> None:
         """Ignore the callbacks, because tests call the tier directly."""
+
+    def use_key_lookups(self, start: Callable[[], None]) -> None:
+        """Ignore the callback, because ``look_up_keys`` calls the tier directly."""
+
+    def key_lookup_finished(self) -> None:
+        self.keys_looked_up.set()
+
+    async def look_up_keys(self) -> None:
+        """Run the disk lookups of idempotency keys that publishes have requested."""
+        while self.engine.has_key_lookups():
+            self.keys_looked_up.clear()
+            self.tier.key_lookups.start()
+            await self.keys_looked_up.wait()
 
     async def publish(self, topic: str, count: int, size: int = 2_000) -> None:
         """Publish ``count`` single-message batches and wait until they are synced."""

@@ -10,7 +10,7 @@ use crate::envelope::Envelope;
 /// Number of recent batches tracked per producer and partition, the same as in Kafka.
 pub const PRODUCER_BATCHES_COUNT: usize = 5;
 /// Size of an idempotency key entry.
-pub(super) const KEY_ENTRY_LEN: usize = 56;
+pub const KEY_ENTRY_LEN: usize = 56;
 /// Maximum idempotency key entries per index value.
 pub(super) const KEY_ENTRIES_MAX: usize = BODY_BYTES_MAX / KEY_ENTRY_LEN;
 /// Size of a producer entry.

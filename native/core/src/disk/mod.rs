@@ -28,7 +28,9 @@ mod window;
 mod window_header;
 
 pub use bloom::{locate_block as locate_bloom_block, BlockLocation, Bloom};
-pub use dedup_index::{key_entries, producer_entries, KeyEntry, ProducerEntry, PRODUCER_BATCHES_COUNT};
+pub use dedup_index::{
+    key_entries, producer_entries, KeyEntry, ProducerEntry, KEY_ENTRY_LEN, PRODUCER_BATCHES_COUNT,
+};
 pub use index_check::check_value;
 pub use index_entries::{
     expiry_entries, ExpiryEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry,
@@ -40,7 +42,7 @@ pub use slot_bits::{has_slot, SlotBits};
 pub use state_section::{entries as state_entries, pack as state_pack, State};
 pub use transaction_index::{transaction_entries, TransactionEntry};
 pub(crate) use truncations::truncated_ranges;
-pub use window::filter::{dedup_without, filter_dedup, without_slots};
+pub use window::filter::{dedup_without, filter_dedup, filter_keys, without_slots};
 pub(crate) use window::verify_all;
 pub use window::{build, find_key, seal, Window};
 pub use window_header::Header;

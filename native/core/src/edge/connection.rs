@@ -109,17 +109,23 @@ pub(super) struct Lines {
     pub(super) request: Vec<u8>,
 }
 
-impl Lines {
+#[derive(Clone)]
+pub(super) enum RemainingBody {
+    Length(u64),
+    Chunked(Decoder),
+}
+
+impl RemainingBody {
     /// Decodes body bytes. Returns the bytes consumed, whether the body is complete, the decoded
     /// data, and any framing error.
     pub(super) fn take<'a>(&mut self, input: &'a [u8]) -> (usize, bool, Cow<'a, [u8]>, Option<Problem>) {
-        match &mut self.rest {
-            RemainingBody::Length(left) => {
+        match self {
+            Self::Length(left) => {
                 let take = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
                 *left -= take as u64;
                 (take, *left == 0, input[..take].into(), None)
             }
-            RemainingBody::Chunked(decoder) => {
+            Self::Chunked(decoder) => {
                 let mut decoded = Vec::new();
                 match decoder.decode(input, &mut decoded, usize::MAX) {
                     Ok(progress) => (progress.consumed, progress.done, decoded.into(), None),
@@ -129,14 +135,7 @@ impl Lines {
             }
         }
     }
-}
 
-pub(super) enum RemainingBody {
-    Length(u64),
-    Chunked(Decoder),
-}
-
-impl RemainingBody {
     /// Returns the bytes of `input` that belong to the body and whether it ends there, or `None` after
     /// a framing error.
     pub(super) fn skip(&mut self, input: &[u8]) -> Option<(usize, bool)> {
@@ -201,7 +200,7 @@ pub struct Connection {
     pub(super) held_from: Option<usize>,
     /// Whether the next request waits for held or forwarded responses.
     pub(super) is_blocked: bool,
-    /// Whether the next request is blocked because its slot has no leader.
+    /// Whether the next request is blocked until its slot has a leader or its keys are looked up.
     pub(super) awaits_leader: bool,
     /// When the wait for a leader began, or 0. Slot table changes do not reset it.
     pub(super) leaderless_ns: i64,
@@ -362,7 +361,13 @@ impl Connection {
         })
     }
 
-    /// Returns true if a request waits for a slot leader. [`Edge::release`] retries it.
+    /// Blocks the next request until the driver has looked up its idempotency keys.
+    pub(super) fn await_key_lookup(&mut self) -> Served {
+        (self.is_blocked, self.awaits_leader) = (true, true);
+        Served::Incomplete
+    }
+
+    /// Returns true if a request waits for a slot leader or a key lookup. [`Edge::release`] retries it.
     #[must_use]
     pub fn awaits_leader(&self) -> bool {
         self.awaits_leader && self.is_blocked

@@ -146,15 +146,18 @@ impl Log {
         let mut remember = None;
         if let Some(key) = record.idempotency_key {
             let (key, content) = (batch::key_hash(key), content_hash(record));
-            if let Some(known) = self.storage.dedup.keys.find(key, handle, now_ns) {
+            let scope = self.storage.key_scope(handle);
+            if let Some(known) = self.storage.dedup.find(scope, key, now_ns, &self.storage.clock)? {
                 if known.content != content {
                     return Err(conflict(known.offset));
                 }
                 self.storage.partitions.counters.duplicates += 1;
                 return Ok(stored(known.offset, known.append_ms, true));
             }
-            self.storage.dedup.keys.reserve(now_ns)?;
-            remember = Some((key, content));
+            if !is_admitted {
+                self.storage.dedup.reserve(scope, 1, now_ns)?;
+            }
+            remember = Some((key, scope.topic_id, content));
         }
         if let Some(SequenceCheck::Duplicate { base, append_ms }) =
             self.storage.partitions.check_sequence(handle, options.producer, 1, false)?
@@ -178,9 +181,17 @@ impl Log {
         };
         let (offset, append_ns) = self.add_to_batch(handle, record, topic_ttl, now_ns, options.producer)?;
         let append_ms = millis(append_ns);
-        if let Some((key, content)) = remember {
+        if let Some((key, topic_id, content)) = remember {
             let until_ns = append_ns + seconds(window_s);
-            self.storage.dedup.keys.insert(DedupEntry { key, handle, content, offset, append_ms, until_ns });
+            self.storage.dedup.keys.insert(DedupEntry {
+                key,
+                topic_id,
+                handle,
+                content,
+                offset,
+                append_ms,
+                until_ns,
+            });
         }
         if let Some(producer) = options.producer {
             self.storage.partitions.record_producer(handle, producer, 1, offset, append_ms);
@@ -208,6 +219,7 @@ impl Log {
         let (mut bytes, mut largest) = (0, 0);
         let mut trial = Builder::default();
         let mut keyed: HashMap<u128, u64> = HashMap::new();
+        let mut new_keys = 0;
         for (at, record) in records.iter().enumerate() {
             let handle = self.replication.leadership.choose_partition(
                 topic,
@@ -222,9 +234,10 @@ impl Log {
             }
             if let Some(key) = record.idempotency_key {
                 let (key, content) = (batch::key_hash(key), content_hash(record));
-                if let Some(known) =
-                    self.storage.dedup.keys.find(key, handle, now_ns).filter(|k| k.content != content)
-                {
+                let scope = self.storage.key_scope(handle);
+                let known = self.storage.dedup.find(scope, key, now_ns, &self.storage.clock)?;
+                new_keys += usize::from(known.is_none() && !keyed.contains_key(&key));
+                if let Some(known) = known.filter(|known| known.content != content) {
                     return Err(conflict(known.offset).at(format!("/messages/{at}")));
                 }
                 if *keyed.entry(key).or_insert(content) != content {
@@ -250,9 +263,7 @@ impl Log {
             &self.storage.topics,
             &self.storage.partitions,
         )?;
-        let new_keys =
-            keyed.keys().filter(|key| self.storage.dedup.keys.find(**key, handle, now_ns).is_none()).count();
-        self.storage.dedup.keys.reserve_many(new_keys, now_ns)?;
+        self.storage.dedup.reserve(self.storage.key_scope(handle), new_keys, now_ns)?;
         // A retry gets its original receipts, regardless of what has been appended since.
         let is_repeat = new_keys == 0 && records.iter().all(|record| record.idempotency_key.is_some());
         if !is_repeat {
@@ -320,7 +331,10 @@ impl Log {
             return Ok(receipt);
         }
         let keys = if verified.has_keys { batch::keyed(bytes, &mut Vec::new())? } else { Vec::new() };
-        if let Some(first) = self.storage.dedup.find_duplicate_batch(handle, &keys, count, now_ns)? {
+        let scope = self.storage.key_scope(handle);
+        if let Some(first) =
+            self.storage.dedup.find_duplicate_batch(scope, &keys, count, now_ns, &self.storage.clock)?
+        {
             let receipt = receipt(first.offset, first.append_ms, true);
             self.storage.partitions.counters.duplicates += 1;
             return Ok(receipt);
@@ -338,7 +352,7 @@ impl Log {
         };
         let restamped = uses_append_time.then(|| batch::with_timestamp(bytes, millis(now_ns))).transpose()?;
         let bytes = restamped.as_deref().unwrap_or(bytes);
-        self.storage.dedup.keys.reserve_many(keys.len(), now_ns)?;
+        self.storage.dedup.reserve(scope, keys.len(), now_ns)?;
         let receipt = receipt(0, 0, false);
         let total = ENVELOPE_LEN + bytes.len();
         let size = self.storage.memory.admitted_size(bytes, total);
@@ -397,10 +411,18 @@ impl Log {
         if let Some(producer) = producer {
             self.storage.partitions.record_producer(handle, producer, header.records_count, base, append_ms);
         }
-        let until_ns = now_ns + seconds(window_s);
+        let (topic_id, until_ns) = (scope.topic_id, now_ns + seconds(window_s));
         for Keyed { delta, key, content } in keys {
             let offset = base + u64::from(delta);
-            self.storage.dedup.keys.insert(DedupEntry { key, handle, content, offset, append_ms, until_ns });
+            self.storage.dedup.keys.insert(DedupEntry {
+                key,
+                topic_id,
+                handle,
+                content,
+                offset,
+                append_ms,
+                until_ns,
+            });
         }
         self.storage.partitions.counters.records += u64::from(count);
         self.storage.partitions.counters.value_bytes += bytes.len() as u64;

@@ -134,7 +134,7 @@ impl Log {
             self.retention.drop_purged(&self.storage.topics);
             let handles = freed.iter().copied().collect();
             self.storage.partitions.forget(&handles);
-            self.storage.dedup.keys.forget(&handles);
+            self.storage.dedup.forget(&handles);
             self.storage.partitions.release_handles(freed);
         }
     }

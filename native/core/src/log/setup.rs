@@ -8,7 +8,7 @@ pub struct Setup {
     pub memory_bytes_max: usize,
     /// Size of one memory chunk.
     pub chunk_bytes: usize,
-    /// Maximum number of tracked idempotency keys.
+    /// The memory for idempotency keys, as a number of keys that are not indexed on disk.
     pub dedup_keys_max: usize,
     /// Maximum number of topics, including deleted topics within their grace period.
     pub topics_max: usize,

@@ -8,7 +8,7 @@ use sprawl_core::batch;
 use sprawl_core::disk;
 use sprawl_core::log::Config;
 use sprawl_core::log::Producer;
-use sprawl_core::log::{Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex};
+use sprawl_core::log::{KeySearch, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex};
 use sprawl_core::problem::Code;
 use sprawl_core::slot_table::SlotTable;
 use std::collections::HashMap;
@@ -103,6 +103,10 @@ fn empty(disk_lsn: u64) -> Log {
     Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()))
 }
 
+fn index_keys(log: &mut Log, source: u64, value: &[u8], now_ns: i64) {
+    disk::key_entries(value).unwrap().for_each(|entry| log.storage.index_key(source, &entry, now_ns));
+}
+
 impl Node {
     fn new() -> Self {
         let mut node = Self {
@@ -131,10 +135,46 @@ impl Node {
         options: &Options,
     ) -> Result<(u64, bool), Code> {
         let index = self.log.topic(name(topic)).expect("topics are never lost");
-        let receipt =
-            self.log.publish(index, record, options, self.now_ns).map_err(|problem| problem.code)?;
+        let mut result = self.log.publish(index, record, options, self.now_ns);
+        if let Some(search) = self.log.storage.dedup.lookups.begin_search(self.now_ns) {
+            assert_eq!(result.unwrap_err().code, Code::Busy);
+            self.finish_search(search);
+            result = self.log.publish(index, record, options, self.now_ns);
+        }
         self.log.end_tick(self.now_ns);
-        Ok((receipt.offset, receipt.duplicate))
+        result.map(|receipt| (receipt.offset, receipt.duplicate)).map_err(|problem| problem.code)
+    }
+
+    fn publish_key(&mut self, topic: usize, key: &str) -> Result<(u64, bool), Code> {
+        let record = NewRecord { value: b"v", idempotency_key: Some(key.as_bytes()), ..NewRecord::default() };
+        self.publish(topic, &record, &Options::default())
+    }
+
+    fn read_indexes(&mut self, search: &mut KeySearch) {
+        let sources: Vec<_> = search.sources().collect();
+        self.each(6, |_, first_lsn, value| {
+            if sources.contains(&first_lsn) {
+                search.read(first_lsn, value).unwrap();
+            }
+        });
+    }
+
+    fn finish_search(&mut self, mut search: KeySearch) {
+        self.read_indexes(&mut search);
+        self.log.storage.dedup.lookups.finish_search(search, self.now_ns);
+    }
+
+    /// Requests the lookup of a key of the first topic, and begins the search.
+    fn begin_search(&mut self, key: &str) -> KeySearch {
+        let index = self.log.topic(name(0)).unwrap();
+        let (topic_id, dedup) = (self.log.topics().get(index).id, &mut self.log.storage.dedup);
+        assert!(dedup.request_lookups(topic_id, [batch::key_hash(key.as_bytes())], self.now_ns));
+        dedup.lookups.begin_search(self.now_ns).unwrap()
+    }
+
+    fn commit_and_seal(&mut self) {
+        self.commit();
+        self.seal();
     }
 
     fn stored(&self, offset: u64, content: u8) -> Stored {
@@ -218,6 +258,9 @@ impl Node {
         let built = disk::build(window.first_lsn, &parts, true, &[]).expect("and whole batches");
         assert_eq!(sealed.header, built.header);
         assert!(sealed.pairs.iter().zip(&built.pairs).all(|(a, b)| a.key == b.key && *a.value == *b.value));
+        for pair in sealed.pairs.iter().filter(|pair| pair.key[8] == 6) {
+            index_keys(&mut self.log, window.first_lsn, &pair.value, self.now_ns);
+        }
         self.windows.push((window.first_lsn, window.end_lsn, sealed));
         self.log.window_sealed(window.end_lsn);
     }
@@ -269,17 +312,7 @@ impl Node {
             self.log.storage.add_downtime(start_ns, end_ns);
         }
         let now_ns = self.now_ns;
-        self.each(6, |log, _, value| {
-            for entry in disk::key_entries(value).unwrap() {
-                log.storage.dedup.restore_key(
-                    &entry,
-                    now_ns,
-                    &log.storage.topics,
-                    &log.storage.partitions,
-                    &log.storage.clock,
-                );
-            }
-        });
+        self.each(6, |log, first_lsn, value| index_keys(log, first_lsn, value, now_ns));
         self.each(7, |log, first_lsn, value| {
             for entry in disk::producer_entries(value).unwrap() {
                 log.storage.restore_producer(first_lsn, &entry, &log.replication);
@@ -310,6 +343,7 @@ proptest! {
                 Op::Wait { seconds } => {
                     node.now_ns += seconds * SECOND;
                     node.ran_ns += seconds * SECOND;
+                    node.log.sweep(node.now_ns);
                 }
                 Op::Lapse { seconds } => {
                     node.log.storage.add_downtime(node.now_ns, node.now_ns + seconds * SECOND);
@@ -320,6 +354,86 @@ proptest! {
                 Op::Restart { is_clean, down_s } => node.restart(is_clean, down_s),
             }
         }
+    }
+}
+
+#[test]
+fn a_false_positive_stores_the_message_once() {
+    let mut node = Node::new();
+    node.publish_key(0, "a").unwrap();
+    node.commit_and_seal();
+    // Without its index, the fingerprint is as good as that of another key.
+    node.windows.clear();
+    assert_eq!(node.publish_key(0, "a"), Ok((1, false)));
+    assert_eq!(node.log.storage.dedup.lookups.false_positive_count, 1);
+    assert_eq!(node.publish_key(0, "a"), Ok((1, true)));
+    node.commit_and_seal();
+    assert_eq!(node.publish_key(0, "a"), Ok((1, true)));
+}
+
+#[test]
+fn a_search_that_missed_a_newer_index_is_repeated() {
+    let mut node = Node::new();
+    node.publish_key(0, "a").unwrap();
+    node.commit_and_seal();
+    let mut search = node.begin_search("a");
+    node.read_indexes(&mut search);
+    node.now_ns += 100 * SECOND;
+    let index = node.log.topic(name(0)).unwrap();
+    let record = NewRecord { value: b"v", idempotency_key: Some(b"a"), ..NewRecord::default() };
+    assert!(!node.log.publish(index, &record, &Options::default(), node.now_ns).unwrap().duplicate);
+    node.commit_and_seal();
+    node.log.storage.dedup.lookups.finish_search(search, node.now_ns);
+    assert_eq!(node.publish_key(0, "a"), Ok((1, true)));
+}
+
+#[test]
+fn a_key_in_an_unreadable_index_is_rejected_until_it_can_be_read() {
+    let mut node = Node::new();
+    node.publish_key(0, "a").unwrap();
+    node.commit_and_seal();
+    let mut search = node.begin_search("a");
+    search.fail(0);
+    node.log.storage.dedup.lookups.finish_search(search, node.now_ns);
+    assert_eq!([node.publish_key(0, "a"), node.publish_key(0, "b")], [Err(Code::Busy), Ok((1, false))]);
+    node.now_ns += SECOND;
+    node.log.sweep(node.now_ns);
+    assert_eq!(node.publish_key(0, "a"), Ok((0, true)));
+}
+
+#[test]
+fn indexed_keys_keep_their_window_when_it_is_shortened() {
+    let mut node = Node::new();
+    node.publish_key(1, "a").unwrap();
+    node.log.put_topic(name(1), &Config { dedup_window_s: 1, ..Config::default() }, node.now_ns).unwrap();
+    node.commit_and_seal();
+    node.now_ns += 600 * SECOND - 1;
+    assert_eq!(node.publish_key(1, "a"), Ok((0, true)));
+    node.now_ns += 1;
+    assert_eq!(node.publish_key(1, "a"), Ok((1, false)));
+}
+
+#[test]
+fn a_topic_that_fills_its_share_does_not_block_another() {
+    for (is_sealing, disk_bytes_max, expected) in
+        [(false, 1 << 20, 89), (true, 1 << 20, 1_600), (true, 56 * 900, 800)]
+    {
+        let mut node = Node::new();
+        node.log.storage.dedup.set_disk_bytes_max(disk_bytes_max);
+        let mut count = 0;
+        while node.publish_key(0, &count.to_string()).is_ok() {
+            count += 1;
+            if is_sealing && count % 10 == 0 {
+                node.commit_and_seal();
+            }
+        }
+        assert!((expected..=expected * 9 / 8).contains(&count), "{count} keys");
+        assert_eq!(node.publish_key(0, "new"), Err(Code::TooManyRequests));
+        assert!((88..=90).contains(&node.log.storage.dedup.used_percent()));
+        assert_eq!([node.publish_key(0, "0"), node.publish_key(1, "0")], [Ok((0, true)), Ok((0, false))]);
+        node.now_ns += 100 * SECOND;
+        node.log.sweep(node.now_ns);
+        assert_eq!(node.publish_key(0, "new"), Ok((count, false)));
     }
 }
 

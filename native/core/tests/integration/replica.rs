@@ -328,8 +328,27 @@ impl Node {
         let built = disk::build(window.first_lsn, &parts, true, &[]).expect("all of it is whole");
         assert_eq!(sealed.header, built.header, "keyed at {:?}", window.keyed);
         assert!(sealed.pairs.iter().zip(&built.pairs).all(|(a, b)| a.key == b.key && *a.value == *b.value));
+        for pair in sealed.pairs.iter().filter(|pair| pair.key[8] == 6) {
+            for entry in disk::key_entries(&pair.value).unwrap() {
+                self.log.storage.index_key(window.first_lsn, &entry, self.log.now_ns());
+            }
+        }
         self.windows.push((window.first_lsn, window.end_lsn, sealed));
         self.log.window_sealed(window.end_lsn);
+    }
+
+    /// Returns the offset of a remembered idempotency key, after a disk lookup if it needs one.
+    fn offset_of_key(&mut self, handle: u32, key: u8, now_ns: i64) -> Option<u64> {
+        let (scope, key) = (self.log.storage.key_scope(handle), batch::key_hash(&[b'k', key]));
+        loop {
+            let storage = &mut self.log.storage;
+            if let Ok(found) = storage.dedup.find(scope, key, now_ns, &storage.clock) {
+                return found.map(|found| found.offset);
+            }
+            let mut search = storage.dedup.lookups.begin_search(now_ns).expect("it was requested");
+            self.each(6, |_, first_lsn, value| drop(search.read(first_lsn, value)));
+            self.log.storage.dedup.lookups.finish_search(search, now_ns);
+        }
     }
 
     /// Recovers from the windows, then replays the unindexed tail.
@@ -381,16 +400,10 @@ impl Node {
             }
         });
         assert_eq!(self.log.storage.finish_restore(&[], &self.corrupt_lsns, &self.log.replication), None);
-        self.each(6, |log, _, value| {
-            for entry in disk::key_entries(value).unwrap() {
-                log.storage.dedup.restore_key(
-                    &entry,
-                    now_ns,
-                    &log.storage.topics,
-                    &log.storage.partitions,
-                    &log.storage.clock,
-                );
-            }
+        self.each(6, |log, first_lsn, value| {
+            disk::key_entries(value)
+                .unwrap()
+                .for_each(|entry| log.storage.index_key(first_lsn, &entry, now_ns));
         });
         self.each(7, |log, first_lsn, value| {
             for entry in disk::producer_entries(value).unwrap() {
@@ -571,6 +584,10 @@ impl World {
             ..NewRecord::default()
         };
         let options = Options { partition: Some(number), producer, ..Options::default() };
+        if let Some(key) = key {
+            let handle = node.log.topics().get(index).handles.as_slice()[number as usize];
+            node.offset_of_key(handle, key, self.now_ns);
+        }
         let receipt = match node.log.publish(index, &record, &options, self.now_ns) {
             Ok(receipt) => receipt,
             // An earlier batch was truncated. A real client would start a new epoch.
@@ -861,10 +878,8 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
             let readable = node.log.partitions().readable(handle);
             known.insert(format!("{id:x}-{number}: {low}..{end}, seen to {visible}, {readable} to read"));
             for key in 0..6_u8 {
-                if let Some(found) =
-                    node.log.storage.dedup.keys.find(batch::key_hash(&[b'k', key]), handle, now_ns)
-                {
-                    known.insert(format!("{id:x}-{number}: key {key} at {}", found.offset));
+                if let Some(offset) = node.offset_of_key(handle, key, now_ns) {
+                    known.insert(format!("{id:x}-{number}: key {key} at {offset}"));
                 }
             }
             for producer in 1..3 {
@@ -2004,7 +2019,7 @@ fn replicas_remove_expired_idempotency_keys() {
     }
     world.heal();
     let counts =
-        |world: &World| world.nodes.iter().map(|node| node.log.storage.dedup.keys.len()).collect::<Vec<_>>();
+        |world: &World| world.nodes.iter().map(|node| node.log.storage.dedup.key_count()).collect::<Vec<_>>();
     // The third node has only just received everything.
     assert!(counts(&world)[..2].iter().all(|count| (5..20).contains(count)), "{:?}", counts(&world));
     world.now_ns += 100 * SECOND;
@@ -2021,9 +2036,11 @@ fn followers_keep_keys_for_the_leaders_dedup_window() {
         sweep(&mut world);
         world.now_ns += 100 * SECOND;
         let known = |node: &mut Node| {
-            let known =
-                |key| node.log.storage.dedup.keys.find_anywhere(batch::key_hash(&[b'k', key]), world.now_ns);
-            (0..10_u8).filter(|key| known(*key).is_some()).count()
+            let index = node.log.topic(NAMES[2].as_bytes()).unwrap();
+            let handles = node.log.topics().get(index).handles.as_slice().to_vec();
+            let is_known =
+                |key: &u8| handles.iter().any(|at| node.offset_of_key(*at, *key, world.now_ns).is_some());
+            (0..10_u8).filter(is_known).count()
         };
         let counts = world.nodes.iter_mut().map(known).collect::<Vec<_>>();
         assert_eq!(counts, [10; NODES], "away for {away_s} s");

@@ -9,10 +9,12 @@ import pytest
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import find_message
+from sprawl.broker.messages.publish import Record, publish_local
+from sprawl.broker.operations.requests import PublishRecord
 from sprawl.errors import DiskFull, NotFound
 from sprawl.log.checkpoint import checkpointer
 from sprawl.log.checkpoint import publisher_ids as publisher_ids_module
-from sprawl.log.checkpoint.records import dedup_states
+from sprawl.log.checkpoint.records import dedup_states, imported_dedup_states
 from sprawl.log.index import windows as windows_module
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore
@@ -22,8 +24,8 @@ from tests.unit.log.publishing import put
 
 WINDOW = 600 * SECOND
 """The default deduplication period."""
-KEYS_MAX = 100
-"""The capacity of the test engine's idempotency key table."""
+KEYS_MAX = 89
+"""The number of keys that one topic can have in the test engine's memory."""
 QUIET = 90 * SECOND
 """The idle time before a window is removed."""
 
@@ -216,20 +218,114 @@ async def test_full_disk_during_a_dedup_checkpoint_aborts_cleaning_without_block
     assert await storage.tier.stop()
 
 
-async def test_full_key_table_survives_a_restart_and_rejects_new_keys(
-    directory: Path,
-) -> None:
+async def test_sealing_frees_the_memory_of_keys(directory: Path) -> None:
     storage = opened(directory, 1)
     for number in range(KEYS_MAX):
         assert (await put(storage, "a", f"{number}"))["offset"] == number
     assert (await put(storage, "a", "one more"))["code"] == "too_many_requests"
+    assert (await put(storage, "b", "one more"))["offset"] == 0
     await storage.tier.evict_memory()
-    storage = await crashed(storage)
-    assert (await put(storage, "a", "one more"))["code"] == "too_many_requests"
-    for number in range(KEYS_MAX):
-        assert (await put(storage, "a", f"{number}"))["duplicate"]
-    storage.now_ns += WINDOW
     assert (await put(storage, "a", "one more"))["offset"] == KEYS_MAX
+    storage = await crashed(storage)
+    for number in range(KEYS_MAX):
+        again = await put(storage, "a", f"{number}")
+        assert (again["offset"], again["duplicate"]) == (number, True)
+    assert await storage.tier.stop()
+
+
+@in_each_stage
+async def test_dedup_period_ends_on_time_without_a_restart(directory: Path, age: Age) -> None:
+    storage = opened(directory, 1)
+    await put(storage, "other", "in the first window")
+    await storage.tier.evict_memory()
+    if age is in_a_window_that_is_gone:
+        storage.engine.topic_put("other", {"retention": {"age_s": 60}})
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    first, known_until_ns = await put(storage, "short", "k"), storage.now_ns + WINDOW
+    await age(storage)
+    storage.now_ns = known_until_ns - 1
+    assert await put(storage, "short", "k") == first | {"duplicate": True}
+    assert (await put(storage, "short", "k", "b"))["code"] == "idempotency_conflict"
+    assert (await put(storage, "other", "in the first window"))["duplicate"]
+    storage.now_ns += 1
+    assert not (await put(storage, "short", "k", "b"))["duplicate"]
+    assert await storage.tier.stop()
+
+
+async def test_a_long_window_keeps_only_its_own_keys_on_disk(directory: Path) -> None:
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topic_put("long", {"retention": {"age_s": 60}, "dedup_window_s": 86_400})
+    first = await put(storage, "long", "k")
+    for number in range(50):
+        await put(storage, "short", f"{number}")
+    await in_a_window_that_is_gone(storage)
+    ((_, before),) = storage.tier.store.state.sizes(b"known:")
+    storage.now_ns += WINDOW
+    await storage.tier.maintain()
+    ((_, after),) = storage.tier.store.state.sizes(b"known:")
+    assert before - after == 50 * 56
+    for _ in range(2):
+        assert await put(storage, "long", "k") == first | {"duplicate": True}
+        storage = await crashed(storage)
+    assert await storage.tier.stop()
+
+
+async def test_a_key_in_a_corrupt_checkpoint_is_rejected_and_new_keys_are_not(
+    directory: Path,
+) -> None:
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    await put(storage, "short", "k")
+    await in_a_window_that_is_gone(storage)
+    ((name, value),) = storage.tier.store.state.items(b"known:")
+    await storage.tier.committer.put_states({name: CORRUPTORS["flipped"](value)})
+    assert "index cannot be read" in (await put(storage, "short", "k"))["detail"]
+    assert (await put(storage, "short", "new"))["offset"] == 1
+    assert await storage.tier.stop()
+
+
+async def test_a_checkpoint_with_the_values_of_several_windows_is_searched(
+    directory: Path,
+) -> None:
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    for number in range(40):
+        await put(storage, "short", f"{number}")
+        if number % 4 == 3:
+            await storage.tier.evict_memory()
+    await in_a_window_that_is_gone(storage)
+    saved = dict(storage.tier.store.state.items(b"known:"))
+    imported = imported_dedup_states(saved.values(), storage.now_ns)
+    await storage.tier.committer.put_states(imported, list(saved))
+    storage = await crashed(storage)
+    assert [(await put(storage, "short", f"{n}"))["offset"] for n in range(41)] == list(range(41))
+    assert await storage.tier.stop()
+
+
+async def test_an_operation_waits_for_the_lookup_of_its_key(directory: Path) -> None:
+    storage = opened(directory, 1)
+
+    class Listener:
+        """Commits and looks up keys on request."""
+
+        def when_synced(self, _mark: int, callback: Callable[[bool], None], _patient: bool) -> None:
+            storage.schedule_tick()
+            callback(True)
+
+        def after_key_lookup(self, callback: Callable[[], None]) -> None:
+            storage.tier.key_lookups.on_finished = callback
+            storage.tier.key_lookups.start()
+
+    disk = DiskWaits()
+    disk.attach(Listener())  # type: ignore[arg-type]
+    batch = Record("a", None, b"v", (), idempotency_key="k").encode(storage.now_ns)
+    for _ in range(2):
+        request = PublishRecord("a", batch, None, "k")
+        await publish_local(storage.engine, disk, request, storage.now_ns)
+        await storage.tier.evict_memory()
+    counters = storage.engine.stats()["counters"]
+    assert [counters[name] for name in ("messages_received", "dedup_lookups")] == [1, 1]
     assert await storage.tier.stop()
 
 

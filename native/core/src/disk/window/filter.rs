@@ -1,5 +1,5 @@
 //! Removes dropped slots from a window's index, without reading the log.
-use super::super::dedup_index::{key_entries, producer_entries, KEY_ENTRY_LEN, PRODUCER_ENTRY_LEN};
+use super::super::dedup_index::{key_entries, producer_entries, KeyEntry, KEY_ENTRY_LEN, PRODUCER_ENTRY_LEN};
 use super::super::index_entries::{expiry_entries, PartitionEntries, SlotEntries};
 use super::super::index_keys::{put, Key, Section, HEAD_LEN};
 use super::super::{has_slot, state_section, transaction_entries, Corruption, Header, SlotBits};
@@ -79,21 +79,29 @@ pub fn dedup_without(value: &[u8], partitions: &BTreeSet<(u64, u16)>) -> Result<
 
 /// Like [`dedup_without`], keeping the entries whose topic id and partition pass `keep`.
 pub fn filter_dedup(value: &[u8], keep: impl Fn(u64, u16) -> bool) -> Result<Option<Vec<u8>>, Corruption> {
-    let (section, size, owners): (_, _, Vec<_>) = if value.get(1) == Some(&(Section::Keys as u8)) {
-        (Section::Keys, KEY_ENTRY_LEN, key_entries(value)?.map(|it| (it.topic_id, it.partition)).collect())
-    } else {
-        let owners = producer_entries(value)?.map(|it| (it.topic_id, it.partition));
-        (Section::Producers, PRODUCER_ENTRY_LEN, owners.collect())
-    };
-    let entries = value[HEAD_LEN..].chunks_exact(size).zip(owners);
-    let body: Vec<u8> = entries
-        .filter(|(_, (topic_id, number))| keep(*topic_id, *number))
-        .flat_map(|(entry, _)| entry)
-        .copied()
-        .collect();
-    Ok((!body.is_empty()).then(|| {
+    if value.get(1) == Some(&(Section::Keys as u8)) {
+        return filter_keys(value, |entry| keep(entry.topic_id, entry.partition));
+    }
+    let are_kept = producer_entries(value)?.map(|entry| keep(entry.topic_id, entry.partition));
+    Ok(filter_entries(value, Section::Producers, PRODUCER_ENTRY_LEN, are_kept))
+}
+
+/// Returns a value of section 6 with the entries that pass `keep`, or `None` if there are none.
+pub fn filter_keys(value: &[u8], keep: impl Fn(&KeyEntry) -> bool) -> Result<Option<Vec<u8>>, Corruption> {
+    Ok(filter_entries(value, Section::Keys, KEY_ENTRY_LEN, key_entries(value)?.map(|entry| keep(&entry))))
+}
+
+fn filter_entries(
+    value: &[u8],
+    section: Section,
+    size: usize,
+    are_kept: impl Iterator<Item = bool>,
+) -> Option<Vec<u8>> {
+    let entries = value[HEAD_LEN..].chunks_exact(size).zip(are_kept);
+    let body = entries.filter_map(|(entry, is_kept)| is_kept.then_some(entry)).collect::<Vec<_>>().concat();
+    (!body.is_empty()).then(|| {
         let mut tail = Tail::new(HEAD_LEN + body.len());
         let range = put(&mut tail, section, body.len() / size, body.len(), |out| out.copy_from_slice(&body));
         tail.chunk().bytes()[range].to_vec()
-    }))
+    })
 }

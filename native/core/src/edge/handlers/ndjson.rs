@@ -92,8 +92,11 @@ impl Edge {
         if let Some(served) = self.split_lines(connection, input, now_ns, out) {
             return served;
         }
+        if self.lines_await_keys(connection, input, LINES_CHUNK_BYTES, now_ns) {
+            return connection.await_key_lookup();
+        }
         let State::Lines(lines) = &mut connection.state else { return Served::Incomplete };
-        let (consumed, done, data, lost) = lines.take(&input[..input.len().min(LINES_CHUNK_BYTES)]);
+        let (consumed, done, data, lost) = lines.rest.take(&input[..input.len().min(LINES_CHUNK_BYTES)]);
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
         let mut rest = &*data;
@@ -162,7 +165,7 @@ impl Edge {
             connection.is_blocked = true;
             return Some(Served::Incomplete);
         }
-        let (consumed, done, data, lost) = lines.take(&input[..input.len().min(SPLIT_CHUNK_BYTES)]);
+        let (consumed, done, data, lost) = lines.rest.take(&input[..input.len().min(SPLIT_CHUNK_BYTES)]);
         let whole = last_line_end(&data).map_or(0, |at| at + 1);
         let whole = if done { data.len() } else { whole };
         let mut body = Vec::new();

@@ -141,17 +141,19 @@ impl Edge {
                 return served;
             }
         }
-        connection.requests += 1;
         let is_legacy = matches!(fast_route, Some(FastRoute::LegacyPublish));
-        connection.is_legacy = is_legacy;
         let exchange = Exchange {
             head,
             now_ns,
             address: connection.address,
             sticky: connection.id,
-            number: connection.requests,
+            number: connection.requests + 1,
             is_legacy,
         };
+        if self.request_awaits_keys(&exchange, fast_route.as_ref(), body) {
+            return connection.await_key_lookup();
+        }
+        (connection.requests, connection.is_legacy) = (exchange.number, is_legacy);
         let step = match fast_route {
             // The driver decides which paths accept a WebSocket.
             Some(FastRoute::Fetch(_)) | None if head.upgrade_websocket => {
@@ -206,20 +208,29 @@ impl Edge {
         let State::Chunked { decoder, body, bound, .. } = &mut connection.state else {
             return Ok(Served::Incomplete);
         };
+        let (decoder_before, length_before) = (decoder.clone(), body.len());
         let progress = decoder.decode(input, body, *bound).map_err(HttpError::problem)?;
         if !progress.done {
             return Ok(Served::Next(progress.consumed));
         }
         let done = std::mem::replace(&mut connection.state, State::Request);
-        let State::Chunked { head, body, .. } = done else { return Ok(Served::Incomplete) };
-        let head = head::parse(&head).map_err(HttpError::problem)?.expect("it was parsed before");
+        let State::Chunked { head: head_bytes, mut body, bound, .. } = done else {
+            return Ok(Served::Incomplete);
+        };
+        let head = head::parse(&head_bytes).map_err(HttpError::problem)?.expect("it was parsed before");
         let fast_route = route(&head).filter(|_| connection.is_hot);
         if matches!(fast_route, Some(FastRoute::LegacyPublish)) {
             if let Some(denied) = access_check::check_chunked(connection, &head, &body, progress.consumed) {
                 return Ok(denied);
             }
         }
-        Ok(self.dispatch(connection, &head, fast_route, &body, progress.consumed, now_ns, out))
+        let served = self.dispatch(connection, &head, fast_route, &body, progress.consumed, now_ns, out);
+        if connection.awaits_leader() {
+            // It waits for a key lookup. The last input is not consumed, and is decoded again.
+            body.truncate(length_before);
+            connection.state = State::Chunked { head: head_bytes, decoder: decoder_before, body, bound };
+        }
+        Ok(served)
     }
 }
 

@@ -1,6 +1,5 @@
-//! The table of idempotency keys.
+//! The table of the idempotency keys that are not indexed on disk yet.
 
-use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet, HashTable};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,6 +9,9 @@ use std::hash::{BuildHasher, RandomState};
 /// after a pause from paying for all of them.
 const EXPIRED_MORE_COUNT: usize = 8;
 
+/// Memory is released when the expiry heap has this many times more items than there are keys.
+const STALE_FACTOR: usize = 4;
+
 /// Number of hash table shards, one per byte value.
 const TABLES_COUNT: usize = 256;
 
@@ -18,6 +20,8 @@ const TABLES_COUNT: usize = 256;
 pub struct DedupEntry {
     /// Hash of the key.
     pub key: u128,
+    /// Id of the topic.
+    pub topic_id: u64,
     /// Partition handle.
     pub handle: u32,
     /// Hash of key, headers and value.
@@ -30,15 +34,16 @@ pub struct DedupEntry {
     pub until_ns: i64,
 }
 
-/// The node's idempotency keys, each kept for its topic's deduplication window.
+/// Idempotency keys with their receipts, each kept until it is indexed on disk or expires.
 pub struct Keys {
     /// Sharded by one byte of the hash, because resizing a table blocks publishes.
     tables: Box<[HashTable<DedupEntry>]>,
     count: usize,
-    /// Min-heap of (expiry, key, partition). Windows differ by topic, so insertion order is not
-    /// expiry order.
-    by_end: BinaryHeap<Reverse<(i64, u128, u32)>>,
-    count_max: usize,
+    /// Min-heap of (expiry, table hash). Windows differ by topic, so insertion order is not expiry
+    /// order. It also has stale items, of keys that were removed or extended.
+    by_end: BinaryHeap<Reverse<(i64, u64)>>,
+    /// The number of keys by topic id.
+    counts: HashMap<u64, usize>,
     /// Secret seed that keeps clients from choosing colliding keys.
     seed: u64,
 }
@@ -56,11 +61,21 @@ fn table_of(hash: u64) -> usize {
 }
 
 impl Keys {
-    /// An empty table of at most `count_max` keys.
-    #[must_use]
-    pub fn new(count_max: usize) -> Self {
+    pub(super) fn new() -> Self {
         let tables = vec![HashTable::new(); TABLES_COUNT].into_boxed_slice();
-        Self { tables, count: 0, by_end: BinaryHeap::new(), count_max, seed: RandomState::new().hash_one(0) }
+        let seed = RandomState::new().hash_one(0);
+        Self { tables, count: 0, by_end: BinaryHeap::new(), counts: HashMap::new(), seed }
+    }
+
+    /// Returns the number of keys of one topic.
+    pub(super) fn count_of(&self, topic_id: u64) -> usize {
+        self.counts.get(&topic_id).copied().unwrap_or_default()
+    }
+
+    /// Returns the allocated bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let tables: usize = self.tables.iter().map(HashTable::allocation_size).sum();
+        tables + self.by_end.capacity() * size_of::<(i64, u64)>()
     }
 
     /// Returns the number of tracked keys.
@@ -91,42 +106,17 @@ impl Keys {
         self.tables[table_of(hash)].find(hash, known).copied()
     }
 
-    /// Ensures that there is capacity for one more key.
-    ///
-    /// # Errors
-    /// `too_many_requests` if the table is full. Unexpired keys are never evicted.
-    pub fn reserve(&mut self, now_ns: i64) -> Result<(), Problem> {
-        self.reserve_many(1, now_ns)
-    }
-
-    /// Like [`Keys::reserve`], for `count` keys.
-    pub fn reserve_many(&mut self, count: usize, now_ns: i64) -> Result<(), Problem> {
-        let room = self.count_max.saturating_sub(count);
-        self.expire(now_ns, (count + EXPIRED_MORE_COUNT).max(self.count.saturating_sub(room)));
-        // Replicated keys can exceed the limit. That must not block a publish without keys.
-        if count == 0 || self.count + count <= self.count_max {
-            return Ok(());
-        }
-        let bound = self.count_max;
-        Err(Problem::new(
-            Code::TooManyRequests,
-            format!("the idempotency key table is full (dedup_keys_max is {bound}); retry after the deduplication window or publish without a key"),
-        ))
-    }
-
-    /// Inserts a key after a successful [`Keys::reserve`].
+    /// Inserts a key that has no unexpired entry in its partition.
     pub fn insert(&mut self, entry: DedupEntry) {
-        self.by_end.push(Reverse((entry.until_ns, entry.key, entry.handle)));
         let seed = self.seed;
         let hash = table_hash(seed, entry.key);
+        self.by_end.push(Reverse((entry.until_ns, hash)));
         self.tables[table_of(hash)].insert_unique(hash, entry, |e| table_hash(seed, e.key));
         self.count += 1;
+        *self.counts.entry(entry.topic_id).or_default() += 1;
     }
 
     /// Inserts a key read from the log. If a partition has the key twice, the later record wins.
-    ///
-    /// The limit is not enforced, so acknowledged keys are never lost. New keys are rejected until
-    /// there is capacity.
     pub fn restore(&mut self, entry: DedupEntry, now_ns: i64) {
         if entry.until_ns <= now_ns {
             return;
@@ -137,20 +127,36 @@ impl Keys {
             Some(known) if known.offset >= entry.offset => {}
             Some(known) => {
                 *known = entry;
-                self.by_end.push(Reverse((entry.until_ns, entry.key, entry.handle)));
+                self.by_end.push(Reverse((entry.until_ns, hash)));
             }
             None => self.insert(entry),
         }
     }
 
-    /// Removes the key of a truncated record.
-    pub(crate) fn remove(&mut self, key: u128, handle: u32, offset: u64) {
-        let same = |e: &DedupEntry| e.key == key && e.handle == handle && e.offset == offset;
-        let hash = table_hash(self.seed, key);
-        if let Ok(slot) = self.tables[table_of(hash)].find_entry(hash, same) {
-            slot.remove();
-            self.count -= 1;
+    /// Removes and returns the key of a record that was truncated or indexed.
+    pub(crate) fn remove(&mut self, key: u128, handle: u32, offset: u64) -> Option<DedupEntry> {
+        let is_same = |e: &DedupEntry| e.key == key && e.handle == handle && e.offset == offset;
+        let removed = self.take(table_hash(self.seed, key), is_same)?;
+        if self.by_end.len() > STALE_FACTOR * self.count + TABLES_COUNT {
+            let seed = self.seed;
+            for table in &mut self.tables {
+                table.shrink_to(2 * table.len(), |e| table_hash(seed, e.key));
+            }
+            self.rebuild_heap();
         }
+        Some(removed)
+    }
+
+    fn take(&mut self, hash: u64, is_same: impl Fn(&DedupEntry) -> bool) -> Option<DedupEntry> {
+        let (entry, _) = self.tables[table_of(hash)].find_entry(hash, is_same).ok()?.remove();
+        self.count -= 1;
+        super::subtract(&mut self.counts, entry.topic_id, 1);
+        Some(entry)
+    }
+
+    fn rebuild_heap(&mut self) {
+        let entries = self.tables.iter().flatten();
+        self.by_end = entries.map(|e| Reverse((e.until_ns, table_hash(self.seed, e.key)))).collect();
     }
 
     /// Extends all keys that are live at `start_ns` by the length of the downtime
@@ -160,56 +166,54 @@ impl Keys {
         for entry in self.tables.iter_mut().flatten() {
             entry.until_ns = entry.until_ns.saturating_add((end_ns - start_ns).max(0));
         }
-        self.by_end = self.tables.iter().flatten().map(|e| Reverse((e.until_ns, e.key, e.handle))).collect();
+        self.rebuild_heap();
     }
 
-    /// Extends the keys of the given partitions to their new deduplication windows. Never shortens
-    /// an entry.
-    pub(crate) fn extend(&mut self, windows_s: &HashMap<u32, u64>, until_ns: impl Fn(i64, u64) -> i64) {
+    /// Extends the keys of the given topics to their new deduplication windows. `until_ns` maps an
+    /// append time and a window in seconds to the expiry time. Never shortens an entry.
+    pub(super) fn extend(&mut self, windows_s: &HashMap<u64, u64>, until_ns: impl Fn(i64, u64) -> i64) {
         for entry in self.tables.iter_mut().flatten() {
-            let Some(&window_s) = windows_s.get(&entry.handle) else { continue };
-            let later_ns = until_ns(entry.append_ms, window_s);
+            let Some(&window_s) = windows_s.get(&entry.topic_id) else { continue };
+            let later_ns = until_ns(entry.append_ms * 1_000_000, window_s);
             if later_ns > entry.until_ns {
                 entry.until_ns = later_ns;
-                self.by_end.push(Reverse((later_ns, entry.key, entry.handle)));
+                self.by_end.push(Reverse((later_ns, table_hash(self.seed, entry.key))));
             }
         }
     }
 
     /// Removes the keys of purged partitions.
-    pub fn forget(&mut self, handles: &HashSet<u32>) {
+    pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
         if !self.is_empty() {
             self.retain(|entry| !handles.contains(&entry.handle));
-            self.by_end.retain(|Reverse((_, _, handle))| !handles.contains(handle));
         }
     }
 
     fn retain(&mut self, stays: impl Fn(&DedupEntry) -> bool) {
-        self.tables.iter_mut().for_each(|table| table.retain(|entry| stays(entry)));
-        self.count = self.tables.iter().map(HashTable::len).sum();
+        for table in &mut self.tables {
+            for entry in table.extract_if(|entry| !stays(entry)) {
+                self.count -= 1;
+                super::subtract(&mut self.counts, entry.topic_id, 1);
+            }
+        }
     }
 
-    /// Removes slightly more than `count` expired keys ahead of replicated keys, which bypass
-    /// [`Keys::reserve`].
-    pub(crate) fn expire_for_replicated(&mut self, count: usize, now_ns: i64) {
+    /// Removes slightly more than `count` expired keys, before `count` keys are added.
+    pub(crate) fn expire_ahead_of(&mut self, count: usize, now_ns: i64) {
         self.expire(now_ns, count + EXPIRED_MORE_COUNT);
     }
 
     /// Removes up to `count_max` expired keys.
     pub(crate) fn expire(&mut self, now_ns: i64, count_max: usize) {
         let mut count = 0;
-        while let Some(&Reverse((until, key, handle))) = self.by_end.peek() {
+        while let Some(&Reverse((until, hash))) = self.by_end.peek() {
             if until > now_ns || count == count_max {
                 break;
             }
             self.by_end.pop();
-            let same = |e: &DedupEntry| e.key == key && e.handle == handle && e.until_ns == until;
-            let hash = table_hash(self.seed, key);
-            if let Ok(slot) = self.tables[table_of(hash)].find_entry(hash, same) {
-                slot.remove();
-                self.count -= 1;
-                count += 1;
-            }
+            let seed = self.seed;
+            let is_same = |e: &DedupEntry| e.until_ns == until && table_hash(seed, e.key) == hash;
+            count += usize::from(self.take(hash, is_same).is_some());
         }
     }
 }
@@ -220,84 +224,63 @@ mod tests {
 
     use crate::batch::key_hash;
 
+    fn entry(number: u64, offset: u64, until_ns: i64) -> DedupEntry {
+        let key = key_hash(&number.to_le_bytes());
+        DedupEntry { key, topic_id: 9, handle: 0, content: 1, offset, append_ms: 0, until_ns }
+    }
+
     #[test]
-    fn restored_keys_may_exceed_the_limit_and_keep_their_window() {
-        let mut keys = Keys::new(1);
-        let entry = |name: &[u8], offset, until_ns| DedupEntry {
-            key: key_hash(name),
-            handle: 0,
-            content: 1,
-            offset,
-            append_ms: 0,
-            until_ns,
-        };
-        for known in [entry(b"a", 4, 50), entry(b"b", 5, 60), entry(b"a", 6, 70), entry(b"a", 4, 50)] {
+    fn the_later_of_two_restored_records_wins_and_keeps_its_window() {
+        let mut keys = Keys::new();
+        for known in [entry(1, 4, 50), entry(2, 5, 60), entry(1, 6, 70), entry(1, 4, 50)] {
             keys.restore(known, 0);
         }
-        keys.restore(entry(b"over", 7, 10), 10);
-        assert_eq!((keys.len(), keys.find(key_hash(b"a"), 0, 0)), (2, Some(entry(b"a", 6, 70))));
-        assert_eq!(keys.reserve(50).unwrap_err().code, Code::TooManyRequests);
+        keys.restore(entry(3, 7, 10), 10);
+        let (first, second) = (entry(1, 0, 0).key, entry(2, 0, 0).key);
+        assert_eq!((keys.len(), keys.find(first, 0, 0)), (2, Some(entry(1, 6, 70))));
+        assert_eq!((keys.find(first, 1, 0), keys.find_anywhere(first, 0)), (None, Some(entry(1, 6, 70))));
         keys.extend_by_downtime(55, 1_055);
-        assert!(keys.find(key_hash(b"b"), 0, 1_059).is_some() && keys.reserve(1_059).is_err());
-        assert_eq!(keys.find(key_hash(b"b"), 0, 1_060), None);
-        assert_eq!(keys.reserve(1_070), Ok(()));
+        assert!(keys.find(second, 0, 1_059).is_some());
+        assert_eq!(keys.find(second, 0, 1_060), None);
     }
 
     #[test]
-    fn reserve_removes_expired_keys_incrementally() {
-        let mut keys = Keys::new(1_000);
-        let entry = |number: u64, until_ns| DedupEntry {
-            key: key_hash(&number.to_le_bytes()),
-            handle: 0,
-            content: 1,
-            offset: number,
-            append_ms: 0,
-            until_ns,
-        };
-        (0..1_000).for_each(|number| keys.insert(entry(number, 10)));
-        keys.reserve(10).unwrap();
-        assert_eq!(keys.len(), 1_000 - 1 - EXPIRED_MORE_COUNT);
+    fn expired_keys_are_removed_incrementally() {
+        let mut keys = Keys::new();
+        keys.insert(entry(5_000, 0, 1_000));
+        (0..1_000).for_each(|number| keys.insert(entry(number, number, 10)));
+        keys.expire_ahead_of(1, 10);
+        assert_eq!(keys.len(), 1_000 - EXPIRED_MORE_COUNT);
         // An expired key can be reused even before it is removed.
-        for again in [entry(998, 20), entry(999, 20)] {
-            assert_eq!(keys.find(again.key, 0, 10), None);
-            keys.insert(again);
-            assert_eq!(keys.find(again.key, 0, 10), Some(again));
-        }
-        keys.reserve_many(500, 10).unwrap();
-        assert!(keys.len() <= 500);
-        keys.reserve_many(998, 10).unwrap();
-        assert_eq!(keys.reserve_many(999, 10).unwrap_err().code, Code::TooManyRequests);
-        assert_eq!((keys.len(), keys.find(entry(999, 20).key, 0, 19)), (2, Some(entry(999, 20))));
+        let again = entry(999, 1_000, 20);
+        assert_eq!(keys.find(again.key, 0, 10), None);
+        keys.insert(again);
+        keys.expire_ahead_of(1_000, 10);
+        assert_eq!((keys.len(), keys.count_of(9), keys.find(again.key, 0, 19)), (2, 2, Some(again)));
         // Downtime does not revive expired keys.
-        keys.insert(entry(1, 15));
-        keys.extend_by_downtime(15, 1_000);
-        assert_eq!((keys.len(), keys.find(entry(1, 15).key, 0, 15)), (2, None));
+        keys.extend_by_downtime(20, 1_000);
+        assert_eq!((keys.len(), keys.count_of(9), keys.find(again.key, 0, 20)), (1, 1, None));
     }
 
     #[test]
-    fn a_long_window_does_not_keep_keys_of_a_short_one() {
-        let mut keys = Keys::new(2);
-        for (name, until_ns) in [(b"a", 1000), (b"b", 10)] {
-            keys.reserve(0).unwrap();
-            let key = key_hash(name);
-            keys.insert(DedupEntry { key, handle: 0, content: 1, offset: 4, append_ms: 0, until_ns });
+    fn memory_is_released_when_keys_are_indexed() {
+        let mut keys = Keys::new();
+        (0..50_000).for_each(|number| keys.insert(entry(number, number, 10)));
+        let full_bytes = keys.bytes();
+        for number in 1_000..50_000 {
+            keys.remove(entry(number, 0, 0).key, 0, number).unwrap();
         }
-        keys.reserve(10).unwrap();
-        assert_eq!((keys.len(), keys.find_anywhere(key_hash(b"a"), 10).is_some()), (1, true));
+        assert!(keys.bytes() < full_bytes / 4, "{} of {full_bytes} bytes", keys.bytes());
     }
 
     #[test]
-    fn full_key_table_rejects_until_keys_expire() {
-        let mut keys = Keys::new(1);
-        let key = key_hash(b"k");
-        let entry = DedupEntry { key, handle: 3, content: 1, offset: 4, append_ms: 0, until_ns: 100 };
-        keys.reserve(0).unwrap();
-        keys.insert(entry);
-        assert_eq!(keys.find(key, 3, 99), Some(entry));
-        assert_eq!((keys.find(key, 2, 99), keys.find_anywhere(key, 99)), (None, Some(entry)));
-        assert_eq!(keys.reserve(99).unwrap_err().code, Code::TooManyRequests);
-        assert_eq!(keys.find(key, 3, 100), None);
-        keys.reserve(100).unwrap();
-        assert!(keys.is_empty());
+    fn removed_keys_leave_the_expiry_heap() {
+        let mut keys = Keys::new();
+        for number in 0..10_000 {
+            let added = entry(number, number, 10);
+            keys.insert(added);
+            assert_eq!(keys.remove(added.key, 0, number), Some(added));
+        }
+        assert!(keys.is_empty() && keys.counts.is_empty() && keys.by_end.len() <= TABLES_COUNT + 1);
     }
 }

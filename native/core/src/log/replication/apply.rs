@@ -155,10 +155,11 @@ impl Log {
             // window may have just grown.
             until_ns = until_ns.max(self.storage.clock.now_ns() + seconds(window_s));
         }
-        self.storage.dedup.keys.expire_for_replicated(keys.len(), self.storage.clock.now_ns());
+        self.storage.dedup.keys.expire_ahead_of(keys.len(), self.storage.clock.now_ns());
         for Keyed { delta, key, content } in keys {
             let offset = base + u64::from(delta);
-            let known = DedupEntry { key, handle, content, offset, append_ms, until_ns };
+            let known =
+                DedupEntry { key, topic_id: envelope.topic_id, handle, content, offset, append_ms, until_ns };
             self.storage.dedup.keys.restore(known, self.storage.clock.now_ns());
         }
         if let Some(producer) = Producer::of(&header).filter(|_| !envelope.is_control()) {
@@ -292,14 +293,10 @@ impl Log {
             })
             .unwrap_or_default();
         let window_s = record.config.dedup_window_s;
-        if let Some(index) =
-            known.filter(|it| self.storage.topics.get(*it).config().dedup_window_s < window_s)
-        {
+        if known.is_some_and(|it| self.storage.topics.get(it).config().dedup_window_s < window_s) {
             // Batches in other slots may have arrived before this record. Their leader used the new
             // window.
-            self.storage
-                .dedup
-                .extend_dedup_windows(self.storage.topics.get(index).handles.as_slice(), window_s);
+            self.storage.dedup.extend_dedup_window(record.id, window_s);
         }
         self.restore_topic(record);
         self.storage.partitions.recount_expiry(batches, &self.storage.topics, &mut self.storage.memory);

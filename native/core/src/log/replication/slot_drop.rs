@@ -98,7 +98,7 @@ impl Log {
         let handles: HashSet<u32> = handles.into_iter().collect();
         self.storage.partitions.expiry.forget_in_memory(&handles);
         self.storage.partitions.forget(&handles);
-        self.storage.dedup.keys.forget(&handles);
+        self.storage.dedup.forget(&handles);
         Ok(partitions)
     }
 }

@@ -191,7 +191,7 @@ impl Storage {
     /// `disk_behind`. A full disk, an oversize batch and a possible duplicate are left to
     /// [`Log::publish_batch`].
     pub fn check_write_backlog(&mut self, header: &Header) -> Result<(), Problem> {
-        if header.producer_id >= 0 || !self.dedup.keys.is_empty() {
+        if header.producer_id >= 0 || self.dedup.key_count() > 0 {
             return Ok(());
         }
         let size = header.length;

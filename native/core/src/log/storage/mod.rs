@@ -178,7 +178,7 @@ impl Storage {
     pub fn add_downtime(&mut self, start_ns: i64, end_ns: i64) {
         let start_ns = self.clock.downtime.add(start_ns, end_ns);
         if start_ns < end_ns {
-            self.dedup.keys.extend_by_downtime(start_ns, end_ns);
+            self.dedup.extend_by_downtime(start_ns, end_ns);
         }
     }
 

@@ -1,0 +1,85 @@
+//! Moves idempotency keys from memory to the indexes on disk, and looks them up there.
+use super::Engine;
+use crate::errors::to_py;
+use crate::slice::View;
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use sprawl_core::{batch, disk, log};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct KeySearch {
+    inner: Mutex<log::KeySearch>,
+}
+
+impl KeySearch {
+    fn lock(&self) -> MutexGuard<'_, log::KeySearch> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[pymethods]
+impl KeySearch {
+    fn sources(&self) -> Vec<u64> {
+        self.lock().sources().collect()
+    }
+
+    fn wants(&self, source: u64, first: u128, last: u128) -> bool {
+        self.lock().wants(source, first, last)
+    }
+
+    fn read(&self, py: Python<'_>, source: u64, value: View) -> PyResult<(u128, u128)> {
+        let value: &[u8] = &value;
+        py.detach(|| self.lock().read(source, value)).map_err(|corruption| to_py(corruption.into()))
+    }
+
+    fn fail(&self, source: u64) {
+        self.lock().fail(source);
+    }
+}
+
+#[pymethods]
+impl Engine {
+    fn index_keys(&self, source: u64, value: View, now_ns: i64) -> PyResult<()> {
+        let entries = disk::key_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let storage = &mut self.lock().edge.log.storage;
+        entries.for_each(|entry| storage.index_key(source, &entry, now_ns));
+        Ok(())
+    }
+
+    fn without_expired_keys<'py>(
+        &self,
+        py: Python<'py>,
+        value: View,
+        now_ns: i64,
+    ) -> PyResult<Option<Bound<'py, PyBytes>>> {
+        let indexed = &self.lock().edge.log.storage.dedup.indexed;
+        let kept = disk::filter_keys(&value, |entry| indexed.may_contain(entry.topic_id, entry.key, now_ns));
+        Ok(kept.map_err(|corruption| to_py(corruption.into()))?.map(|kept| PyBytes::new(py, &kept)))
+    }
+
+    fn set_key_index_bytes_max(&self, bytes_max: usize) {
+        self.lock().edge.log.storage.dedup.set_disk_bytes_max(bytes_max);
+    }
+
+    fn awaits_key_lookup(&self, topic: &str, key: &str, now_ns: i64) -> bool {
+        let log = &mut self.lock().edge.log;
+        let Some(index) = log.topic(topic.as_bytes()) else { return false };
+        let (topic_id, now_ns) = (log.topics().get(index).id, log.storage.clock.advance(now_ns));
+        log.storage.dedup.request_lookups(topic_id, [batch::key_hash(key.as_bytes())], now_ns)
+    }
+
+    fn has_key_lookups(&self) -> bool {
+        self.lock().edge.log.storage.dedup.lookups.is_pending()
+    }
+
+    fn begin_key_search(&self, now_ns: i64) -> Option<KeySearch> {
+        let search = self.lock().edge.log.storage.dedup.lookups.begin_search(now_ns)?;
+        Some(KeySearch { inner: Mutex::new(search) })
+    }
+
+    fn finish_key_search(&self, search: &KeySearch, now_ns: i64) {
+        let search = std::mem::take(&mut *search.lock());
+        self.lock().edge.log.storage.dedup.lookups.finish_search(search, now_ns);
+    }
+}

@@ -1,0 +1,81 @@
+"""Delete deduplication checkpoints when they expire, and trim those that stay for long.
+
+A checkpoint is kept for the longest deduplication window of any topic. Without trimming, one topic
+with a window of a day would keep the keys of all other topics on disk for a day.
+"""
+
+import asyncio
+from functools import partial
+from itertools import groupby
+from typing import Final
+
+from sprawl._native import Engine
+from sprawl.clock import SECOND_NS
+from sprawl.limits import DEDUP_VALUES_PUT_MAX
+from sprawl.log.checkpoint.records import DEDUP_STATE, DedupState, dedup_state_of
+from sprawl.log.store.committer import Committer
+from sprawl.log.store.index_store import Section
+from sprawl.log.store.read_pool import RunInPool
+from sprawl.log.store.state_store import StateStore
+
+# A checkpoint is trimmed at this age, just after the default window, and whenever its age doubles.
+_FIRST_TRIM_AGE_NS: Final = 630 * SECOND_NS
+# No further checkpoint is trimmed in a round that has read this many values.
+_TRIMMED_VALUES_MAX: Final = 512
+
+
+class DedupExpiry:
+    """Frees the disk space of expired idempotency keys and producer sequences."""
+
+    def __init__(
+        self, store: StateStore, engine: Engine, committer: Committer, run: RunInPool
+    ) -> None:
+        self._store: Final = store
+        self._engine: Final = engine
+        self._committer: Final = committer
+        self._run_in_pool: Final = run
+        self._next_trim_age_ns: dict[DedupState, int] = {}
+
+    async def run(self, now_ns: int) -> None:
+        """Run one round. Nothing else may rewrite checkpoints meanwhile. Raises LogDamaged."""
+        since_ns = self._engine.remembered_since(now_ns)
+        checkpoints = await self._run_in_pool(self._list_checkpoints)
+        expired = [one for one in checkpoints if one.newest_ns < since_ns]
+        if names := [name for one in expired for name in checkpoints.pop(one)]:
+            await self._committer.put_states({}, names)
+        ages = self._next_trim_age_ns = {
+            one: self._next_trim_age_ns.get(one, _FIRST_TRIM_AGE_NS)
+            for one in checkpoints
+            if one.section == Section.KEYS
+        }
+        values_count = 0
+        for one, age_ns in ages.items():
+            if values_count < _TRIMMED_VALUES_MAX and self._has_age(one, age_ns, now_ns):
+                while self._has_age(one, ages[one], now_ns):
+                    ages[one] *= 2
+                names = checkpoints[one]
+                values_count += len(names)
+                for at in range(0, len(names), DEDUP_VALUES_PUT_MAX):
+                    await self._trim(names[at : at + DEDUP_VALUES_PUT_MAX], now_ns)
+
+    def _list_checkpoints(self) -> dict[DedupState, list[bytes]]:
+        groups = groupby(self._store.names(DEDUP_STATE), dedup_state_of)
+        return {checkpoint: list(names) for checkpoint, names in groups}
+
+    def _has_age(self, checkpoint: DedupState, age_ns: int, now_ns: int) -> bool:
+        newest_ns = checkpoint.newest_ns
+        return self._engine.kept_until(newest_ns, newest_ns + age_ns) <= now_ns
+
+    async def _trim(self, names: list[bytes], now_ns: int) -> None:
+        states, deletes = {}, []
+        for name, value in await self._run_in_pool(partial(self._read, names)):
+            if (kept := self._engine.without_expired_keys(value, now_ns)) is None:
+                deletes.append(name)
+            elif len(kept) < len(value):
+                states[name] = kept
+            await asyncio.sleep(0)
+        if states or deletes:
+            await self._committer.put_states(states, deletes)
+
+    def _read(self, names: list[bytes]) -> list[tuple[bytes, bytes]]:
+        return [(name, value) for name in names if (value := self._store.get(name))]
