@@ -1,9 +1,9 @@
 """Drop slots from a running node's log, when they move away or a snapshot replaces them.
 
 One transaction commits a drop: it stores the floors and deletes the slots' state records. The
-indexes are filtered afterwards, and recovery finishes that after a crash. Maintenance is suspended
-meanwhile, because the engine no longer agrees with the old indexes. ``cleanup.reclaim`` frees
-the space later.
+indexes and deduplication checkpoints are filtered afterwards, and recovery finishes that after a
+crash. Maintenance is suspended meanwhile, because the engine no longer agrees with the old indexes.
+``cleanup.reclaim`` frees the space later.
 """
 
 import asyncio
@@ -12,12 +12,12 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from sprawl._native import Replicas, dedup_without_partitions
+from sprawl._native import Replicas
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import DISK_FULL_RETRY_S, STATES_PUT_MAX
 from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, WATERMARK_STATE
+from sprawl.log.checkpoint.dropped_partitions import dropped_partitions_state, removal_transactions
 from sprawl.log.checkpoint.records import (
-    DEDUP_STATE,
     sequence_states,
     start_offset_states,
     subscription_states,
@@ -123,6 +123,9 @@ class SlotDropper:
                 await self._commit_drop(
                     slots, partitions, {**states, **floor_states(slots, floor_lsn)}
                 )
+                removals = removal_transactions(log.store.state)
+                while changes := await log.pool.run(partial(next, removals, None)):
+                    await self._put_states(*changes)
                 for at, window in enumerate(log.windows.all):
                     if window.first_lsn < floor_lsn:
                         await self._remove_slots_from_index(at, bitmap)
@@ -214,14 +217,7 @@ def checkpoint_changes(
         *horizon_changes(horizons, {})[1],
         *(name for slot in slots for name in _keys_of_slot(store, slot)),
     ]
-    dedup, states = dict(store.items(DEDUP_STATE)), {}
-    filtered = dedup_without_partitions(list(dedup.values()), list(partitions))
-    for (name, old), new in zip(dedup.items(), filtered, strict=True):
-        if new is None:
-            deletes.append(name)
-        elif new != old:
-            states[name] = new
-    return states, deletes
+    return dropped_partitions_state(partitions), deletes
 
 
 def _keys_of_slot(store: StateStore, slot: int) -> Iterator[bytes]:

@@ -25,6 +25,7 @@ from sprawl.log.catalogue.manifest_records import (
     window_ends,
 )
 from sprawl.log.catalogue.segments import Catalogue, unapplied_states
+from sprawl.log.checkpoint.dropped_partitions import removal_transactions
 from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.node_time import load_time, time_state
 from sprawl.log.checkpoint.records import (
@@ -270,12 +271,16 @@ def _restore_windows(
     return {key: record for key, record in (subscriptions | later).items() if record is not None}
 
 
-def _restore_dedup(engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int) -> KeySources:
+def _restore_dedup(
+    engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int
+) -> KeySources:
     """Restore the idempotency keys and producer sequences used for deduplication.
 
     Call this after adding all downtime intervals, which do not count towards the deduplication
     period, and before the first publish.
     """
+    for changes in removal_transactions(store.state):
+        store.state.put(*changes)
     since_ns = engine.remembered_since(now_ns)
     key_sources = KeySources(engine, store)
     saved: dict[int, list[bytes]] = {}

@@ -29,14 +29,7 @@ async def test_recovery_that_ignores_the_floor_is_detected(replicas, monkeypatch
 
 
 async def test_deduplication_against_a_dropped_slot_is_detected(replicas, monkeypatch):
-    changes = slot_drop.checkpoint_changes
-
-    def keep_keys(*arguments):
-        states, deletes = changes(*arguments)
-        kept = {name: value for name, value in states.items() if not name.startswith(b"known:")}
-        return kept, [name for name in deletes if not name.startswith(b"known:")]
-
-    monkeypatch.setattr(slot_drop, "checkpoint_changes", keep_keys)
+    monkeypatch.setattr(slot_drop, "dropped_partitions_state", lambda _partitions: {})
     with pytest.raises(AssertionError):
         await test_slot_drop.test_checkpoints_of_deleted_windows_are_dropped(replicas)
 

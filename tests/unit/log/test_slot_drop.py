@@ -6,6 +6,7 @@ import pytest
 
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.errors import Unavailable
+from sprawl.log import slot_drop
 from sprawl.log.checkpoint.records import load_subscriptions, subscription_states
 from sprawl.log.recovery.lost_entries import corruption_state
 from tests.support.storage.local import NOW, SECOND, copy_after_each_transaction
@@ -110,6 +111,17 @@ async def test_checkpoints_of_deleted_windows_are_dropped(pair):
     follower.replicas.lead(ALL, [], follower.now_ns)
     receipt = await put(follower, "gone", "key-0")
     assert (receipt["offset"], receipt["duplicate"]) == (0, False)
+
+
+async def test_recovery_finishes_removing_keys_from_checkpoints(pair, monkeypatch):
+    _, follower = pair
+    await follower.tier.maintenance.deleter.delete(follower.tier.windows.all[0])
+    monkeypatch.setattr(slot_drop, "removal_transactions", lambda _store: iter(()))
+    await follower.drop()
+    await follower.restart()
+    assert follower.tier.store.state.get(b"dropped_partitions") is None
+    follower.replicas.lead(ALL, [], follower.now_ns)
+    assert not (await put(follower, "gone", "key-0"))["duplicate"]
 
 
 @pytest.mark.parametrize("is_reclaimed", [False, True])
