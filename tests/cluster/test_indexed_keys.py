@@ -38,7 +38,9 @@ def test_retries_get_their_receipts_from_any_node(nodes, storage):
     lost = cluster.pop(1)
     lost.kill()
     for node in cluster:
-        until(lambda node=node: not {row["leader"] for row in slot_rows(node)} & {lost.name, None, ""})
+        until(
+            lambda node=node: not {row["leader"] for row in slot_rows(node)} & {lost.name, None, ""}
+        )
     for node in cluster:
         retry_through(node)
     for topic in FORMATS:

@@ -63,6 +63,7 @@ impl Engine {
             ("route_cache_size", log.routes.len() as u64),
             ("route_cache_capacity", log.routes.capacity() as u64),
             ("dedup_keys", log.storage.dedup.key_count() as u64),
+            ("dedup_excess_producers", log.storage.dedup.excess_producers.count() as u64),
             ("dedup_memory_bytes", log.storage.dedup.bytes() as u64),
             ("dedup_capacity_used_percent", log.storage.dedup.used_percent() as u64),
             ("buffered_bytes", inner.edge.buffered() as u64),

@@ -7,6 +7,8 @@ from datetime import timedelta
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
+from tests.support.api.keyed_publishes import keyed_batch
+from tests.support.api.tiers import to_disk
 from tests.support.kafka.nodes import connect, http
 from tests.support.kafka.wire import (
     FETCH,
@@ -152,6 +154,25 @@ def test_sequences_are_deduplicated_ordered_and_fenced(wire, topic):
     results = [wire.produce(topic, batch(b"x", producer=(7, *one))) for one in sent]
     outcomes = [one.error_code.name if one.error_code else one.base_offset for one in results]
     assert outcomes == [0, 1, 0, "out_of_order_sequence_number", 2, "invalid_producer_epoch"]
+
+
+@pytest.mark.medium
+def test_a_retry_is_recognized_after_thousands_of_other_producers(node, wire, topic):
+    retried = batch(b"x", producer=(0, 0, 0))
+    assert wire.produce(topic, retried).base_offset == 0
+    others = b"".join(batch(b"y", producer=(number, 0, 0)) for number in range(1, 6_000))
+    headers = {"Content-Type": "application/x-sprawl-batch"}
+    path = f"/v1/topics/{topic}/messages?partition=0"
+    http(node, "POST", path, content=others, headers=headers)
+    assert wire.produce(topic, retried).base_offset == 0
+    assert wire.produce(topic, batch(b"z")).base_offset == 6_000
+
+
+@pytest.mark.medium
+def test_a_batch_waits_for_the_disk_lookup_of_its_idempotency_key(node, wire, topic):
+    assert wire.produce(topic, keyed_batch("k")).base_offset == 0
+    to_disk(node, topic)
+    assert [wire.produce(topic, keyed_batch(key)).base_offset for key in "kl"] == [0, 1]
 
 
 @pytest.mark.parametrize("retried", [(0, 1, 2), (1, 2)], ids=["leader changed", "state expired"])

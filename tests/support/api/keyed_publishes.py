@@ -73,7 +73,9 @@ def legacy(node: NodeProcess, topic: str, keys: Sequence[str]) -> list[Receipt]:
     return _pipelined(node, [request("POST", "/publish", body) for body in bodies])
 
 
-def json_batch(node: NodeProcess, topic: str, keys: Sequence[str], query: str = "") -> list[Receipt]:
+def json_batch(
+    node: NodeProcess, topic: str, keys: Sequence[str], query: str = ""
+) -> list[Receipt]:
     body = json.dumps({"messages": list(map(_message, keys))})
     return list(map(_receipt, _post(node, topic, body, JSON, query).json()["results"]))
 

@@ -166,6 +166,7 @@ impl Log {
             return Ok(stored(base, append_ms, true));
         }
         if !is_admitted {
+            self.storage.reserve_producer(handle, options.producer, now_ns)?;
             self.storage.admit(
                 topic,
                 handle,
@@ -194,7 +195,7 @@ impl Log {
             });
         }
         if let Some(producer) = options.producer {
-            self.storage.partitions.record_producer(handle, producer, 1, offset, append_ms);
+            self.storage.record_producer(handle, producer, 1, offset, append_ms);
         }
         self.storage.partitions.counters.records += 1;
         self.storage.partitions.counters.value_bytes += record.value.len() as u64;
@@ -354,6 +355,9 @@ impl Log {
         let bytes = restamped.as_deref().unwrap_or(bytes);
         self.storage.dedup.reserve(scope, keys.len(), now_ns)?;
         let receipt = receipt(0, 0, false);
+        if !IS_TRANSACTIONAL {
+            self.storage.reserve_producer(handle, producer, now_ns)?;
+        }
         let total = ENVELOPE_LEN + bytes.len();
         let size = self.storage.memory.admitted_size(bytes, total);
         self.storage.admit(
@@ -409,7 +413,7 @@ impl Log {
         }
         let append_ms = millis(now_ns);
         if let Some(producer) = producer {
-            self.storage.partitions.record_producer(handle, producer, header.records_count, base, append_ms);
+            self.storage.record_producer(handle, producer, header.records_count, base, append_ms);
         }
         let (topic_id, until_ns) = (scope.topic_id, now_ns + seconds(window_s));
         for Keyed { delta, key, content } in keys {

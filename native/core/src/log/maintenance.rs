@@ -35,6 +35,9 @@ impl Log {
         {
             return true;
         }
+        if self.storage.evict_idle_producers(now_ns) {
+            return true;
+        }
         let mut looked = 0;
         while let Some(topic) = self.retention.next_to_sweep() {
             if looked >= SWEPT_PARTITIONS_MAX {

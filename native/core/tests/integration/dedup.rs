@@ -8,7 +8,9 @@ use sprawl_core::batch;
 use sprawl_core::disk;
 use sprawl_core::log::Config;
 use sprawl_core::log::Producer;
-use sprawl_core::log::{KeySearch, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex};
+use sprawl_core::log::{
+    KeySearch, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex, IDLE_PRODUCERS_MAX,
+};
 use sprawl_core::problem::Code;
 use sprawl_core::slot_table::SlotTable;
 use std::collections::HashMap;
@@ -73,6 +75,7 @@ struct Stored {
 
 struct Node {
     log: Log,
+    keys_max: usize,
     disk: Vec<u8>,
     windows: Vec<(u64, u64, disk::Window)>,
     downtime: Vec<(i64, i64)>,
@@ -89,11 +92,11 @@ fn name(topic: usize) -> &'static [u8] {
     [&b"short"[..], b"long"][topic]
 }
 
-fn empty(disk_lsn: u64) -> Log {
+fn empty(disk_lsn: u64, dedup_keys_max: usize) -> Log {
     let setup = Setup {
         memory_bytes_max: 1024 * 1024,
         chunk_bytes: 64 * 1024,
-        dedup_keys_max: 100,
+        dedup_keys_max,
         topics_max: 10,
         seed: disk_lsn + 1,
         auto_create: true,
@@ -104,13 +107,20 @@ fn empty(disk_lsn: u64) -> Log {
 }
 
 fn index_keys(log: &mut Log, source: u64, value: &[u8], now_ns: i64) {
-    disk::key_entries(value).unwrap().for_each(|entry| log.storage.index_key(source, &entry, now_ns));
+    for entry in disk::key_entries(value).unwrap() {
+        log.storage.index_key(source, &entry, now_ns);
+    }
 }
 
 impl Node {
     fn new() -> Self {
+        Self::with_capacity(100)
+    }
+
+    fn with_capacity(keys_max: usize) -> Self {
         let mut node = Self {
-            log: empty(0),
+            log: empty(0, keys_max),
+            keys_max,
             disk: Vec::new(),
             windows: Vec::new(),
             downtime: Vec::new(),
@@ -148,6 +158,17 @@ impl Node {
     fn publish_key(&mut self, topic: usize, key: &str) -> Result<(u64, bool), Code> {
         let record = NewRecord { value: b"v", idempotency_key: Some(key.as_bytes()), ..NewRecord::default() };
         self.publish(topic, &record, &Options::default())
+    }
+
+    /// Publishes the first batch of a producer to the first topic.
+    fn publish_as(&mut self, id: i64) -> Result<(u64, bool), Code> {
+        let options =
+            Options { producer: Some(Producer { id, epoch: 0, sequence: 0 }), ..Options::default() };
+        let result = self.publish(0, &NewRecord { value: b"n", ..NewRecord::default() }, &options);
+        if id % 500 == 0 {
+            self.commit_and_seal();
+        }
+        result
     }
 
     fn read_indexes(&mut self, search: &mut KeySearch) {
@@ -286,7 +307,7 @@ impl Node {
             let built = disk::build(sealed, &[&self.disk[sealed as usize..]], true, &[]);
             self.windows.push((sealed, end, built.expect("what was synced is whole")));
         }
-        self.log = empty(end);
+        self.log = empty(end, self.keys_max);
         self.each(4, |log, _, value| {
             for (key, state) in disk::state_entries(value).unwrap() {
                 log.restore_topic(&TopicRecord::decode(key, state.unwrap()).unwrap());
@@ -435,6 +456,37 @@ fn a_topic_that_fills_its_share_does_not_block_another() {
         node.log.sweep(node.now_ns);
         assert_eq!(node.publish_key(0, "new"), Ok((count, false)));
     }
+}
+
+#[test]
+fn a_retry_is_recognized_after_many_other_producers() {
+    let mut node = Node::with_capacity(100_000);
+    for id in 0..12_000 {
+        assert_eq!(node.publish_as(id), Ok((id as u64, false)));
+    }
+    node.now_ns += 599 * SECOND;
+    for _ in 0..2 {
+        while node.log.sweep(node.now_ns) {}
+        assert_eq!(node.publish_as(1), Ok((1, true)));
+        assert_eq!(node.log.storage.dedup.excess_producers.count(), 12_000 - IDLE_PRODUCERS_MAX);
+        node.restart(true, 5_000);
+    }
+    node.now_ns += 61 * SECOND;
+    while node.log.sweep(node.now_ns) {}
+    assert_eq!(node.log.storage.dedup.excess_producers.count(), 0);
+    assert_eq!([node.publish_as(11_999), node.publish_as(1)], [Ok((11_999, true)), Ok((12_000, false))]);
+}
+
+#[test]
+fn too_many_producers_block_only_the_new_producers_of_their_topic() {
+    let mut node = Node::new();
+    let count = (0..5_000).take_while(|id| node.publish_as(*id).is_ok()).count();
+    assert_eq!(count, IDLE_PRODUCERS_MAX + 44);
+    assert_eq!([node.publish_as(9_999), node.publish_as(1)], [Err(Code::TooManyRequests), Ok((1, true))]);
+    assert_eq!(node.publish_key(1, "a"), Ok((0, false)));
+    node.now_ns += 601 * SECOND;
+    while node.log.sweep(node.now_ns) {}
+    assert_eq!(node.publish_as(9_999), Ok((count as u64, false)));
 }
 
 #[test]

@@ -401,9 +401,9 @@ impl Node {
         });
         assert_eq!(self.log.storage.finish_restore(&[], &self.corrupt_lsns, &self.log.replication), None);
         self.each(6, |log, first_lsn, value| {
-            disk::key_entries(value)
-                .unwrap()
-                .for_each(|entry| log.storage.index_key(first_lsn, &entry, now_ns));
+            for entry in disk::key_entries(value).unwrap() {
+                log.storage.index_key(first_lsn, &entry, now_ns);
+            }
         });
         self.each(7, |log, first_lsn, value| {
             for entry in disk::producer_entries(value).unwrap() {

@@ -9,6 +9,7 @@ mod fingerprints;
 pub(super) mod indexed;
 pub(super) mod keys;
 pub(super) mod lookups;
+pub(super) mod producer_eviction;
 pub(super) mod producers;
 
 use super::clock::{millis, seconds, LogClock};
@@ -24,6 +25,7 @@ use hashbrown::{HashMap, HashSet};
 use indexed::IndexedKeys;
 use keys::{DedupEntry, Keys};
 use lookups::{KeyLookups, Lookup};
+use producer_eviction::{ExcessProducers, KEYS_PER_PRODUCER};
 use std::collections::VecDeque;
 
 /// Maximum batches per [`Deduplicator::unindexed`] call, which blocks publishes.
@@ -65,6 +67,8 @@ pub struct Deduplicator {
     pub indexed: IndexedKeys,
     /// The disk lookups of indexed keys.
     pub lookups: KeyLookups,
+    /// The producers that count towards the capacity.
+    pub excess_producers: ExcessProducers,
     /// Publishes that were rejected because their topic had used up its share of the capacity.
     pub rejected_count: u64,
     /// The memory for keys, in fingerprints.
@@ -86,6 +90,7 @@ impl Deduplicator {
             keys: Keys::new(),
             indexed: IndexedKeys::new(),
             lookups: KeyLookups::default(),
+            excess_producers: ExcessProducers::default(),
             rejected_count: 0,
             capacity: keys_max.saturating_mul(FINGERPRINTS_PER_KEY),
             disk_capacity: usize::MAX,
@@ -109,7 +114,8 @@ impl Deduplicator {
 
     /// Returns the capacity in use, in fingerprints.
     fn used(&self) -> usize {
-        self.keys.len() * FINGERPRINTS_PER_KEY + self.indexed.count()
+        let in_memory = self.keys.len() + self.excess_producers.count() * KEYS_PER_PRODUCER;
+        in_memory * FINGERPRINTS_PER_KEY + self.indexed.count()
     }
 
     /// Returns the percentage in use of the memory or the disk space for keys, whichever is higher.
@@ -134,11 +140,13 @@ impl Deduplicator {
         self.keys.expire_ahead_of(count, now_ns);
         let (in_memory, indexed) =
             (self.keys.count_of(scope.topic_id), self.indexed.count_of(scope.topic_id));
+        let producers = self.excess_producers.count_of(scope.topic_id);
         // The limit applies to the last of the keys, as if they were published one by one.
         let fits = |key_cost: usize, used: usize, capacity: usize| {
             let added = (count - 1) * key_cost;
             let free = capacity.saturating_sub(used + added);
-            in_memory * key_cost + indexed + added < free.saturating_mul(FREE_CAPACITY_FACTOR)
+            (in_memory + producers * KEYS_PER_PRODUCER) * key_cost + indexed + added
+                < free.saturating_mul(FREE_CAPACITY_FACTOR)
         };
         let resource = if !fits(FINGERPRINTS_PER_KEY, self.used(), self.capacity) {
             "memory"
@@ -149,7 +157,7 @@ impl Deduplicator {
         };
         self.rejected_count += 1;
         let detail = format!(
-            "the topic has {} idempotency keys, and {count} more would exceed its share of this node's {resource} for keys; retry later, lower its dedup_window_s, or publish without a key",
+            "the topic has used up its share of this node's {resource} for deduplication, with {} idempotency keys and {producers} short-lived producer ids; retry later, lower its dedup_window_s, or reuse producers",
             in_memory + indexed
         );
         Err(Problem::new(Code::TooManyRequests, detail))
@@ -324,6 +332,9 @@ impl Deduplicator {
     pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
         self.keys.forget(handles);
         self.lookups.invalidate_all();
+        for &handle in handles {
+            self.excess_producers.remove(handle);
+        }
     }
 
     /// Applies the windows that were extended since the last call, and removes some expired keys.

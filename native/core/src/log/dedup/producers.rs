@@ -6,9 +6,8 @@ use crate::problem::{Code, Problem};
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 
-/// Maximum producers tracked per partition. The least recently used is evicted, unless it has an
-/// open transaction.
-pub const PRODUCERS_MAX: usize = 4096;
+/// The most recently used producers of a partition that are kept however long they are idle.
+pub const IDLE_PRODUCERS_MAX: usize = 4096;
 
 /// The producer id, epoch and sequence by which a batch is deduplicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +45,8 @@ struct State {
     window: VecDeque<Stored>,
     /// A crash may have lost later batches, so a jump in the sequence is accepted.
     may_have_lost: bool,
+    /// Its last batch was part of a transaction.
+    is_transactional: bool,
 }
 
 /// A producer's state before a batch, kept for rollback.
@@ -66,6 +67,8 @@ impl ProducerSnapshot {
 pub struct Producers {
     states: HashMap<i64, State>,
     uses: u64,
+    /// The number of producers after the last eviction.
+    kept_count: usize,
 }
 
 /// The result of checking a batch's producer sequence.
@@ -163,19 +166,37 @@ impl Producers {
         }
     }
 
-    /// Evicts the least recently used producer that is not pinned, if `id` would exceed the limit.
-    #[inline]
-    pub(crate) fn make_room(&mut self, id: i64, is_pinned: impl Fn(i64) -> bool) {
-        if self.states.len() < PRODUCERS_MAX || self.states.contains_key(&id) {
-            return;
+    /// Returns the number of producers.
+    pub(crate) fn count(&self) -> usize {
+        self.states.len()
+    }
+
+    /// Returns whether enough producers are new to amortize the scan of [`Producers::evict`].
+    pub(crate) fn is_eviction_due(&self) -> bool {
+        self.states.len() > self.kept_count.max(IDLE_PRODUCERS_MAX) / 4 * 5
+    }
+
+    /// Evicts the producers beyond [`IDLE_PRODUCERS_MAX`] that cannot need deduplication: those
+    /// without a batch since `since_ms`, and those whose transaction has ended. The coordinator
+    /// rejects a retry from an ended transaction.
+    pub(crate) fn evict(&mut self, since_ms: i64, has_open_transaction: impl Fn(i64) -> bool) {
+        if self.states.len() > IDLE_PRODUCERS_MAX {
+            let mut uses: Vec<u64> = self.states.values().map(|state| state.used).collect();
+            let (_, &mut oldest_kept, _) = uses.select_nth_unstable(self.states.len() - IDLE_PRODUCERS_MAX);
+            self.states.retain(|id, state| {
+                let is_recent = state.window.back().is_some_and(|batch| batch.append_ms >= since_ms);
+                state.used >= oldest_kept
+                    || (is_recent && !state.is_transactional)
+                    || has_open_transaction(*id)
+            });
+            self.states.shrink_to(2 * self.states.len());
         }
-        let mut oldest: Option<(u64, i64)> = None;
-        for (id, state) in &self.states {
-            if oldest.is_none_or(|(used, _)| state.used < used) && !is_pinned(*id) {
-                oldest = Some((state.used, *id));
-            }
-        }
-        oldest.and_then(|(_, id)| self.states.remove(&id));
+        self.kept_count = self.states.len();
+    }
+
+    /// Records that a producer's last batch was part of a transaction.
+    pub(crate) fn mark_transactional(&mut self, id: i64) {
+        self.states.entry(id).and_modify(|state| state.is_transactional = true);
     }
 
     /// Records a batch that passed [`Producers::check`] and was appended at offset `base`.
@@ -188,8 +209,9 @@ impl Producers {
             used: uses,
             window: VecDeque::new(),
             may_have_lost: false,
+            is_transactional: false,
         });
-        state.may_have_lost = false;
+        (state.may_have_lost, state.is_transactional) = (false, false);
         if state.epoch != producer.epoch {
             state.window.clear();
             state.epoch = producer.epoch;
@@ -257,6 +279,19 @@ mod tests {
         producers.record(numbered(0, 40), 1, 1 << 30, 7);
         assert_eq!(producers.check(numbered(0, 42), 1).unwrap_err().code, Code::SequenceGap);
         assert_eq!(producers.check(numbered(1, 7), 1).unwrap_err().code, Code::SequenceGap);
+    }
+
+    #[test]
+    fn only_idle_producers_and_ended_transactions_are_evicted() {
+        let mut producers = Producers::default();
+        for id in 0..IDLE_PRODUCERS_MAX as i64 + 4 {
+            let append_ms = if (2..4).contains(&id) { 100 } else { 99 };
+            producers.record(Producer { id, epoch: 0, sequence: 0 }, 1, id as u64, append_ms);
+        }
+        producers.mark_transactional(1);
+        producers.mark_transactional(3);
+        producers.evict(100, |id| id == 1);
+        assert_eq!([0, 1, 2, 3, 4].map(|id| producers.contains(id)), [false, true, true, false, true]);
     }
 
     #[test]

@@ -238,27 +238,6 @@ impl Partitions {
         self[handle].producers.get_or_insert_with(Box::default)
     }
 
-    /// Records the sequence of an appended batch. A producer with an open transaction is never
-    /// evicted, because a retry would then store its batch twice.
-    pub(super) fn record_producer(
-        &mut self,
-        handle: u32,
-        producer: Producer,
-        count: i32,
-        base: u64,
-        append_ms: i64,
-    ) {
-        self.make_room_for_producer(handle, producer.id).record(producer, count, base, append_ms);
-    }
-
-    /// Returns a partition's producers, after evicting one if `id` would exceed the limit.
-    pub(super) fn make_room_for_producer(&mut self, handle: u32, id: i64) -> &mut Producers {
-        let Partition { producers, transactions, .. } = &mut self[handle];
-        let producers = producers.get_or_insert_with(Box::default);
-        producers.make_room(id, |other| transactions.as_ref().is_some_and(|it| it.is_open(other)));
-        producers
-    }
-
     /// Returns whether a partition has state for a producer. If not, it accepts any sequence.
     #[must_use]
     pub fn knows_producer(&self, handle: u32, id: i64) -> bool {

@@ -162,11 +162,11 @@ impl Log {
                 DedupEntry { key, topic_id: envelope.topic_id, handle, content, offset, append_ms, until_ns };
             self.storage.dedup.keys.restore(known, self.storage.clock.now_ns());
         }
-        if let Some(producer) = Producer::of(&header).filter(|_| !envelope.is_control()) {
-            self.storage.partitions.record_producer(handle, producer, header.records_count, base, append_ms);
-        }
         if let Some(entry) = transactional {
             self.storage.partitions.track_transactional(handle, entry);
+        }
+        if let Some(producer) = Producer::of(&header).filter(|_| !envelope.is_control()) {
+            self.storage.record_producer(handle, producer, header.records_count, base, append_ms);
         }
         // Visible offsets must never change, so even `memory` topics hide records that a failover
         // could lose.

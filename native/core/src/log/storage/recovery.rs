@@ -48,8 +48,8 @@ impl Storage {
         let append_ms = millis(entry.append_ns);
         let transactions = self.partitions[handle].transactions.as_ref();
         if !transactions.is_some_and(|it| it.is_fenced(producer.id, producer.epoch)) {
-            let producers = self.partitions.make_room_for_producer(handle, producer.id);
-            producers.restore(producer, count, entry.base, append_ms, may_have_lost);
+            self.partitions.producers(handle).restore(producer, count, entry.base, append_ms, may_have_lost);
+            self.account_for_producer(handle, producer.id);
         }
     }
 

@@ -73,6 +73,11 @@ impl PartitionTransactions {
         self.latest.get(&id).map(|latest| latest.state).or_else(|| self.committed.producers.get(&id).copied())
     }
 
+    /// Returns whether a producer has had a transaction here, and is not evicted.
+    pub(crate) fn has_producer(&self, id: i64) -> bool {
+        self.producer(id).is_some()
+    }
+
     /// Returns whether a producer has an open transaction at the end of the log.
     pub(crate) fn is_open(&self, id: i64) -> bool {
         self.producer(id).is_some_and(|producer| producer.open_offset.is_some())

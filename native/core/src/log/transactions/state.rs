@@ -6,13 +6,13 @@
 use super::hidden::HiddenOffsets;
 use crate::disk::TransactionEntry;
 use crate::log::clock::{seconds, whole_second};
-use crate::log::dedup::producers::PRODUCERS_MAX;
+use crate::log::dedup::producers::IDLE_PRODUCERS_MAX;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Producers kept without an open transaction, among those whose last marker raised their epoch.
-/// Their next transaction fences late markers by its own epoch, so fewer than `PRODUCERS_MAX` do.
+/// Their next transaction fences late markers by its own epoch, so fewer than `IDLE_PRODUCERS_MAX` do.
 const BUMPED_PRODUCERS_MAX: usize = 1024;
 /// Seconds after which an idle producer is evicted, as with Kafka's `producer.id.expiration.ms`.
 const PRODUCER_IDLE_S_MAX: u64 = 86_400;
@@ -165,7 +165,7 @@ impl TransactionState {
         let idle = self.producers.iter().filter(|(_, producer)| producer.open_offset.is_none());
         let mut idle: Vec<_> = idle.map(|(id, producer)| (*id, *producer)).collect();
         idle.sort_unstable_by_key(|(id, producer)| std::cmp::Reverse((producer.marker_end, *id)));
-        let (mut bumped_room, mut other_room) = (BUMPED_PRODUCERS_MAX, PRODUCERS_MAX);
+        let (mut bumped_room, mut other_room) = (BUMPED_PRODUCERS_MAX, IDLE_PRODUCERS_MAX);
         for (id, producer) in idle {
             let room = if producer.is_bumped { &mut bumped_room } else { &mut other_room };
             if *room > 0 && now_ns.saturating_sub(producer.append_ns) < seconds(PRODUCER_IDLE_S_MAX) {
