@@ -33,6 +33,7 @@ const KNOWN: &[&str] = &[
     "--in-flight",
     "--topic",
     "--token",
+    "--key",
     "--deadline",
     "--random",
     "--retain",

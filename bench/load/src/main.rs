@@ -42,6 +42,7 @@ Publish, closed loop (repeats a prepared request, with an in-flight window per c
                 [--batch 100 --form binary|json|ndjson] [--rate R: open loop, R requests a second]
                 [--nap US: with --rate, sleep between polls instead of spinning]
                 [--token T: send it as a bearer token]
+                [--key PREFIX: send an Idempotency-Key of PREFIX and a running number]
                 [--messages N: stop after N] (`{n}` in --path is a running number)
                 [--numbers A,B,C: `{n}` cycles through these instead]
   nats-pub      --batch 100 --window 1000        one PING per batch ends it

@@ -14,7 +14,7 @@ pub struct Unit {
     /// Sent once after connecting.
     pub hello: Vec<u8>,
     bytes: Vec<u8>,
-    /// The offset of the path's `{n}` placeholder, if any.
+    /// The offset of the path's `{n}` placeholder or of the idempotency key's number, if any.
     number_at: Option<usize>,
     /// The values that `{n}` cycles through. Without any, it is a running number.
     numbers: Vec<u64>,
@@ -253,11 +253,20 @@ impl Unit {
         let path = args.text("--path", path);
         let kind = args.text("--content-type", kind);
         let host = args.text("--addr", "localhost");
-        let number_at = path.find("{n}").map(|at| "POST ".len() + at);
+        let mut number_at = path.find("{n}").map(|at| "POST ".len() + at);
         let mut bytes = post(host, &path.replacen("{n}", "", 1), kind, &body);
         if args.has("--token") {
             let header = format!("Authorization: Bearer {}\r\n", args.text("--token", ""));
             let at = bytes.len() - body.len() - "\r\n".len();
+            bytes.splice(at..at, header.into_bytes());
+        }
+        if args.has("--key") {
+            if number_at.is_some() || args.has("--rate") {
+                return Err("--key cannot be combined with --rate or with {n} in --path".to_owned());
+            }
+            let header = format!("Idempotency-Key: {}\r\n", args.text("--key", ""));
+            let at = bytes.len() - body.len() - "\r\n".len();
+            number_at = Some(at + header.len() - "\r\n".len());
             bytes.splice(at..at, header.into_bytes());
         }
         let filler = b"x".repeat(size);
