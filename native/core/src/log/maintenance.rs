@@ -35,6 +35,9 @@ impl Log {
         {
             return true;
         }
+        if self.storage.evict_idle_producers(now_ns) {
+            return true;
+        }
         let mut looked = 0;
         while let Some(topic) = self.retention.next_to_sweep() {
             if looked >= SWEPT_PARTITIONS_MAX {
@@ -134,7 +137,7 @@ impl Log {
             self.retention.drop_purged(&self.storage.topics);
             let handles = freed.iter().copied().collect();
             self.storage.partitions.forget(&handles);
-            self.storage.dedup.keys.forget(&handles);
+            self.storage.dedup.forget(&handles);
             self.storage.partitions.release_handles(freed);
         }
     }
