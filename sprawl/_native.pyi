@@ -1469,6 +1469,15 @@ class Engine:
     def publish_record(self, topic: str, batch: bytes, now_ns: int) -> tuple[bytes, int]:
         """Publish a one-record batch of the node's own. The result is as for ``publish_json``."""
 
+    def publish_records(
+        self, topic: str, batch: bytes, now_ns: int
+    ) -> tuple[list[tuple[str, str, bool, list[int]]], int]:
+        """Publish the node's own records, and deduplicate each by its idempotency key.
+
+        Returns the (code, detail, is retryable, record indexes) of each error, and the mark at
+        which the other records are durable. Raises if the batch or the topic is unusable.
+        """
+
     def parse_transaction(
         self, body: bytes
     ) -> list[tuple[str, int | None, bytes | None, int, str]]:
@@ -2030,6 +2039,105 @@ class PartitionStats:
     """When TTL or age-based retention removes that message; None if never."""
 
 @final
+class FailureReasons:
+    """The last failure reason of each message, by (topic id, partition, offset)."""
+
+    def __bool__(self) -> bool: ...
+    def get(self, place: tuple[int, int, int]) -> str:
+        """Return a message's reason, or an empty string."""
+
+    def discard(self, place: tuple[int, int, int]) -> None: ...
+    def clear(self) -> None: ...
+    def record(
+        self, subscription: Subscription, ack_ids: Sequence[str], results: list[str], reason: str
+    ) -> None:
+        """Set the reason of the messages whose result is ``ok``. An empty reason removes theirs."""
+
+@final
+class ForwardedAcks:
+    """The results of an ack request, and its ids whose result was ``elsewhere``.
+
+    Slots are little-endian bitsets.
+    """
+
+    def __new__(
+        cls, subscription: Subscription, ack_ids: Sequence[str], results: list[str]
+    ) -> ForwardedAcks: ...
+    slots: bytes
+    is_located: bool
+    """Whether the slot of every id is known."""
+    has_applied_any: bool
+    def locate(self, subscription: Subscription, default_slot: int | None) -> None:
+        """Look up the unknown slots again."""
+
+    def ids_in(self, slots: bytes) -> list[str]: ...
+    def complete(self, slots: bytes, results: list[str]) -> None:
+        """Store a leader's results for ``ids_in(slots)``."""
+
+    def results(self) -> list[str]:
+        """Return the result of each id. One that no leader knows is ``stale``."""
+
+    def response_body(self) -> bytes:
+        """Return ``results`` as the JSON response to an ack request."""
+
+_DeadLetterOrigin: TypeAlias = tuple[str, int, str]
+"""The topic, partition and id of a dead message."""
+
+@final
+class DeadLetterBatch:
+    """Dead letters for one partition of the dead-letter topic, as a record batch."""
+
+    partition: int
+    data: bytes
+    def __len__(self) -> int: ...
+    def settle(
+        self,
+        subscription: Subscription,
+        reasons: FailureReasons,
+        conflicts: list[int],
+        failed: list[int],
+    ) -> int:
+        """Settle the messages except those at the indexes ``failed``, and return their number.
+
+        ``conflicts`` has the indexes of the dead letters that got ``idempotency_conflict``.
+        """
+
+    def origins(self, subscription: Subscription, indexes: list[int]) -> list[_DeadLetterOrigin]:
+        """Describe the first message of each source partition among those at ``indexes``."""
+
+@final
+class DeadLetterStep:
+    """The result of ``DeadLetterCopier.step``."""
+
+    batches: list[DeadLetterBatch]
+    want: ReadRequest | None
+    """The page to feed before the next step."""
+    settled_count: int
+    """The number of messages that were settled without a dead letter, as lost or dropped."""
+    looped: _DeadLetterOrigin | None
+    """The first message that was dropped to end a dead-letter loop."""
+    oversized: list[tuple[_DeadLetterOrigin, str, str]]
+    """The messages whose dead letters do not fit a batch, with an error code and detail."""
+
+@final
+class DeadLetterCopier:
+    """Builds the dead letters of one subscription in log order. It tries each message once."""
+
+    def __new__(cls, name: str, dead_letter_topic: str) -> DeadLetterCopier: ...
+    queued_count: int
+    listed_count: int
+    def list_dead(self, subscription: Subscription, count_max: int) -> None:
+        """List dead messages, and queue those that the last listing did not have."""
+
+    def step(
+        self, subscription: Subscription, reasons: FailureReasons, *, uses_legacy_keys: bool
+    ) -> DeadLetterStep:
+        """Build about 1 MiB of dead letters. ``uses_legacy_keys`` selects the keys of 0.2.0."""
+
+    def feed(self, page: Page | None) -> bool:
+        """Accept the wanted page. If it is unusable, skip that tier's messages and return False."""
+
+@final
 class AckSeal:
     """Signs and verifies ack ids for all subscriptions on a node."""
 
@@ -2173,9 +2281,6 @@ class Subscription:
     def take_remote_updates(self) -> bytes:
         """Return a bitset of slots that became remote or gained records since the last call."""
 
-    def slots_of(self, ack_ids: Sequence[str]) -> list[int | None]:
-        """Return the slot of each ack id's partition, or None unless it is known and remote."""
-
     def in_flight_by_consumer(self) -> list[tuple[int, int, int]]:
         """Return (consumer, messages, bytes) for each consumer with messages in flight."""
 
@@ -2305,10 +2410,13 @@ class Subscription:
         Each result is ``ok``, ``stale``, ``forged``, ``foreign`` or ``elsewhere``.
         """
 
-    def ack(self, body: bytes, now_ns: int) -> tuple[bytes, bool, bool] | None:
+    def ack(
+        self, body: bytes, reasons: FailureReasons, now_ns: int
+    ) -> tuple[bytes | ForwardedAcks, bool, bool] | None:
         """Apply an ack request body, or return None unless it is a plain list of ack ids.
 
-        Returns the response body, whether anything was settled, and whether records were unblocked.
+        Returns the response body or the acks to forward, whether anything was settled, and whether
+        records were unblocked.
         """
 
     def expire(self, now_ns: int) -> bool:
@@ -2338,15 +2446,6 @@ class Subscription:
 
     def settle_dead(self, topic_id: int, partition: int, offset: int) -> None:
         """Settle a record whose dead letter is stored. Ignored unless it is dead."""
-
-    def lose_dead(self, topic_id: int, partition: int, offset: int) -> None:
-        """Settle a dead record that is unreadable. It counts as lost unless it was purged."""
-
-    def drop_dead(self, topic_id: int, partition: int, offset: int) -> None:
-        """Settle a dead record without a dead letter, and count it as dropped."""
-
-    def dead_generation(self, topic_id: int, partition: int, offset: int) -> int | None:
-        """Return the partition's seek count if the record is dead, and otherwise None."""
 
     has_pending_progress: bool
     """Whether restored progress is waiting for topics that are not known here yet."""

@@ -410,8 +410,8 @@ PULL_MESSAGES_MAX: Final = 10_000
 LEASE_S_MAX: Final = 12 * 3_600
 # Rotation period of the ack id signing key. A key still verifies for one more period.
 ACK_KEY_TERM_S: Final = 30 * 86_400
-# Dead letters that a subscription stores before it yields to the event loop.
-DEAD_LETTERS_AT_ONCE: Final = 100
+# Dead messages that a subscription lists at a time. It lists more as soon as these are stored.
+DEAD_LETTERS_AT_ONCE: Final = 16_384
 # Message ids in the filter of one redrive or dead-letter purge.
 REDRIVE_IDS_MAX: Final = 10_000
 # Separate offset ranges of redriven or purged dead letters that filters may leave in a subscription.

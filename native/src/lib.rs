@@ -87,6 +87,10 @@ mod _native {
     #[pymodule_export]
     use super::subscription::{write_progress, AckSeal, PartitionStats, SlotSet, Subscription};
     #[pymodule_export]
+    use super::subscription::{
+        DeadLetterBatch, DeadLetterCopier, DeadLetterStep, FailureReasons, ForwardedAcks,
+    };
+    #[pymodule_export]
     use super::transaction_checkpoint::{abort_open_transactions, aborted_ranges_without, TransactionIndex};
     #[pymodule_export]
     use super::ttl_index::TtlIndex;

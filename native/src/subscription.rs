@@ -1,4 +1,10 @@
 //! Python bindings for subscriptions. Each call handles a batch of messages or acknowledgements.
+mod acks;
+mod dead_letters;
+
+pub use acks::ForwardedAcks;
+pub use dead_letters::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep, FailureReasons};
+
 use crate::engine::Engine;
 use crate::errors::to_py;
 use crate::named_tuples::{DeliveryGap, PendingDeadLetter, ReadRequest, RecordState};
@@ -7,7 +13,6 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
 use pyo3::types::PyBytes;
-use sprawl_core::delivery::ack_body::ack_ids;
 use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
 use sprawl_core::delivery::progress::{CancelOutcome, Cause, Policy, Progress};
 use sprawl_core::delivery::subscription::{
@@ -376,11 +381,6 @@ impl Subscription {
         slot_bits(py, self.lock().subscription.take_remote_updates(&mut inner.edge.log))
     }
 
-    fn slots_of(&self, ack_ids: Vec<PyBackedStr>) -> Vec<Option<u16>> {
-        let (state, keys) = (self.lock(), self.seal.get().lock());
-        ack_ids.iter().map(|id| state.subscription.remote_slot(&keys, id.as_bytes())).collect()
-    }
-
     fn in_flight_by_consumer(&self) -> Vec<(u32, u64, u64)> {
         self.lock().subscription.in_flight_by_consumer().collect()
     }
@@ -639,32 +639,6 @@ impl Subscription {
         Ok(ack_ids.iter().map(&mut acknowledge).collect())
     }
 
-    /// Applies an ack request body. Returns the response body, whether anything was settled, and
-    /// whether records were unblocked; `None` if the body needs the general parser.
-    fn ack<'py>(
-        &self,
-        py: Python<'py>,
-        body: &[u8],
-        now_ns: i64,
-    ) -> Option<(Bound<'py, PyBytes>, bool, bool)> {
-        let ack_ids = ack_ids(body)?;
-        let mut response = b"{\"results\":[".to_vec();
-        let mut has_settled = false;
-        let (mut state, keys) = (self.lock(), self.seal.get().lock());
-        for id in &ack_ids {
-            let done = state.subscription.acknowledge(&keys, id.as_bytes(), AckAction::Ack, now_ns);
-            has_settled |= done.is_ok();
-            // The caller has checked that no known partition is remote.
-            let done = done.map_err(|why| if why == AckError::Elsewhere { AckError::Stale } else { why });
-            response.push(b'"');
-            response.extend_from_slice(outcome(done).as_bytes());
-            response.extend_from_slice(b"\",");
-        }
-        response.pop();
-        response.extend_from_slice(b"]}\n");
-        Some((PyBytes::new(py, &response), has_settled, state.subscription.take_freed()))
-    }
-
     fn expire(&self, now_ns: i64) -> bool {
         self.lock().subscription.expire(now_ns)
     }
@@ -709,19 +683,6 @@ impl Subscription {
 
     fn is_delayed(&self, partition_id: PartitionId, offset: u64, due_ns: i64) -> bool {
         self.lock().subscription.is_delayed(partition_id, offset, due_ns)
-    }
-
-    fn dead_generation(&self, topic_id: u64, partition: u16, offset: u64) -> Option<u64> {
-        self.lock().subscription.dead_generation((topic_id, partition), offset)
-    }
-
-    fn lose_dead(&self, topic_id: u64, partition: u16, offset: u64) {
-        let inner = self.engine.get().lock();
-        self.lock().subscription.lose_dead(&inner.edge.log, (topic_id, partition), offset);
-    }
-
-    fn drop_dead(&self, topic_id: u64, partition: u16, offset: u64) {
-        self.lock().subscription.drop_dead((topic_id, partition), offset);
     }
 
     fn settle_dead(&self, topic_id: u64, partition: u16, offset: u64) {

@@ -1,7 +1,5 @@
 """The requests of a consumer to a subscription, and their results."""
 
-import struct
-from base64 import urlsafe_b64decode
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
@@ -12,11 +10,6 @@ STALLED_CONSUMER_MESSAGE: Final = (
     "consumer disconnected: it stalled and its lease expired while the subscription was full"
 )
 """The reason sent to a consumer that ``on_full: disconnect`` disconnects."""
-
-Place = tuple[int, int, int]
-"""Topic id, partition, offset."""
-
-_ACK_ID_POSITION_FORMAT: Final = struct.Struct(">10xQHQ")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,12 +63,6 @@ class Waiter(Protocol):
 
     def set_exception(self, error: SprawlError, /) -> None:
         """Fail the wait with an error that ``pull`` would raise."""
-
-
-def place_of(ack_id: str) -> Place:
-    """Return the topic id, partition and offset in an ack id, without checking its signature."""
-    topic_id, partition, offset = _ACK_ID_POSITION_FORMAT.unpack_from(urlsafe_b64decode(ack_id))
-    return topic_id, partition, offset
 
 
 def not_leader_error() -> Unavailable:

@@ -156,7 +156,7 @@ class SubscriptionLoader:
                 live.number, live.name, live.config, live.native, live.revision
             )
             shard.scope = live.scope
-            shard.failure_reasons.update(live.failure_reasons)
+            shard.failure_reasons = live.failure_reasons
             self._table.add(shard)
 
     def create_shard(self, number: int, listed: SubscriptionInfo) -> LiveSubscription:

@@ -119,7 +119,9 @@ class Subscriptions:
         self.scheduler: Final = Scheduler(engine, self.metrics, now_ns)
         self.table: Final = SubscriptionTable(self.scheduler, self.metrics, self._idle_expiry)
         self.writer: Final = ProgressWriter(self.table.find, now_ns)
-        self.acks: Final = AckHandler(self.table, self.writer, records.has_disk, now_ns)
+        self.acks: Final = AckHandler(
+            self.table, self.writer, self.scheduler, records.has_disk, now_ns
+        )
         self.losses: Final = LossMonitor(engine, has_disk=records.has_disk, now_ns=now_ns)
         # Shards track consumers by id. A random start avoids the ids of a previous owner.
         self._last_consumer_id = secrets.randbits(31)
@@ -277,7 +279,7 @@ class Subscriptions:
         else:
             self._write_unsharded(live, known, has_new=has_new)
         if known is not None:
-            live.failure_reasons.update(known.failure_reasons)
+            live.failure_reasons = known.failure_reasons
             live.disconnected = known.disconnected
             live.dead_letter_depth = known.dead_letter_depth
             known.close_as_replaced()

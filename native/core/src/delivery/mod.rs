@@ -6,6 +6,7 @@
 
 pub mod ack_body;
 pub mod ack_id;
+pub mod dead_letters;
 mod delay_schedule;
 mod due_index;
 mod lease_record;
