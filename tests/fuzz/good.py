@@ -150,6 +150,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.Poll(),
         shard_rpc.GetStats(),
         shard_rpc.FlushDeadLetters(),
+        shard_rpc.AwaitDeadLetters(),
         shard_rpc.Seek([((last, 3), 9, 1_700_000_000_000_000_000)]),
         shard_rpc.NextChunk(1),
         shard_rpc.Resolve(last, "work", ("jobs.>",), "work.dead", [("jobs.eu", 3, 9)]),

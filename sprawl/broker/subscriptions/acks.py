@@ -73,7 +73,7 @@ class Acks:
     def ack_json(
         self, live: LiveSubscription, body: bytes, done: Callable[[bytes | SprawlError], None]
     ) -> bool:
-        """Acknowledge the ids in a JSON ``body`` in native code, without a task.
+        """Acknowledge the ids in a JSON ``body`` in native code.
 
         Calls ``done`` with the JSON results once they are durable, or with an error. Returns False,
         having acknowledged nothing, if the request needs ``execute``.
@@ -82,12 +82,12 @@ class Acks:
         if acked is None:
             return False
         results, written = acked
-        if written is None and not self._commit_sequence():
-            done(results)
-            return True
 
         def on_synced(is_durable: bool) -> None:
-            done(results if is_durable else leader_lost())
+            if not is_durable:
+                done(leader_lost())
+            else:
+                done(results if isinstance(results, bytes) else results.response_body())
 
         def on_written(written: "asyncio.Future[None]") -> None:
             error = written.exception()

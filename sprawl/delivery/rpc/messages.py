@@ -187,6 +187,10 @@ class Cancel(Inspect, tag=15):
     """Settle one message unless a consumer has it, and return its state afterwards."""
 
 
+class AwaitDeadLetters(_Request, tag=16):
+    """Wait briefly for the dead letters being stored. Sent only after ``is_storing_dead_letters``."""
+
+
 Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
@@ -201,6 +205,7 @@ Request = (
     | NextChunk
     | Inspect
     | Cancel
+    | AwaitDeadLetters
     | Query
 )
 
@@ -241,6 +246,7 @@ class Response(Struct, array_like=True):
     - ``in_flight``: (consumer, messages, bytes) in flight.
     - ``rest``: token for the next chunk of ``data``; 0 if it is complete.
     - ``leased_for_ns``: time until the last lease ends, in response to ``GetStats``.
+    - ``is_storing_dead_letters``: whether messages may be unblocked as soon as that is done.
     """
 
     due_in_ns: int | None = None
@@ -257,6 +263,7 @@ class Response(Struct, array_like=True):
     leased_for_ns: int = 0
     rejected: list[RejectedLetter] = []
     inspected: MessageState | None = None
+    is_storing_dead_letters: bool = False
 
 
 class _AddressedRequest(Struct, array_like=True, gc=False):

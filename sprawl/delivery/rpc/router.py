@@ -1,7 +1,7 @@
 """Send subscription requests to slot leaders, retrying while leadership changes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
 from sprawl.delivery.rpc.messages import Address, NextChunk, Query, Request, Response, decode_result
@@ -52,7 +52,15 @@ async def at_all_leaders(
     deadline_s = loop.time() + seconds
     while slots:
         leaders = list(router.leaders(slots).items())
-        done = await asyncio.gather(*(do(*one) for one in leaders), return_exceptions=True)
+        done: Sequence[object]
+        if len(leaders) == 1:
+            # The usual case needs no task.
+            try:
+                done = [await do(*leaders[0])]
+            except SprawlError as error:
+                done = [error]
+        else:
+            done = await asyncio.gather(*(do(*one) for one in leaders), return_exceptions=True)
         failure: SprawlError | None = None
         for (_, led), result in zip(leaders, done, strict=True):
             if not isinstance(result, BaseException):

@@ -17,6 +17,7 @@ from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
     Address,
+    AwaitDeadLetters,
     Cancel,
     ClampOffsets,
     Directive,
@@ -50,6 +51,7 @@ from sprawl.limits import (
     OFFSET_WAIT_S,
     SHARD_COMMIT_TIMEOUT_S,
     SHARD_DEAD_LETTER_POLL_S,
+    SHARD_POLL_S,
     SHARD_READ_WAIT_S,
     SHARD_RESPONSE_BYTES_MAX,
     SHARD_RPC_TIMEOUT_S,
@@ -174,7 +176,9 @@ class LocalShards:
                 raise not_leader_error()
             return encode(self._fill_next_chunk(Response(), rest))
         response = await self._execute(address, request, is_own=False)
-        return encode(self._fill_next_chunk(response, memoryview(response.data)))
+        if len(response.data) > SHARD_RESPONSE_BYTES_MAX:
+            self._fill_next_chunk(response, memoryview(response.data))
+        return encode(response)
 
     def _fill_next_chunk(self, response: Response, data: memoryview) -> Response:
         """Put as much of ``data`` in the response as fits, and briefly keep the remainder."""
@@ -204,7 +208,8 @@ class LocalShards:
                 response.outcome, written = delivery.acks.apply_local(
                     live, verb, ack_ids, seconds, reason
                 )
-                response.has_more = native.take_freed()
+                # Dead letters may be stored during the commit, which unblocks messages too.
+                response.has_more = native.take_freed() or bool(native.dead(1))
                 await self._await_commit(written)
             case Sent(consumer):
                 delivery.acks.settle_sent(live, consumer)
@@ -215,6 +220,10 @@ class LocalShards:
                 await self._await_commit(delivery.writer.write_soon(live))
             case FlushDeadLetters():
                 response.rejected = await self._broker.flush_dead_letters(live)
+            case AwaitDeadLetters():
+                if (attempt := delivery.scheduler.dead_letter_attempt(live)) is not None:
+                    await asyncio.wait([attempt], timeout=SHARD_POLL_S)
+                response.has_more = True
             case Cancel():
                 response.inspected = await self._broker.cancel_message(live, request)
                 response.has_more = True
@@ -291,6 +300,8 @@ class LocalShards:
         if live.native.dead(1):
             # Storing the dead letters will unblock later messages with the same keys.
             due_ns = min(due_ns, self._now_ns() + _DEAD_LETTER_POLL_NS)
+            attempt = self._delivery.scheduler.dead_letter_attempt(live)
+            response.is_storing_dead_letters = attempt is not None
         response.due_in_ns = None if due_ns == NEVER_NS else max(0, due_ns - self._now_ns())
         response.in_flight = sorted(live.native.in_flight_by_consumer()) if wants_in_flight else []
         response.stalled = sorted(live.stalled_consumers)

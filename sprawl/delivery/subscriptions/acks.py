@@ -2,22 +2,18 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from itertools import islice
 from typing import Final, cast
 
+from sprawl._native import ForwardedAcks
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.rpc.messages import Acknowledge, Verb
-from sprawl.delivery.subscriptions.consumer import PullOptions, place_of
+from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.subscriptions.consumer import PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import ELSEWHERE, RemoteShards, remote_shards_of
+from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
-from sprawl.limits import (
-    REASON_LENGTH_MAX,
-)
-
-# Maximum number of failure reasons remembered per subscription.
-_REASONS_MAX: Final = 10_000
+from sprawl.limits import REASON_LENGTH_MAX
 
 
 class AckHandler:
@@ -27,11 +23,13 @@ class AckHandler:
         self,
         table: SubscriptionTable,
         writer: ProgressWriter,
+        scheduler: Scheduler,
         has_disk: bool,
         now_ns: Callable[[], int],
     ) -> None:
         self._table: Final = table
         self._writer: Final = writer
+        self._scheduler: Final = scheduler
         self._has_disk: Final = has_disk
         self._now_ns: Final = now_ns
 
@@ -72,8 +70,9 @@ class AckHandler:
         outcome, written = self.apply_local(live, verb, ack_ids, seconds, reason)
         if live.shards is None or ELSEWHERE not in outcome:
             return outcome, written
-        action = Acknowledge(verb, list(ack_ids), seconds, reason)
-        return outcome, cast("RemoteShards", live.shards).forward_acks(action, outcome, written)
+        acks = ForwardedAcks(live.native, ack_ids, outcome)
+        shards = cast("RemoteShards", live.shards)
+        return outcome, shards.forward_acks(acks, written, verb, seconds, reason, outcome)
 
     def apply_local(
         self,
@@ -92,44 +91,40 @@ class AckHandler:
         ns = None if seconds is None else int(seconds * SECOND_NS)
         live.expire_leases()
         outcome = live.native.acknowledge(verb, ack_ids, ns, self._now_ns())
-        if reason or live.failure_reasons:
-            judged = zip(ack_ids, outcome, strict=True)
-            places = [place_of(ack_id) for ack_id, result in judged if result == "ok"]
-            if verb == "ack":
-                for place in places:
-                    live.failure_reasons.pop(place, None)
-            elif reason:
-                live.failure_reasons.update(dict.fromkeys(places, reason))
-                for place in tuple(
-                    islice(live.failure_reasons, max(0, len(live.failure_reasons) - _REASONS_MAX))
-                ):
-                    # Evict the oldest. At worst, its dead letter has no reason.
-                    del live.failure_reasons[place]
+        if verb == "ack" and live.failure_reasons:
+            live.failure_reasons.record(live.native, ack_ids, outcome, "")
+        elif verb != "ack" and reason:
+            live.failure_reasons.record(live.native, ack_ids, outcome, reason)
         # Wake consumers even if all ids were rejected, because leases may have expired.
         live.wake_unblocked_consumers()
         has_settled = verb != "extend" and "ok" in outcome
+        if has_settled and verb != "ack":
+            self._scheduler.store_dead_letters(live)
         return outcome, self._writer.write_soon(live) if has_settled else None
 
     def ack(
         self, live: LiveSubscription, body: bytes
-    ) -> "tuple[bytes, asyncio.Future[None] | None] | None":
+    ) -> "tuple[bytes | ForwardedAcks, asyncio.Future[None] | None] | None":
         """Apply a plain ack request body natively. Returns the response body and any pending write.
 
-        Returns None, with nothing acknowledged, if the request needs the general path.
+        If other leaders apply some of the acks, the body is available from the returned object once
+        the future completes. Returns None, with nothing acknowledged, if the request needs the
+        general path.
         """
-        if live.failure_reasons or live.native.has_remote:
-            return None
         now_ns = live.touched_ns = self._now_ns()
         live.mark_busy()
         live.expire_leases()
-        acked = live.native.ack(body, now_ns)
+        acked = live.native.ack(body, live.failure_reasons, now_ns)
         if acked is None:
             return None
         response, has_settled, has_freed = acked
         live.wake_unblocked_consumers(has_freed=has_freed)
-        # Retention holds advance on writes, even without a disk tier.
-        is_written = self._has_disk or live.config.hold_retention
-        return response, self._writer.write_soon(live) if has_settled and is_written else None
+        # Retention holds and shards need the write even without a disk tier.
+        is_written = self._has_disk or live.config.hold_retention or live.revision
+        written = self._writer.write_soon(live) if has_settled and is_written else None
+        if isinstance(response, ForwardedAcks):
+            written = cast("RemoteShards", live.shards).forward_acks(response, written)
+        return response, written
 
     def auto_ack_sent(self, live: LiveSubscription, options: PullOptions) -> None:
         """Acknowledge a consumer's messages after sending them, if the ack mode is ``auto``."""

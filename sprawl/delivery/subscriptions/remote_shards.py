@@ -9,15 +9,18 @@ Invariants:
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final, cast
 
+from sprawl._native import ForwardedAcks
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
     Address,
+    AwaitDeadLetters,
     Directive,
     FlushDeadLetters,
     GetStats,
@@ -31,6 +34,7 @@ from sprawl.delivery.rpc.messages import (
     Response,
     Seek,
     Sent,
+    Verb,
 )
 from sprawl.delivery.rpc.router import (
     ShardRouter,
@@ -83,6 +87,8 @@ class RemoteShards:
         # With `ack: auto`, each remote pull uses a fresh consumer id, so that acking it cannot also
         # ack a lost response. Maps node and that id to the real consumer until the data is sent.
         self._pending_auto_acks: Final[dict[str | None, dict[int, int]]] = {}
+        # Nodes at which an ``AwaitDeadLetters`` request is waiting.
+        self._nodes_storing_dead_letters: Final[set[str | None]] = set()
         self._round_robin_offset = 0
         # Slots whose current leader ``start_idle_shards`` has contacted.
         self._slots_with_started_shards: Slots = 0
@@ -229,7 +235,7 @@ class RemoteShards:
         credit = live.credit(options)
         for node_id, slots in order:
             left = _remaining_limits(options, credit, taken)
-            if not live.is_open or min(left.messages_max, left.bytes_max) <= 0:
+            if left is None or not live.is_open:
                 break
             if not slots:
                 taken += filter(None, [live.take(left)])
@@ -306,21 +312,32 @@ class RemoteShards:
     # Acks, seeks and stats
 
     def forward_acks(
-        self, action: Acknowledge, outcome: list[str], written: "asyncio.Future[None] | None"
+        self,
+        acks: ForwardedAcks,
+        written: "asyncio.Future[None] | None",
+        verb: Verb = "ack",
+        seconds: float | None = None,
+        reason: str = "",
+        outcome: list[str] | None = None,
     ) -> "asyncio.Future[None]":
-        """Forward the acks of remote partitions to their leaders.
+        """Forward the acks of remote partitions to their leaders, and add the results to ``acks``.
 
-        ``outcome`` has one result per ack id; its ``elsewhere`` entries are replaced in place. The
-        returned future completes once the leaders have committed and the local write ``written`` is
-        done. It fails with Unavailable if nothing took effect, and otherwise with Timeout.
+        The returned future completes once the leaders have committed and the local write ``written``
+        is done. It fails with Unavailable if nothing took effect, and otherwise with Timeout.
+        ``outcome`` is replaced with the results before that.
         """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        # Resolve slots now: some may become local before the task starts.
-        slots = self._slots_of(action, [at for at, one in enumerate(outcome) if one == ELSEWHERE])
+
+        async def forward_to(node_id: str | None, led: Slots) -> None:
+            bits = slot_bits(led)
+            request = Acknowledge(verb, acks.ids_in(bits), seconds, reason)
+            acks.complete(bits, (await self._request(node_id, led, request)).outcome)
 
         async def forward() -> None:
             try:
-                await self._forward(action, outcome, slots)
+                await self._at_leaders_of(acks, forward_to)
+                if outcome is not None:
+                    outcome[:] = acks.results()
                 if written is not None:
                     await asyncio.shield(written)
             except SprawlError as error:
@@ -333,45 +350,23 @@ class RemoteShards:
         self._router.spawn(forward())
         return done
 
-    async def _forward(
-        self, action: Acknowledge, outcome: list[str], slots: dict[int, int | None]
+    async def _at_leaders_of(
+        self, acks: ForwardedAcks, forward_to: Callable[[str | None, Slots], Awaitable[None]]
     ) -> None:
         loop = asyncio.get_running_loop()
         known_s = loop.time() + OFFSET_WAIT_S
         # A shard may have delivered from a topic that has not been replicated here yet.
-        while unknown := [at for at, slot in slots.items() if slot is None]:
+        while not acks.is_located:
             await asyncio.sleep(SHARD_RETRY_S)
-            slots |= self._slots_of(action, unknown)
-            if loop.time() >= known_s:
-                # The partitions may have turned out to be local, so try the owner's shard.
-                slots |= {at: self._live.slot for at in unknown if slots[at] is None}
-
-        async def forward_to(node_id: str | None, led: Slots) -> None:
-            places = [at for at, slot in slots.items() if slot is not None and led >> slot & 1]
-            some = Acknowledge(
-                action.verb,
-                [action.ack_ids[at] for at in places],
-                action.seconds,
-                action.reason,
-            )
-            response = await self._request(node_id, led, some)
-            for at, result in zip(places, response.outcome, strict=False):
-                outcome[at] = result
-
-        wanted = slots_of(slot for slot in slots.values() if slot is not None)
+            # The partitions may have turned out to be local, so try the owner's shard in the end.
+            acks.locate(self._live.native, self._live.slot if loop.time() >= known_s else None)
+        slots = int.from_bytes(acks.slots, "little")
         try:
-            await at_all_leaders(self._router, wanted, forward_to, SHARD_LEADER_WAIT_S)
+            await at_all_leaders(self._router, slots, forward_to, SHARD_LEADER_WAIT_S)
         except Unavailable as error:
-            if "ok" in outcome:
+            if acks.has_applied_any:
                 raise unknown_outcome_error(error) from error
             raise
-        # No shard knows the remaining ids, so their topics were purged.
-        outcome[:] = ["stale" if result == ELSEWHERE else result for result in outcome]
-
-    def _slots_of(self, action: Acknowledge, places: Sequence[int]) -> dict[int, int | None]:
-        """Map the given ack id indexes to their remote slots, or to None if unknown."""
-        found = self._live.native.slots_of([action.ack_ids[at] for at in places])
-        return dict(zip(places, found, strict=True))
 
     async def flush_dead_letters(self) -> list[RejectedLetter]:
         """Make the other partition leaders publish their pending dead letters.
@@ -512,12 +507,27 @@ class RemoteShards:
             self._schedule_poll(node_id, min(response.due_in_ns, _POLL_NS), led)
         if response.has_more:
             self._slots_to_poll |= led
+        if response.is_storing_dead_letters and node_id not in self._nodes_storing_dead_letters:
+            self._nodes_storing_dead_letters.add(node_id)
+            self._router.spawn(self._await_dead_letters(node_id, led))
         self._live.disconnect(stalled)
         # A pull continues by itself and wakes the next waiter when it is done.
         self._live.wake_unblocked_consumers(
             has_freed=response.has_more and not isinstance(request, Pull)
         )
         return response
+
+    async def _await_dead_letters(self, node_id: str | None, slots: Slots) -> None:
+        """Wait while a leader stores dead letters. Each response wakes the blocked consumers."""
+        try:
+            # A failed request schedules a poll.
+            with suppress(SprawlError):
+                is_storing = True
+                while is_storing and not self._live.is_closed:
+                    response = await self._request(node_id, slots, AwaitDeadLetters())
+                    is_storing = response.is_storing_dead_letters
+        finally:
+            self._nodes_storing_dead_letters.discard(node_id)
 
     def _cache_in_flight(
         self, node_id: str | None, in_flight: Sequence[tuple[int, int, int]]
@@ -552,14 +562,16 @@ def remote_shards_of(live: LiveSubscription) -> RemoteShards | None:
 
 def _remaining_limits(
     options: PullOptions, credit: tuple[int, int], taken: Sequence[PulledBatch]
-) -> PullOptions:
-    """Return pull options limited to ``credit`` (messages, bytes) minus the batches ``taken``."""
-    return replace(
-        options,
-        messages_max=credit[0] - sum(batch.messages for batch in taken),
-        bytes_max=credit[1] - sum(len(batch.data) for batch in taken),
-        is_stream=False,
-    )
+) -> PullOptions | None:
+    """Return options for ``credit`` (messages, bytes) minus the batches ``taken``, if any is left."""
+    messages_max, bytes_max = credit
+    for batch in taken:
+        messages_max, bytes_max = messages_max - batch.messages, bytes_max - len(batch.data)
+    if min(messages_max, bytes_max) <= 0:
+        return None
+    if not (taken or options.is_stream):
+        return options
+    return replace(options, messages_max=messages_max, bytes_max=bytes_max, is_stream=False)
 
 
 def _merge_batches(taken: Sequence[PulledBatch], options: PullOptions) -> PulledBatch | None:

@@ -1,9 +1,10 @@
 """Periodic maintenance of subscriptions. Unused subscriptions cost nothing per tick."""
 
+import asyncio
 from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import islice
-from typing import Final
+from typing import Final, Protocol
 
 from sprawl._native import Engine as NativeEngine
 from sprawl._native import write_progress
@@ -19,6 +20,16 @@ from sprawl.limits import (
 _SUBSCRIPTIONS_PER_STEP: Final = 32
 
 
+class DeadLetterSink(Protocol):
+    """Stores dead letters. Implemented by ``broker.dead_letters.writer.DeadLetterWriter``."""
+
+    def wake(self, live: LiveSubscription) -> None:
+        """Start storing a subscription's pending dead letters in the background."""
+
+    def current_attempt(self, live: LiveSubscription) -> asyncio.Future[None] | None:
+        """Return a shared future for the end of the attempt at new dead letters, if one runs."""
+
+
 class Scheduler:
     """Tracks which subscriptions need attention and when."""
 
@@ -32,6 +43,8 @@ class Scheduler:
         """Subscriptions in use or with dead letters, ordered by their last maintenance time."""
         self.busy: Final[set[LiveSubscription]] = set()
         """Subscriptions to visit in the next tick. They add themselves when used."""
+        self.dead_letters: DeadLetterSink | None = None
+        """Set by the broker before the node starts serving."""
         # Lease and retry deadlines with subscription ids, as a heap and as a set.
         self._deadline_heap: Final[list[tuple[int, int]]] = []
         self._scheduled_deadlines: Final[set[tuple[int, int]]] = set()
@@ -54,6 +67,15 @@ class Scheduler:
         self.active.pop(live, None)
         self.busy.discard(live)
 
+    def store_dead_letters(self, live: LiveSubscription) -> None:
+        """Wake the dead-letter writer if the subscription has dead messages on this node."""
+        if self.dead_letters is not None and live.native.dead(1):
+            self.dead_letters.wake(live)
+
+    def dead_letter_attempt(self, live: LiveSubscription) -> asyncio.Future[None] | None:
+        """Return a shared future for the dead letters that are being stored, if there are any."""
+        return None if self.dead_letters is None else self.dead_letters.current_attempt(live)
+
     def start_unknown_topic_grace(self) -> None:
         """Keep restored progress for unknown topics until they have had time to replicate."""
         self._unknown_topics_deadline_ns = self._now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
@@ -61,8 +83,9 @@ class Scheduler:
     def tick(self, find: Callable[[int], LiveSubscription | None]) -> bool:
         """Expire leases and advance retention holds.
 
-        Each active subscription is also visited once a second, to persist its progress.
-        ``find`` looks up the current instance by id. Returns True if work remains.
+        Each active subscription is also visited once a second, to persist its progress and retry
+        its dead letters. ``find`` looks up the current instance by id. Returns True if work
+        remains.
         """
         now_ns = self._now_ns()
         self._mark_next_overdue_busy(find, now_ns)
@@ -74,6 +97,7 @@ class Scheduler:
                 continue
             self.active.setdefault(live, 0)
             live.expire_leases()
+            self.store_dead_letters(live)
             self._schedule_deadline(live)
             self._advance_hold(live)
         if now_ns >= self._unknown_topics_deadline_ns and self._engine.has_all_metadata:
@@ -84,6 +108,7 @@ class Scheduler:
         if visited:
             write_progress([live.native for live in visited], True, now_ns)
             for live in visited:
+                self.store_dead_letters(live)
                 self._collect_metrics_and_deactivate_idle(live, now_ns)
         return len(visited) == _SUBSCRIPTIONS_PER_STEP or bool(
             self._deadline_heap and self._deadline_heap[0][0] <= now_ns

@@ -624,9 +624,11 @@ async def test_fast_ack_settles_the_listed_ids() -> None:
         b'{"results":["stale"]}\n',
         None,
     )
-    # An ack must clear stored failure reasons, which the fast path cannot do.
     await harness.all.acks.apply("work", "nack", [second], 0, "broken")
-    assert harness.all.acks.ack(live, json.dumps({"ack_ids": [second]}).encode()) is None
+    (retry,) = await harness.pull("work")
+    assert live.failure_reasons
+    assert harness.all.acks.ack(live, json.dumps({"ack_ids": [retry["ack_id"]]}).encode())
+    assert not live.failure_reasons
 
 
 async def test_ack_ids_survive_one_key_rotation_but_not_two() -> None:

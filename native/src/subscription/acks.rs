@@ -1,0 +1,176 @@
+//! Bindings for plain ack requests, and for acks that other partition leaders must apply.
+use super::dead_letters::FailureReasons;
+use super::{outcome, slot_bits, Subscription};
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedStr;
+use pyo3::types::{PyBytes, PyList};
+use sprawl_core::delivery::ack_body::ack_ids;
+use sprawl_core::delivery::ack_id::ACK_ID_LEN;
+use sprawl_core::delivery::subscription::{AckAction, AckError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+type AckResult = Result<(), AckError>;
+
+/// Returns the result that a consumer receives. If no shard knows an id, its topic was purged.
+fn final_result(result: AckResult) -> &'static str {
+    outcome(result.map_err(|error| if error == AckError::Elsewhere { AckError::Stale } else { error }))
+}
+
+fn parse_result(text: &str) -> AckResult {
+    match text {
+        "ok" => Ok(()),
+        "forged" => Err(AckError::Forged),
+        "foreign" => Err(AckError::Foreign),
+        "elsewhere" => Err(AckError::Elsewhere),
+        _ => Err(AckError::Stale),
+    }
+}
+
+fn response_body<'py>(py: Python<'py>, results: &[AckResult]) -> Bound<'py, PyBytes> {
+    let mut body = b"{\"results\":[".to_vec();
+    for result in results {
+        body.push(b'"');
+        body.extend_from_slice(final_result(*result).as_bytes());
+        body.extend_from_slice(b"\",");
+    }
+    body.pop();
+    body.extend_from_slice(b"]}\n");
+    PyBytes::new(py, &body)
+}
+
+/// An ack id of a partition that this node does not serve.
+struct RemoteAck {
+    /// Position in the request.
+    index: usize,
+    id: [u8; ACK_ID_LEN],
+    /// `None` while the partition is unknown here.
+    slot: Option<u16>,
+}
+
+impl RemoteAck {
+    /// Returns whether the slot is in a little-endian bitset.
+    fn is_in(&self, slots: &[u8]) -> bool {
+        self.slot.is_some_and(|slot| {
+            slots.get(usize::from(slot / 8)).is_some_and(|bits| bits >> (slot % 8) & 1 == 1)
+        })
+    }
+}
+
+struct Forwarded {
+    results: Vec<AckResult>,
+    remote: Vec<RemoteAck>,
+}
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct ForwardedAcks {
+    inner: Mutex<Forwarded>,
+}
+
+impl ForwardedAcks {
+    fn from_results<'a>(
+        subscription: &Subscription,
+        ack_ids: impl Iterator<Item = &'a str>,
+        results: Vec<AckResult>,
+    ) -> Self {
+        let remote = ack_ids.zip(&results).enumerate().filter_map(|(index, (id, result))| {
+            let id = id.as_bytes().try_into().ok().filter(|_| *result == Err(AckError::Elsewhere))?;
+            Some(RemoteAck { index, id, slot: None })
+        });
+        let remote = remote.collect();
+        let acks = Self { inner: Mutex::new(Forwarded { results, remote }) };
+        acks.locate(subscription, None);
+        acks
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Forwarded> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[pymethods]
+impl ForwardedAcks {
+    #[new]
+    fn new(subscription: &Subscription, ack_ids: Vec<PyBackedStr>, results: Vec<PyBackedStr>) -> Self {
+        let results = results.iter().map(|result| parse_result(result)).collect();
+        Self::from_results(subscription, ack_ids.iter().map(|id| &**id), results)
+    }
+
+    fn locate(&self, subscription: &Subscription, default_slot: Option<u16>) {
+        let (state, keys) = (subscription.lock(), subscription.seal.get().lock());
+        for ack in self.lock().remote.iter_mut().filter(|ack| ack.slot.is_none()) {
+            ack.slot = state.subscription.remote_slot(&keys, &ack.id).or(default_slot);
+        }
+    }
+
+    #[getter]
+    fn is_located(&self) -> bool {
+        self.lock().remote.iter().all(|ack| ack.slot.is_some())
+    }
+
+    #[getter]
+    fn slots<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
+        slot_bits(py, self.lock().remote.iter().filter_map(|ack| ack.slot))
+    }
+
+    fn ids_in<'py>(&self, py: Python<'py>, slots: &[u8]) -> PyResult<Bound<'py, PyList>> {
+        let ids: Vec<_> =
+            self.lock().remote.iter().filter(|ack| ack.is_in(slots)).map(|ack| ack.id).collect();
+        PyList::new(py, ids.iter().map(|id| std::str::from_utf8(id).unwrap_or_default()))
+    }
+
+    fn complete(&self, slots: &[u8], results: Vec<PyBackedStr>) {
+        let forwarded = &mut *self.lock();
+        for (ack, result) in forwarded.remote.iter().filter(|ack| ack.is_in(slots)).zip(&results) {
+            forwarded.results[ack.index] = parse_result(result);
+        }
+    }
+
+    #[getter]
+    fn has_applied_any(&self) -> bool {
+        self.lock().results.iter().any(Result::is_ok)
+    }
+
+    fn results(&self) -> Vec<&'static str> {
+        self.lock().results.iter().copied().map(final_result).collect()
+    }
+
+    fn response_body<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
+        response_body(py, &self.lock().results)
+    }
+}
+
+#[pymethods]
+impl Subscription {
+    /// Applies an ack request body. Returns the response body or the acks to forward, whether anything
+    /// was settled, and whether records were unblocked; `None` if the body needs the general parser.
+    fn ack<'py>(
+        &self,
+        py: Python<'py>,
+        body: &[u8],
+        reasons: &FailureReasons,
+        now_ns: i64,
+    ) -> PyResult<Option<(Bound<'py, PyAny>, bool, bool)>> {
+        let Some(ack_ids) = ack_ids(body) else { return Ok(None) };
+        let mut results = Vec::with_capacity(ack_ids.len());
+        let (has_remote, has_freed) = {
+            let (mut state, keys, mut reasons) = (self.lock(), self.seal.get().lock(), reasons.lock());
+            for ack_id in ack_ids.iter().map(|id| id.as_bytes()) {
+                let result = state.subscription.acknowledge(&keys, ack_id, AckAction::Ack, now_ns);
+                if result.is_ok() && !reasons.is_empty() {
+                    let id = keys.open(ack_id).expect("the id was accepted");
+                    reasons.remove(((id.topic_id, id.partition), id.offset));
+                }
+                results.push(result);
+            }
+            let has_remote = state.subscription.remote_slots().next().is_some();
+            (has_remote, state.subscription.take_freed())
+        };
+        let has_settled = results.iter().any(Result::is_ok);
+        let response = if has_remote && results.contains(&Err(AckError::Elsewhere)) {
+            Bound::new(py, ForwardedAcks::from_results(self, ack_ids.into_iter(), results))?.into_any()
+        } else {
+            response_body(py, &results).into_any()
+        };
+        Ok(Some((response, has_settled, has_freed)))
+    }
+}

@@ -1,0 +1,41 @@
+"""Acks that an owner forwards to shards, and consumers that wait for a shard's dead letters."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+
+from sprawl.delivery.rpc.messages import Acknowledge, AwaitDeadLetters
+from tests.unit.delivery.shard_calls import filled
+from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
+
+
+def forwarded_counts(log: ShardedLog) -> list[int]:
+    return [len(sent.ack_ids) for _, sent in log.requests if isinstance(sent, Acknowledge)]
+
+
+async def test_plain_ack_body_is_split_among_the_leaders(log: ShardedLog) -> None:
+    await filled(log, "a1", "b1", "c1")
+    a, b, c = (message["ack_id"] for message in await log.pull())
+    body = json.dumps({"ack_ids": [c, "x", a, b, c]}).encode()
+    acks, written = log.owner.all.acks.ack(log.owner.all.table.get("work"), body)
+    await log.done(written)
+    assert json.loads(acks.response_body()) == {"results": ["ok", "forged", "ok", "ok", "stale"]}
+    assert sorted(forwarded_counts(log)) == [1, 2]
+
+
+async def test_stored_dead_letters_wake_a_consumer_without_a_poll(log: ShardedLog) -> None:
+    await filled(log, "b1", "b2", max_in_flight=1)
+    attempt = asyncio.get_running_loop().create_future()
+    shard = log.nodes["b"].all
+    shard.scheduler.dead_letters = SimpleNamespace(
+        wake=lambda _: None, current_attempt=lambda _: None if attempt.done() else attempt
+    )
+    assert await log.apply_ack("term", *await log.pull()) == ["ok"]
+    waiting = await log.waiting()
+    assert sum(isinstance(sent, AwaitDeadLetters) for _, sent in log.requests) == 1
+
+    (live,) = shard.scheduler.active
+    await log.hosts["b"].flush_dead_letters(live)
+    attempt.set_result(None)
+    # The clock stands still, so no poll becomes due.
+    assert texts(messages_of(await asyncio.wait_for(waiting, 60))) == ["b2"]
