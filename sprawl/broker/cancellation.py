@@ -107,7 +107,7 @@ class Cancellation(Struct, frozen=True):
         place, due_ns = (request.topic_id, request.partition), found.stored["due_ns"]
         name = live.native.cancel(place, request.offset, ordering_key(found), due_ns, live.now_ns())
         if name == "cancelled":
-            live.failure_reasons.pop((*place, request.offset), None)
+            live.failure_reasons.discard((*place, request.offset))
             live.mark_busy()
             live.wake_unblocked_consumers()
             await self.delivery.writer.wait_until_appended(live)

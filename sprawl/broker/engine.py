@@ -308,6 +308,15 @@ class Engine(Protocol):
     def publish_record(self, topic: str, batch: bytes, now_ns: int) -> tuple[bytes, int]:
         """Publish a one-record batch of the node's own. The result is as for ``publish_json``."""
 
+    def publish_records(
+        self, topic: str, batch: bytes, now_ns: int
+    ) -> tuple[list[tuple[str, str, bool, list[int]]], int]:
+        """Publish the node's own records, and deduplicate each by its idempotency key.
+
+        Returns the (code, detail, is retryable, record indexes) of each error, and the mark at
+        which the other records are durable. Raises if the batch or the topic is unusable.
+        """
+
     def parse_transaction(
         self, body: bytes
     ) -> list[tuple[str, int | None, bytes | None, int, str]]:

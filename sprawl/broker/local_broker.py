@@ -22,7 +22,7 @@ from sprawl.broker.explain.message_state import inspect_message
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
 from sprawl.broker.messages.key_search import serve_search
-from sprawl.broker.messages.publish import publish_local
+from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations import requests
@@ -50,7 +50,6 @@ from sprawl.delivery.rpc.messages import Cancel, CursorEntry, Inspect, MessageSt
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.watcher import Watcher
-from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 from sprawl.predictor.predictor import Predictor
 from sprawl.security.authenticator import RuleAuthenticator
 
@@ -147,7 +146,9 @@ class LocalBroker:
             new_id=lambda: str(uuid.uuid4()),
             on_delivery=self._log_legacy_delivery,
         )
-        self.dead_letter_writer: Final = DeadLetterWriter(engine, self.disk_waits, router, view)
+        self.dead_letter_writer: Final = DeadLetterWriter(
+            engine, self.disk_waits, router, view, self.delivery.writer, spawn
+        )
         self._access: Final = OperationAccess(
             view.node_id, requires_credential=authenticator is not None
         )
@@ -163,6 +164,7 @@ class LocalBroker:
         self.disk_waits.attach(notifications)
         self.delivery.table.attach(notifications)
         self.delivery.broker = self
+        self.delivery.scheduler.dead_letters = self.dead_letter_writer
         self.push.start()
         self.redrives.start()
         self._schedule_publisher.start()
@@ -171,7 +173,6 @@ class LocalBroker:
         self._tasks = [
             self._spawn("broker.activity", self.activity.run()),
             self._spawn("broker.group-lag", self.group_lag.run()),
-            self._spawn("broker.dead-letters", self.dead_letter_writer.run(self.delivery)),
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
         ]
@@ -190,6 +191,7 @@ class LocalBroker:
     def stop(self) -> None:
         """Cancel the background tasks and save the open leases."""
         self.transactions.stop()
+        self.dead_letter_writer.stop()
         for task in self._tasks:
             task.cancel()
         self.delivery.writer.save_leases(tuple(self.delivery.table.loaded_subscriptions))
@@ -219,8 +221,7 @@ class LocalBroker:
 
         Returns the rejected ones. Raises Unavailable or Timeout.
         """
-        count_max = live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
-        return await self.dead_letter_writer.store_pending(live, count_max)
+        return await self.dead_letter_writer.flush(live)
 
     async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
         """Return the delivery state of a message in a local partition. Raises Unavailable."""
@@ -249,6 +250,11 @@ class LocalBroker:
                 result = list_topics(self.engine, page_token)
             case requests.PublishRecord():
                 await publish_local(self.engine, self.disk_waits, operation, self.view.now_ns())
+            case requests.PublishRecords():
+                now_ns = self.view.now_ns()
+                result = await publish_records_local(
+                    self.engine, self.disk_waits, operation, now_ns
+                )
             case requests.AppendTransaction():
                 result = await self._transaction_appender.append(operation)
             case requests.AwaitStableOffsets():

@@ -10,6 +10,7 @@ deleted, backups must fetch corrupt batches through ``sprawl.log.repair``, which
 | ``subscription_records`` | Subscription records without a slot prefix |
 | ``pruning`` | The directories of a 0.1.0 cluster that pruned old batches; corrupt batches in a backup |
 | ``http_operations`` | A cluster in which a member still runs 0.2.0 |
+| ``single_records`` | A cluster in which a member still runs 0.2.0 or 0.3.0 |
 | ``backup_pages`` | A backup taken by the ``sprawlctl`` of 0.2.0 |
 | ``raw_backup`` | A backup of a 0.2.0 node without peers |
 """

@@ -21,6 +21,9 @@ def test_dead_letters_are_complete_and_listed(nodes):
     scenarios.fail_again_after_resubscribing(two, "again")
     scenarios.terminate_after_ttl(three, "ttl")
     scenarios.change_dead_letter_topic(four, "moved")
+    scenarios.finish_a_partly_stored_batch(one, "partly")
+    scenarios.pass_rejected_letters(two, "rejected")
+    scenarios.terminate_a_backlog(three, "backlog", partitions=8)
     for kind, headers in scenarios.HEADERS.items():
         scenarios.keep_every_byte(one, kind, headers)
     scenarios.keep_every_byte(two, "largest", scenarios.HEADERS["large"], PAYLOAD_BYTES_MAX)

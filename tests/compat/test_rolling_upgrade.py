@@ -12,6 +12,7 @@ from tests.compat.cases import RELEASES, call, pull
 from tests.compat.traffic import Traffic
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.cluster_status import coordinator
+from tests.support.api.dead_letters import idempotency_key
 from tests.support.api.transactions import commit
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
@@ -115,8 +116,8 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
         assert not list(filter(_MISUNDERSTOOD.search, lines)), node.name
 
 
-@with_release("0.2.0")
-def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, nodes):
+@with_release("0.3.0", "0.2.0")
+def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, nodes, request):
     """A leader can stop between storing a dead letter and settling its message."""
     for number in range(3):
         node = nodes.make(f"n{number}", *nodes.all[:1])
@@ -137,7 +138,8 @@ def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, n
     for message in messages:
         # An ack id contains the subscription id plus the seek count, which ``from`` has set to 1.
         subscription_id = int.from_bytes(urlsafe_b64decode(message["ack_id"])[2:10]) - 1
-        key = f"{subscription_id:x}/{message['id']}"
+        is_legacy = request.node.callspec.params["release"] == "0.2.0"
+        key = f"{subscription_id:x}/{message['id']}" if is_legacy else idempotency_key(message)
         store(old, "work.dead", "first copy", headers={"Idempotency-Key": key})
     ack_ids = [message["ack_id"] for message in messages]
     call(old, "POST", "/v1/subscriptions/work:term", {"ack_ids": ack_ids})

@@ -1,6 +1,7 @@
 """Every dead-lettered message has a complete dead letter that can be listed and redriven."""
 
 import httpx
+import psutil
 import pytest
 
 from sprawl._native import encode_batch
@@ -10,8 +11,12 @@ from sprawl.log.store.log_store import FORMAT, FORMAT_STATE
 from sprawl.log.store.state_store import decode_counter, first_states
 from tests.support.api import dead_letters as scenarios
 from tests.support.api.queues import Queue
-from tests.support.api.tiers import WAIT_S, to_disk
+from tests.support.api.tiers import WAIT_S, metric, to_disk
+from tests.support.cloud.tier import cloud, to_cloud
 from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
+
+__all__ = ["cloud"]  # fixtures
 
 
 @pytest.fixture(scope="module")
@@ -30,6 +35,9 @@ def broker(tmp_path_factory):
         scenarios.terminate_after_ttl,
         scenarios.terminate_in_deleted_topic,
         scenarios.change_dead_letter_topic,
+        scenarios.finish_a_partly_stored_batch,
+        scenarios.pass_rejected_letters,
+        scenarios.terminate_a_backlog,
     ],
 )
 @pytest.mark.medium
@@ -52,6 +60,38 @@ def test_a_broker_header_does_not_lift_the_limits_of_a_publish(broker, extra):
         headers={"Content-Type": "application/x-sprawl-batch"},
     )
     assert response.status_code == 413 and "header count" in response.text
+
+
+@pytest.mark.medium
+def test_dead_letters_are_read_from_disk_and_stored_in_batches(broker):
+    queue, count, size = Queue(broker, "evicted"), 1_000, 2_000
+    queue.publish("x" * size, map(str, range(count)))
+    messages = queue.take(count)
+    to_disk(broker, "evicted")
+    process = psutil.Process(broker.pid)
+    read_before = process.io_counters().read_chars
+    batches_before = metric(broker, "sprawl_batches_total")
+    for first in range(0, count, 100):
+        queue.respond("term", messages[first : first + 100])
+    until(lambda: queue.stat("dead_letters") == count, "all dead letters are stored")
+    assert process.io_counters().read_chars - read_before < 2 * count * size
+    assert metric(broker, "sprawl_batches_total") - batches_before < count / 10
+    assert [int(letter.key) for letter in scenarios.listed(queue)] == list(range(count))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["folder"])
+def test_dead_letters_are_read_from_the_bucket(start, cloud):
+    queue = Queue(start(**cloud), "uploaded", lease_s=600)
+    queue.publish("job", map(str, range(1_000)), headers={"trace": "kept"})
+    messages = queue.take(1_000)
+    to_cloud(queue.node, "uploaded")
+    failed = [messages[0], *messages[500::2]]
+    queue.respond("term", failed)
+    letters = [
+        (one["key"], one["payload"], one["headers"]["trace"]) for one in queue.dead_letters()
+    ]
+    assert letters == [(one["key"], "job", "kept") for one in failed]
 
 
 @pytest.mark.long

@@ -5,7 +5,6 @@ import sys
 
 import pytest
 
-from sprawl.broker.dead_letters.loop_detection import HOPS_MAX
 from sprawl.client.sync import Client
 from sprawl.limits import REASON_LENGTH_MAX
 from tests.support.api.queues import (
@@ -21,6 +20,7 @@ from tests.support.polling import until
 
 __all__ = ["broker"]  # fixtures
 
+HOPS_MAX = 16
 WORKER = """
 import os, signal, sys
 from sprawl.client.sync import Client

@@ -1,6 +1,6 @@
 """Store, redrive and purge dead letters.
 
-``writer`` copies a failed message to its dead-letter topic. A redrive or purge is a job:
+``writer`` copies failed messages to their dead-letter topic. A redrive or purge is a job:
 ``redrive_manager`` keeps a ``redrive_runner`` for each subscription that has had one. A runner
 records what it has handled in a ``redrive_ledger``, which ``redrive_store`` persists.
 See docs/design/delivery.md.

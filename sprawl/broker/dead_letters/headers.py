@@ -1,4 +1,4 @@
-"""The headers that link a dead letter to its message, and a redriven copy to both.
+"""The headers that link a redriven copy to its dead letter and to the original message.
 
 The broker replaces headers that have these exact names, and keeps all others. The limits of HTTP
 publishes do not apply to these copies; see ``native/core/src/batch/dead_letters.rs``.
@@ -6,7 +6,6 @@ publishes do not apply to these copies; see ``native/core/src/batch/dead_letters
 
 from typing import Final
 
-from sprawl.broker.dead_letters.loop_detection import DeadLetterPath
 from sprawl.broker.messages.lookup import FoundMessage
 from sprawl.broker.messages.publish import Header
 from sprawl.client.message import Message
@@ -22,34 +21,6 @@ _DEAD_LETTER_HEADER_NAMES: Final = frozenset(
     b"dead-letter-" + name
     for name in b"cause reason attempts origin topic subscription path root".split()
 )
-
-
-def dead_letter_headers(
-    found: FoundMessage,
-    path: DeadLetterPath,
-    *,
-    cause: str,
-    reason: str,
-    attempts: int,
-    subscription: str,
-) -> list[Header]:
-    """Return a message's headers, without its delay, and the ``dead-letter-*`` headers."""
-    origin, topic = origin_of(found)
-    nulls = set(found.stored.get("null_headers", ()))
-    stored = [
-        (as_bytes(name), None if at in nulls else as_bytes(value))
-        for at, (name, value) in enumerate(found.stored["headers"])
-    ]
-    return [
-        *(header for header in stored if header[0] not in _DEAD_LETTER_HEADER_NAMES),
-        (b"dead-letter-cause", cause.encode()),
-        *([(b"dead-letter-reason", reason.encode())] if reason else []),
-        (b"dead-letter-attempts", b"%d" % attempts),
-        (b"dead-letter-origin", origin.encode()),
-        (b"dead-letter-topic", topic.encode()),
-        (b"dead-letter-subscription", subscription.encode()),
-        *path.headers(),
-    ]
 
 
 def redriven_copy_headers(letter: Message) -> list[Header]:
@@ -76,8 +47,3 @@ def origin_of(found: FoundMessage) -> tuple[str, str]:
     return headers.get(_ORIGIN_HEADER, found.message_id), headers.get(
         _TOPIC_HEADER, found.stored["topic"]
     )
-
-
-def as_bytes(value: str | bytes) -> bytes:
-    """Return the stored bytes of a key, header name or header value."""
-    return value.encode() if isinstance(value, str) else value

@@ -1,196 +1,312 @@
 """Copy messages that a subscription failed to process to its dead-letter topic.
 
-A message is settled only after its dead letter reaches that topic's durability level. An
-idempotency key deduplicates retries after a crash or failover. It depends on the partition's seek
-count, or generation, so a message that fails again after a seek gets another dead letter.
+The engine reads the messages and builds their dead letters in batches; see
+``native/core/src/delivery/dead_letters/``. This module reads its pages and publishes its batches.
+
+Invariants:
+
+- A dead letter is published only after the ack request that caused it is durable.
+- A message is settled only after its dead letter reaches that topic's durability level.
+- Each subscription has a task for new dead letters and another for retries. Neither a slow
+  subscription nor a rejected dead letter therefore delays the others.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
-from functools import partial
-from hashlib import blake2b
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl._native import topic_id_text
-from sprawl.broker.dead_letters.headers import as_bytes, dead_letter_headers
-from sprawl.broker.dead_letters.loop_detection import DeadLetterPath
+from sprawl._native import DeadLetterBatch, DeadLetterCopier, DeadLetterStep
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
-from sprawl.broker.messages.lookup import read_at
-from sprawl.broker.messages.publish import Record, publish
 from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations.requests import PublishRecords, RecordFailure
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import ensure_topic
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.control.commands import FEATURE_QUEUES
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.rpc.messages import RejectedLetter
-from sprawl.delivery.subscriptions.consumer import Place
 from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import (
-    Expired,
-    NotFound,
-    SprawlError,
-    Timeout,
-    Unavailable,
-)
-from sprawl.limits import DEAD_LETTERS_AT_ONCE
-from sprawl.native_types import PendingDeadLetter
+from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
+from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
+from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.native_types import ReadRequest
+
+PublishBatch = Callable[[OperationRouter, PublishRecords, int], Awaitable[list[RecordFailure]]]
+"""Publishes the records of a request at a time in ns, and returns the failures."""
 
 _log: Final = logging.getLogger("sprawl.delivery")
 _LOG_INTERVAL_NS: Final = 60 * SECOND_NS
-_SCAN_INTERVAL_S: Final = 1.0
-# Subscriptions scanned per event loop iteration.
-_SCAN_BATCH: Final = 100
+_RETRY_PAUSE_NS: Final = SECOND_NS // 2
+# Rejected dead letters can stay for days. Their retries take at most a tenth of the time.
+_REJECTED_PAUSE_FACTOR: Final = 9
+_REJECTED_PAUSE_NS_MAX: Final = 30 * SECOND_NS
+
+
+@dataclass(slots=True)
+class _Outcome:
+    """The result of one attempt to store a subscription's dead letters."""
+
+    settled_count: int = 0
+    rejected: list[RejectedLetter] = field(default_factory=list)
+    """For each source partition and error, at least the first permanent rejection."""
+    error: SprawlError | None = None
+    """The last temporary failure."""
+
+
+@dataclass(slots=True)
+class _Worker:
+    """The background state of a subscription that has had dead letters in the last seconds."""
+
+    wakeup: asyncio.Event = field(default_factory=asyncio.Event)
+    attempt: asyncio.Future[None] | None = None
+    """Completes when the current or imminent attempt at new dead letters ends."""
+    is_retrying: bool = False
+    retry_at_ns: int = 0
 
 
 class DeadLetterWriter:
     """Stores the pending dead letters of the subscriptions and shards on this node."""
 
     def __init__(
-        self, engine: Engine, disk: DiskWaits, router: OperationRouter, view: NodeView
+        self,
+        engine: Engine,
+        disk: DiskWaits,
+        router: OperationRouter,
+        view: NodeView,
+        progress: ProgressWriter,
+        spawn: Spawn,
     ) -> None:
         self._engine: Final = engine
         self._disk_waits: Final = disk
         self._router: Final = router
         self._view: Final = view
+        self._progress: Final = progress
+        self._spawn: Final = spawn
         self._now_ns: Final = view.now_ns
-        self.key_in_upgrade: Callable[[int, str], str] | None = None
-        """Maps a subscription id and a message id to a key while a member runs an older release."""
+        self._workers: Final[dict[LiveSubscription, _Worker]] = {}
+        self._tasks: Final[set[asyncio.Task[None]]] = set()
+        self._is_stopped = False
+        self.upgrade_fallback: PublishBatch | None = None
+        """Replaces ``PublishRecords`` while a member runs a release that does not have it."""
 
-    async def run(self, delivery: Subscriptions) -> None:
-        """Scan the active subscriptions periodically, until cancelled."""
+    def wake(self, live: LiveSubscription) -> None:
+        """Start storing a subscription's pending dead letters in the background."""
+        if self._is_stopped or live.is_closed:
+            return
+        if (worker := self._workers.get(live)) is None:
+            worker = self._workers[live] = _Worker(retry_at_ns=self._now_ns() + _RETRY_PAUSE_NS)
+            self._track(self._spawn("broker.dead-letters", self._store_new(live, worker)))
+        worker.attempt = worker.attempt or asyncio.get_running_loop().create_future()
+        worker.wakeup.set()
+
+    def current_attempt(self, live: LiveSubscription) -> asyncio.Future[None] | None:
+        """Return a shared future for the end of the attempt at new dead letters, if one runs."""
+        worker = self._workers.get(live)
+        return None if worker is None else worker.attempt
+
+    def stop(self) -> None:
+        """Cancel the background work. Pending dead letters are stored after the restart."""
+        self._is_stopped = True
+        for task in self._tasks:
+            task.cancel()
+
+    async def flush(self, live: LiveSubscription) -> list[RejectedLetter]:
+        """Publish all of a subscription's pending dead letters and settle their messages.
+
+        Permanently rejected ones stay pending, and at least one per partition is returned. Raises
+        Unavailable or Timeout if a message cannot be read or the topic fails temporarily.
+        """
+        count_max = live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
+        outcome = await self._store(live, _new_copier(live), max(count_max, DEAD_LETTERS_AT_ONCE))
+        if outcome.error is not None:
+            raise outcome.error
+        return outcome.rejected
+
+    def _track(self, task: asyncio.Task[None]) -> None:
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _store_new(self, live: LiveSubscription, worker: _Worker) -> None:
+        """Try each dead letter once, as soon as its message dies. End when none is pending."""
+        copier = _new_copier(live)
+        try:
+            while worker.wakeup.is_set():
+                worker.wakeup.clear()
+                outcome = await self._store(live, copier, DEAD_LETTERS_AT_ONCE)
+                self._report_temporary_failure(live, outcome)
+                _end_attempt(worker)
+                if outcome.settled_count < copier.listed_count:
+                    self._start_retry_if_due(live, worker)
+                if worker.wakeup.is_set() or (outcome.settled_count and live.native.dead(1)):
+                    self.wake(live)
+                # Keep the copier's page for the next messages. The scheduler wakes this task once
+                # a second while dead letters are pending.
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(PAGE_KEPT_S):
+                        await worker.wakeup.wait()
+        finally:
+            _end_attempt(worker)
+            del self._workers[live]
+
+    def _start_retry_if_due(self, live: LiveSubscription, worker: _Worker) -> None:
+        if not (worker.is_retrying or self._is_stopped) and self._now_ns() >= worker.retry_at_ns:
+            worker.is_retrying = True
+            self._track(self._spawn("broker.dead-letter-retry", self._retry(live, worker)))
+
+    async def _retry(self, live: LiveSubscription, worker: _Worker) -> None:
+        """Try the pending dead letters again, for as long as some of them are stored."""
         while True:
-            await asyncio.sleep(_SCAN_INTERVAL_S)
-            for number, live in enumerate(tuple(delivery.scheduler.active), 1):
-                if number % _SCAN_BATCH == 0:
-                    await asyncio.sleep(0)
-                if not live.native.dead(1):
-                    continue
-                try:
-                    await self.store_pending(live, DEAD_LETTERS_AT_ONCE)
-                except (Timeout, Unavailable) as error:
-                    # They stay pending until the next scan.
-                    _log.warning(
-                        "will retry storing dead letters of %s: %s", live.name, error.detail
-                    )
+            began_ns, copier = self._now_ns(), _new_copier(live)
+            outcome = await self._store(live, copier, DEAD_LETTERS_AT_ONCE)
+            self._report_temporary_failure(live, outcome)
+            if not outcome.settled_count or copier.listed_count < DEAD_LETTERS_AT_ONCE:
+                break
+        now_ns, pause_ns = self._now_ns(), 0
+        if outcome.error is None:
+            pause_ns = min(_REJECTED_PAUSE_FACTOR * (now_ns - began_ns), _REJECTED_PAUSE_NS_MAX)
+        worker.is_retrying, worker.retry_at_ns = False, now_ns + max(pause_ns, _RETRY_PAUSE_NS)
 
-    async def store_pending(self, live: LiveSubscription, count_max: int) -> list[RejectedLetter]:
-        """Publish up to ``count_max`` pending dead letters and settle their messages.
-
-        A dead letter that is rejected permanently is logged, returned and stays pending. Raises
-        Unavailable if a message cannot be read or the topic rejects it temporarily.
-        """
-        rejected = []
-        for number, dead in enumerate(live.native.dead(count_max), 1):
-            if (letter := await self._store_dead_letter(live, dead)) is not None:
-                rejected.append(letter)
-            if number % DEAD_LETTERS_AT_ONCE == 0:
-                await asyncio.sleep(0)
-        return rejected
-
-    async def _store_dead_letter(
-        self, live: LiveSubscription, dead: PendingDeadLetter
-    ) -> RejectedLetter | None:
-        """Store one dead letter and settle its message, or return why it was rejected."""
-        topic_id, partition, offset = dead.topic_id, dead.partition, dead.offset
-        place, target = (topic_id, partition, offset), live.config.dead_letter
-        generation = live.native.dead_generation(*place)
-        if generation is None or live.is_closed or live.native.is_ahead(*place):
-            # A seek or another instance took over, or the message has not been replicated here yet.
-            return None
-        settle = partial(_settle_source_message, live, place, generation)
-        origin = f"{topic_id_text(topic_id)}-{partition}-{offset}"
-        try:
-            found = await read_at(
-                self._engine, self._disk_waits, origin, (topic_id_text(topic_id), partition, offset)
+    async def _store(
+        self, live: LiveSubscription, copier: DeadLetterCopier, count_max: int
+    ) -> _Outcome:
+        """Store the dead letters that ``copier`` has not tried, among up to ``count_max``."""
+        outcome, is_progress_durable = _Outcome(), False
+        copier.list_dead(live.native, count_max)
+        while copier.queued_count and not live.is_closed:
+            step = copier.step(
+                live.native, live.failure_reasons, uses_legacy_keys=self._view.cluster.is_upgrading
             )
-        except Expired:
-            settle(live.native.lose_dead)
-            return None
-        if found is None:
-            # The topic is deleted. The dead letter stays pending while an undelete is possible.
-            if not self._engine.is_known(topic_id):
-                settle(live.native.lose_dead)
-            return None
-        topic, path = found.stored["topic"], DeadLetterPath.of(found)
-        if topic == target or not path.may_continue_to(target):
-            if topic != target and _should_log(live, "loop", self._now_ns()):
-                _log.warning(
-                    "subscription %s leaves message %s in topic %s: "
-                    "forwarding it to %s would continue a dead-letter loop",
-                    live.name,
-                    origin,
-                    topic,
-                    target,
-                )
-            settle(live.native.drop_dead)
-            return None
-        letter = Record(
-            target,
-            None if (key := found.stored["key"]) is None else as_bytes(key),
-            None if found.stored.get("tombstone") else found.stored["payload"],
-            dead_letter_headers(
-                found,
-                path,
-                cause="terminated" if dead.is_terminated else "max_attempts",
-                reason=live.failure_reasons.get(place, ""),
-                attempts=dead.attempts,
-                subscription=live.name,
-            ),
-            content_type=found.stored["content_type"],
-            idempotency_key=self._idempotency_key(live, generation, path.shared_id or origin),
-        )
+            self._record_step(live, step, outcome)
+            if step.batches and not is_progress_durable:
+                # Otherwise a failover could redeliver a message that already has a dead letter.
+                try:
+                    await self._progress.wait_until_appended(live)
+                    await self._disk_waits.synced(self._engine.mark())
+                except SprawlError as error:
+                    outcome.error = error
+                    break
+                is_progress_durable = True
+            await asyncio.gather(*(self._store_batch(live, one, outcome) for one in step.batches))
+            if (want := step.want) is not None:
+                await self._read_page(copier, want, outcome)
+            elif not step.batches and copier.queued_count:
+                await asyncio.sleep(0)
+        return outcome
+
+    async def _read_page(
+        self, copier: DeadLetterCopier, want: ReadRequest, outcome: _Outcome
+    ) -> None:
+        page = None
+        with suppress(Unavailable):
+            page = await self._disk_waits.page(want)
+        if not copier.feed(page):
+            detail = "cannot read the failed messages from disk or cloud storage"
+            outcome.error = Unavailable(detail, retry_after_s=1)
+
+    def _record_step(self, live: LiveSubscription, step: DeadLetterStep, outcome: _Outcome) -> None:
+        """Account for the messages of a step that get no dead letter."""
+        self._record_settled(live, step.settled_count, outcome)
+        for origin, code, detail in step.oversized:
+            self._record_rejection(live, [origin], code, detail, outcome)
+        if step.looped is not None and _should_log(live, "loop", self._now_ns()):
+            topic, _, message_id = step.looped
+            _log.warning(
+                "subscription %s leaves message %s in topic %s: "
+                "forwarding it to %s would continue a dead-letter loop",
+                live.name,
+                message_id,
+                topic,
+                live.config.dead_letter,
+            )
+
+    async def _store_batch(
+        self, live: LiveSubscription, batch: DeadLetterBatch, outcome: _Outcome
+    ) -> None:
+        """Publish a batch, and settle the messages whose dead letters are then durable."""
+        if live.is_closed:
+            return
+        request = PublishRecords(live.config.dead_letter, batch.partition, batch.data)
         try:
-            await self._publish(letter)
+            failures = await self._publish_creating_topic(request)
+        except Timeout as error:
+            outcome.error = error
+            return
         except SprawlError as error:
-            if error.code != "idempotency_conflict":
-                self._report_rejection(live, origin, error)
-                return RejectedLetter(topic, partition, origin, error.code)
-            # With a shared id, the existing dead letter is that of another copy. Otherwise it is
-            # this message's own, whose attempt count or reason can differ after a restart.
-            if path.shared_id is not None:
-                settle(live.native.drop_dead)
-                return None
-        settle(live.native.settle_dead)
-        return None
+            indexes = list(range(len(batch)))
+            failures = [RecordFailure(error.code, error.detail, error.retryable, indexes)]
+        conflicts: list[int] = []
+        failed: list[int] = []
+        for failure in failures:
+            if failure.code == "idempotency_conflict":
+                conflicts += failure.indexes
+                continue
+            failed += failure.indexes
+            if failure.is_retryable:
+                detail = f"topic {request.topic} cannot accept dead letters now: {failure.detail}"
+                outcome.error = Unavailable(detail)
+            else:
+                origins = batch.origins(live.native, failure.indexes)
+                self._record_rejection(live, origins, failure.code, failure.detail, outcome)
+        settled_count = batch.settle(live.native, live.failure_reasons, conflicts, failed)
+        self._record_settled(live, settled_count, outcome)
 
-    def _idempotency_key(self, live: LiveSubscription, generation: int, message_id: str) -> str:
-        """Return the key of a dead letter.
-
-        It hides the subscription's random id, so that another publisher to the dead-letter topic
-        cannot predict a key and use it first. During a rolling upgrade, the older release's key is
-        used instead.
-        """
-        if self._view.cluster.is_upgrading and self.key_in_upgrade is not None:
-            return self.key_in_upgrade(live.number, message_id)
-        name = f"{generation}/{message_id}".encode()
-        return blake2b(name, key=live.number.to_bytes(8), digest_size=16).hexdigest()
-
-    async def _publish(self, letter: Record) -> None:
+    async def _publish_creating_topic(self, request: PublishRecords) -> list[RecordFailure]:
         try:
-            await publish(self._router, letter, self._now_ns())
+            return await self._publish(request)
         except NotFound:
             # Automatic creation is off. That setting is for publishers; this topic is configured.
-            await ensure_topic(self._engine, self._router, letter.topic)
-            await publish(self._router, letter, self._now_ns())
+            await ensure_topic(self._engine, self._router, request.topic)
+            return await self._publish(request)
 
-    def _report_rejection(self, live: LiveSubscription, origin: str, error: SprawlError) -> None:
-        """Raise Timeout or Unavailable for a temporary rejection, and log a permanent one."""
-        target = live.config.dead_letter
-        if isinstance(error, Timeout):
-            raise error
-        if error.retryable:
-            detail = f"topic {target} cannot accept dead letters now: {error.detail}"
-            raise Unavailable(detail) from error
-        if _should_log(live, "rejected", self._now_ns()):
+    def _publish(self, request: PublishRecords) -> Awaitable[list[RecordFailure]]:
+        if self.upgrade_fallback is not None and self._view.cluster.members_below(FEATURE_QUEUES):
+            return self.upgrade_fallback(self._router, request, self._now_ns())
+        return self._router.run(request)
+
+    def _record_settled(self, live: LiveSubscription, count: int, outcome: _Outcome) -> None:
+        if count:
+            outcome.settled_count += count
+            self._progress.write_soon(live)
+            live.mark_busy()
+            live.wake_unblocked_consumers()
+
+    def _record_rejection(
+        self,
+        live: LiveSubscription,
+        origins: list[tuple[str, int, str]],
+        code: str,
+        detail: str,
+        outcome: _Outcome,
+    ) -> None:
+        outcome.rejected += [RejectedLetter(*origin, code) for origin in origins]
+        if origins and _should_log(live, "rejected", self._now_ns()):
             _log.error(
                 "dead letter %s of subscription %s was rejected by topic %s: %s",
-                origin,
+                origins[0][2],
                 live.name,
-                target,
-                error.detail,
+                live.config.dead_letter,
+                detail,
             )
+
+    def _report_temporary_failure(self, live: LiveSubscription, outcome: _Outcome) -> None:
+        if outcome.error is not None and _should_log(live, "failed", self._now_ns()):
+            _log.warning(
+                "will retry storing dead letters of %s: %s", live.name, outcome.error.detail
+            )
+
+
+def _new_copier(live: LiveSubscription) -> DeadLetterCopier:
+    return DeadLetterCopier(live.name, live.config.dead_letter)
+
+
+def _end_attempt(worker: _Worker) -> None:
+    if worker.attempt is not None:
+        worker.attempt.set_result(None)
+        worker.attempt = None
 
 
 def _should_log(live: LiveSubscription, event: str, now_ns: int) -> bool:
@@ -199,17 +315,3 @@ def _should_log(live: LiveSubscription, event: str, now_ns: int) -> bool:
         return False
     live.muted_until_ns[event] = now_ns + _LOG_INTERVAL_NS
     return True
-
-
-def _settle_source_message(
-    live: LiveSubscription, place: Place, generation: int, outcome: Callable[[int, int, int], None]
-) -> None:
-    """Settle a dead message with the native method ``outcome``, and wake the consumers.
-
-    Does nothing if a seek has ended ``generation``. ``place`` is (topic id, partition, offset).
-    """
-    if live.native.dead_generation(*place) == generation:
-        outcome(*place)
-        live.failure_reasons.pop(place, None)
-        live.mark_busy()
-        live.wake_unblocked_consumers()

@@ -89,7 +89,7 @@ async def state_of(
         attempts=native.attempts,
         until_ns=until_ns,
         blocker=None if blocker is None else f"{prefix}-{blocker}",
-        detail=live.failure_reasons.get((*place, request.offset), ""),
+        detail=live.failure_reasons.get((*place, request.offset)),
         origin=origin_of(found)[0],
         append_ns=found.stored["append_ns"],
         has_dead_letters=live.native.dead_count > 0,

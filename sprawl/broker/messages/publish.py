@@ -5,7 +5,7 @@ Publishing is implemented once, in the Rust engine, and has three entry points:
 - HTTP requests go from ``sprawl._hot`` straight to ``native/core/src/edge``. They never reach this
   package, and the endpoint table marks them ``implementation="native"``.
 - WebSocket messages use ``Engine.publish_json``.
-- Other Python code calls ``publish`` in this module.
+- Other Python code calls ``publish`` in this module, or runs ``PublishRecords`` for a batch.
 
 A check that must apply to every publish therefore belongs in the engine.
 """
@@ -18,7 +18,7 @@ import orjson
 from sprawl._native import encode_batch
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
-from sprawl.broker.operations.requests import PublishRecord
+from sprawl.broker.operations.requests import PublishRecord, PublishRecords, RecordFailure
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.client.codec import headers_of
 from sprawl.errors import error_for
@@ -66,3 +66,13 @@ async def publish_local(
         await disk.synced(mark or engine.mark())
     if code is not None:
         raise error_for(code, receipt["detail"])
+
+
+async def publish_records_local(
+    engine: Engine, disk: DiskWaits, request: PublishRecords, now_ns: int
+) -> list[RecordFailure]:
+    """Append records on their leader, wait for the topic's durability level, and return failures."""
+    failures, mark = engine.publish_records(request.topic, request.batch, now_ns)
+    disk.schedule_tick()
+    await disk.synced(mark or engine.mark())
+    return [RecordFailure(*failure) for failure in failures]

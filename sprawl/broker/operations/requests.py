@@ -225,6 +225,15 @@ class AppendResult(Struct, array_like=True, frozen=True):
     pause_s: Annotated[float, Meta(ge=0, le=THROTTLE_PAUSE_S_MAX)]
 
 
+class RecordFailure(Struct, array_like=True, frozen=True):
+    """The records of a batch that failed with one error code. ``detail`` is that of the first."""
+
+    code: str
+    detail: str
+    is_retryable: bool
+    indexes: list[Annotated[int, Meta(ge=0, lt=2**31)]]
+
+
 class Operation(Struct, Generic[Result], array_like=True, frozen=True):
     """A request that runs on the leader of one slot and returns a ``Result``."""
 
@@ -295,6 +304,18 @@ class PublishRecord(Operation[None], tag=6, frozen=True):
         if self.key is None:
             return partition_of(self.idempotency_key.encode(), count, "xxh3")
         return partition_of(self.key, count, str(known["config"]["partitioner"]))
+
+
+class PublishRecords(Operation[list[RecordFailure]], tag=40, frozen=True):
+    """Durably append the records of a batch, each deduplicated by its own idempotency key.
+
+    ``partition`` only selects the leader, which partitions the records by their keys.
+    """
+
+    is_write: ClassVar[bool] = True
+    topic: str
+    partition: _Partition
+    batch: bytes
 
 
 class ReadPartition(Operation[BatchPage], tag=7, frozen=True):
@@ -518,6 +539,7 @@ AnyOperation = (
     | DeleteTopic
     | PurgeTopic
     | PublishRecord
+    | PublishRecords
     | ReadPartition
     | ExplainDelivery
     | ListGroups
@@ -538,7 +560,11 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
     match operation:
         case PutTopic(topic) | DeleteTopic(topic) | PurgeTopic(topic):
             return slot_of(topic, 0)
-        case DescribeTopic(topic, partition) | ReadPartition(topic, partition):
+        case (
+            DescribeTopic(topic, partition)
+            | ReadPartition(topic, partition)
+            | PublishRecords(topic, partition)
+        ):
             # The leader of partition 0 knows whether a topic that is unknown here exists.
             known = engine.topic_get(topic) if partition else None
             return slot_of(

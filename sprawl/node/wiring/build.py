@@ -78,8 +78,8 @@ def _wire_components(
     from sprawl.edge.server import EdgeServer
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.log.blocking_transactions import blocking_memory_tier
-    from sprawl.upgrade.dead_letter_keys import dead_letter_key_in_upgrade
     from sprawl.upgrade.http_operations import HttpOperations
+    from sprawl.upgrade.single_records import publish_singly
 
     context = NodeContext(settings, view, tasks, directory)
     caps = ConnectionCaps(settings.connections_max, settings.connections_per_address_max)
@@ -164,7 +164,7 @@ def _wire_components(
     )
     over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)
     broker.operations.upgrade_fallback = over_http.run
-    broker.dead_letter_writer.key_in_upgrade = dead_letter_key_in_upgrade
+    broker.dead_letter_writer.upgrade_fallback = publish_singly
     return Components(
         engine,
         edge,

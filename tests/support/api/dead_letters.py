@@ -1,6 +1,8 @@
 """Dead-letter scenarios that must give the same result on one node and on several."""
 
 import time
+from base64 import urlsafe_b64decode
+from hashlib import blake2b
 
 import httpx
 
@@ -8,7 +10,7 @@ from sprawl._native import encode_batch
 from sprawl.client.sync import Client
 from sprawl.limits import KEY_BYTES_MAX, REASON_LENGTH_MAX
 from tests.support.api.queues import Queue
-from tests.support.api.tiers import WAIT_S, ask, put, read
+from tests.support.api.tiers import WAIT_S, ask, publish_lines, put, read
 from tests.support.polling import until
 
 HEADERS = {
@@ -59,17 +61,75 @@ def fail_again_after_resubscribing(node, name):
 
 
 def crash_while_storing(node, name, crash):
-    """Call ``crash`` once some dead letters of a second failure are stored, and count them all."""
+    """Call ``crash`` as the dead letters of a second failure are stored, and count them all."""
     put(node, name, partitions=8)
     queue, keys = Queue(node, name, topics=[name]), [str(number) for number in range(200)]
     queue.publish("job", keys)
     queue.respond("term", queue.take(len(keys)))
     queue.call("seek", **{"from": "earliest"})
     queue.respond("term", queue.take(len(keys)))
-    until(lambda: queue.stat("dead_letters") > len(keys), "storing begins")
     crash()
     until(lambda: queue.stat("dead_letters") == 2 * len(keys), "all are settled")
     assert sorted(letter.key.decode() for letter in listed(queue)) == sorted(2 * keys)
+
+
+def idempotency_key(message):
+    """Return the key that version 0.3.0 gives a dead letter, if the only seek was at creation."""
+    # An ack id contains the subscription id plus the seek count.
+    subscription_id = int.from_bytes(urlsafe_b64decode(message["ack_id"])[2:10]) - 1
+    name = f"1/{message['id']}".encode()
+    return blake2b(name, key=subscription_id.to_bytes(8), digest_size=16).hexdigest()
+
+
+def finish_a_partly_stored_batch(node, name):
+    """An earlier leader has stored every third dead letter, but has not settled its message."""
+    put(node, name, partitions=4)
+    put(node, f"{name}.dead", partitions=5)
+    queue, keys = Queue(node, name, topics=[name]), [str(number) for number in range(90)]
+    queue.publish("job", keys)
+    messages = queue.take(len(keys))
+    earlier = [
+        {"key": one["key"], "payload": "earlier", "idempotency_key": idempotency_key(one)}
+        for one in messages[::3]
+    ]
+    publish_lines(node, f"{name}.dead", earlier)
+    queue.respond("term", messages)
+    letters = queue.dead_letters()
+    assert sorted(letter["key"] for letter in letters) == sorted(keys)
+    assert sum(letter["payload"] == "earlier" for letter in letters) == len(earlier)
+    assert queue.stat("dead_letters") == len(keys)
+
+
+def pass_rejected_letters(node, name):
+    """Rejected dead letters precede the others, and are stored once the limit is raised."""
+    put(node, f"{name}.dead", max_message_bytes=1_024)
+    queue = Queue(node, name)
+    queue.publish("x" * 2_000, [f"large-{number}" for number in range(300)])
+    queue.publish("job", "abc")
+    queue.respond("term", queue.take(303), reason="invalid")
+    until(lambda: queue.stat("dead_letters") == 3, "the small dead letters are stored")
+    assert queue.stat("dead") == 300
+    put(node, f"{name}.dead", max_message_bytes=4_096)
+    reasons = [letter["headers"]["dead-letter-reason"] for letter in queue.dead_letters()]
+    assert reasons == ["invalid"] * 303
+
+
+def terminate_a_backlog(node, name, partitions=1):
+    """Terminate more jobs than ``max_in_flight``, with two jobs for each key."""
+    put(node, name, partitions=partitions)
+    queue = Queue(node, name, topics=[name], max_in_flight=100)
+    keys = [str(number) for number in range(500)]
+    queue.publish("first", keys)
+    queue.publish("second", keys)
+    remaining = 2 * len(keys)
+    while remaining:
+        messages = until(lambda: queue.pull(max=1_000, wait_s=20), "more jobs arrive")
+        queue.respond("term", messages)
+        remaining -= len(messages)
+    by_key = {key: [] for key in keys}
+    for letter in queue.dead_letters():
+        by_key[letter["key"]].append(letter["payload"])
+    assert by_key == {key: ["first", "second"] for key in keys}
 
 
 def terminate_after_ttl(node, name):

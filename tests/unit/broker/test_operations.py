@@ -64,7 +64,9 @@ class DirectRpc:
 
 def use_table(node: Node, table: SlotTable, *, is_upgrading: bool = False) -> None:
     members = tuple(
-        MemberView(node_id=name, host="", port=1, http_port=2, feature_level=8 if is_upgrading else 10)
+        MemberView(
+            node_id=name, host="", port=1, http_port=2, feature_level=8 if is_upgrading else 10
+        )
         for name in table.members
     )
     node.engine.set_slots(table)

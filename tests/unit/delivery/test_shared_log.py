@@ -148,12 +148,9 @@ async def test_dead_records_of_a_deleted_topic_do_not_block() -> None:
     assert len(dead) == 1
     assert leader.engine.topic_delete("jobs", log.now_ns)
     log.replicate()
-    view = SimpleNamespace(now_ns=lambda: log.now_ns)
-    writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, view)
-    storing = writer.store_pending(live, 9)
-    # It must not block, because dead letters of all subscriptions are stored sequentially.
-    with pytest.raises(StopIteration):
-        storing.send(None)
+    view = SimpleNamespace(now_ns=lambda: log.now_ns, cluster=SimpleNamespace(is_upgrading=False))
+    writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, view, None, None)
+    assert await writer.flush(live) == []
     assert live.native.dead(9) == dead, "an undelete can still make it readable"
 
 

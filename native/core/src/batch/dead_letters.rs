@@ -5,7 +5,7 @@
 
 use super::{records, Codec, Header};
 
-/// See `sprawl/broker/dead_letters/headers.py`.
+/// See `delivery/dead_letters/letter.rs` and `sprawl/broker/dead_letters/headers.py`.
 const LETTER_ORIGIN: &[u8] = b"dead-letter-origin";
 const REDRIVE_ORIGIN: &[u8] = b"redrive-origin";
 

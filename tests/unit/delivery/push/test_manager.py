@@ -170,7 +170,9 @@ async def test_message_is_dead_after_max_attempts(reply: bytes) -> None:
             harness.publish("jobs", {"payload": "1"})
             await harness.until(lambda: harness.dead)
             assert receiver.texts == ["1", "1"]
-            (reason,) = harness.all.table.get("work").failure_reasons.values()
+            live = harness.all.table.get("work")
+            (dead,) = live.native.dead(9)
+            reason = live.failure_reasons.get(dead[:3])
             assert reason and reason == harness.circuit_status("cause")
 
 

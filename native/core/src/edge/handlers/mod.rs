@@ -1,5 +1,6 @@
 //! Handlers of the fast-path requests that this node serves itself.
 
+mod internal_records;
 pub(super) mod lookup;
 pub(super) mod ndjson;
 pub(super) mod publish;

@@ -1,0 +1,114 @@
+//! Encodes one dead letter: a record's key, payload and headers, and the `dead-letter-*` headers.
+//!
+//! The broker replaces headers that have these exact names, and keeps all others. The limits of HTTP
+//! publishes do not apply; see `batch/dead_letters.rs`.
+
+use super::path::Path;
+use crate::batch::{BatchError, Builder, Record, RecordRef};
+use crate::delay::is_delay_header;
+use crate::delivery::progress::Cause;
+use crate::delivery::subscription::Dead;
+use crate::ids::redrive_slot;
+use blake2::digest::{consts::U16, Mac};
+use blake2::Blake2bMac;
+
+const CAUSE: &[u8] = b"dead-letter-cause";
+const REASON: &[u8] = b"dead-letter-reason";
+const ATTEMPTS: &[u8] = b"dead-letter-attempts";
+pub(super) const ORIGIN: &[u8] = b"dead-letter-origin";
+pub(super) const TOPIC: &[u8] = b"dead-letter-topic";
+const SUBSCRIPTION: &[u8] = b"dead-letter-subscription";
+pub(super) const PATH: &[u8] = b"dead-letter-path";
+pub(super) const ROOT: &[u8] = b"dead-letter-root";
+
+/// The subscription whose dead letters are built.
+#[derive(Clone, Copy, Debug)]
+pub struct Sender<'a> {
+    /// Id of the subscription.
+    pub id: u64,
+    /// Name of the subscription.
+    pub name: &'a str,
+    /// Name of its dead-letter topic.
+    pub dead_letter_topic: &'a str,
+    /// Whether a member runs version 0.2.0, whose idempotency keys all nodes must then use.
+    pub uses_legacy_keys: bool,
+}
+
+impl Sender<'_> {
+    /// Returns the idempotency key for a message id, or for the id that a message's copies share.
+    ///
+    /// A partition's next leader may store the dead letter again, so the result must never change.
+    /// It hides the subscription's random id, so that another publisher to the dead-letter topic
+    /// cannot predict a key and use it first. `generation` is the partition's seek count.
+    pub(super) fn idempotency_key(&self, generation: u64, message_id: &[u8]) -> Vec<u8> {
+        if self.uses_legacy_keys {
+            // A shared id ends with a redrive count, which is empty at first. Version 0.2.0 has none.
+            let message_id = message_id.strip_suffix(b"/").unwrap_or(message_id);
+            return [format!("{:x}/", self.id).as_bytes(), message_id].concat();
+        }
+        let mut hash =
+            Blake2bMac::<U16>::new_from_slice(&self.id.to_be_bytes()).expect("a key may have 64 bytes");
+        hash.update(itoa::Buffer::new().format(generation).as_bytes());
+        hash.update(b"/");
+        hash.update(message_id);
+        format!("{:032x}", u128::from_be_bytes(hash.finalize().into_bytes().into())).into_bytes()
+    }
+}
+
+/// The parts of one dead letter.
+pub(super) struct Letter<'a> {
+    pub record: &'a RecordRef<'a>,
+    pub dead: &'a Dead,
+    /// Id and topic of `record`.
+    pub message_id: &'a [u8],
+    pub topic: &'a [u8],
+    pub path: &'a Path<'a>,
+    pub reason: Option<&'a str>,
+    pub subscription: &'a str,
+    pub idempotency_key: &'a [u8],
+}
+
+impl Letter<'_> {
+    /// Appends the dead letter to a batch.
+    pub fn push_to(&self, builder: &mut Builder, timestamp_ms: i64) -> Result<(), BatchError> {
+        let (origin, topic) = self.original();
+        let cause: &[u8] = if self.dead.cause == Cause::Terminated { b"terminated" } else { b"max_attempts" };
+        let mut attempts = itoa::Buffer::new();
+        let earlier_topics = self.path.topics.join(&b',');
+        let is_forwarded = !self.path.topics.is_empty();
+        let added = [
+            (CAUSE, Some(cause)),
+            (REASON, self.reason.map(str::as_bytes)),
+            (ATTEMPTS, Some(attempts.format(self.dead.attempts).as_bytes())),
+            (ORIGIN, Some(origin)),
+            (TOPIC, Some(topic)),
+            (SUBSCRIPTION, Some(self.subscription.as_bytes())),
+            (PATH, is_forwarded.then_some(&earlier_topics[..])),
+            (ROOT, is_forwarded.then_some(self.path.root_id)),
+        ];
+        let kept = self.record.headers.nullable().filter(|(name, value)| {
+            !is_delay_header(name, value.unwrap_or_default()) && added.iter().all(|(own, _)| own != name)
+        });
+        let record = Record {
+            timestamp_ms,
+            key: self.record.key,
+            value: self.record.value,
+            idempotency_key: Some(self.idempotency_key),
+            content_type: self.record.content_type.map(str::as_bytes),
+            ..Record::default()
+        };
+        let headers = kept.chain(added.iter().copied().filter(|(_, value)| value.is_some()));
+        builder.push_extended(&record, headers).map(drop)
+    }
+
+    /// Returns the message's id and topic or, if it is a redriven copy, those of the original.
+    fn original(&self) -> (&[u8], &[u8]) {
+        if redrive_slot(self.topic).is_none() {
+            return (self.message_id, self.topic);
+        }
+        let header = |wanted: &[u8]| {
+            self.record.headers.filter(|(name, _)| *name == wanted).last().map(|(_, value)| value)
+        };
+        (header(b"redrive-origin").unwrap_or(self.message_id), header(b"redrive-topic").unwrap_or(self.topic))
+    }
+}

@@ -1,0 +1,210 @@
+//! Bindings that build, append and settle dead letters in batches.
+use super::Subscription;
+use crate::engine::Engine;
+use crate::errors::to_py;
+use crate::named_tuples::ReadRequest;
+use crate::reader::{read_request, Page};
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedStr;
+use pyo3::types::PyBytes;
+use sprawl_core::delivery::dead_letters::{self as core, Copier, LetterBatch, Origin, Sender};
+use sprawl_core::edge::read::page::Want;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Topic id, partition and offset.
+type PyRecordId = (u64, u16, u64);
+
+#[pyclass(frozen, module = "sprawl._native")]
+#[derive(Default)]
+pub struct FailureReasons {
+    inner: Mutex<core::FailureReasons>,
+}
+
+impl FailureReasons {
+    pub(super) fn lock(&self) -> MutexGuard<'_, core::FailureReasons> {
+        lock(&self.inner)
+    }
+}
+
+#[pymethods]
+impl FailureReasons {
+    #[new]
+    fn new() -> Self {
+        Self::default()
+    }
+
+    fn __bool__(&self) -> bool {
+        !self.lock().is_empty()
+    }
+
+    fn get(&self, place: PyRecordId) -> String {
+        self.lock().get(((place.0, place.1), place.2)).unwrap_or_default().into()
+    }
+
+    fn discard(&self, place: PyRecordId) {
+        self.lock().remove(((place.0, place.1), place.2));
+    }
+
+    fn clear(&self) {
+        *self.lock() = core::FailureReasons::default();
+    }
+
+    fn record(
+        &self,
+        subscription: &Subscription,
+        ack_ids: Vec<PyBackedStr>,
+        results: Vec<PyBackedStr>,
+        reason: &str,
+    ) {
+        let keys = subscription.seal.get().lock();
+        let applied = ack_ids.iter().zip(&results).filter(|(_, result)| &***result == "ok");
+        let ids = applied.filter_map(|(ack_id, _)| keys.open(ack_id.as_bytes()).ok());
+        let records = ids.map(|id| ((id.topic_id, id.partition), id.offset));
+        let mut reasons = self.lock();
+        if reason.is_empty() {
+            records.for_each(|record| reasons.remove(record));
+        } else {
+            reasons.insert(records, reason);
+        }
+    }
+}
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct DeadLetterBatch {
+    #[pyo3(get)]
+    partition: u16,
+    #[pyo3(get)]
+    data: Py<PyBytes>,
+    inner: LetterBatch,
+}
+
+#[pymethods]
+impl DeadLetterBatch {
+    fn __len__(&self) -> usize {
+        self.inner.count()
+    }
+
+    fn settle(
+        &self,
+        subscription: &Subscription,
+        reasons: &FailureReasons,
+        conflicts: Vec<usize>,
+        failed: Vec<usize>,
+    ) -> usize {
+        self.inner.settle(&mut subscription.lock().subscription, &mut reasons.lock(), conflicts, failed)
+    }
+
+    fn origins(&self, subscription: &Subscription, indexes: Vec<usize>) -> Vec<Origin> {
+        self.inner.origins(&subscription.engine.get().lock().edge.log, &indexes)
+    }
+}
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct DeadLetterStep {
+    #[pyo3(get)]
+    batches: Vec<Py<DeadLetterBatch>>,
+    want: Option<Want>,
+    #[pyo3(get)]
+    settled_count: usize,
+    #[pyo3(get)]
+    looped: Option<Origin>,
+    #[pyo3(get)]
+    oversized: Vec<(Origin, &'static str, String)>,
+}
+
+#[pymethods]
+impl DeadLetterStep {
+    #[getter]
+    fn want(&self) -> Option<ReadRequest> {
+        self.want.as_ref().map(read_request)
+    }
+}
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct DeadLetterCopier {
+    name: String,
+    dead_letter_topic: String,
+    inner: Mutex<Copier>,
+}
+
+#[pymethods]
+impl DeadLetterCopier {
+    #[new]
+    fn new(name: String, dead_letter_topic: String) -> Self {
+        Self { name, dead_letter_topic, inner: Mutex::default() }
+    }
+
+    fn list_dead(&self, subscription: &Subscription, count_max: usize) {
+        lock(&self.inner).list_dead(&mut subscription.lock().subscription, count_max);
+    }
+
+    #[getter]
+    fn queued_count(&self) -> usize {
+        lock(&self.inner).queued_count()
+    }
+
+    #[getter]
+    fn listed_count(&self) -> usize {
+        lock(&self.inner).listed_count()
+    }
+
+    #[pyo3(signature = (subscription, reasons, *, uses_legacy_keys))]
+    fn step(
+        &self,
+        py: Python<'_>,
+        subscription: &Subscription,
+        reasons: &FailureReasons,
+        uses_legacy_keys: bool,
+    ) -> PyResult<DeadLetterStep> {
+        let Self { name, dead_letter_topic, inner } = self;
+        let sender = Sender { id: subscription.id, name, dead_letter_topic, uses_legacy_keys };
+        let step = {
+            let engine = subscription.engine.get().lock();
+            let mut state = subscription.lock();
+            lock(inner).step(&engine.edge.log, &mut state.subscription, &mut reasons.lock(), &sender)
+        };
+        let encode = |(partition, mut inner): (u16, LetterBatch)| {
+            let records = inner.take_records();
+            let data = PyBytes::new_with(py, records.encoded_len(), |out| {
+                records.finish_in_place(out, 0, 0, None);
+                Ok(())
+            })?;
+            Py::new(py, DeadLetterBatch { partition, data: data.unbind(), inner })
+        };
+        let oversized = step.oversized.into_iter();
+        Ok(DeadLetterStep {
+            batches: step.batches.into_iter().map(encode).collect::<PyResult<_>>()?,
+            want: step.want,
+            settled_count: step.settled_count,
+            looped: step.looped,
+            oversized: oversized.map(|(origin, error)| (origin, error.code.as_str(), error.detail)).collect(),
+        })
+    }
+
+    fn feed(&self, page: Option<&Page>) -> bool {
+        lock(&self.inner).feed(page.map(|page| Arc::clone(&page.inner)))
+    }
+}
+
+/// An error's code, detail and retry hint, and the indexes of the records that failed with that code.
+type PyRecordFailure = (&'static str, String, bool, Vec<usize>);
+
+#[pymethods]
+impl Engine {
+    fn publish_records(
+        &self,
+        topic: &str,
+        batch: &[u8],
+        now_ns: i64,
+    ) -> PyResult<(Vec<PyRecordFailure>, u64)> {
+        let mut inner = self.lock();
+        let failures = inner.edge.publish_records(topic, batch, now_ns).map_err(to_py)?.into_iter();
+        let failures = failures
+            .map(|(error, indexes)| (error.code.as_str(), error.detail, error.code.retryable(), indexes));
+        Ok((failures.collect(), inner.edge.take_hold()))
+    }
+}
