@@ -317,6 +317,15 @@ class Engine(Protocol):
     def has_key_lookups(self) -> bool:
         """Return whether a disk lookup of idempotency keys is requested or in progress."""
 
+    def publish_records(
+        self, topic: str, batch: bytes, now_ns: int
+    ) -> tuple[list[tuple[str, str, bool, list[int]]], int]:
+        """Publish the node's own records, and deduplicate each by its idempotency key.
+
+        Returns the (code, detail, is retryable, record indexes) of each error, and the mark at
+        which the other records are durable. Raises if the batch or the topic is unusable.
+        """
+
     def parse_transaction(
         self, body: bytes
     ) -> list[tuple[str, int | None, bytes | None, int, str]]:

@@ -79,8 +79,8 @@ def _wire_components(
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.log.blocking_transactions import blocking_memory_tier
     from sprawl.node.wiring.limit_usage import register_limits, register_read_limits
-    from sprawl.upgrade.dead_letter_keys import dead_letter_key_in_upgrade
     from sprawl.upgrade.http_operations import HttpOperations
+    from sprawl.upgrade.single_records import publish_singly
     from sprawl.upgrade.unshared_transactions import UnsharedTransactions
 
     context = NodeContext(settings, view, tasks, directory)
@@ -172,7 +172,7 @@ def _wire_components(
     broker.atomic_publisher.unshared = UnsharedTransactions(
         view, broker.operations, broker.transactions
     )
-    broker.dead_letter_writer.key_in_upgrade = dead_letter_key_in_upgrade
+    broker.dead_letter_writer.upgrade_fallback = publish_singly
     return Components(
         engine,
         edge,

@@ -7,6 +7,7 @@
 pub mod ack_body;
 pub mod ack_id;
 mod bounded_map;
+pub mod dead_letters;
 mod delay_schedule;
 mod due_index;
 mod lease_record;
