@@ -88,10 +88,11 @@ mod _native {
     #[pymodule_export]
     use super::snapshots::SlotSnapshots;
     #[pymodule_export]
-    use super::subscription::{
-        bundle_progress, progress_lacks_pages, progress_page_numbers, write_progress, AckSeal,
-        PartitionStats, SlotSet, Subscription,
+    use super::subscription::progress_records::{
+        bundle_progress, progress_lacks_pages, progress_page_numbers, write_progress,
     };
+    #[pymodule_export]
+    use super::subscription::{AckSeal, PartitionStats, SlotSet, Subscription};
     #[pymodule_export]
     use super::subscription::{
         DeadLetterBatch, DeadLetterCopier, DeadLetterStep, FailureReasons, ForwardedAcks,

@@ -1,6 +1,7 @@
 //! Python bindings for subscriptions. Each call handles a batch of messages or acknowledgements.
 mod acks;
 mod dead_letters;
+pub mod progress_records;
 
 pub use acks::ForwardedAcks;
 pub use dead_letters::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep, FailureReasons};
@@ -10,26 +11,22 @@ use crate::errors::to_py;
 use crate::named_tuples::{DeliveryGap, PendingDeadLetter, RecordState};
 use crate::reader::{read_request, Page};
 use crate::record_read::{LoadedRecords, RecordRead};
+use progress_records::{append, ProgressWrite};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
+use pyo3::pybacked::PyBackedStr;
 use pyo3::types::PyBytes;
 use pyo3::IntoPyObjectExt;
 use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
-use sprawl_core::delivery::progress::{self, CancelOutcome, Cause, Policy, Progress};
+use sprawl_core::delivery::progress::{CancelOutcome, Cause, Policy, Progress};
 use sprawl_core::delivery::subscription::{
     self as core, AckAction, AckError, Counts, KeyReport, PartitionId, PullRequest, Pulled, Read, RecordKind,
-    Unsaved,
 };
 use sprawl_core::disk::SlotBits;
 use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::query_params::{self, From};
 use sprawl_core::edge::read::reader::Filter;
 use sprawl_core::edge::Edge;
-use sprawl_core::envelope::COORDINATOR_SLOT;
-use sprawl_core::log::Log;
-use sprawl_core::log::{key_in_slot, LEASES, PROGRESS, PROGRESS_PAGE, SHARD_PROGRESS};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 struct State {
@@ -144,52 +141,6 @@ pub struct PartitionStats {
 }
 
 impl Subscription {
-    /// Builds the `$sys.subscriptions` key and value for a partition's progress, leases or page.
-    fn record(
-        &self,
-        slot: Option<u16>,
-        revision: u32,
-        (kept, topic_id, partition, state): Unsaved,
-    ) -> Record {
-        let (kind, state) = match kept {
-            RecordKind::Progress if revision == 0 => (PROGRESS, state),
-            RecordKind::Progress => {
-                (SHARD_PROGRESS, state.map(|state| [&revision.to_le_bytes()[..], &state].concat()))
-            }
-            RecordKind::Leases => (LEASES, state),
-            RecordKind::Page(_) => (PROGRESS_PAGE, state),
-        };
-        let page = if let RecordKind::Page(number) = kept { &number.to_be_bytes()[..] } else { &[] };
-        let (topic_id, partition) = (topic_id.to_be_bytes(), partition.to_be_bytes());
-        let head = slot.map(key_in_slot);
-        let head = head.as_ref().map_or(&[][..], |head| head);
-        ([head, &[kind], &self.id.to_be_bytes()[..], &topic_id, &partition, page].concat(), state)
-    }
-
-    fn slot(&self) -> u16 {
-        self.slot.unwrap_or(COORDINATOR_SLOT)
-    }
-
-    /// Returns `true` if leases must be persisted for the next leader.
-    fn keeps_leases(&self, log: &Log) -> bool {
-        self.consumers_settle && self.slot.is_some() && log.replication.has_replicas()
-    }
-
-    /// Adds the records for these states, each with the slot of its partition, to a write.
-    fn add_records(&self, states: impl IntoIterator<Item = (u16, Unsaved)>, write: &mut ProgressWrite) {
-        for (partition_slot, state) in states {
-            let (phase, slot) = match state {
-                (RecordKind::Page(_), .., Some(_)) => (Phase::Pages, Some(partition_slot)),
-                (RecordKind::Page(_), .., None) => (Phase::PageTombstones, Some(partition_slot)),
-                _ if self.revision > 0 => (Phase::Progress, Some(partition_slot)),
-                (RecordKind::Leases, ..) if self.slot.is_none() => continue,
-                _ => (Phase::Progress, self.slot),
-            };
-            let records = write.0.entry((phase, slot.unwrap_or(COORDINATOR_SLOT))).or_default();
-            records.push(self.record(slot, self.revision, state));
-        }
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -204,87 +155,6 @@ fn unreadable(state: &[u8]) -> PyErr {
     PyValueError::new_err(format!(
         "progress record of {length} bytes is corrupt or has an unsupported version"
     ))
-}
-
-/// Key and value of a `$sys.subscriptions` record. `None` is a tombstone.
-type Record = (Vec<u8>, Option<Vec<u8>>);
-
-fn append(log: &mut Log, slot: u16, records: &[Record], now_ns: i64) -> PyResult<()> {
-    if records.is_empty() {
-        return Ok(());
-    }
-    let records: Vec<_> = records.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
-    log.storage.record_subscriptions(slot, &records, now_ns, &mut log.replication).map_err(to_py)?;
-    Ok(())
-}
-
-/// The order in which records are appended, so that no progress record names a missing page.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Phase {
-    Pages,
-    Progress,
-    PageTombstones,
-}
-
-/// Records by phase and slot.
-#[derive(Default)]
-struct ProgressWrite(BTreeMap<(Phase, u16), Vec<Record>>);
-
-impl ProgressWrite {
-    /// Appends the records, also after those of one slot were rejected.
-    fn append(self, log: &mut Log, now_ns: i64) -> PyResult<()> {
-        let mut result = Ok(());
-        for ((phase, slot), records) in self.0 {
-            // The stored progress may still name these pages. The next restore finds them if it does not.
-            if phase != Phase::PageTombstones || result.is_ok() {
-                result = result.and(append(log, slot, &records, now_ns));
-            }
-        }
-        result
-    }
-}
-
-/// Joins a progress record with the pages of its partition.
-#[pyfunction]
-pub fn bundle_progress<'py>(
-    py: Python<'py>,
-    record: &[u8],
-    pages: BTreeMap<u64, PyBackedBytes>,
-) -> Bound<'py, PyBytes> {
-    PyBytes::new(py, &progress::bundle(record, pages.iter().map(|(number, page)| (*number, &**page))))
-}
-
-/// Returns `true` if progress names a page that is not bundled with it.
-#[pyfunction]
-pub fn progress_lacks_pages(progress: &[u8]) -> bool {
-    progress::lacks_pages(progress)
-}
-
-/// Returns the numbers of the stored pages that belong to bundled progress.
-#[pyfunction]
-pub fn progress_page_numbers(progress: &[u8]) -> Vec<u64> {
-    progress::bundled_page_numbers(progress)
-}
-
-/// Appends changed progress to `$sys.subscriptions`, one batch per slot. All subscriptions must
-/// share an engine. Nothing is written without a disk tier.
-#[pyfunction]
-pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i64) -> PyResult<()> {
-    let Some(first) = subscriptions.first() else { return Ok(()) };
-    let mut inner = first.get().engine.get().lock();
-    let log = &mut inner.edge.log;
-    let mut write = ProgressWrite::default();
-    for subscription in subscriptions.iter().map(Py::get) {
-        let state = &mut subscription.lock().subscription;
-        if subscription.revision > 0 {
-            subscription.add_records(state.take_states(log, all, subscription.consumers_settle), &mut write);
-        } else if log.storage.disk.has_disk() {
-            subscription.add_records(state.take_states(log, all, subscription.keeps_leases(log)), &mut write);
-        } else if state.is_holding() {
-            state.discard_states(all);
-        }
-    }
-    write.append(log, now_ns)
 }
 
 fn form(name: &str) -> PyResult<Form> {

@@ -75,6 +75,11 @@ async def publish_records_local(
 ) -> list[RecordFailure]:
     """Append records on their leader, wait for the topic's durability level, and return failures."""
     failures, mark = engine.publish_records(request.topic, request.batch, now_ns)
+    while engine.has_key_lookups() and any(code == "busy" for code, *_ in failures):
+        # Some keys may be on disk. The records that were just stored will count as duplicates.
+        disk.schedule_tick()
+        await disk.key_lookup()
+        failures, mark = engine.publish_records(request.topic, request.batch, now_ns)
     disk.schedule_tick()
     await disk.synced(mark or engine.mark())
     return [RecordFailure(*failure) for failure in failures]

@@ -49,6 +49,18 @@ def register_limits(
         partial(_ttl_history_usage, engine),
         "Stop changing the topic's ttl_s. Give its messages a ttl_s of their own.",
     )
+    register(
+        "dedup_capacity_percent",
+        lambda: (engine.stats()["gauges"]["dedup_capacity_used_percent"], ""),
+        "Shorten the dedup_window_s of the topic with the most idempotency keys, or add nodes.",
+        maximum=100,
+    )
+    register(
+        "transaction_keys_percent",
+        lambda: (broker.transactions.keys.gauges()["transaction_keys_used_percent"], ""),
+        "Shorten the dedup_window_s of the topics in HTTP transactions, or add nodes.",
+        maximum=100,
+    )
     if disk is not None:
         register(
             "retention_lag_s_max",

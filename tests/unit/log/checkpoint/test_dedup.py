@@ -9,8 +9,8 @@ import pytest
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import find_message
-from sprawl.broker.messages.publish import Record, publish_local
-from sprawl.broker.operations.requests import PublishRecord
+from sprawl.broker.messages.publish import Record, publish_local, publish_records_local
+from sprawl.broker.operations.requests import PublishRecord, PublishRecords
 from sprawl.errors import DiskFull, NotFound
 from sprawl.log.checkpoint import checkpointer
 from sprawl.log.checkpoint import publisher_ids as publisher_ids_module
@@ -303,7 +303,10 @@ async def test_a_checkpoint_with_the_values_of_several_windows_is_searched(
     assert await storage.tier.stop()
 
 
-async def test_an_operation_waits_for_the_lookup_of_its_key(directory: Path) -> None:
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_an_operation_waits_for_the_lookup_of_its_key(
+    directory: Path, is_batch: bool
+) -> None:
     storage = opened(directory, 1)
 
     class Listener:
@@ -313,6 +316,9 @@ async def test_an_operation_waits_for_the_lookup_of_its_key(directory: Path) -> 
             storage.schedule_tick()
             callback(True)
 
+        def schedule_tick(self) -> None:
+            storage.schedule_tick()
+
         def after_key_lookup(self, callback: Callable[[], None]) -> None:
             storage.tier.key_lookups.on_finished = callback
             storage.tier.key_lookups.start()
@@ -321,8 +327,12 @@ async def test_an_operation_waits_for_the_lookup_of_its_key(directory: Path) -> 
     disk.attach(Listener())  # type: ignore[arg-type]
     batch = Record("a", None, b"v", (), idempotency_key="k").encode(storage.now_ns)
     for _ in range(2):
-        request = PublishRecord("a", batch, None, "k")
-        await publish_local(storage.engine, disk, request, storage.now_ns)
+        if is_batch:
+            records = PublishRecords("a", 0, batch)
+            assert await publish_records_local(storage.engine, disk, records, storage.now_ns) == []
+        else:
+            request = PublishRecord("a", batch, None, "k")
+            await publish_local(storage.engine, disk, request, storage.now_ns)
         await storage.tier.evict_memory()
     counters = storage.engine.stats()["counters"]
     assert [counters[name] for name in ("messages_received", "dedup_lookups")] == [1, 1]
