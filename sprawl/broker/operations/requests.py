@@ -10,6 +10,7 @@ from msgspec import Meta, Struct
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.client.routing import partition_of
+from sprawl.cluster.control.commands import FEATURE_SHARED_TRANSACTIONS
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
@@ -246,6 +247,8 @@ class Operation(Struct, Generic[Result], array_like=True, frozen=True):
     """A write needs a quorum, and is not retried once it may have reached the leader."""
     is_delivery: ClassVar[bool] = False
     """Whether the slot is that of a subscription, a consumer group or a schedule."""
+    feature_level: ClassVar[int] = 0
+    """The level that every member must have before the operation is sent to a peer."""
 
     @classmethod
     def result_type(cls) -> Any:
@@ -455,6 +458,7 @@ class BeginSharedTransaction(Operation[Producer], tag=50, frozen=True):
     """Begin a shared transaction under a new id. Its receipts will be kept for ``window_s``."""
 
     is_write: ClassVar[bool] = True
+    feature_level: ClassVar[int] = FEATURE_SHARED_TRANSACTIONS
     transactional_id: str
     partitions: Annotated[tuple[TopicPartition, ...], Meta(min_length=1)]
     owner: str
@@ -466,6 +470,7 @@ class ClaimKeys(Operation[list[int]], tag=51, frozen=True):
     """Durably claim keys of one leader for a transaction. Return the indexes of the rejected ones."""
 
     is_write: ClassVar[bool] = True
+    feature_level: ClassVar[int] = FEATURE_SHARED_TRANSACTIONS
     producer_id: int
     owner: str
     window_s: Annotated[int, Meta(ge=1)]
@@ -476,6 +481,7 @@ class FindReceipts(Operation[KeyLookup], tag=52, frozen=True):
     """Find out whether a transaction has committed a key. One that stays open is aborted."""
 
     is_write: ClassVar[bool] = True
+    feature_level: ClassVar[int] = FEATURE_SHARED_TRANSACTIONS
     key_id: str
     owner: str
 
@@ -484,6 +490,7 @@ class ReadReceipts(Operation[bytes | None], tag=53, frozen=True):
     """Return a key's receipts if this transaction commits it. One that stays open is aborted."""
 
     is_write: ClassVar[bool] = True
+    feature_level: ClassVar[int] = FEATURE_SHARED_TRANSACTIONS
     producer_id: int
     key_id: str
     owner: str

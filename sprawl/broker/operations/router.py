@@ -108,6 +108,9 @@ class OperationRouter:
             slot = COORDINATOR_SLOT
         if self._may_execute(operation, slot):
             return await self._execute(operation, request.caller)
+        # The caller may have chosen the operation before this node knew all members.
+        if cluster.members_below(operation.feature_level):
+            raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
         if cluster.is_upgrading and self.upgrade_fallback is not None:
             return await self.upgrade_fallback(operation, request.caller)
         node_id = self._next_hop(slot, request.hops)

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -14,6 +15,7 @@ from sprawl.broker.operations.requests import (
     Caller,
     DeleteTopic,
     DescribeTopic,
+    FindReceipts,
     ListGroups,
     ListTopics,
     PurgeTopic,
@@ -21,6 +23,7 @@ from sprawl.broker.operations.requests import (
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.delivery.transactions.records import slot_of_transaction
 from sprawl.errors import (
     ConnectionFailed,
     InvalidRequest,
@@ -64,7 +67,9 @@ class DirectRpc:
 
 def use_table(node: Node, table: SlotTable, *, is_upgrading: bool = False) -> None:
     members = tuple(
-        MemberView(node_id=name, host="", port=1, http_port=2, feature_level=8 if is_upgrading else 10)
+        MemberView(
+            node_id=name, host="", port=1, http_port=2, feature_level=8 if is_upgrading else 10
+        )
         for name in table.members
     )
     node.engine.set_slots(table)
@@ -107,6 +112,17 @@ async def test_a_topic_is_created_described_and_deleted(pair: Pair, router: Oper
     assert await router.run(DeleteTopic(REMOTE)) == created.topic_id
     with pytest.raises(NotFound):
         await router.run(DescribeTopic(REMOTE))
+
+
+async def test_an_operation_is_not_sent_while_a_member_lacks_its_feature_level(pair: Pair):
+    cluster, router = pair.a.view.cluster, pair.a.broker.operations
+    pair.a.view.sight = replace(
+        cluster, members=tuple(replace(one, feature_level=9) for one in cluster.members)
+    )
+    assert cluster.table.leader_id(slot_of_transaction(REMOTE)) == B
+    with pytest.raises(Unavailable, match="being upgraded"):
+        await router.run(FindReceipts(REMOTE, ""))
+    assert router.rpc.calls == 0
 
 
 async def test_a_delete_by_id_spares_a_recreated_topic(pair: Pair, router: OperationRouter):
