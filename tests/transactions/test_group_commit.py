@@ -96,6 +96,17 @@ def test_a_rate_limited_topic_fails_only_its_own_requests(nodes):
 
 
 @pytest.mark.medium
+def test_a_request_that_fits_in_storage_does_not_fail_with_a_larger_one(nodes):
+    node = nodes.start("n0", SPRAWL_ENABLE_AI="false", SPRAWL_STORAGE_DISK_ENABLED="false")
+    call(node, "PUT", "topics/kept", partitions=1, discard="new")
+    # The node must be able to read both requests in one iteration.
+    large, small = pair(["kept"], "x" * 40_000), pair(["kept"], "small")
+    for filler in (large * 25, large):
+        assert 507 in (send(node, filler).status_code for _ in range(100))
+    assert statuses(send_together(node, [(large, "large"), (small, "small")])) == [507, 201]
+
+
+@pytest.mark.medium
 def test_receipts_are_read_from_disk_after_a_restart(nodes, topics):
     node = nodes.start("n0", SPRAWL_ENABLE_AI="false")
     create(node, topics)

@@ -33,7 +33,7 @@ from sprawl.delivery.transactions.records import (
     TopicPartition,
     slot_of_transaction,
 )
-from sprawl.errors import Conflict, RateLimited, SprawlError
+from sprawl.errors import Conflict, RateLimited, SprawlError, StorageFull
 from sprawl.limits import HTTP_TRANSACTION_TIMEOUT_S
 
 _LOCAL_ID_ATTEMPTS: Final = 64
@@ -175,13 +175,15 @@ class SharedTransaction:
         if len(requests) == 1:
             requests[0].fail(error)
             return
+        # A final error may be about another request's message in the same batch, and a request
+        # may fit in storage that the whole batch does not.
+        applies_to_all = error.retryable and not isinstance(error, StorageFull)
         for request, numbers in zip(requests, layout.batch_numbers, strict=True):
             request.replaced_claims += (producer.producer_id,)
             index = next((at for at, number in enumerate(numbers) if number in failed), None)
-            if index is not None and error.retryable:
+            if index is not None and applies_to_all:
                 request.fail(located(error, index) if error.location else error)
             else:
-                # A final error may be about another request's message in the same batch.
                 self._scheduler.retry(request, retry_error(_ABORTED), is_alone=index is not None)
 
     def _take_requests(self) -> Sequence[TransactionRequest]:
