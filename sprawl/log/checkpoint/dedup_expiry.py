@@ -5,12 +5,14 @@ with a window of a day would keep the keys of all other topics on disk for a day
 """
 
 import asyncio
+import logging
 from functools import partial
 from itertools import groupby
 from typing import Final
 
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS
+from sprawl.errors import LogDamaged
 from sprawl.limits import DEDUP_VALUES_PUT_MAX
 from sprawl.log.checkpoint.records import DEDUP_STATE, DedupState, dedup_state_of
 from sprawl.log.store.committer import Committer
@@ -18,6 +20,7 @@ from sprawl.log.store.index_store import Section
 from sprawl.log.store.read_pool import RunInPool
 from sprawl.log.store.state_store import StateStore
 
+_log: Final = logging.getLogger("sprawl.log")
 # A checkpoint is trimmed at this age, just after the default window, and whenever its age doubles.
 _FIRST_TRIM_AGE_NS: Final = 630 * SECOND_NS
 # No further checkpoint is trimmed in a round that has read this many values.
@@ -37,7 +40,7 @@ class DedupExpiry:
         self._next_trim_age_ns: dict[DedupState, int] = {}
 
     async def run(self, now_ns: int) -> None:
-        """Run one round. Nothing else may rewrite checkpoints meanwhile. Raises LogDamaged."""
+        """Run one round. Nothing else may rewrite checkpoints meanwhile."""
         since_ns = self._engine.remembered_since(now_ns)
         checkpoints = await self._run_in_pool(self._list_checkpoints)
         expired = [one for one in checkpoints if one.newest_ns < since_ns]
@@ -56,7 +59,11 @@ class DedupExpiry:
                 names = checkpoints[one]
                 values_count += len(names)
                 for at in range(0, len(names), DEDUP_VALUES_PUT_MAX):
-                    await self._trim(names[at : at + DEDUP_VALUES_PUT_MAX], now_ns)
+                    try:
+                        await self._trim(names[at : at + DEDUP_VALUES_PUT_MAX], now_ns)
+                    except LogDamaged as error:
+                        # Keep the records, so that their keys are not taken for new ones.
+                        _log.warning("cannot trim a deduplication checkpoint: %s", error.detail)
 
     def _list_checkpoints(self) -> dict[DedupState, list[bytes]]:
         groups = groupby(self._store.names(DEDUP_STATE), dedup_state_of)

@@ -285,6 +285,29 @@ async def test_a_key_in_a_corrupt_checkpoint_is_rejected_and_new_keys_are_not(
     assert await storage.tier.stop()
 
 
+@pytest.mark.parametrize("corrupt_part", ["index value", "state record"])
+async def test_trimming_skips_a_corrupt_checkpoint(directory: Path, corrupt_part: str) -> None:
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topic_put("long", {"retention": {"age_s": 60}, "dedup_window_s": 86_400})
+    await put(storage, "long", "k")
+    await storage.tier.evict_memory()
+    await put(storage, "short", "k")
+    await in_a_window_that_is_gone(storage)
+    store = storage.tier.store
+    (name, value), _ = store.state.items(b"known:")
+    if corrupt_part == "index value":
+        await storage.tier.committer.put_states({name: CORRUPTORS["flipped"](value)})
+    else:
+        with store.environment.writing("corrupting a record") as txn:
+            txn.put(name, bytes(len(value)), db=store.environment.databases["state"])
+    storage.now_ns += WINDOW
+    await storage.tier.maintain()
+    assert store.state.names(b"known:") == [name]
+    assert "index cannot be read" in (await put(storage, "long", "k"))["detail"]
+    assert await storage.tier.stop()
+
+
 async def test_a_checkpoint_with_the_values_of_several_windows_is_searched(
     directory: Path,
 ) -> None:
