@@ -19,6 +19,9 @@ FindKey = Callable[[str, int], Awaitable[KeyMatches | None]]
 None: no windows remain.
 """
 
+FindCheckpointedKey = Callable[[str], Awaitable[list[tuple[int, int, int]]]]
+"""Searches the deduplication checkpoints for an idempotency key."""
+
 
 class DiskCallbacks(Protocol):
     """The disk tier callbacks that the listener provides."""
@@ -53,9 +56,14 @@ def leader_lost() -> Timeout:
 class DiskWaits:
     """Lets coroutines wait for syncs and reads of the disk tier."""
 
-    def __init__(self, find_key: FindKey | None = None) -> None:
+    def __init__(
+        self,
+        find_key: FindKey | None = None,
+        find_checkpointed_key: FindCheckpointedKey | None = None,
+    ) -> None:
         self._disk_callbacks: DiskCallbacks | None = None
         self._find_key = find_key
+        self._find_checkpointed_key = find_checkpointed_key
 
     def attach(self, disk: DiskCallbacks) -> None:
         """Set the source of callbacks. Must be called before the first wait."""
@@ -115,6 +123,10 @@ class DiskWaits:
         None if nothing remains or there is no disk tier.
         """
         return None if self._find_key is None else await self._find_key(key, below_lsn)
+
+    async def find_checkpointed_key(self, key: str) -> list[tuple[int, int, int]]:
+        """Return (topic id, partition, offset) of a key's matches in deduplication checkpoints."""
+        return [] if self._find_checkpointed_key is None else await self._find_checkpointed_key(key)
 
     async def page(self, want: ReadRequest) -> Page:
         """Read the log page described by ``want``. Raises Unavailable if the read fails."""

@@ -101,7 +101,7 @@ class LocalBroker:
         self.partitions: Final = partitions
         self.predictor: Final = predictor
         self.authenticator: Final = authenticator
-        self.disk_waits: Final = DiskWaits(tiers.find_key)
+        self.disk_waits: Final = DiskWaits(tiers.find_key, tiers.find_checkpointed_key)
         router = OperationRouter(
             engine, view, peers, self._execute_operation, lambda: self.groups.is_routed_by_name
         )

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from sprawl.backup.server import BackupServer
-from sprawl.broker.disk_waits import FindKey
+from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
 from sprawl.cloud.pressure.throttle import PublishThrottle
 from sprawl.cloud.stats import CloudStats
 from sprawl.log.stats import DiskStats
@@ -58,6 +58,7 @@ class Tiers(NamedTuple):
     find_key: FindKey | None = None
     backups: BackupServer | None = None
     blocking_transactions: BlockingTransactions | None = None
+    find_checkpointed_key: FindCheckpointedKey | None = None
 
 
 NO_TIERS: Final = Tiers()

@@ -1,5 +1,6 @@
 """Deduplication by idempotency keys that have left memory, and the absence of a key limit."""
 
+import httpx
 import pytest
 
 from tests.support.api.keyed_publishes import FORMATS, as_duplicates, json_batch, raw
@@ -32,6 +33,27 @@ def test_a_corrupt_key_index_is_rebuilt_for_a_retry(start: Start) -> None:
     to_disk(node, "a")
     flip_in_indexes(node, 6)
     assert raw(node, "a", OLD) == as_duplicates(first)
+
+
+@pytest.mark.medium
+def test_a_message_in_a_deleted_window_is_reported_as_expired_by_key(start: Start) -> None:
+    node, keys = start(), [f"key-{number}" for number in range(5_000)]
+    json_batch(node, "a", keys)
+    to_disk(node, "a")
+    put(node, "a", retention={"age_s": 1})
+
+    def is_window_deleted() -> bool:
+        httpx.post(f"{node.url}/store/compact", timeout=60)
+        return metric(node, "sprawl_disk_windows_dropped_total") > 0
+
+    until(is_window_deleted, "retention deletes the window")
+    expected = dict.fromkeys(keys[::500], (410, "message_expired"))
+    expected["unknown"] = (404, "message_not_found")
+    with httpx.Client(base_url=node.url, timeout=60) as http:
+        for method, action in (("GET", ""), ("GET", ":explain"), ("POST", ":cancel")):
+            for key, error in expected.items():
+                response = http.request(method, f"/v1/messages/{key}{action}")
+                assert (response.status_code, response.json()["code"]) == error, (key, action)
 
 
 @pytest.mark.long

@@ -1,8 +1,9 @@
 """Look up a message in any tier, by its broker-assigned id or its publisher's id.
 
 A publisher's id is an idempotency key of at most 255 bytes, and may look like a broker id. It is
-searched in the deduplication index, then in memory and on disk, newest first. It cannot be found
-once the message is only in the cloud tier and the deduplication window has passed.
+searched in the deduplication index, then in memory and on disk, newest first, and last in the
+deduplication checkpoints. It cannot be found once the message is only in the cloud tier and the
+deduplication window has passed.
 """
 
 import asyncio
@@ -192,6 +193,9 @@ async def _positions_of_key(
         newest, below_lsn = found
         for topic_id, partition, offset in newest:
             yield topic_id_text(topic_id), partition, offset
+    # A checkpoint is complete before its window loses a key, so search the checkpoints last.
+    for topic_id, partition, offset in await disk.find_checkpointed_key(key):
+        yield topic_id_text(topic_id), partition, offset
 
 
 async def read_at(

@@ -69,6 +69,12 @@ class KeySources:
             if dedup_state_of(found.names[0]).newest_ns < since_ns:
                 del self._ranges[source]
 
+    def imported_ranges(self) -> list[tuple[bytes, bytes]]:
+        """Return the first and last state key of each sorted range that may be from a snapshot."""
+        prefix = dedup_state_prefix(0)
+        bounds = ((found.names[0], found.names[-1]) for found in self._ranges.values())
+        return [(first, last) for first, last in bounds if first.startswith(prefix)]
+
     def search(
         self, search: KeySearch, sources: Iterable[int], windows: Windows
     ) -> dict[int, Window | None]:

@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
+from sprawl._native import find_key_entries, key_hash
+from sprawl.log.checkpoint.key_search import find_checkpoint_values
 from sprawl.log.checkpoint.publisher_ids import find_publisher_id
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
@@ -23,6 +25,9 @@ class LogLookups:
         fetch_pruned: Callable[[int, int, int], Awaitable[Envelopes | None]],
     ) -> None:
         self._store = log.store
+        self._engine = log.engine
+        self._now_ns = log.now_ns
+        self._key_sources = log.key_sources
         self._windows = log.windows
         self._index_repair = log.index_repair
         self._run_in_pool = log.pool.run
@@ -75,6 +80,20 @@ class LogLookups:
         return found or await self._run_in_pool(
             partial(find_publisher_id, self._store.state, key, below_lsn)
         )
+
+    async def find_checkpointed_key(self, key: str) -> list[tuple[int, int, int]]:
+        """Search the checkpoints of deleted and cleaned windows for an unexpired idempotency key.
+
+        Return the matching (topic id, partition, offset) tuples, newest first.
+        """
+        hashed, imported = key_hash(key), self._key_sources.imported_ranges()
+        search = partial(find_checkpoint_values, self._store.state, hashed, imported)
+        matches: list[tuple[int, int, int]] = []
+        for value in await self._run_in_pool(search):
+            # A checkpoint is kept for the longest deduplication window of any topic.
+            if (kept := self._engine.without_expired_keys(value, self._now_ns())) is not None:
+                matches += reversed(find_key_entries(kept, hashed)[0])
+        return matches
 
     async def checkpointed_subscriptions(
         self, prefixes: Sequence[bytes] = (b"",)

@@ -399,14 +399,20 @@ class View:
             has_item = cursor.next()
         return found
 
+    def key_le(self, key: bytes, prefix: bytes = b"") -> bytes | None:
+        """Return the greatest key <= ``key`` if it has ``prefix``, without reading its value."""
+        found = bytes(self._cursor.key()) if self._move_le(key) else None
+        return found if found is not None and found.startswith(prefix) else None
+
     def seek_le(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, memoryview] | None:
         """Return the entry with the greatest key <= ``key``, if it has ``prefix``."""
+        return self._found(self._move_le(key), prefix)
+
+    def _move_le(self, key: bytes) -> bool:
         cursor = self._cursor
         if cursor.set_range(key):
-            is_found = bytes(cursor.key()) == key or cursor.prev()
-        else:
-            is_found = cursor.last()
-        return self._found(is_found, prefix)
+            return bool(bytes(cursor.key()) == key or cursor.prev())
+        return bool(cursor.last())
 
     def seek_ge(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, memoryview] | None:
         """Return the entry with the least key >= ``key``, if it has ``prefix``."""

@@ -136,6 +136,7 @@ def _wire_components(
         cluster.use(listener, broker.operations)
 
     find_key = None if disk is None else disk.lookups.find_key
+    find_checkpointed_key = None if disk is None else disk.lookups.find_checkpointed_key
     blocking = (
         partial(blocking_memory_tier, engine, view.now_ns)
         if disk is None
@@ -147,7 +148,14 @@ def _wire_components(
         view,
         delivery,
         spawn=tasks.start,
-        tiers=Tiers(disk if settings.has_disk else None, cloud, find_key, backups, blocking),
+        tiers=Tiers(
+            disk if settings.has_disk else None,
+            cloud,
+            find_key,
+            backups,
+            blocking,
+            find_checkpointed_key,
+        ),
         peers=cluster,
         partitions=partitions,
         predictor=predictor,

@@ -4,15 +4,17 @@ import shutil
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from sprawl._native import key_hash_range
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import find_message
 from sprawl.broker.messages.publish import Record, publish_local
 from sprawl.broker.operations.requests import PublishRecord
-from sprawl.errors import DiskFull, NotFound
-from sprawl.log.checkpoint import checkpointer
+from sprawl.errors import DiskFull, Expired, NotFound
+from sprawl.log.checkpoint import checkpointer, key_search
 from sprawl.log.checkpoint import publisher_ids as publisher_ids_module
 from sprawl.log.checkpoint.records import dedup_states, imported_dedup_states
 from sprawl.log.index import windows as windows_module
@@ -281,6 +283,8 @@ async def test_a_key_in_a_corrupt_checkpoint_is_rejected_and_new_keys_are_not(
     ((name, value),) = storage.tier.store.state.items(b"known:")
     await storage.tier.committer.put_states({name: CORRUPTORS["flipped"](value)})
     assert "index cannot be read" in (await put(storage, "short", "k"))["detail"]
+    with pytest.raises(NotFound):
+        await found(storage, "new")
     assert (await put(storage, "short", "new"))["offset"] == 1
     assert await storage.tier.stop()
 
@@ -323,6 +327,9 @@ async def test_a_checkpoint_with_the_values_of_several_windows_is_searched(
     await storage.tier.committer.put_states(imported, list(saved))
     storage = await crashed(storage)
     assert [(await put(storage, "short", f"{n}"))["offset"] for n in range(41)] == list(range(41))
+    for number in range(40):
+        with pytest.raises(Expired):
+            await found(storage, f"{number}")
     assert await storage.tier.stop()
 
 
@@ -367,7 +374,7 @@ async def test_corrupt_key_index_is_rebuilt_for_dedup(directory: Path) -> None:
 
 async def found(storage: Storage, key: str) -> int:
     """Return the offset of the message with a publisher-assigned id."""
-    disk = DiskWaits(storage.tier.lookups.find_key)
+    disk = DiskWaits(storage.tier.lookups.find_key, storage.tier.lookups.find_checkpointed_key)
 
     class Reading:
         """A listener stub that only reads pages."""
@@ -377,6 +384,49 @@ async def found(storage: Storage, key: str) -> int:
 
     disk.attach(Reading())  # type: ignore[arg-type]
     return (await find_message(storage.engine, disk, key)).offset
+
+
+async def test_a_read_by_key_reads_few_values_of_a_checkpoint_with_gaps(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    storage, count = opened(directory, 1), 48
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    for number in range(count):
+        await put(storage, "short", f"{number}")
+        await storage.tier.evict_memory()
+    await in_a_window_that_is_gone(storage)
+    saved = dict(storage.tier.store.state.items(b"known:"))
+    merged = imported_dedup_states(sorted(saved.values(), key=key_hash_range), storage.now_ns)
+    kept = {name: value for at, (name, value) in enumerate(merged.items()) if at % 4}
+    await storage.tier.committer.put_states(kept, list(saved))
+    find = storage.tier.lookups.find_checkpointed_key
+    assert sum([len(await find(f"{number}")) for number in range(count)]) == len(kept) == 36
+    monkeypatch.setattr(key_search, "key_hash_range", reads := Mock(wraps=key_hash_range))
+    assert [await find(f"unknown-{number}") for number in range(count)] == [[]] * count
+    assert reads.call_count <= 4 * count
+    assert await storage.tier.stop()
+
+
+@pytest.mark.parametrize("age", [in_a_window_that_is_gone, in_a_window_that_was_cleaned])
+async def test_deleted_message_is_reported_as_expired_within_the_dedup_period(
+    directory: Path, age: Age
+) -> None:
+    storage = opened(directory, 1)
+    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    await put(storage, "short", "k")
+    await age(storage)
+    for _ in range(2):
+        with pytest.raises(Expired) as raised:
+            await found(storage, "k")
+        assert raised.value.code == "message_expired"
+        with pytest.raises(NotFound):
+            await found(storage, "unknown")
+        storage = await crashed(storage)
+    storage.now_ns += WINDOW
+    assert storage.tier.store.state.names(b"known:")
+    with pytest.raises(NotFound):
+        await found(storage, "k")
+    assert await storage.tier.stop()
 
 
 @pytest.mark.parametrize("windows_count", [1, 256])
