@@ -105,7 +105,7 @@ class LocalBroker:
         self.authenticator: Final = authenticator
         self.limits: Final = LimitMonitor()
         self.replies: Final = ReplyStore()
-        self.disk_waits: Final = DiskWaits(tiers.find_key)
+        self.disk_waits: Final = DiskWaits(tiers.find_key, tiers.find_checkpointed_key)
         router = OperationRouter(
             engine, view, peers, self._execute_operation, lambda: self.groups.is_routed_by_name
         )
