@@ -10,7 +10,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from sprawl._native import Page, SlotTable, Subscription
+from sprawl._native import LoadedRecords, Page, RecordRead, SlotTable, Subscription
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Links
@@ -293,11 +293,16 @@ class Delivery:
     # --- Stand-in for the disk tier ---
 
     def fetch(self, reader: Any, callback: Callable[[bool], None]) -> bool:
-        def feed(page: Page | None) -> None:
-            reader.feed(page)
+        def feed(result: Page | LoadedRecords | None) -> None:
+            reader.feed(result)
             self.loop.within(lambda: callback(True))
 
-        if (want := reader.want) is not None:
+        want = reader.want
+        if isinstance(want, RecordRead):
+            # The simulated disk has no log files, so the reader falls back to a page.
+            delay_ns = self.host.world.rng.randint(*self.host.disk_ns)
+            self.host.world.at(self.host, delay_ns, feed, want.load(None))
+        elif want is not None:
             self.read_page(want, feed)
         return want is not None
 

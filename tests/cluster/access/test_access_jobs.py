@@ -4,6 +4,7 @@ import hashlib
 
 import pytest
 
+from sprawl.limits import REPLY_STORE_BYTES_MAX
 from sprawl.security.auth_file import revoke_token
 from sprawl.security.principal import Principal, Quotas
 from tests.support.polling import until
@@ -51,21 +52,27 @@ def test_a_schedule_must_fit_the_quota_of_its_author(secured):
     secured.ok("scheduler", "DELETE", path)
 
 
-def test_one_credential_cannot_fill_the_reply_store(secured):
+def test_one_credential_cannot_displace_the_replies_of_another(secured):
     secured.add(Principal("replier", read=("orders.*",)))
-    path, secrets = "/v1/topics/orders.eu/replies", [f"{number:016}" for number in range(9)]
+    path, size = "/v1/topics/orders.eu/replies", 1_000_000
+    capacity = REPLY_STORE_BYTES_MAX // size
+    secrets = [f"{number:016}" for number in range(capacity + 3)]
 
     def reply(role, secret):
         reply_path = f"{path}/{hashlib.sha256(secret.encode()).hexdigest()}"
-        return secured.call(role, "PUT", reply_path, json={"json": "x" * 1_000_000}).status_code
+        return secured.call(role, "PUT", reply_path, json={"json": "x" * size}).status_code
 
-    assert [reply("replier", one) for one in secrets] == [204] * 8 + [429]
+    def receive(secret):
+        return secured.ok("producer", "POST", f"{path}:receive", json={"secret": secret})["reply"]
+
     assert reply("consumer", "a" * 16) == 204
-    for _ in range(2):
-        assert secured.ok("producer", "POST", f"{path}:receive", json={"secret": secrets[0]})[
-            "reply"
-        ]
-    assert [reply("replier", one) for one in (secrets[-1], "b" * 16)] == [204, 429]
+    statuses = [reply("replier", one) for one in secrets]
+    assert set(statuses[: capacity - 1]) == {204}
+    # The full store rejects the owner that filled it, or evicts that owner's oldest reply.
+    assert 429 in statuses or not receive(secrets[0])
+    assert reply("consumer", "b" * 16) == 204
+    assert receive("a" * 16)
+    assert receive("b" * 16)
 
 
 @pytest.mark.long

@@ -172,10 +172,13 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     monkeypatch.syspath_prepend(str(ROOT))
     from bench.cloud import FIGURES as CLOUD_FIGURES
     from bench.cluster import FIGURES as CLUSTER_FIGURES
+    from bench.cluster_pulls import FIGURES as CLUSTER_PULL_FIGURES
+    from bench.dead_letters import FIGURES as DEAD_LETTER_FIGURES
     from bench.disk import FIGURES as DISK_FIGURES
     from bench.failover import FIGURES as FAILOVER_FIGURES
     from bench.forecast import ROW, TITLE, UNIT
     from bench.jobs.__main__ import ROWS as JOB_ROWS
+    from bench.keys.__main__ import figures as key_figures
     from bench.overload import FIGURES as OVERLOAD_FIGURES
     from bench.peers.rows import ROWS
     from bench.predictor import FIGURES as PREDICTOR_FIGURES
@@ -184,11 +187,13 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.replicas import FIGURES as REPLICAS_FIGURES
     from bench.scaling.__main__ import FIGURES as SCALING_FIGURES
     from bench.sustained.rows import ROWS as SUSTAINED_ROWS
+    from bench.transactions import FIGURES as TRANSACTION_FIGURES
     from bench.webhooks import FIGURES as WEBHOOK_FIGURES
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
+    figures |= CLUSTER_PULL_FIGURES | DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
     assert set(SUSTAINED_ROWS) <= {budget.row for budget in budgets}
     for budget in budgets:
