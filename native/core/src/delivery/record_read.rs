@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const GAP_BYTES_MAX: u64 = 2 * 1024;
 const RUN_BYTES_MAX: u64 = 256 * 1024;
 
-/// What delivering a record needs from its batch.
+/// The batch fields that are needed to deliver a record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchInfo {
     pub base: u64,
@@ -37,7 +37,7 @@ pub(super) fn checksum(record: &[u8]) -> u32 {
     xxh3_64(record) as u32
 }
 
-/// Where a record is in this node's log.
+/// The location of a record in this node's log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Location {
     pub offset: u64,

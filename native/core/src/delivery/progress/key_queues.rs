@@ -59,13 +59,13 @@ pub(super) struct KeyQueue {
 /// Keys take turns in this order: the fewest active records first, then the one served longest ago.
 type TurnOrder = (usize, u64, u64);
 
-/// What the indexes contain of one queue.
+/// The index entries of one queue.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Indexed {
     backlog: Option<Backlog>,
     is_stored: bool,
     turn: Option<TurnOrder>,
-    /// The start of the overflow, if it is being loaded, or if the key cannot go on without it.
+    /// The start of the overflow, if it is being loaded, or if the key is blocked without it.
     loading: Option<u64>,
     starved: Option<u64>,
     /// Held records after the first.

@@ -52,7 +52,7 @@ impl Saved {
     }
 }
 
-/// What the log says about a record.
+/// The result of looking up a record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Origin {
     /// Key hash, or 0.

@@ -10,7 +10,7 @@ impl Progress {
     fn turn(&self, policy: &Policy) -> Option<(u64, u64)> {
         let first = self.queues.turns().next()?;
         let queue = self.queues.get(first)?;
-        // The first key has the fewest active records, so at its limit only unlimited key 0 can go on.
+        // The first key has the fewest active records, so at its limit only unlimited key 0 is eligible.
         let key = if (1..=queue.active_count).contains(&policy.in_flight_per_key_max) { 0 } else { first };
         let offset = self.queues.get(key)?.next_offset()?;
         let has_room = self.can_open(policy) && (!policy.is_fair || self.may_lease(policy));

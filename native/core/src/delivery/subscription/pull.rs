@@ -31,7 +31,7 @@ pub(super) enum ScanKind {
     DryRun,
 }
 
-/// What the scans of one pull share.
+/// The state that the scans of one pull share.
 pub(super) struct Pass<'a> {
     clock: &'a mut Clock,
     encoded: &'a mut EncodeCache,

@@ -28,7 +28,7 @@ impl Scan<'_> {
             if !has_more {
                 break true;
             }
-            // Releasing records reads nothing, but must not go on without limit either.
+            // Releasing records reads nothing, but must also be bounded.
             self.scanned_bytes += LOOK_AHEAD_BYTES / 8;
         };
         self.budget_bytes = budget + self.scanned_bytes;

@@ -185,7 +185,7 @@ impl Scan<'_> {
         self.cache.share(self.partitions_count.min(SHARING_PARTITIONS_MAX))
     }
 
-    /// Predicts the wanted records anew, unless `offset` is among them.
+    /// Predicts the wanted records again, unless `offset` is among them.
     fn predict_with(&mut self, offset: u64) {
         let id = self.source.id();
         if self.cache.wanted.get(&id).is_some_and(|wanted| wanted.contains(&offset)) {
