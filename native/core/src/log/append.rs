@@ -7,7 +7,7 @@ use super::disk::durability_level::Level;
 use super::partitions::partition::{IndexEntry, NOT_PENDING};
 use super::partitions::visibility::VisibilityUpdate;
 use super::storage::admission::message_bytes;
-use super::topics::config::{check_compactable, Config};
+use super::topics::config::{check_compactable, DEDUP_WINDOW_S_DEFAULT};
 use super::topics::new_record::{NewRecord, Options};
 use super::Log;
 use crate::batch::{self, Builder, Keyed, Record, Verified, HEADER_LEN};
@@ -47,6 +47,7 @@ pub struct BatchReceipt {
 
 /// Returns an upper bound on the ring bytes a record needs, assuming its own batch and
 /// maximum-length varints.
+#[inline]
 fn footprint(record: &NewRecord<'_>) -> usize {
     let numbers = 10;
     let headers: usize = record.headers.iter().map(|(n, v)| n.len() + v.len() + 2 * numbers).sum();
@@ -178,7 +179,7 @@ impl Log {
         }
         let (topic_ttl, window_s) = match self.storage.topics.get(topic).config.as_deref() {
             Some(config) => (config.ttl_s, config.dedup_window_s),
-            None => (0, Config::default().dedup_window_s),
+            None => (0, DEDUP_WINDOW_S_DEFAULT),
         };
         let (offset, append_ns) = self.add_to_batch(handle, record, topic_ttl, now_ns, options.producer)?;
         let append_ms = millis(append_ns);
@@ -349,7 +350,7 @@ impl Log {
         }
         let (topic_ttl, window_s, uses_append_time) = match self.storage.topics.get(topic).config.as_deref() {
             Some(config) => (config.ttl_s, config.dedup_window_s, config.uses_append_time()),
-            None => (0, Config::default().dedup_window_s, false),
+            None => (0, DEDUP_WINDOW_S_DEFAULT, false),
         };
         let restamped = uses_append_time.then(|| batch::with_timestamp(bytes, millis(now_ns))).transpose()?;
         let bytes = restamped.as_deref().unwrap_or(bytes);

@@ -69,9 +69,8 @@ impl Storage {
         producer: Option<Producer>,
         now_ns: i64,
     ) -> Result<(), Problem> {
-        let (Some(producer), Some(known)) = (producer, &self.partitions[handle].producers) else {
-            return Ok(());
-        };
+        let Some(producer) = producer else { return Ok(()) };
+        let Some(known) = &self.partitions[handle].producers else { return Ok(()) };
         if known.count() < IDLE_PRODUCERS_MAX || known.contains(producer.id) {
             return Ok(());
         }

@@ -7,6 +7,9 @@ use crate::partitioner::Partitioner;
 use crate::problem::{Code, Problem};
 use std::sync::Arc;
 
+/// How long a topic remembers idempotency keys, unless its settings say otherwise.
+pub const DEDUP_WINDOW_S_DEFAULT: u64 = 600;
+
 /// How a topic's old records are removed. The numbers are stored in its topic record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CleanupPolicy {
@@ -109,7 +112,7 @@ impl Default for Config {
             retention_acknowledged: false,
             discard_new: false,
             discard_old: false,
-            dedup_window_s: 600,
+            dedup_window_s: DEDUP_WINDOW_S_DEFAULT,
             message_bytes_max: crate::limits::PAYLOAD_BYTES_MAX as u64,
             purged_below: Vec::new(),
             partitioner: Partitioner::Xxh3,
