@@ -75,6 +75,13 @@ def test_cancelling_the_first_message_counts_the_expired_one_behind_it(broker):
     until(lambda: (queue.stat("backlog"), queue.stat("lost")) == (0, 1), timeout_s=20)
 
 
+def test_a_message_cancelled_before_any_pull_is_not_counted_as_delayed(broker):
+    queue = Queue(broker, "cancel-unread")
+    first, _ = (jobs.publish(broker, queue.name, "job", delay_s=3600) for _ in range(2))
+    assert jobs.cancel(broker, first)[0]
+    assert (queue.stat("delayed"), queue.stat("backlog")) == (1, 1)
+
+
 def test_a_message_without_subscriptions_is_not_cancelled(broker):
     assert jobs.cancel(broker, jobs.publish(broker, "unread", "job")) == (False, {})
 

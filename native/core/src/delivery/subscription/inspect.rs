@@ -25,8 +25,9 @@ impl Subscription {
                 for record in batch::records(batch.bytes, &mut scratch).into_iter().flatten().flatten() {
                     let is_delayed =
                         log.storage.clock.due_ns(record.headers, batch.envelope.append_ns) > Some(now_ns);
-                    count +=
-                        u64::from(is_delayed && record.offset as u64 >= from && self.filter.takes(&record));
+                    let offset = record.offset as u64;
+                    let is_pending = is_delayed && offset >= from && !source.progress.is_cancelled(offset);
+                    count += u64::from(is_pending && self.filter.takes(&record));
                 }
                 scanned_bytes += batch.bytes.len() + scratch.len();
                 scratch.clear();
