@@ -5,7 +5,6 @@ import time
 import pytest
 
 from sprawl.delivery.state.records import key_in_slot, slot_of_subscription
-from sprawl.limits import DISK_VALUE_BYTES_MAX
 from sprawl.log.store.state_store import first_states
 from tests.support.api.queues import Queue
 from tests.support.api.retries import HOUR_S, STEP, check_only_new_jobs_arrive, fail_jobs
@@ -39,7 +38,7 @@ def test_every_retry_returns_once_after_a_crash(start):
 
 
 @pytest.mark.long
-def test_a_large_progress_record_survives_checkpoints_and_uploads(start, tmp_path_factory):
+def test_progress_pages_survive_checkpoints_and_uploads(start, tmp_path_factory):
     node = start(**settings_of(f"file://{tmp_path_factory.mktemp('objects')}", "bucket"))
     queue = Queue(node, "jobs")
     count = len(fail_jobs(queue, 56_000, 12 * HOUR_S))
@@ -50,5 +49,6 @@ def test_a_large_progress_record_survives_checkpoints_and_uploads(start, tmp_pat
         check_only_new_jobs_arrive(queue, count)
     assert node.stop() == 0
     prefix = b"sub:" + key_in_slot(slot_of_subscription("jobs"))
-    (state,) = filter(None, first_states(node.directory, [b"sub:p", prefix + b"p"]))
-    assert len(state[1]) > DISK_VALUE_BYTES_MAX
+    (record,) = filter(None, first_states(node.directory, [b"sub:p", prefix + b"p"]))
+    assert len(record[1]) < 1024
+    assert any(first_states(node.directory, [b"sub:P", prefix + b"P"]))

@@ -1,7 +1,7 @@
 //! A read of single records from the log files, by their positions.
 //!
 //! The positions come from batches that were verified whole. Each record has its own checksum from
-//! that time, so a rewritten, deleted or corrupt log yields no record rather than a wrong one.
+//! that time, which detects a rewritten, deleted or corrupt log. The record then counts as absent.
 
 use super::shard_scope::PartitionId;
 use crate::batch::{self, RecordRef};
