@@ -677,7 +677,7 @@ def test_foreign_objects_found_after_startup_degrade_tier(
         node = start(**settings_of(place.url, place.bucket, place.access_key, place.secret_key))
         assert node.stop() == 0
         store, soon = open_store(place), Deadline(SystemClock(), 60)
-        (history,) = store.page("sprawl/", soon)
+        (history,) = (one for one in store.page("sprawl/", soon) if one.key.endswith("/history"))
         document = json.loads(store.get(history.key, soon))
         store.put(history.key, json.dumps(document | {"history": "0" * 32}).encode(), soon)
         store.close()
