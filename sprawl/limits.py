@@ -564,6 +564,8 @@ HTTP_TRANSACTION_KEYS_MAX: Final = 16_000_000
 HTTP_TRANSACTION_RECEIPTS_BYTES_MAX: Final = 2 * GIB
 # The same limit on a node without a disk tier, which keeps them in memory.
 HTTP_TRANSACTION_RECEIPTS_MEMORY_BYTES_MAX: Final = 256 * MIB
+# Bytes of a cluster's newest receipts of HTTP transactions that a restore from the bucket gets.
+BUCKET_TRANSACTION_RECEIPTS_BYTES_MAX: Final = 8 * MIB
 # Age at which an open transaction is reported as a problem of the cluster.
 TRANSACTION_AGE_WARN_S: Final = 120
 # Open transactions that each node contributes to a list.

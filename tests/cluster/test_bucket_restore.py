@@ -6,15 +6,17 @@ import httpx
 import pytest
 
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
+from sprawl.model import RECEIPTS_KIND
 from tests.cluster.uploads import move, request_move, restore
 from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable, store
-from tests.support.api.tiers import partition
+from tests.support.api.tiers import partition, to_disk
+from tests.support.api.transactions import commit
 from tests.support.cloud.credentials_server import credentials_server, restricted_credentials
 from tests.support.cloud.queries import settings_of
 from tests.support.cloud.tier import minio_place, restored, to_cloud
 from tests.support.cloud.tier import settings_of as s3_settings
 from tests.support.nodes.cluster import until_all_vote
-from tests.support.nodes.sharded import until_settled
+from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
 
@@ -82,6 +84,41 @@ def test_topic_changes_after_the_last_upload_are_restored(nodes, tmp_path, size)
     node.start()
     assert partition(node, "later")["high_offset"] == 0
     assert ask(node, "/v1/topics/empty")["partitions"][0]["high_offset"] == 1 << 24
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(4, marks=pytest.mark.long)])
+@pytest.mark.medium
+def test_retried_transactions_are_stored_once_after_a_restore(nodes, tmp_path, size):
+    def pair(key):
+        return [{"topic": "a", "partition": number, "payload": key} for number in (0, 1)]
+
+    def uploaded_receipts_count():
+        snapshots = [decode_metadata(path.read_bytes()) for path in objects.rglob(METADATA_KEY)]
+        return sum(key[3:4] == RECEIPTS_KIND for one in snapshots for key in one.subscriptions)
+
+    def checkpoint(count):
+        for one in members:
+            to_disk(one, "a")
+        return uploaded_receipts_count() == count
+
+    objects, keys = tmp_path / "objects", [str(number) for number in range(12)]
+    settings = settings_of(objects)
+    members = (
+        start_sharded(nodes, size, **settings) if size > 1 else [nodes.start("n0", **settings)]
+    )
+    node = members[0]
+    call(node, "PUT", "topics/a", partitions=2)
+    receipts = [commit(node, pair(key), key) for key in keys]
+    move(node, objects, 2 * len(keys))
+    commit(node, pair("lost"), "lost")
+    until(lambda: checkpoint(len(keys) + 1), interval_s=1)
+    for one in members:
+        one.kill()
+
+    node = start_restored(nodes, "restored", objects)
+    assert [commit(node, pair(key), key) for key in keys] == receipts
+    commit(node, pair("lost"), "lost")
+    assert sorted(payloads(node, "a")) == sorted([*keys, "lost"] * 2)
 
 
 def test_subscriptions_are_restored_and_do_not_count_the_offset_jump(nodes, tmp_path):

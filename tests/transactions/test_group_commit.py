@@ -116,8 +116,8 @@ def test_receipts_are_read_from_disk_after_a_restart(nodes, topics):
     node.kill()
     with LogStore(node.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         everything = {key[3:4] for key in load_subscriptions(store.state, skipped_kinds=())}
-        for_the_bucket = {key[3:4] for key in load_subscriptions(store.state)}
-    assert everything - for_the_bucket == {KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND}
+        by_default = {key[3:4] for key in load_subscriptions(store.state)}
+    assert everything - by_default == {KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND}
     node.start()
     assert metric(node, "sprawl_transaction_keys") == COUNT
     assert [commit(node, *one) for one in transactions] == receipts

@@ -13,6 +13,7 @@ from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.catalogue.manifest_records import MANIFEST_STATE
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import load_subscriptions, without_largest_pages
+from sprawl.log.checkpoint.transaction_keys import load_recent_transaction_keys
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
@@ -91,12 +92,19 @@ def slot_of_subscription_key(key: bytes) -> int:
     return int.from_bytes(key[1:3], "big") if key.startswith(b"/") else COORDINATOR_SLOT
 
 
+def load_bucket_records(
+    store: LogStore, slots: Sequence[int] = range(SLOTS_COUNT)
+) -> dict[bytes, bytes]:
+    """Return the subscription records that the bucket stores, including all those of ``slots``."""
+    return load_subscriptions(store.state) | load_recent_transaction_keys(store.state, slots)
+
+
 def scan_subscription_records(
     engine: Engine, store: LogStore, slots: Sequence[int], *, with_offsets: bool
 ) -> SlotReport:
     """Report the checkpointed subscription records of slots, and optionally their offsets."""
     records: dict[int, dict[bytes, bytes]] = {}
-    for key, value in load_subscriptions(store.state).items():
+    for key, value in load_bucket_records(store, slots).items():
         records.setdefault(slot_of_subscription_key(key), {})[key] = value
     offsets = _offsets_by_slot(engine) if with_offsets else {}
     report, size = SlotReport(), 0

@@ -24,6 +24,7 @@ from sprawl.cloud.store.layout import (
     manifest_key,
     unpack_values,
 )
+from sprawl.cloud.tools.restore_receipts import without_lost_receipts
 from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.errors import LogDamaged, ObjectDamaged
 from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
@@ -237,7 +238,6 @@ def _restore_metadata(
         records, sha256 = _read_state_object(bucket, SUBSCRIPTIONS_KEY, fault)
         if sha256 != metadata.superseded_subscriptions_sha256:
             subscriptions = records
-    states.put(subscription_states(subscriptions))
 
     # Compaction removes a partition's first records without advancing its log start offset.
     compacted = {int.from_bytes(key, "big") for key, topic in topics.items() if topic.is_compacted}
@@ -248,6 +248,11 @@ def _restore_metadata(
         starts[place] = max(start, starts.get(place, 0))
         missing = max(missing, end - max(start, totals.ends.get(place, 0)))
     states.put(start_offset_states((*place, start) for place, start in starts.items()))
+    subscriptions = without_lost_receipts(
+        subscriptions,
+        lambda place, offset: offset < max(starts.get(place, 0), totals.ends.get(place, 0)),
+    )
+    states.put(subscription_states(subscriptions))
     # Jump past offsets that are known to have been assigned, for example after an earlier restore.
     jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
     states.put(corruption_state(range(_LOST_LSN, _LOST_LSN + jumps)))

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
+from sprawl.cloud.commit.slot_scans import load_bucket_records
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan import pipeline
 from sprawl.cloud.plan import planner as plan
@@ -20,7 +21,6 @@ from sprawl.cloud.upload.coordinator_client import (
     leader_changed,
 )
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.log.checkpoint.records import load_subscriptions
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -201,7 +201,7 @@ class UploadSteps:
             if keys := _keys_of(builds):
                 # The objects must have been verified in a prefix that this log still owns.
                 await recorder.ownership.acquire()
-                records = await asyncio.to_thread(load_subscriptions, self._log_store.state)
+                records = await asyncio.to_thread(load_bucket_records, self._log_store)
                 await recorder.subscriptions_object.upload(records, recorder.epoch)
             for build in builds:
                 # A retry must not move the watermarks back.

@@ -5,24 +5,23 @@ entries. An append rewrites only the last chunk, and one tombstone deletes a who
 has far fewer live records than entries.
 """
 
-import struct
 from array import array
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from msgspec import Struct, msgpack
+from msgspec import msgpack
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.records import Records
+from sprawl.log.checkpoint.transaction_keys import CHUNK_KEY, IndexChunk, decode_chunk
 
 ENTRY_BYTES: Final = 16
 
 _CHUNK_BYTES_MAX: Final = 16 * ENTRY_BYTES
 # A chunk takes entries for this fraction of their retention, which bounds how late they expire.
 _CHUNK_AGE_DIVISOR: Final = 2
-_CHUNK_KEY: Final = struct.Struct(">cq8s")
 
 Record = tuple[bytes, bytes | None]
 """A key without its slot prefix, and a value. None is a tombstone."""
@@ -37,19 +36,6 @@ class Scope(NamedTuple):
     slot: int
     owner: str
     retention_s: int
-
-
-class _Chunk(Struct, array_like=True, gc=False):
-    """The value of a chunk's record. Field order is a stored format."""
-
-    slot: int
-    owner: str
-    retention_s: int
-    updated_ns: int
-    entries: bytes
-
-
-_decoder: Final = msgpack.Decoder(_Chunk)
 
 
 class _List:
@@ -92,9 +78,9 @@ class ExpiringIndex:
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
         """Load the chunks among the records of newly acquired slots."""
         for key in sorted(key for key in found if key[:1] == self._kind):
-            chunk = _decoder.decode(found[key])
+            chunk = decode_chunk(found[key])
             self._list_of(Scope(chunk.slot, chunk.owner, chunk.retention_s)).add_chunk(
-                _CHUNK_KEY.unpack(key)[1], chunk.updated_ns, chunk.entries
+                CHUNK_KEY.unpack(key)[1], chunk.updated_ns, chunk.entries
             )
             self.usage[chunk.owner] += self._weigh(chunk.entries)
 
@@ -139,8 +125,8 @@ class ExpiringIndex:
             # The keys must sort in list order, even if the previous leader's clock was ahead.
             now_ns = now_ns if known is None else max(now_ns, one.updated_ns[-1] + 1)
             created_ns, entries = now_ns, entry
-        key = _CHUNK_KEY.pack(self._kind, created_ns, one.scope_hash)
-        value = msgpack.encode(_Chunk(slot, owner, retention_s, now_ns, entries))
+        key = CHUNK_KEY.pack(self._kind, created_ns, one.scope_hash)
+        value = msgpack.encode(IndexChunk(slot, owner, retention_s, now_ns, entries))
         self._records.write_all(slot, [(key, value), *other_records])
         if extends_chunk:
             one.entries.extend(entry)
@@ -165,7 +151,7 @@ class ExpiringIndex:
         while (one := lists.get(retention_s)) and is_expired(one.updated_ns[0], retention_s):
             entries = bytes(one.entries[: one.sizes[0]])
             keys = keys_of(entries)
-            chunk_key = _CHUNK_KEY.pack(self._kind, one.created_ns[0], one.scope_hash)
+            chunk_key = CHUNK_KEY.pack(self._kind, one.created_ns[0], one.scope_hash)
             self._records.write_all(slot, [(key, None) for key in (*keys, chunk_key)])
             deleted += keys
             one.remove_first_chunk()

@@ -4,7 +4,6 @@ Receipts stay in memory only until their log window is sealed. After that, memor
 entry per transaction, which says what to delete when it expires.
 """
 
-import struct
 from collections.abc import Collection, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
@@ -19,14 +18,14 @@ from sprawl.limits import (
     HTTP_TRANSACTION_RECEIPTS_MEMORY_BYTES_MAX,
     TOPIC_STATE_BYTES_MAX,
 )
+from sprawl.log.checkpoint.transaction_keys import (
+    RECEIPT_INDEX_ENTRY,
+    RECEIPTS_HEADER,
+    RECEIPTS_PART_KEY,
+    receipt_part_keys,
+)
 from sprawl.model import RECEIPT_INDEX_KIND, RECEIPTS_KIND
 
-# A producer id, and the size of its stored receipts.
-_ENTRY: Final = struct.Struct("<qQ")
-# The kind, a producer id, and the position of this part in the stored receipts.
-_PART_KEY: Final = struct.Struct(">cqQ")
-# The completion time in ns, and the retention in seconds.
-_HEADER: Final = struct.Struct("<qI")
 _EVICTIONS_PER_READ: Final = 256
 
 
@@ -68,13 +67,18 @@ class ReceiptStore:
     def add(self, record: TransactionRecord) -> None:
         """Append the receipts of a committed record. Raises if its slot takes no writes."""
         producer_id, retention_s = record.producer.producer_id, record.retention_ms // 1000
-        data = _HEADER.pack(record.updated_ns, retention_s) + record.receipt
+        data = RECEIPTS_HEADER.pack(record.updated_ns, retention_s) + record.receipt
         parts = [
-            (_PART_KEY.pack(RECEIPTS_KIND, producer_id, at), data[at : at + TOPIC_STATE_BYTES_MAX])
+            (
+                RECEIPTS_PART_KEY.pack(RECEIPTS_KIND, producer_id, at),
+                data[at : at + TOPIC_STATE_BYTES_MAX],
+            )
             for at in range(0, len(data), TOPIC_STATE_BYTES_MAX)
         ]
         scope = Scope(slot_of_producer(producer_id), record.owner, retention_s)
-        self.index.append(scope, _ENTRY.pack(producer_id, len(data)), record.updated_ns, parts)
+        self.index.append(
+            scope, RECEIPT_INDEX_ENTRY.pack(producer_id, len(data)), record.updated_ns, parts
+        )
         self._unsealed.update(parts)
 
     async def read(self, slot: int, owner: str, producer_id: int) -> StoredReceipts | None:
@@ -82,19 +86,19 @@ class ReceiptStore:
         entries = self.index.find_latest(slot, owner, producer_id.to_bytes(8, "little"))
         if not entries:
             return None
-        keys = _part_keys(entries[0])
+        keys = receipt_part_keys(entries[0])
         parts = {key: self._unsealed[key] for key in keys if key in self._unsealed}
         parts |= await self._read_from_disk([key for key in keys if key not in parts])
         if len(parts) < len(keys):
             # They expired during the read.
             return None
         data = b"".join(parts[key] for key in keys)
-        completed_ns, retention_s = _HEADER.unpack_from(data)
-        return StoredReceipts(completed_ns, retention_s, data[_HEADER.size :])
+        completed_ns, retention_s = RECEIPTS_HEADER.unpack_from(data)
+        return StoredReceipts(completed_ns, retention_s, data[RECEIPTS_HEADER.size :])
 
     def write_absence(self, producer_id: int) -> None:
         """Append a tombstone for a transaction that has no receipts."""
-        key = _PART_KEY.pack(RECEIPTS_KIND, producer_id, 0)
+        key = RECEIPTS_PART_KEY.pack(RECEIPTS_KIND, producer_id, 0)
         self._records.write(slot_of_producer(producer_id), key, None)
 
     async def evict_sealed(self) -> None:
@@ -109,7 +113,7 @@ class ReceiptStore:
 
     def delete_expired(self, scope: Scope, is_expired: IsExpired) -> None:
         """Delete the expired receipts of one scope of ``index``."""
-        for key in self.index.delete_expired(scope, is_expired, _part_keys):
+        for key in self.index.delete_expired(scope, is_expired, receipt_part_keys):
             self._unsealed.pop(key, None)
 
     def check_limit(self, owner: str) -> None:
@@ -141,16 +145,8 @@ class ReceiptStore:
 
 
 def _total_size(entries: bytes) -> int:
-    return sum(size for _, size in _ENTRY.iter_unpack(entries))
-
-
-def _part_keys(entries: bytes) -> list[bytes]:
-    return [
-        _PART_KEY.pack(RECEIPTS_KIND, producer_id, at)
-        for producer_id, size in _ENTRY.iter_unpack(entries)
-        for at in range(0, size, TOPIC_STATE_BYTES_MAX)
-    ]
+    return sum(size for _, size in RECEIPT_INDEX_ENTRY.iter_unpack(entries))
 
 
 def _slot_of(key: bytes) -> int:
-    return slot_of_producer(_PART_KEY.unpack(key)[1])
+    return slot_of_producer(RECEIPTS_PART_KEY.unpack(key)[1])

@@ -39,7 +39,7 @@ from sprawl.model import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 TOPIC_STATE: Final = b"topic:"
 _START_OFFSET_STATE: Final = b"low:"
 _SLOT_SEQUENCE_STATE: Final = b"slot:"
-_SUBSCRIPTION_KEY_PREFIX: Final = b"sub:"
+SUBSCRIPTION_STATE: Final = b"sub:"
 _METADATA_VERSION: Final = b"sub:w"
 _SUBSCRIPTIONS_END: Final = b"subscriptions"
 _CLEANED_BYTES_STATE: Final = b"cleaned:"
@@ -71,7 +71,7 @@ def restore_topics(engine: Engine, store: StateStore) -> None:
 def restore_metadata(engine: Engine, store: StateStore) -> None:
     """Load the subscription records that all nodes share, and each slot's metadata version."""
     for name, value in _subscription_items(store, b"", [RECEIPTS_KIND]):
-        engine.recovery.restore_metadata(name[len(_SUBSCRIPTION_KEY_PREFIX) :], value)
+        engine.recovery.restore_metadata(name[len(SUBSCRIPTION_STATE) :], value)
 
 
 def restore_offsets_and_sequences(engine: Engine, store: StateStore) -> None:
@@ -105,7 +105,7 @@ def load_subscriptions(
     these are the keys and receipts of HTTP transactions, which can be far larger than the rest.
     """
     return {
-        name[len(_SUBSCRIPTION_KEY_PREFIX) :]: value
+        name[len(SUBSCRIPTION_STATE) :]: value
         for prefix in prefixes
         for name, value in _subscription_items(store, prefix, skipped_kinds)
         if not name.startswith(_METADATA_VERSION)
@@ -115,8 +115,8 @@ def load_subscriptions(
 def _subscription_items(
     store: StateStore, prefix: bytes, skipped_kinds: Collection[bytes]
 ) -> Iterator[tuple[bytes, bytes]]:
-    slotted = _SUBSCRIPTION_KEY_PREFIX + _SLOT_KEY_MARKER
-    kind_at = len(_SUBSCRIPTION_KEY_PREFIX) + _SLOT_PREFIX_BYTES
+    slotted = SUBSCRIPTION_STATE + _SLOT_KEY_MARKER
+    kind_at = len(SUBSCRIPTION_STATE) + _SLOT_PREFIX_BYTES
 
     def skip_to(name: bytes) -> bytes | None:
         if name[kind_at : kind_at + 1] in skipped_kinds and name.startswith(slotted):
@@ -124,12 +124,12 @@ def _subscription_items(
         return None
 
     names_kind = len(prefix) > _SLOT_PREFIX_BYTES
-    return store.items(_SUBSCRIPTION_KEY_PREFIX + prefix, None if names_kind else skip_to)
+    return store.items(SUBSCRIPTION_STATE + prefix, None if names_kind else skip_to)
 
 
 def subscription_states(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
     """Convert ``$sys.subscriptions`` records to state records."""
-    return {_SUBSCRIPTION_KEY_PREFIX + key: record for key, record in records.items()}
+    return {SUBSCRIPTION_STATE + key: record for key, record in records.items()}
 
 
 def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
@@ -155,9 +155,7 @@ def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) ->
     for at in range(0, max(1, len(found)), STATES_PUT_MAX):
         some = found[at : at + STATES_PUT_MAX]
         put = subscription_states({key: record for key, record in some if record is not None})
-        parts.append(
-            (put, [_SUBSCRIPTION_KEY_PREFIX + key for key, record in some if record is None])
-        )
+        parts.append((put, [SUBSCRIPTION_STATE + key for key, record in some if record is None]))
     parts[-1][0].update(subscriptions_state(end_lsn))
     return parts
 
@@ -177,7 +175,7 @@ def stale_progress(
         if key.startswith(_PAGE_RECORD_TYPE, at):
             _, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
             if _CONFIG_KEY.pack(b"s", subscription_id) not in configs or not is_known(topic_id):
-                stale[key] = _SUBSCRIPTION_KEY_PREFIX + key
+                stale[key] = SUBSCRIPTION_STATE + key
         elif len(key) == at + _PROGRESS_KEY.size:
             kind, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
             has_config = (
@@ -185,7 +183,7 @@ def stale_progress(
                 or key[:at] + _CONFIG_KEY.pack(b"s", subscription_id) in records
             )
             if not (has_config and is_known(topic_id)):
-                stale[key] = _SUBSCRIPTION_KEY_PREFIX + key
+                stale[key] = SUBSCRIPTION_STATE + key
     return stale
 
 

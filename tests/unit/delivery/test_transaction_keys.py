@@ -3,6 +3,7 @@
 import tracemalloc
 
 import pytest
+from msgspec.structs import replace
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.records import Records, split_key
@@ -11,7 +12,10 @@ from sprawl.delivery.transactions.receipt_store import ReceiptStore
 from sprawl.delivery.transactions.records import Producer, TransactionRecord
 from sprawl.errors import RateLimited, Unavailable
 from sprawl.limits import SLOTS_COUNT, TRANSACTION_RECEIPT_BYTES_MAX
+from sprawl.log.checkpoint.records import subscription_states
+from sprawl.log.checkpoint.transaction_keys import load_recent_transaction_keys
 from sprawl.model import RECEIPTS_KIND
+from tests.support.storage.local import open_store
 
 SLOT, WINDOW_S = 7, 600
 
@@ -160,3 +164,20 @@ def test_the_limit_on_receipts_applies_to_one_credential(monkeypatch):
     with pytest.raises(RateLimited, match="receipts"):
         store.check_limit("busy")
     store.check_limit("quiet")
+
+
+async def test_the_bucket_gets_only_the_newest_claims_and_receipts(tmp_path):
+    log, count = Log(), 400
+    keys, receipts = log.load(KeyIndex), log.load(ReceiptStore)
+    for number in range(count):
+        claim(keys, number, at_s=number)
+        receipts.add(replace(committed(number, bytes(1_000)), updated_ns=number * SECOND_NS))
+    with open_store(tmp_path) as store:
+        store.state.put(subscription_states(log.records))
+        assert load_recent_transaction_keys(store.state, [SLOT + 1]) == {}
+        # The share of ten slots is 20 KiB.
+        log.records = load_recent_transaction_keys(store.state, range(10))
+    keys, receipts = log.load(KeyIndex), log.load(ReceiptStore)
+    assert [n for n in range(count) if claims_of(keys, n)] == list(range(count - 7 * 16, count))
+    kept = [n for n in range(count) if await receipts.read(SLOT, "", n * SLOTS_COUNT + SLOT)]
+    assert kept == list(range(count - 20, count))
