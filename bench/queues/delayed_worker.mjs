@@ -71,9 +71,11 @@ async function bullmq() {
 
 const watchdog = setInterval(() => {
   if (Date.now() - lastMs > plan.stallS * 1000) fail(`stalled: no job arrived for ${plan.stallS} s`);
-  if (Date.now() - startedMs > plan.timeLimitS * 1000) fail(`not finished within ${plan.timeLimitS} s`);
+  if (Date.now() - startedMs <= plan.timeLimitS * 1000) return;
+  if (plan.system === "sprawl") fail(`not finished within ${plan.timeLimitS} s`);
+  finish();
 }, 1000);
 await { sprawl, bullmq }[plan.system]();
 clearInterval(watchdog);
-const value = (plan.count * 1000) / (lastMs - firstMs);
-console.log(JSON.stringify({ value, worst_lateness_s: latenessMs / 1000, publish_s: publishMs / 1000 }));
+const value = (arrived * 1000) / (lastMs - firstMs);
+console.log(JSON.stringify({ value, arrived, worst_lateness_s: latenessMs / 1000, publish_s: publishMs / 1000 }));

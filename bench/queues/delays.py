@@ -7,7 +7,8 @@ In ``delays-lateness``, ``value`` is the worst lateness. ``cpu_us_each`` covers 
 first delivery on.
 
 ``delays-rate`` compares JavaScript workers under the conditions of ``bench.jobs``: a concurrency of
-eight, and BullMQ on Redis with ``appendfsync always``. Its ``cpu_us_each`` includes publishing.
+eight, and BullMQ on Redis with ``appendfsync always``. Its ``cpu_us_each`` includes publishing. If
+BullMQ reaches the time limit, its figures are those of the jobs that have ``arrived`` by then.
 """
 
 import json
@@ -94,7 +95,7 @@ def _run_worker(workload: Workload, system: str, server: Server, port: int) -> d
         raise Invalid(f"{system}: {done.stderr[-2000:].strip()}")
     used = server.cpu().since(before)
     sample: dict[str, float] = json.loads(done.stdout)
-    return sample | {"cpu_us_each": (used.user_s + used.system_s) / count * 1e6}
+    return sample | {"cpu_us_each": (used.user_s + used.system_s) / sample["arrived"] * 1e6}
 
 
 def measure_sprawl_worker(workload: Workload, folder: Path) -> dict[str, float]:
