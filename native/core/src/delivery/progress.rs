@@ -51,6 +51,7 @@ use super::due_index::DueIndex;
 use crate::limits::{
     SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
 };
+use hashbrown::HashMap;
 use key_queues::KeyQueues;
 use open_record::{Open, Status};
 use pages::Pages;
@@ -58,7 +59,7 @@ use parking::Parked;
 use replay::{Origin, Resumed, Saved};
 use rescan::Rescan;
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
 /// Largest seek count; it then wraps to 0.

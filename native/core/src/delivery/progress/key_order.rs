@@ -38,15 +38,7 @@ impl Progress {
             return false;
         }
         let is_stored = policy.is_fair || blocker.is_some_and(|blocker| self.is_detached(blocker));
-        let append_ns = self.scanned_ns;
-        self.queues.update(key, |queue| {
-            queue.is_blocked = blocker.is_some();
-            queue.is_stored |= is_stored;
-            match &mut queue.overflow {
-                Some(rest) => (rest.last, rest.count) = (offset, rest.count + 1),
-                None => queue.held.push_back(Held { offset, append_ns }),
-            }
-        });
+        self.queues.append(key, Held { offset, append_ns: self.scanned_ns }, blocker.is_some(), is_stored);
         self.trim_queues(policy);
         true
     }
@@ -130,13 +122,14 @@ impl Progress {
         } else if !queue.is_stored && queue.held.is_empty() {
             self.load_key(key);
         } else if !queue.is_stored {
-            self.open_held(key, true);
+            self.open_held(key, true, |_| {});
         }
     }
 
-    /// Opens the first held record of a key.
-    pub(super) fn open_held(&mut self, key: u64, is_ordered: bool) {
+    /// Opens the first held record of a key, and applies `change` in the same update of its queue.
+    pub(super) fn open_held(&mut self, key: u64, is_ordered: bool, change: impl FnOnce(&mut KeyQueue)) {
         let (Held { offset, append_ns }, is_detached) = self.queues.update(key, |queue| {
+            change(queue);
             queue.is_blocked = is_ordered;
             (queue.held.pop_front().expect("the key has a held record"), queue.is_stored)
         });

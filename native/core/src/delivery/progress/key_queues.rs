@@ -3,7 +3,8 @@
 //! With key order, a key has a queue while records are held behind its *blocker*, the oldest open
 //! record. With fair delivery, every undelivered record is in the queue of its key.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use hashbrown::HashMap;
+use std::collections::{BTreeSet, VecDeque};
 
 /// A record that was never delivered.
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +92,13 @@ impl KeyQueue {
         self.held.binary_search_by_key(&offset, |held| held.offset).ok()
     }
 
+    fn push(&mut self, record: Held) {
+        match &mut self.overflow {
+            Some(rest) => (rest.last, rest.count) = (record.offset, rest.count + 1),
+            None => self.held.push_back(record),
+        }
+    }
+
     fn is_needed(&self) -> bool {
         self.backlog().is_some() || !self.early.is_empty() || !self.due.is_empty() || self.active_count > 0
     }
@@ -158,6 +166,27 @@ impl KeyQueues {
         }
         self.reindex(key, &before, &after);
         result
+    }
+
+    /// Appends a record to its key's backlog. `is_stored` makes the backlog stored, if it is not yet.
+    pub fn append(&mut self, key: u64, record: Held, is_blocked: bool, is_stored: bool) {
+        // Behind a held record, and with the same flags, it changes the key's position in no index.
+        let keeps_position = |queue: &&mut KeyQueue| {
+            !queue.held.is_empty() && queue.is_blocked == is_blocked && (queue.is_stored || !is_stored)
+        };
+        let Some(queue) = self.queues.get_mut(&key).filter(keeps_position) else {
+            return self.update(key, |queue| {
+                queue.is_blocked = is_blocked;
+                queue.is_stored |= is_stored;
+                queue.push(record);
+            });
+        };
+        queue.push(record);
+        self.backlog_count += 1;
+        self.trimmable_count += usize::from(queue.overflow.is_none());
+        if let Some(changed) = self.changed.as_mut().filter(|_| queue.is_stored) {
+            changed.insert(key);
+        }
     }
 
     fn reindex(&mut self, key: u64, before: &Indexed, after: &Indexed) {

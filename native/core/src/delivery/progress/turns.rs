@@ -3,6 +3,7 @@
 //! With fair delivery, every record waits in its key's queue until the key's turn, and is opened only
 //! to be leased. Without it, stored backlogs take turns for the room below the in-flight limit.
 
+use super::key_queues::KeyQueue;
 use super::{Policy, Progress};
 
 impl Progress {
@@ -29,15 +30,18 @@ impl Progress {
         let (key, offset) = self.turn(policy)?;
         self.turns_count += 1;
         let turn = self.turns_count;
-        let is_parked = self.queues.update(key, |queue| {
+        let count_turn = |queue: &mut KeyQueue| {
             queue.last_turn = turn;
             queue.active_count += usize::from(policy.is_fair);
-            queue.due.remove(&offset)
-        });
-        if is_parked {
-            self.unpark(policy, offset);
+        };
+        if self.queues.get(key)?.due.is_empty() {
+            self.open_held(key, policy.by_key && key != 0, count_turn);
         } else {
-            self.open_held(key, policy.by_key && key != 0);
+            self.queues.update(key, |queue| {
+                count_turn(queue);
+                queue.due.remove(&offset);
+            });
+            self.unpark(policy, offset);
         }
         self.open.get_mut(&offset).expect("it was just opened").has_turn = policy.is_fair;
         if self.is_dead(offset) {

@@ -4,7 +4,8 @@ use crate::delivery::bounded_map::{BoundedMap, Weighed};
 use crate::delivery::record_read::BatchInfo;
 use crate::delivery::shard_scope::PartitionId;
 use crate::limits::SUBSCRIPTION_CACHE_BYTES_MAX;
-use std::collections::{BTreeSet, HashMap};
+use hashbrown::HashMap;
+use std::collections::BTreeSet;
 
 /// Memory for an entry beside its bytes, including its share of the map.
 const ENTRY_BYTES: usize = 192;
