@@ -572,6 +572,8 @@ TRANSACTION_AGE_WARN_S: Final = 120
 TRANSACTIONS_LISTED_MAX: Final = 1_000
 # Age from which an open transaction is aborted if it keeps a nearly full log from freeing space.
 TRANSACTION_BLOCKING_S_MAX: Final = 5
+# Time for which a backup may delay a transaction's commit; after that, the backup starts over.
+BACKUP_COMMIT_DELAY_S_MAX: Final = 5
 # Request paths whose handler is cached.
 KNOWN_PATHS_MAX: Final = 4_096
 # Parsed pull bodies cached per subscription, and the largest cached body.

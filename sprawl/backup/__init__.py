@@ -6,4 +6,5 @@ In the node: ``server`` handles the endpoint, ``leader`` runs a slot leader's se
 In ``sprawlctl``: ``create`` runs a backup. It uses ``client`` to call the node, ``download`` to
 collect the slots, and ``merged_log`` to merge them. ``archive`` defines the files of a backup,
 ``log_archive`` those of its log, and ``restore`` turns them into a node's log.
+``producer_fencing`` ends the transactions of a log that was restored from a backup or a bucket.
 """

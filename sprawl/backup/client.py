@@ -57,8 +57,12 @@ class BackupClient:
             yield page
             after = page[-1][0]
 
+    def pause_commits(self) -> None:
+        """Start a leader's session, and pause its commits of uploads and transactions."""
+        self.call(None, "pause")
+
     def begin_export(self) -> LedSlots:
-        """Start a leader's session, which captures its consumer progress."""
+        """Capture a leader's consumer progress. This starts its session if there is none."""
         led: LedSlots = self.call(LedSlots, "begin")
         self._accepts_ranges &= led.serves_ranges
         return led

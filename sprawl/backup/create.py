@@ -17,7 +17,7 @@ from sprawl.backup.download import SlotDownload
 from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import Started
 from sprawl.clock import Clock, rfc3339
-from sprawl.cloud.store.layout import build_name, locate_objects, object_name, segment_name
+from sprawl.cloud.store.layout import build_name, locate_objects, manifest_key, object_name, segment_name
 from sprawl.errors import LogDamaged, NotFound, Unavailable
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.log_store import LogStore
@@ -150,7 +150,7 @@ class _Backup:
         ):
             files, end_lsn = SlotDownload(
                 leaders, self._folder, store, self._progress, self._report_corruption
-            ).run(started.estimated_bytes)
+            ).run(started.estimated_bytes, can_pause=started.can_pause)
             catalogue = Catalogue(store)
             segments, open_build = list_segments(catalogue), catalogue.open_build()
         return CopiedLog(archive.FORMAT, files, end_lsn, segments, open_build)
@@ -167,11 +167,15 @@ class _Backup:
         wanted = {*map(segment_name, segments), *map(build_name, segments)}
         files = []
         # Compaction may have moved segments to the trash since the log was copied.
-        for key, source in locate_objects(self._client.object_keys()).items():
+        located = locate_objects(self._client.object_keys())
+        if not located.keys() >= {*segments, *map(manifest_key, segments)}:
+            # A listing can miss an object that is being moved, but each one moves only once.
+            located |= locate_objects(self._client.object_keys())
+        for key, source in located.items():
             name = object_name(key)
             if name in wanted or (key == source and name.startswith(tuple(open_build.split()))):
                 files.append(OBJECTS_PREFIX + key)
-                archive.write_file(self._folder / files[-1], self._download_object(source))
+                archive.write_file(self._folder / files[-1], self._download_object(key))
         return files
 
     def _download_object(self, key: str) -> Iterator[bytes]:

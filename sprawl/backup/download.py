@@ -2,13 +2,16 @@
 
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from sprawl.backup.client import BackupClient
+from sprawl.backup.log_archive import CONSISTENT_CUT_STATE
 from sprawl.backup.merged_log import MergedLog
 from sprawl.backup.progress import Progress
+from sprawl.backup.protocol import LedSlots
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.segments import Catalogue
@@ -44,26 +47,39 @@ class SlotDownload:
         # The batches that no node can read, by topic id, partition and base offset.
         self._missing_batches: Final[dict[tuple[int, int, int], Batch]] = {}
 
-    def run(self, estimated_bytes: int) -> tuple[list[str], int]:
+    def run(self, estimated_bytes: int, *, can_pause: bool = False) -> tuple[list[str], int]:
         """Return the files' names and the end of the log. Raises Unavailable to start over."""
         try:
-            return self._copy_cluster_data(estimated_bytes)
+            return self._copy_cluster_data(estimated_bytes, can_pause=can_pause)
         except BaseException:
             for leader in self._leaders:
                 with suppress(SprawlError):
                     leader.abort()
             raise
 
-    def _copy_cluster_data(self, estimated_bytes: int) -> tuple[list[str], int]:
-        # All progress is captured before any log ends, so it is never ahead of the messages.
-        parts = [leader.begin_export() for leader in self._leaders]
-        if sorted(slot for part in parts for slot in part.slots) != list(range(SLOTS_COUNT)):
-            raise Unavailable("some slots are changing leaders", retry_after_s=1)
-        watermarks: dict[int, int] = {}
-        for leader in self._leaders:
-            watermarks |= leader.seal_export()
-        self._report_progress_and_keep_alive(0)
+    def _take_cut(self, *, can_pause: bool) -> tuple[list[LedSlots], dict[int, int]]:
+        """Fix what each leader exports. Return their slots, and the upload watermarks."""
+        leaders, watermarks = self._leaders, dict[int, int]()
+        # Commits wait meanwhile, so the leaders run each step concurrently.
+        with ThreadPoolExecutor(len(leaders)) as pool:
+            if can_pause:
+                # The coordinator may first have to wait for a write to the bucket.
+                leaders[0].pause_commits()
+                list(pool.map(BackupClient.pause_commits, leaders[1:]))
+            # All progress is captured before any log ends, so it is never ahead of the messages.
+            parts = list(pool.map(BackupClient.begin_export, leaders))
+            if sorted(slot for part in parts for slot in part.slots) != list(range(SLOTS_COUNT)):
+                raise Unavailable("some slots are changing leaders", retry_after_s=1)
+            for of_leader in pool.map(BackupClient.seal_export, leaders):
+                watermarks |= of_leader
+            list(pool.map(BackupClient.keep_alive, leaders))
+        return parts, watermarks
+
+    def _copy_cluster_data(self, estimated_bytes: int, *, can_pause: bool) -> tuple[list[str], int]:
+        parts, watermarks = self._take_cut(can_pause=can_pause)
         log = MergedLog(self._folder, self._store, watermarks, estimated_bytes)
+        if can_pause:
+            self._store.state.put({CONSISTENT_CUT_STATE: b"1"})
         self._store.state.put(next(part.clock for part in parts if 0 in part.slots))
         self._copy_states(log)
         log.merge([self._read_batch_pages(leader, log) for leader in self._leaders])

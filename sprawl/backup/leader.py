@@ -1,10 +1,10 @@
 """Serve a slot leader's steps of a backup. See ``protocol`` for their order."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -26,11 +26,28 @@ SplitEntries = Callable[[list[bytes]], list[bytes]]
 """Converts a page for a caller that does not accept ranges."""
 
 
+class CommitGate(Protocol):
+    """Pauses the commits of the transactions that this node coordinates."""
+
+    @property
+    def is_supported(self) -> bool:
+        """Whether every member of the cluster has a gate."""
+
+    async def close(self) -> None:
+        """Block new commits, and wait until the decided ones are complete. Raises Unavailable."""
+
+    def open(self) -> None:
+        """Let commits continue."""
+
+    async def require_no_commits(self, slots: Sequence[int]) -> None:
+        """Raise Unavailable if any node may have decided a commit in ``slots`` since ``close``."""
+
+
 class LeaderSession:
     """Runs one backup at a time.
 
     ``pause_commits`` blocks the commits of uploads to the bucket. ``has_peers`` returns whether the
-    cluster has other members.
+    cluster has other members. The broker sets ``commit_gate``.
     """
 
     def __init__(
@@ -41,6 +58,9 @@ class LeaderSession:
         pause_commits: Callable[[], AbstractAsyncContextManager[None]] = nullcontext,
         has_peers: Callable[[], bool] = lambda: True,
     ) -> None:
+        self.commit_gate: CommitGate | None = None
+        # The gate, if this session has closed it and not yet resumed commits.
+        self._closed_gate: CommitGate | None = None
         self._split_entries: Final = split_entries
         self._has_peers: Final = has_peers
         self._pause_commits: Final = pause_commits
@@ -73,18 +93,18 @@ class LeaderSession:
         """Run one step. Raises Unavailable or NotFound if the backup must start over."""
         async with self._lock:
             is_ours = self.is_active and request.session == self._session
-            if request.step != "begin" and not is_ours:
+            if request.step not in ("pause", "begin") and not is_ours:
                 raise NotFound("the backup session has expired or does not exist")
             if self.is_active and not is_ours:
                 raise Conflict(
                     f"another backup is running; an abandoned one expires after {SNAPSHOT_HOLD_S} s",
                     code="operation_in_progress",
                 )
+            if not is_ours:
+                self._close()
             self._session, self._until_s = request.session, self._clock() + SNAPSHOT_HOLD_S
             try:
-                if request.step == "begin" or self._export is None:
-                    return await self._begin_session()
-                return await self._run_export_step(request, self._export)
+                return await self._dispatch_step(request)
             except BaseException as error:
                 self._close()
                 if isinstance(error, IndexCorrupted):
@@ -92,14 +112,33 @@ class LeaderSession:
                     raise Unavailable("a corrupt index was rebuilt", retry_after_s=1) from error
                 raise
 
-    async def _begin_session(self) -> LedSlots:
-        disk, slots = self._disk, self._engine.led_slots()
+    async def _dispatch_step(self, request: BackupRequest) -> object:
+        if request.step == "abort":
+            self._close()
+        elif request.step == "pause" and self._export is None and self.commit_gate is not None:
+            await self._pause_uploads()
+            self._closed_gate = self.commit_gate
+            await self.commit_gate.close()
+        elif request.step == "begin":
+            return await self._begin_export()
+        elif request.step == "pause" or self._export is None:
+            raise InvalidRequest(f"step {request.step} is out of order", code="invalid_member")
+        else:
+            return await self._run_export_step(request, self._export)
+        return None
+
+    async def _pause_uploads(self) -> None:
         self._resumed.set()
         self._resumed, paused = asyncio.Event(), AsyncExitStack()
         await paused.enter_async_context(self._pause_commits())
         self._pause_task = asyncio.create_task(
             _hold_pause_until_resumed(paused, self._resumed), name="backup.pause"
         )
+
+    async def _begin_export(self) -> LedSlots:
+        disk, slots = self._disk, self._engine.led_slots()
+        if self._closed_gate is None:
+            await self._pause_uploads()
         await disk.sealer.seal_until_now()
         self._export = await disk.pool.run(partial(SlotExport, disk, self._engine, slots))
         self._slots, self._unreported_losses = slots, self._known_losses()
@@ -123,7 +162,9 @@ class LeaderSession:
                     and self._pause_task.done()
                 ):
                     raise Unavailable("sealing the leaders' logs took too long", retry_after_s=1)
-                self._resumed.set()
+                if self._closed_gate is not None:
+                    await self._closed_gate.require_no_commits(self._slots)
+                self._resume_commits()
             case "entries" if request.database == "state":
                 async with disk.windows.rewriting:
                     return await run(export.next_states)
@@ -134,8 +175,6 @@ class LeaderSession:
                 return page
             case "end":
                 await run(export.require_complete)
-                self._close()
-            case "abort":
                 self._close()
             case _:
                 raise InvalidRequest(f"step {request.step} takes no node", code="invalid_member")
@@ -176,7 +215,13 @@ class LeaderSession:
 
     def _close(self) -> None:
         self._until_s, self._export = 0.0, None
+        self._resume_commits()
+
+    def _resume_commits(self) -> None:
         self._resumed.set()
+        if self._closed_gate is not None:
+            self._closed_gate.open()
+            self._closed_gate = None
 
 
 async def _hold_pause_until_resumed(paused: AsyncExitStack, resumed: asyncio.Event) -> None:

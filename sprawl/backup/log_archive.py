@@ -12,12 +12,16 @@ from typing import Final
 
 from sprawl._native import build_window
 from sprawl.backup.archive import ENTRIES_PREFIX, STATES_FILE, Manifest, write_file
+from sprawl.backup.producer_fencing import fence_producers
 from sprawl.backup.progress import Progress
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.checkpoint.transactions import advanced_states, states_aborting_open
+from sprawl.log.checkpoint.transactions import TRANSACTION_STATE, advanced_states, states_aborting_open
 from sprawl.log.store.index_store import Section, section_values
 from sprawl.log.store.log_store import LogStore
+
+CONSISTENT_CUT_STATE: Final = b"consistent-cut"
+"""Marks a backup during whose cut no transaction committed. A restore deletes it."""
 
 # The lengths of a state record's key and value.
 _STATE_HEADER: Final = struct.Struct("<HI")
@@ -37,8 +41,11 @@ def write_states(folder: Path, states: Iterable[tuple[bytes, bytes]]) -> str:
     return STATES_FILE
 
 
-def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progress) -> None:
-    """Fill an empty store from a verified backup. Raises ObjectDamaged or LogDamaged."""
+def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progress) -> bool:
+    """Fill an empty store from a verified backup. Raises ObjectDamaged or LogDamaged.
+
+    Return False if the backup may contain only a part of a committed transaction.
+    """
     states = _read_states(backup / STATES_FILE)
     while page := dict(islice(states, STATES_PUT_MAX)):
         store.environment.grow_map_if_needed()
@@ -58,8 +65,10 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
         progress.advance(len(data))
     if lsn != manifest.end_lsn:
         raise ObjectDamaged(f"backup {backup} is corrupt: no file has log position {lsn}")
-    # The backup may lack the coordinator's record of a transaction that it cuts through.
-    store.state.put(states_aborting_open(store.state))
+    is_consistent = store.state.get(CONSISTENT_CUT_STATE) is not None
+    store.state.put(states_aborting_open(store.state), [CONSISTENT_CUT_STATE])
+    fence_producers(store)
+    return is_consistent or not any(store.state.names(TRANSACTION_STATE))
 
 
 def _read_states(file: Path) -> Iterator[tuple[bytes, bytes]]:

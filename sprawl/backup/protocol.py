@@ -1,9 +1,10 @@
 """Define the messages of ``POST /v1/node/backup``: JSON requests and MessagePack responses.
 
 ``begin`` without a ``node`` names the slot leaders, or the node itself if it has no peers. Each of
-these steps then goes to all leaders before the next: ``begin``, ``seal``, ``keep_alive`` (repeated),
-``entries`` of the states, of the log and of the states again, and ``end``. ``abort`` ends a session
-early. Commits to the bucket pause from ``begin`` until the first ``keep_alive``.
+these steps then goes to all leaders before the next: ``pause``, ``begin``, ``seal``, ``keep_alive``
+(repeated), ``entries`` of the states, of the log and of the states again, and ``end``. ``abort`` ends
+a session early. No upload or transaction commits between ``pause`` and the first ``keep_alive``.
+Versions up to 0.3.0 lack ``pause``; a session that starts with ``begin`` pauses only uploads.
 
 ``list_objects`` and ``read_object`` need no session because cloud objects are immutable.
 """
@@ -19,7 +20,7 @@ MEDIA_TYPE: Final = "application/vnd.msgpack"
 
 Database = Literal["log", "index", "state"]
 Step = Literal[
-    "begin", "entries", "seal", "keep_alive", "end", "abort", "list_objects", "read_object"
+    "begin", "entries", "seal", "keep_alive", "end", "abort", "list_objects", "read_object", "pause"
 ]
 
 
@@ -58,6 +59,7 @@ class Started(Struct, frozen=True):
     """The response to ``begin``. The backup includes all writes committed before ``time_ns``.
 
     Only a 0.2.0 node without peers has no ``leaders`` and a nonzero ``subscriptions_lsn``.
+    ``can_pause`` means that all leaders support ``pause``, and that the coordinator is the first.
     """
 
     origin: Origin
@@ -68,6 +70,7 @@ class Started(Struct, frozen=True):
     estimated_bytes: int
     leaders: list[str] = []
     serves_ranges: bool = False
+    can_pause: bool = False
 
 
 class LedSlots(Struct, frozen=True):

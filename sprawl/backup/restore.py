@@ -54,6 +54,7 @@ def restore_log(
     progress: Progress,
     clock: Clock,
     import_log: Callable[[Path, Clock], None],
+    warn: Callable[[str], None],
 ) -> None:
     """Verify a backup, and write its log below ``folder`` and its cloud objects to ``bucket``.
 
@@ -68,7 +69,11 @@ def restore_log(
         import_log(folder / FOLDER_NAME, clock)
     else:
         with LogStore(folder, disk_bytes_max=0, is_new=True, clock=clock) as store:
-            load_log(backup, manifest, store, progress)
+            if not load_log(backup, manifest, store, progress):
+                warn(
+                    "a node or sprawlctl of version 0.3.0 took part in this backup, so transactions "
+                    "that committed while it began may be partially restored"
+                )
     owner = History(1, cluster_id, new_history().hex())
     _assign_identity(folder, manifest, owner, boot_number, clock)
     if bucket is not None:

@@ -5,6 +5,7 @@ Retention pauses on a leader until its session ends or has been idle for ``SNAPS
 """
 
 from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -12,8 +13,8 @@ import msgspec
 from sprawl._native import Engine
 from sprawl.backup.leader import LeaderSession, SplitEntries
 from sprawl.backup.protocol import BackupRequest, Origin, Started
-from sprawl.cloud.store.layout import object_name
-from sprawl.errors import InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
+from sprawl.cloud.store.layout import TRASH_PREFIX, object_name, trash_key
+from sprawl.errors import InvalidRequest, NotAvailable, NotFound, ObjectNotFound, SprawlError, Unavailable
 from sprawl.limits import REPLICAS_WANTED_COUNT, SNAPSHOT_PAGE_BYTES
 from sprawl.log.tier import DiskTier
 
@@ -40,6 +41,8 @@ class BackupServer:
         self._disk: Final = disk
         self._cloud: Final = cloud
         disk.pins.is_backup_running = lambda: self.leader.is_active
+        if cloud is not None:
+            cloud.revisions.is_backup_running = disk.pins.is_backup_running
 
     async def begin(self, session: str, origin: Origin) -> Started:
         """Name the slot leaders. ``session`` is an id chosen by the client.
@@ -62,6 +65,7 @@ class BackupServer:
             estimated_bytes=max(size_bytes, size_bytes * len(leaders) // REPLICAS_WANTED_COUNT),
             leaders=leaders or [origin.node_id],
             serves_ranges=True,
+            can_pause=self.leader.commit_gate is not None and self.leader.commit_gate.is_supported,
         )
 
     async def advance(self, request: BackupRequest) -> bytes:
@@ -82,7 +86,7 @@ class BackupServer:
 
     async def _read_bucket(self, request: BackupRequest) -> list[str] | bytes:
         """Return a page of keys, or part of an object, from below the cluster's prefix."""
-        if request.step == "read_object" and not object_name(request.key):
+        if request.step == "read_object" and not object_name(request.key.removeprefix(TRASH_PREFIX)):
             raise InvalidRequest(f"{request.key!r} is not a segment object", code="invalid_member")
         if self._cloud is None:
             raise NotAvailable("the cloud tier is off")
@@ -93,6 +97,11 @@ class BackupServer:
                 page = await bucket.page(prefix, after=key)
                 return [info.key.removeprefix(prefix) for info in page]
             start, length = request.position, SNAPSHOT_PAGE_BYTES
-            return bytes(await bucket.get(key, start=start, length=length, is_urgent=False))
+            read = partial(bucket.get, start=start, length=length, is_urgent=False)
+            try:
+                return bytes(await read(key))
+            except ObjectNotFound:
+                # Compaction can replace a segment between any two reads.
+                return bytes(await read(prefix + trash_key(request.key)))
         except SprawlError as error:
             raise Unavailable(f"cannot read the bucket: {error.detail}", retry_after_s=1) from error

@@ -60,7 +60,8 @@ class SlotExport:
     were uploaded after ``freeze``, it also raises the watermarks and offers the new manifests. Only a
     node without peers can do that, because an upload must be in all of its slots or in none.
 
-    Segments have no markers, so they cannot replace windows that the transaction checkpoint lacks.
+    Segments have no markers, so they cannot replace windows that the transaction checkpoint lacks,
+    or those of a transaction that was open at ``freeze``.
     """
 
     def __init__(self, disk: DiskTier, engine: Engine, slots: Sequence[int]) -> None:
@@ -82,7 +83,8 @@ class SlotExport:
         # A restore advances this checkpoint by the windows that are sealed from now on.
         self._checkpointed_lsn: Final = subscriptions_end(disk.store.state)
         self._transactions: Final = self._load_transactions()
-        self._have_transactions_changed = False
+        # Segments cannot replace the windows from this position on.
+        self._transactions_lsn: int | None = None
         self._frozen_windows: Sequence[Window] = ()
         self._watermarks: dict[int, int] = {}
         self._raised_watermarks: Final[dict[int, int]] = {}
@@ -106,7 +108,7 @@ class SlotExport:
                 self._frozen_windows[0].first_lsn,
                 self._frozen_windows[-1].end_lsn,
             )
-        self._have_transactions_changed = self._load_transactions() != self._transactions
+        self._transactions_lsn = self._find_transactions_lsn()
         self._require_transaction_markers()
         watermarks = Catalogue(self._store).watermarks()
         self._watermarks = {slot: last for slot, last in watermarks if slot in self._slots}
@@ -178,13 +180,21 @@ class SlotExport:
         if self._has_unsent_states:
             raise _log_changed_error()
 
+    def _find_transactions_lsn(self) -> int | None:
+        """Return the start of the first window that a restore needs to decide a transaction."""
+        has_changed = self._load_transactions() != self._transactions
+        lsns = [self._checkpointed_lsn] if has_changed else []
+        for oldest in self._engine.transactions.open_transactions()[:1]:
+            lsns += (w.first_lsn for w in self._frozen_windows if w.newest_ns >= oldest.started_ns)
+        return min(lsns, default=None)
+
     def _require_transaction_markers(self) -> None:
         """Raise Unavailable if the windows before the read position may have needed markers.
 
         Without a cloud tier, the records that those markers decide were deleted with them.
         """
-        is_past_checkpoint = self._next_lsn > self._checkpointed_lsn
-        if self._has_cloud and self._have_transactions_changed and is_past_checkpoint:
+        lsn = self._transactions_lsn
+        if self._has_cloud and lsn is not None and self._next_lsn > lsn:
             raise Unavailable(
                 "a full disk tier moved transactions to the bucket before they were copied",
                 retry_after_s=1,

@@ -7,7 +7,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Channel, Links
 from sprawl.errors import ConnectionFailed, Timeout, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S
-from sprawl.model import short_id
+from sprawl.model import COORDINATOR_SLOT, short_id
 
 
 class BackupRpc:
@@ -30,13 +30,14 @@ class BackupRpc:
         return bool(self._state().others)
 
     def leaders(self) -> list[str]:
-        """Return the slot leaders, or [] without peers. Raises Unavailable if a slot has none."""
+        """Return the slot leaders, coordinator first, or [] without peers. Raises Unavailable."""
         state = self._state()
         if not state.others:
             return []
         if state.leader_id is None or None in state.leaders:
             raise Unavailable("some slots have no reachable leader", retry_after_s=1)
-        return sorted({node_id for node_id in state.leaders if node_id is not None})
+        coordinator = None if state.table is None else state.table.leader_id(COORDINATOR_SLOT)
+        return sorted(filter(None, state.leaders), key=lambda one: (one != coordinator, one))
 
     async def call(self, node_id: str, body: bytes) -> bytes:
         """Run a step on a member, which may be this node."""

@@ -212,6 +212,7 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
         check_messages(node, expected["features"])
     if case.has_deadlines:
         transactions.check_messages(node, expected["transactions"])
+        transactions.check_open_cannot_commit([node], expected["transactions"])
         jobs.check_pending(node, expected["jobs"])
 
 
@@ -238,5 +239,6 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
             jobs.check_idempotency_keys(node, expected["jobs"])
             transactions.check_ended([node], expected["transactions"])
             transactions.check_open_are_hidden([node])
+            transactions.check_open_cannot_commit([node], expected["transactions"])
         _until_imported(tmp_path / "new")
     assert file_contents(tmp_path / "backup") == before

@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 from sprawl.broker.operations.requests import Participants
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions import access
+from sprawl.broker.transactions.commit_gate import CommitGate
 from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.clock import SECOND_NS
@@ -80,6 +81,7 @@ class Coordinator:
         spawn: Spawn,
     ) -> None:
         self.table: Final = table
+        self.commit_gate: Final = CommitGate(slots, table)
         self._slots: Final = slots
         self._markers: Final = markers
         self._authenticator: Final = authenticator
@@ -311,13 +313,17 @@ class Coordinator:
             record = self._record(name)
             try:
                 changed = transition(record)
-                break
             except TransactionRejected as error:
                 if error.reason != "concurrent_transactions":
                     await self._wait_reliable(name, confirmed_since_s=started_s)
                     raise
                 if not await self.wait_until_closed(name, _COMPLETION_WAIT_S):
                     raise
+            else:
+                decides_commit = changed is not record and changed.is_committed
+                if not (decides_commit and self.commit_gate.is_closed):
+                    break
+                await self.commit_gate.wait_until_open()
         if changed is not record:
             self._write(changed)
         needs_barrier = changed is record and not may_be_stale

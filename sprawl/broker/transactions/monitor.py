@@ -33,7 +33,7 @@ class OpenTransaction(NamedTuple):
 
 
 class OrphanMonitor:
-    """Finds open transactions that their coordinator has no record of, as after a restore."""
+    """Finds open transactions that their coordinator has no record of."""
 
     def __init__(
         self, slots: ServedSlots, groups: Groups, participant: Participant, router: OperationRouter

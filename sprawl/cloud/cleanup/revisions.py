@@ -22,7 +22,7 @@ from sprawl.cloud.commit.slot_requests import (
     decode_message,
 )
 from sprawl.cloud.store.layout import manifest_key, object_name
-from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
+from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import (
     CLOUD_BUILD_TIMEOUT_S,
     CLOUD_OBJECT_BYTES_PER_S,
@@ -66,6 +66,7 @@ class Revisions:
         owner_epoch: Callable[[], int | None],
         now_ns: Callable[[], int],
     ) -> None:
+        self.is_backup_running: Callable[[], bool] = lambda: False
         self._recorder: Final = recorder
         self._prefix: Final = recorder.prefix
         self._engine: Final = engine
@@ -118,6 +119,9 @@ class Revisions:
         epoch = self._owner_epoch()
         await self._recorder.require_all_leaders(epoch)
         async with self._recorder.exclusive(epoch):
+            if self.is_backup_running():
+                # The backup may lack the newer records that made these rows obsolete.
+                raise Unavailable("a backup is copying the log", retry_after_s=1)
             await self._recover(epoch)
             if newest := (await self._recorder.segments(epoch)).get(original_key(key)):
                 confirm()

@@ -48,7 +48,7 @@ class PendingOffsets:
 
     def load(self, found: Mapping[bytes, bytes]) -> set[str]:
         """Load the pending offsets among the records of new slots, and return their groups."""
-        loaded = [_decoder.decode(found[key]) for key in found if key[:1] == _KEY_PREFIX]
+        loaded = [_decoder.decode(found[key]) for key in found if is_pending_offset(key)]
         for one in loaded:
             self._cache(one)
         return {one.group for one in loaded}
@@ -111,6 +111,11 @@ class PendingOffsets:
         self._metadata_bytes -= _metadata_bytes(offsets.values())
         if not self._offsets[group]:
             del self._offsets[group]
+
+
+def is_pending_offset(key: bytes) -> bool:
+    """Return True if ``key`` belongs to the record of a pending offset."""
+    return key[:1] == _KEY_PREFIX
 
 
 def _metadata_bytes(offsets: Iterable[PendingOffset]) -> int:

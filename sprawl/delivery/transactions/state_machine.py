@@ -208,6 +208,19 @@ def complete(record: TransactionRecord, now_ns: int) -> TransactionRecord:
     )
 
 
+def after_restore(record: TransactionRecord, new_producer_id: int) -> TransactionRecord:
+    """Abort an ongoing transaction without markers, and fence a Kafka producer in any state.
+
+    Even an idle producer may since have begun a transaction whose first writes are lost. It may also
+    have reached any later epoch, so only a new producer id fences it.
+    """
+    if record.state == "Ongoing":
+        record = complete(replace(record, state="PrepareAbort"), record.updated_ns)
+    if record.is_one_request:
+        return record
+    return replace(record, producer=Producer(new_producer_id, 0), previous_producer=None)
+
+
 def deadline_ns(record: TransactionRecord) -> int:
     """Return when an open transaction times out, or when an idle id expires."""
     if record.is_open:

@@ -5,7 +5,7 @@ appended, which may not be durable yet. It drops a slot's records when the node 
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from hashlib import blake2b
 from typing import Final
 
@@ -55,11 +55,8 @@ class TransactionTable:
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
         """Load the transactional ids among the records of newly acquired slots."""
-        chunks: dict[bytes, list[bytes]] = {}
-        for key in sorted(key for key in found if key[:1] == _KEY_PREFIX):
-            chunks.setdefault(key[:-1], []).append(found[key])
-        for data in map(b"".join, chunks.values()):
-            self._add(_decoder.decode(data), len(data))
+        for record, size_bytes in decode_records(found):
+            self._add(record, size_bytes)
         self.keys.take_over(found)
         self.receipts.take_over(found)
 
@@ -135,13 +132,7 @@ class TransactionTable:
 
     def _write(self, record: TransactionRecord, data: bytes) -> None:
         name = record.transactional_id
-        # Clients choose the ids, so the hash must resist collisions.
-        prefix = _KEY_PREFIX + blake2b(name.encode(), digest_size=_HASH_BYTES).digest()
-        starts = range(0, max(len(data), self._sizes.get(name, 0)), TOPIC_STATE_BYTES_MAX)
-        chunks = [
-            (prefix + bytes([number]), data[start : start + TOPIC_STATE_BYTES_MAX] or None)
-            for number, start in enumerate(starts)
-        ]
+        chunks = _split_into_chunks(name, data, self._sizes.get(name, 0))
         self._records.write_all(_slot_of(record), chunks)
 
     def _add(self, record: TransactionRecord, size_bytes: int) -> None:
@@ -172,6 +163,30 @@ class TransactionTable:
         self._bytes_by_owner[key] += added_bytes
         if not self._counts_by_owner[key]:
             del self._counts_by_owner[key], self._bytes_by_owner[key]
+
+
+def decode_records(found: Mapping[bytes, bytes]) -> Iterator[tuple[TransactionRecord, int]]:
+    """Yield the transactional ids among a slot's log records, each with its size in bytes."""
+    chunks: dict[bytes, list[bytes]] = {}
+    for key in sorted(key for key in found if key[:1] == _KEY_PREFIX):
+        chunks.setdefault(key[:-1], []).append(found[key])
+    for data in map(b"".join, chunks.values()):
+        yield _decoder.decode(data), len(data)
+
+
+def encode_record(record: TransactionRecord, old_bytes: int) -> list[tuple[bytes, bytes | None]]:
+    """Return the log records that replace a stored record of size ``old_bytes``."""
+    return _split_into_chunks(record.transactional_id, msgpack.encode(record), old_bytes)
+
+
+def _split_into_chunks(name: str, data: bytes, old_bytes: int) -> list[tuple[bytes, bytes | None]]:
+    # Clients choose the ids, so the hash must resist collisions.
+    prefix = _KEY_PREFIX + blake2b(name.encode(), digest_size=_HASH_BYTES).digest()
+    starts = range(0, max(len(data), old_bytes), TOPIC_STATE_BYTES_MAX)
+    return [
+        (prefix + bytes([number]), data[start : start + TOPIC_STATE_BYTES_MAX] or None)
+        for number, start in enumerate(starts)
+    ]
 
 
 def _slot_of(record: TransactionRecord) -> int:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from sprawl.backup.producer_fencing import fence_producers
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.restore import Fault, RestoreSummary, restore_states
@@ -49,7 +50,9 @@ def restore_directory(
         ),
         LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock) as store,
     ):
-        return restore_states(bucket, store, identity.boot_counter, fault)
+        summary = restore_states(bucket, store, identity.boot_counter, fault)
+        fence_producers(store)
+        return summary
 
 
 @contextmanager

@@ -1,7 +1,12 @@
 """Helpers for tests of ``sprawlctl backup``."""
 
 import json
+from unittest.mock import patch
 
+from sprawl.backup import create
+from sprawl.backup.client import BackupClient
+from sprawl.backup.progress import Progress
+from sprawl.clock import SystemClock
 from tests.support.api.calls import ask
 from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
@@ -17,6 +22,25 @@ def sprawlctl(*words, status=0, **options):
 def create_backup(node, backup, *more):
     done = sprawlctl("backup", "create", backup, "-n", node.url, "-o", "json", *more)
     return json.loads(done.stdout)
+
+
+def create_backup_with_hook(node, backup, before):
+    """Back up in this process, and call ``before(step, fields)`` ahead of each request.
+
+    Return the progress lines that report a retry.
+    """
+    call, clock, lines = BackupClient.call, SystemClock(), []
+
+    def call_after_hook(client, response_type, step, **fields):
+        before(step, fields)
+        return call(client, response_type, step, **fields)
+
+    with patch.object(BackupClient, "call", call_after_hook):
+        progress = Progress(lines.append, clock)
+        create.create_backup(
+            node.url, backup, progress, clock, skip_damaged=False, copy_raw_log=None
+        )
+    return [line for line in lines if line.startswith("Retrying")]
 
 
 def restore_and_start(node, backup, *more):

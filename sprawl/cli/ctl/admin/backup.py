@@ -127,6 +127,7 @@ def restore(
                 progress=progress,
                 clock=clock,
                 import_log=import_log,
+                warn=lambda text: out.print_stderr(f"warning: {text}"),
             )
     row = {"directory": str(target), "bind_port": bind_port, "cluster_id": identity.cluster_id}
     _print_summary(row, manifest, output)

@@ -407,6 +407,27 @@ async def test_backup_starts_over_if_it_misses_a_marker(tmp_path, step, commits_
     await node.tier.stop()
 
 
+async def test_backup_starts_over_if_an_open_transaction_moves_to_the_bucket(tmp_path):
+    node = Node(tmp_path / "data", 1, cloud_age_s=3_600)
+    node.directory.mkdir()
+    node.open()
+    history = History(node)
+    node.tier.pins.is_pinned = lambda: False
+    history.append(7, 3)
+    await history.sync()
+
+    async def commit_and_release(request):
+        if request.database == "log":
+            history.finish(7, is_commit=True)
+            await history.sync()
+            await node.tier.evict_memory()
+            await node.tier.maintenance.release_to_cloud(node.tier.windows.all[0])
+
+    with pytest.raises(Unavailable, match="moved transactions to the bucket"):
+        await restored(node, tmp_path / "restored", commit_and_release)
+    await node.tier.stop()
+
+
 def test_older_sprawlctl_cannot_back_up_transactions():
     with pytest.raises(NotAvailable, match="has transactions"):
         split_into_entries(transaction_log()[:1])
