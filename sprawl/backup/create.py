@@ -17,7 +17,13 @@ from sprawl.backup.download import SlotDownload
 from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import Started
 from sprawl.clock import Clock, rfc3339
-from sprawl.cloud.store.layout import build_name, locate_objects, manifest_key, object_name, segment_name
+from sprawl.cloud.store.layout import (
+    build_name,
+    locate_objects,
+    manifest_key,
+    object_name,
+    segment_name,
+)
 from sprawl.errors import LogDamaged, NotFound, Unavailable
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.log_store import LogStore

@@ -16,7 +16,11 @@ from sprawl.backup.producer_fencing import fence_producers
 from sprawl.backup.progress import Progress
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.checkpoint.transactions import TRANSACTION_STATE, advanced_states, states_aborting_open
+from sprawl.log.checkpoint.transactions import (
+    TRANSACTION_STATE,
+    advanced_states,
+    states_aborting_open,
+)
 from sprawl.log.store.index_store import Section, section_values
 from sprawl.log.store.log_store import LogStore
 

@@ -14,7 +14,14 @@ from sprawl._native import Engine
 from sprawl.backup.leader import LeaderSession, SplitEntries
 from sprawl.backup.protocol import BackupRequest, Origin, Started
 from sprawl.cloud.store.layout import TRASH_PREFIX, object_name, trash_key
-from sprawl.errors import InvalidRequest, NotAvailable, NotFound, ObjectNotFound, SprawlError, Unavailable
+from sprawl.errors import (
+    InvalidRequest,
+    NotAvailable,
+    NotFound,
+    ObjectNotFound,
+    SprawlError,
+    Unavailable,
+)
 from sprawl.limits import REPLICAS_WANTED_COUNT, SNAPSHOT_PAGE_BYTES
 from sprawl.log.tier import DiskTier
 
@@ -86,7 +93,9 @@ class BackupServer:
 
     async def _read_bucket(self, request: BackupRequest) -> list[str] | bytes:
         """Return a page of keys, or part of an object, from below the cluster's prefix."""
-        if request.step == "read_object" and not object_name(request.key.removeprefix(TRASH_PREFIX)):
+        if request.step == "read_object" and not object_name(
+            request.key.removeprefix(TRASH_PREFIX)
+        ):
             raise InvalidRequest(f"{request.key!r} is not a segment object", code="invalid_member")
         if self._cloud is None:
             raise NotAvailable("the cloud tier is off")

@@ -135,6 +135,8 @@ class LocalBroker:
             authenticator,
             spawn,
         )
+        if tiers.cloud is not None:
+            tiers.cloud.track_markers(lambda: self.transactions.participant.markers_count)
         if tiers.backups is not None:
             tiers.backups.leader.commit_gate = self.transactions.coordinator.commit_gate
         self.atomic_publisher: Final = AtomicPublisher(

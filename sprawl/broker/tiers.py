@@ -43,6 +43,9 @@ class Cloud(Protocol):
     async def check_store(self) -> str:
         """Probe the object store. Return the failure reason, or an empty string if it works."""
 
+    def track_markers(self, count: Callable[[], int]) -> None:
+        """Set the function that counts the transaction markers that this node has appended."""
+
     async def fork(self) -> None:
         """Start moving the cloud tier to a new bucket prefix after it was fenced from its own."""
 

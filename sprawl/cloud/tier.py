@@ -16,6 +16,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from sprawl._native import SegmentManifest
@@ -28,6 +29,7 @@ from sprawl.cloud.commit.metadata import METADATA_KEY
 from sprawl.cloud.commit.metadata_writer import MetadataWriter
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_service import SlotService
+from sprawl.cloud.commit.transaction_scans import TransactionScanner
 from sprawl.cloud.connection.admission import ReplicaAdmission
 from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.fencing_driver import Fencing
@@ -40,6 +42,7 @@ from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.pressure.throttle import PublishThrottle
+from sprawl.cloud.read.hidden_rows import load_hidden_ranges
 from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.stats import CloudStats
 from sprawl.cloud.store.client import RemoteStore
@@ -118,10 +121,12 @@ class CloudTier:
         )
         self._scheduler: Final = Scheduler(self._planner, log.now_ns)
         self.binding: Final = BucketBinding(remote, catalogue, disk, peers)
+        self._transaction_scanner: Final = TransactionScanner(log, window_queries)
         self.slots: Final = SlotService(
             log,
             ManifestLog(log),
             has_metadata=membership.has_metadata,
+            transactions=self._transaction_scanner,
             window_queries=window_queries,
         )
         self._prefix: Final = Prefix(remote, cluster_prefix(cluster_id))
@@ -158,6 +163,7 @@ class CloudTier:
             self._prefix,
             run=run,
             locate=locate,
+            load_hidden=partial(load_hidden_ranges, log.store.state),
             check_store=self.session.check_connection,
             skip_expired=self._skip_expired,
             require_current=self._require_current_segment,
@@ -192,6 +198,8 @@ class CloudTier:
             recorder=self.recorder,
             window_queries=window_queries,
             peers=peers,
+            transactions=self._transaction_scanner,
+            is_upgrading=membership.is_upgrading,
             cpu_share=lambda: self.upload_cpu_share,
         )
         self._upload_steps: Final = UploadSteps(
@@ -300,6 +308,10 @@ class CloudTier:
             raise Unavailable(detail, retry_after_s=1) from error
         # The other leaders have checkpointed their subscriptions now.
         self._metadata_writer.request()
+
+    def track_markers(self, count: Callable[[], int]) -> None:
+        """Set the function that counts the transaction markers that this node has appended."""
+        self._transaction_scanner.markers_count = count
 
     def pause_commits(self) -> AbstractAsyncContextManager[None]:
         """On the coordinator, return a context in which each build is in all of its slots or none."""

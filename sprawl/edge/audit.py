@@ -66,7 +66,8 @@ def _is_routine(endpoint: Endpoint, body: Mapping[str, object]) -> bool:
     """Return True for a consumer's offset commit (not a reset), or a later step of a backup."""
     if endpoint.name in {"original_commit", "original_put_offset"}:
         return body.get("generation") is not None
-    return endpoint.name == "run_backup_step" and body.get("step", "begin") != "begin"
+    starts_session = body.get("step", "begin") in ("begin", "pause")
+    return endpoint.name == "run_backup_step" and not starts_session
 
 
 def _known_fields(endpoint: Endpoint, body: bytes) -> dict[str, object]:

@@ -69,6 +69,7 @@ def run_offline(sprawlctl, monkeypatch):
                 patch.setenv(name, value)
             result = sprawlctl(*map(str, arguments))
         assert result.status == 0, result.err
+        return result
 
     return run
 
@@ -202,7 +203,8 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     node.directory.rename(tmp_path / "lost")
     del node.settings["SPRAWL_NODE_ID"]
     target = ("--path", node.directory, "--bindPort", node.bind_port)
-    run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
+    result = run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
+    assert "may be partially restored" in result.err
     node.start()
     for topic, messages in expected["messages"].items():
         uploaded = [one for one in messages if one["id"] in expected["before_cursors"]]
@@ -226,7 +228,8 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
         node = cluster.make("restored", **settings)
         target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
         for arguments in (("verify", backup), ("restore", backup, *target)):
-            run_offline(settings, "backup", *arguments)
+            result = run_offline(settings, "backup", *arguments)
+        assert ("may be partially restored" in result.err) == case.has_deadlines
         node.program = "isolated"
         node.start()
         for topic, messages in expected["messages"].items():

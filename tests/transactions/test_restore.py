@@ -1,11 +1,15 @@
 """Transactions stay atomic across a restore from a backup or a bucket."""
 
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
+import httpx
 import pytest
 
+from sprawl._native import SegmentManifest, slot_of
+from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
 from sprawl.kafka.errors import ErrorCode
 from tests.support.api.backups import (
     create_backup,
@@ -15,9 +19,12 @@ from tests.support.api.backups import (
 )
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.transactions import commit
+from tests.support.cloud.queries import settings_of
 from tests.support.kafka.nodes import KafkaNodes, kafka_port
 from tests.support.kafka.transactions import Transactor
-from tests.support.nodes.sharded import start_sharded
+from tests.support.kafka.wire import batches
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
+from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
 
 PARTITIONS = range(6)
@@ -32,7 +39,9 @@ def nodes(tmp_path):
 
 
 def start(nodes, size, **settings):
-    cluster = start_sharded(nodes, size, **settings) if size > 1 else [nodes.start("n0", **settings)]
+    cluster = (
+        start_sharded(nodes, size, **settings) if size > 1 else [nodes.start("n0", **settings)]
+    )
     for topic in ("orders", "payments"):
         call(cluster[0], "PUT", f"topics/{topic}", partitions=len(PARTITIONS), dedup_window_s=3600)
     return cluster
@@ -77,7 +86,9 @@ def test_transaction_cannot_continue_after_a_backup_restore(nodes, tmp_path, siz
 
 
 def commit_http(node, key):
-    return commit(node, [{"topic": "orders", "partition": n, "payload": key} for n in PARTITIONS], key)
+    return commit(
+        node, [{"topic": "orders", "partition": n, "payload": key} for n in PARTITIONS], key
+    )
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -142,3 +153,147 @@ def test_stalled_backup_lets_a_commit_continue_and_starts_over(nodes, tmp_path, 
     node = restore_and_start(nodes.make("restored"), tmp_path / "backup")
     assert payloads(node, "orders") == ["order"]
     assert Transactor([kafka_port(node)]).offset(producer.name, "orders") == 1
+
+
+def request_upload(node):
+    sprawlctl("tier", "move", "orders", "--to", "cloud", "-n", node.url)
+
+
+def read_metadata(objects):
+    return decode_metadata(until(lambda: next(objects.rglob(METADATA_KEY), None)).read_bytes())
+
+
+def until_uploaded(objects, count):
+    """Wait until the bucket has ``count`` messages, and its metadata object covers them."""
+
+    def is_uploaded():
+        paths = objects.glob("*/sprawl/*/_sprawl/manifest/*/[0-9a-f]*")
+        manifests = [SegmentManifest(path.read_bytes()) for path in paths]
+        covers = read_metadata(objects).covers
+        return sum(one.records for one in manifests) == count and all(
+            covers.get(slot, -1) >= last
+            for one in manifests
+            for slot, _, _, last in one.covers
+            if dict(one.slots(1 << 16)).get(slot)
+        )
+
+    until(is_uploaded)
+
+
+def restore_bucket(nodes, name, cluster, objects, *options):
+    """Kill a cluster, and return a node that is restored from its bucket, and the summary."""
+    for running in cluster:
+        running.kill()
+    node = nodes.make(name, **settings_of(objects))
+    target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
+    done = ctl_tier(settings_of(objects), "restore", *target, *options)
+    assert done.returncode == 0, done.stderr
+    summary = json.loads(done.stdout)
+    assert ("warning" in done.stderr) == bool(summary["hidden_records"])
+    node.start()
+    return node, summary
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_transaction_cannot_continue_after_a_bucket_restore(nodes, tmp_path, size):
+    cluster = start(nodes, size, **settings_of(objects := tmp_path / "objects"))
+    producers = [start_producer(cluster, version) for version in (1, 2)]
+    for producer in producers:
+        write_order(producer)
+    request_upload(cluster[0])
+    until(lambda: sum(key[3:4] == b"w" for key in read_metadata(objects).subscriptions) == 2)
+    assert_fenced(producers, restore_bucket(nodes, "restored", cluster, objects)[0])
+
+
+def upload_between_two_writes(cluster, objects):
+    """Upload two whole transactions, the first halves of two others, and a plain message."""
+    producers = [start_producer(cluster, version) for version in (1, 2)]
+    for producer in producers:
+        for topic in ("orders", "payments"):
+            assert not producer.send(topic, "whole")
+        assert not producer.commit()
+    for producer in producers:
+        assert not producer.send("orders", "partial")
+    url = f"{cluster[0].url}/v1/topics/orders/messages?partition=0"
+    httpx.post(url, content="plain", timeout=60).raise_for_status()
+    request_upload(cluster[0])
+    for producer in producers:
+        for partition in PARTITIONS:
+            assert not producer.send("payments", "partial", partition)
+    for producer in producers:
+        assert not producer.commit()
+    until_uploaded(objects, 7)
+
+
+def assert_only_whole(node):
+    assert payloads(node, "orders") == ["whole", "whole", "plain"]
+    assert payloads(node, "payments") == ["whole", "whole"]
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_partly_uploaded_transaction_is_hidden(nodes, tmp_path, size):
+    cluster = start(nodes, size, **settings_of(objects := tmp_path / "objects"))
+    upload_between_two_writes(cluster, objects)
+    node, summary = restore_bucket(nodes, "restored", cluster, objects)
+    assert (summary["hidden_records"], summary["transactions_atomic"]) == (2, True)
+    assert_only_whole(node)
+    fetched = batches(Transactor([kafka_port(node)]).fetch("orders").records)
+    values = [record.value for batch in fetched if not batch.is_control_batch for record in batch]
+    assert values == [b"whole", b"whole", b"plain"]
+    call(node, "PUT", "subscriptions/work", topics=["orders"], **{"from": "earliest"})
+    pulled = []
+
+    def has_pulled_all():
+        page = call(node, "POST", "subscriptions/work:pull", max=9, lease_s=600).json()
+        pulled.extend(message["payload"] for message in page["messages"])
+        return "plain" in pulled
+
+    until(has_pulled_all)
+    assert pulled == ["whole", "whole", "plain"]
+    assert ctl_tier(settings_of(objects), "verify").returncode == 0
+
+
+@pytest.mark.medium
+def test_partly_uploaded_transaction_is_restored_on_request(nodes, tmp_path):
+    cluster = start(nodes, 1, **settings_of(objects := tmp_path / "objects"))
+    upload_between_two_writes(cluster, objects)
+    node, summary = restore_bucket(nodes, "all", cluster, objects, "--keep-partial-transactions")
+    assert not summary["transactions_atomic"]
+    assert payloads(node, "orders").count("partial") == 2
+
+
+@pytest.mark.long
+def test_hidden_transaction_stays_hidden_on_new_nodes_and_after_another_restore(nodes, tmp_path):
+    cluster = start(nodes, 1, **settings_of(objects := tmp_path / "objects"))
+    upload_between_two_writes(cluster, objects)
+    first, _ = restore_bucket(nodes, "restored", cluster, objects)
+    cluster = [first, *(nodes.start(f"peer{n}", first, **settings_of(objects)) for n in range(3))]
+    until_settled(cluster)
+    for node in cluster:
+        assert_only_whole(node)
+    commit(first, [{"topic": f"later{n}", "payload": "whole"} for n in range(6)], "key")
+    request_upload(first)
+    until_uploaded(objects, 13)
+    node, summary = restore_bucket(nodes, "again", cluster, objects)
+    assert (summary["hidden_records"], summary["transactions_atomic"]) == (0, True)
+    assert_only_whole(node)
+    assert [payloads(node, f"later{n}") for n in range(6)] == [["whole"]] * 6
+
+
+@pytest.mark.long
+def test_transaction_that_only_one_leader_has_uploaded_is_hidden(nodes, tmp_path):
+    settings = settings_of(objects := tmp_path / "objects")
+    early = {"SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": "1", "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE": "2"}
+    first = nodes.start("n0", **settings, **early)
+    cluster = [first, *(nodes.start(f"n{n}", first, **settings) for n in range(1, 4))]
+    until_settled(cluster)
+    slots = slot_rows(first)
+    topics = {slots[slot_of(f"t{n}", 0)]["leader"]: f"t{n}" for n in range(100)}.values()
+    messages = [{"topic": topic, "payload": "partial"} for topic in topics]
+    commit(first, messages, "key")
+    until_uploaded(objects, 1)
+    node, summary = restore_bucket(nodes, "restored", cluster, objects)
+    assert summary["hidden_records"] == 1
+    assert not any(payloads(node, topic) for topic in topics)
+    commit(node, messages, "key")
+    assert [payloads(node, topic) for topic in topics] == [["partial"]] * 4

@@ -23,6 +23,7 @@ class Participant:
     """Verifies transactional writes with their coordinator, and applies its markers."""
 
     def __init__(self, slots: ServedSlots, groups: Groups, router: OperationRouter) -> None:
+        self.markers_count = 0
         self._slots: Final = slots
         self._groups: Final = groups
         self._router: Final = router
@@ -130,6 +131,7 @@ class Participant:
             if error.code not in ("topic_not_found", "producer_fenced"):
                 raise
             return False
+        self.markers_count += 1
         self._slots.disk_waits.schedule_tick()
         return True
 

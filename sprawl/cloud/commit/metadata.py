@@ -35,6 +35,8 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     """Builds that were being uploaded. Their topic records are older than ``topics``."""
     superseded_subscriptions_sha256: bytes = b""
     """The hash of the ``_sprawl/subscriptions`` object that ``subscriptions`` supersedes."""
+    transaction_recovery_point_ns: int = 0
+    """Every transactional batch from before this time is uploaded. 0 means unknown."""
 
 
 def encode_metadata(metadata: BucketMetadata) -> bytes:

@@ -62,6 +62,7 @@ class MetadataWriter:
         self._topic_records: dict[bytes, bytes] = {}
         self._topic_changed_ns = 0
         self._has_uploaded = False
+        self._transaction_recovery_point_ns = 0
         self._topics_and_subscriptions_count = 0
         self._is_failing = False
         self._is_stopped = False
@@ -138,6 +139,7 @@ class MetadataWriter:
         pending = tuple(
             sorted(one for one in self._recorder.ownership.disposable if "-" not in one)
         )
+        started_ns = self._now_ns()
         # Upload watermarks are read before topics: a restore treats a topic as purged if a covered
         # upload names it and the object does not.
         state = await self._recorder.leaders.require(GetState(with_offsets=True), epoch)
@@ -145,9 +147,12 @@ class MetadataWriter:
         if not (topics or state.subscriptions or state.covers or self._has_uploaded):
             return
         await asyncio.to_thread(state.offsets.sort)
+        local_ns = state.oldest_local_ns
+        point_ns = started_ns if local_ns is None else min(started_ns, local_ns)
+        self._transaction_recovery_point_ns = max(self._transaction_recovery_point_ns, point_ns)
         contents = state.covers, topics, state.offsets, state.subscriptions
         # The epoch counts because another coordinator may have replaced the object in between.
-        digest = await asyncio.to_thread(_digest, epoch, contents, pending)
+        digest = await asyncio.to_thread(_digest, epoch, contents, pending, local_ns)
         if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
             self._uploaded_digest = None
@@ -156,6 +161,7 @@ class MetadataWriter:
                 self._now_ns(),
                 pending_builds=pending,
                 superseded_subscriptions_sha256=superseded,
+                transaction_recovery_point_ns=self._transaction_recovery_point_ns,
             )
             await self._upload(await asyncio.to_thread(encode_metadata, metadata), epoch)
             self._uploaded_digest, self._has_uploaded = digest, True

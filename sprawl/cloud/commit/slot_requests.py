@@ -55,7 +55,7 @@ class CountParts(_Message, tag=6):
 
 
 class GetState(_Message, tag=7):
-    """Report ``covers``, ``subscriptions`` and, if requested, ``offsets``."""
+    """Report ``covers``, ``subscriptions`` and, if requested, ``offsets`` and ``oldest_local_ns``."""
 
     with_offsets: bool = False
 
@@ -88,9 +88,13 @@ class SlotReport(Struct, omit_defaults=True):
     subscriptions: dict[bytes, bytes] = {}
     offsets: list[tuple[int, int, int, int]] = []
     """See ``BucketMetadata.offsets``."""
+    oldest_local_ns: int | None = 0
+    """The append time of the oldest transactional batch to upload, if any. 0 means unknown."""
 
     def merge(self, other: "SlotReport") -> None:
         """Add the result for further slots."""
+        times = [one.oldest_local_ns for one in (self, other) if one.slots] or [0]
+        self.oldest_local_ns = min((one for one in times if one is not None), default=None)
         self.slots += other.slots
         self.covers |= other.covers
         self.segments = list(dict.fromkeys(self.segments + other.segments))

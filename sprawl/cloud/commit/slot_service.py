@@ -10,6 +10,7 @@ from sprawl.cloud.commit import slot_requests as requests
 from sprawl.cloud.commit import slot_scans as scans
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
+from sprawl.cloud.commit.transaction_scans import TransactionScanner
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.errors import Unavailable
@@ -31,10 +32,12 @@ class SlotService:
         manifests: ManifestLog,
         *,
         has_metadata: Callable[[], bool],
+        transactions: TransactionScanner,
         window_queries: WindowQueries,
     ) -> None:
         self.log: Final = manifests
         self._has_metadata: Final = has_metadata
+        self._transactions: Final = transactions
         self._engine: Final = log.engine
         self._disk: Final = log.disk
         self._log_store: Final = log.store
@@ -123,6 +126,10 @@ class SlotService:
                     with_offsets=with_offsets,
                 )
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, report.slots)
+                if with_offsets:
+                    led = self.log.led_epochs()
+                    epochs = {slot: led[slot] for slot in report.slots if slot in led}
+                    report.oldest_local_ns = await self._transactions.oldest_local_ns(epochs)
         return report
 
     async def _append(self, recorded: Mapping[int, list[Record]]) -> None:

@@ -23,6 +23,7 @@ class PageRequest(msgspec.Struct):
     records_max: int
     bytes_max: int
     bypass_cache: bool
+    hidden_ranges: list[tuple[int, int]] = []
 
 
 class PageResponse(msgspec.Struct):

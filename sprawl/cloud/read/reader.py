@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from sprawl._native import Page
+from sprawl.cloud.read.hidden_rows import Ranges
 from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
 from sprawl.cloud.read.prefetch import Prefetcher
 from sprawl.cloud.store.client import RemoteStore
@@ -57,6 +58,7 @@ class CloudReader:
     ``locate`` finds the data that follows an offset, in the bucket or on disk. ``check_store``
     returns why the store is unusable, or "". ``skip_expired`` skips a missing range and returns
     True if that range had expired. ``require_current`` raises if compaction has replaced its segment.
+    ``load_hidden`` returns the offsets that a restore has hidden.
     """
 
     def __init__(
@@ -66,6 +68,7 @@ class CloudReader:
         *,
         run: RunInPool,
         locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
+        load_hidden: Callable[[CloudReadRequest], Ranges],
         check_store: Callable[[], Awaitable[str]],
         skip_expired: Callable[[CloudReadRequest], bool],
         require_current: Callable[[CloudReadRequest], Awaitable[None]] | None = None,
@@ -77,6 +80,7 @@ class CloudReader:
         self._prefix = prefix
         self._run_in_pool = run
         self._locate_next_data = locate
+        self._load_hidden = load_hidden
         self._check_store = check_store
         self._skip_expired = skip_expired
         self._require_current_segment = require_current
@@ -208,6 +212,7 @@ class CloudReader:
             records_max=want.records,
             bytes_max=bytes_max,
             bypass_cache=bypass_cache,
+            hidden_ranges=list(await self._run_in_pool(partial(self._load_hidden, cold))),
         )
         async with self._fetch_limit:
             response = await self._object_store.call(

@@ -14,6 +14,7 @@ import msgspec
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
+from sprawl.cloud.read.hidden_rows import hide_entries
 from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
 from sprawl.cloud.store.layout import trash_key
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
@@ -83,6 +84,8 @@ class SegmentReadHandlers:
         if found is None:
             raise _missing_offset_error(manifest, request)
         envelopes, end, records = found
+        if request.hidden_ranges:
+            envelopes = hide_entries(envelopes, request.hidden_ranges)
         members = PageResponse(end, records, len(fetched), sum(fetched))
         return Response(msgspec.to_builtins(members), envelopes)
 

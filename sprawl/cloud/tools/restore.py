@@ -24,8 +24,10 @@ from sprawl.cloud.store.layout import (
     manifest_key,
     unpack_values,
 )
+from sprawl.cloud.store.transaction_index import BuildTransactions, decode_index
 from sprawl.cloud.tools.restore_receipts import without_lost_receipts
 from sprawl.cloud.tools.restore_topics import latest_topics
+from sprawl.cloud.tools.restore_transactions import PartialTransactions, find_partial_transactions
 from sprawl.errors import LogDamaged, ObjectDamaged
 from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
 from sprawl.log.catalogue.bucket_identity import HISTORY_STATE, new_history, takeover_state
@@ -83,9 +85,20 @@ class RestoreSummary:
     newest_ns: int = 0
     metadata_ns: int = 0
     """Time of the metadata object, or 0 if the bucket has none."""
+    hidden_records: int = 0
+    """The records that readers skip, because their transactions may be only partly uploaded."""
+    transactions_atomic: bool = False
+    """Whether each transaction is known to be restored with all of its messages or with none."""
 
 
-def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) -> RestoreSummary:
+def restore_states(
+    bucket: Bucket,
+    store: LogStore,
+    start: int,
+    fault: Fault,
+    *,
+    keeps_partial_transactions: bool = False,
+) -> RestoreSummary:
     """Write the metadata from a bucket into a new log, so that it can serve those messages.
 
     ``start`` is the node's start counter, recorded as a clean shutdown. ``fault`` gets the key and
@@ -97,15 +110,31 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
     states, totals = _StateWriter(store), _UploadedRanges(_read_metadata(bucket, fault))
     topics = {info.key.rpartition("/")[2]: info.key for info in bucket.objects(TOPICS_PREFIX)}
     unfinished: set[str] = set()
-    for cover, manifest in _valid_manifests(bucket, fault):
+    skipped: list[str] = []
+
+    def skip(key: str, why: str) -> None:
+        skipped.append(key)
+        fault(key, why)
+
+    for cover, manifest in _valid_manifests(bucket, skip):
         if cover not in topics:
             unfinished.add(cover)
         elif totals.add(cover, manifest):
             _add_to_summary(found, manifest)
             states.put(_manifest_part_states(manifest))
         else:
-            fault(manifest.key, "the manifests of its build contradict each other")
+            skip(manifest.key, "the manifests of its build contradict each other")
     found.unfinished_builds, found.partitions = len(unfinished), len(totals.starts)
+    if not keeps_partial_transactions:
+        totals.hidden = find_partial_transactions(
+            totals.newest_ns_by_build(),
+            lambda build: _read_transaction_index(bucket, topics[build]),
+            totals.metadata.transaction_recovery_point_ns,
+        )
+    found.hidden_records = totals.hidden.records_count
+    found.transactions_atomic = totals.hidden.is_exhaustive and not skipped
+    for hidden_states in totals.hidden.states():
+        states.put(hidden_states)
     _restore_metadata(bucket, states, totals, topics, found, fault)
     states.put(
         {
@@ -156,6 +185,7 @@ class _UploadedRanges:
 
     def __init__(self, metadata: BucketMetadata) -> None:
         self.metadata: Final = metadata
+        self.hidden = PartialTransactions()
         self.newer: Final[set[str]] = set()
         """The builds that were not committed yet when the metadata object was written."""
         self.ends: Final[dict[tuple[int, int], int]] = {}
@@ -189,6 +219,10 @@ class _UploadedRanges:
             self.starts[place] = min(self.starts.get(place, span.first), span.first)
             self.ends[place] = max(self.ends.get(place, 0), span.last + 1)
         return True
+
+    def newest_ns_by_build(self) -> dict[str, int]:
+        """Return the newest append time in each upload."""
+        return {build: ns for build, (_, ns) in self._parts_and_newest_ns_by_build.items()}
 
     def covers(self) -> list[str]:
         """Return the names of the uploads added so far, oldest first."""
@@ -250,7 +284,10 @@ def _restore_metadata(
     states.put(start_offset_states((*place, start) for place, start in starts.items()))
     subscriptions = without_lost_receipts(
         subscriptions,
-        lambda place, offset: offset < max(starts.get(place, 0), totals.ends.get(place, 0)),
+        lambda place, offset: (
+            offset < max(starts.get(place, 0), totals.ends.get(place, 0))
+            and not totals.hidden.contains(place, offset)
+        ),
     )
     states.put(subscription_states(subscriptions))
     # Jump past offsets that are known to have been assigned, for example after an earlier restore.
@@ -316,6 +353,15 @@ def _manifest_part_states(manifest: SegmentManifest) -> dict[bytes, bytes]:
         parts = [record for record in records if len(record[0]) == MANIFEST_PART_KEY.size]
         states |= states_of_records(parts, _RESTORED_WINDOW_END_LSN)
     return states
+
+
+def _read_transaction_index(bucket: Bucket, key: str) -> BuildTransactions | None:
+    """Return the transaction index of a topics object, or None if it is absent or corrupt."""
+    try:
+        values = unpack_values(bucket.read(key))
+        return decode_index(dict(entry for value in values for entry in state_entries(value)))
+    except (LogDamaged, ObjectDamaged):
+        return None
 
 
 def _read_state_object(bucket: Bucket, key: str, fault: Fault) -> tuple[dict[bytes, bytes], bytes]:

@@ -12,6 +12,7 @@ import msgspec
 from sprawl._native import SegmentManifest
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.subscriptions_object import pack_states
+from sprawl.cloud.commit.transaction_scans import TransactionScanner
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Epochs, Sequences
 from sprawl.cloud.plan.pipeline import BuiltObject, LocalWindow
@@ -81,6 +82,8 @@ class SegmentBuilder:
         recorder: Recorder,
         window_queries: WindowQueries,
         peers: Callable[[], Peers | None],
+        transactions: TransactionScanner,
+        is_upgrading: Callable[[], bool],
         cpu_share: Callable[[], CpuShare] = lambda: SPARE,
     ) -> None:
         self._object_store: Final = remote
@@ -92,6 +95,8 @@ class SegmentBuilder:
         self._catalogue: Final = log.catalogue
         self._window_queries: Final = window_queries
         self._peers: Final = peers
+        self._transactions: Final = transactions
+        self._is_upgrading: Final = is_upgrading
         self._cpu_share: Final = cpu_share
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
@@ -216,6 +221,9 @@ class SegmentBuilder:
         slots = ALL_SLOTS if permit is None else permit.assignment.slots
         sections = await asyncio.to_thread(self._topic_sections, ids)
         sections["aborted_bytes"] = await self._window_queries.query(self._encode_aborted, window)
+        if (transactions := await self._transaction_entries(window, slots)) is not None:
+            sections["transactions_bytes"] = transactions
+            scope["recovery_point_ns"] = 0 if self._disk.is_replica else window.newest_ns
         fields = {
             "window": window.first_lsn,
             "keep": [one.first_lsn for one in keep],
@@ -240,6 +248,13 @@ class SegmentBuilder:
         return await asyncio.to_thread(
             _decode_build, epoch, window, response.members, response.body
         )
+
+    async def _transaction_entries(self, window: LocalWindow, slots: Epochs) -> bytes | None:
+        """Return the input of the build's transaction index, or None to omit the index."""
+        # The tools of 0.3.0 would take the index for a topic record.
+        if self._is_upgrading() or (stored := self._find_window(window)) is None:
+            return None
+        return await self._transactions.entries_with_markers(stored, slots)
 
     async def _build_from_files(
         self, window: LocalWindow, slots: Epochs, request: Callable[..., Awaitable[Response]]

@@ -10,15 +10,16 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from sprawl._native import SegmentManifest, Slice, build_segments
+from sprawl._native import SegmentManifest, Slice, build_segments, state_pack
 from sprawl.clock import SystemClock
 from sprawl.cloud.read.worker import SegmentReadHandlers
-from sprawl.cloud.store.layout import manifest_key, topics_key
+from sprawl.cloud.store.layout import manifest_key, pack_values, topics_key
 from sprawl.cloud.store.objects import Bytes
+from sprawl.cloud.store.transaction_index import BuildTransactions, encode_index, find_commits
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.cloud.upload.log_reader import read_stored_ranges
 from sprawl.errors import ObjectDamaged, ObjectNotFound
-from sprawl.limits import MANIFEST_PART_BYTES, MIB, REVISION_SLOT_BYTES_MAX
+from sprawl.limits import MANIFEST_PART_BYTES, MIB, REVISION_SLOT_BYTES_MAX, SLOTS_COUNT
 from sprawl.log.store.payloads import StoredRanges
 from sprawl.worker.heap import HeapTrimmer
 from sprawl.worker.priority import PriorityRunner
@@ -65,6 +66,8 @@ class _BuildRequest(msgspec.Struct):
     topics_bytes: int
     states_bytes: int
     aborted_bytes: int = 0
+    transactions_bytes: int | None = None
+    recovery_point_ns: int = 0
     has_file_ranges: bool = False
     cpu_share: CpuShare = FULL
     covered: list[tuple[int, int]] = []
@@ -107,10 +110,10 @@ class SegmentBuildHandlers:
     def build(self, call: Call) -> Response:
         """Convert one sealed log window to Parquet segments, and discard the builds not in ``keep``.
 
-        The request body is the topics as JSON, their states, the aborted ranges, and the log entries
-        or, with ``has_file_ranges``, their ``StoredRanges``. Ranges are MessagePack. The
-        response has ``covers``, ``objects`` (key and size, in upload order) and ``manifests`` (their
-        sizes). Its body is the concatenated manifests.
+        The request body is the topics as JSON, their states, the aborted ranges, the entries for the
+        transaction index, and the log entries or, with ``has_file_ranges``, their ``StoredRanges``.
+        Ranges are MessagePack. The response has ``covers``, ``objects`` (key and size, in upload
+        order) and ``manifests`` (their sizes). Its body is the concatenated manifests.
         """
         request = msgspec.convert(call.members, _BuildRequest)
         for window in set(self._builds).difference(request.keep):
@@ -119,7 +122,8 @@ class SegmentBuildHandlers:
         states_end = request.topics_bytes + request.states_bytes
         topics = msgspec.json.decode(body[: request.topics_bytes], type=Topics)
         aborted_end = states_end + request.aborted_bytes
-        packed, rest = body[states_end:aborted_end], body[aborted_end:]
+        transactions_end = aborted_end + (request.transactions_bytes or 0)
+        packed, rest = body[states_end:aborted_end], body[transactions_end:]
         aborted = msgspec.msgpack.decode(packed, type=_AbortedRanges) if packed else []
         stored = (
             msgspec.msgpack.decode(rest, type=StoredRanges) if request.has_file_ranges else None
@@ -141,6 +145,10 @@ class SegmentBuildHandlers:
         if objects:
             # Uploaded last: its presence tells offline readers that the build is complete.
             states = bytes(body[request.topics_bytes : states_end])
+            if request.transactions_bytes is not None:
+                states += _pack_transaction_index(
+                    request, bytes(body[aborted_end:transactions_end])
+                )
             objects[topics_key(next(iter(objects)))] = _BuiltObject(states)
         members = {
             "covers": covers,
@@ -212,3 +220,9 @@ class SegmentBuildHandlers:
 
     def _run_with_cpu_share(self, share: CpuShare, size: int, work: Callable[[], T]) -> T:
         return self._priority_runner.run(share if size >= _LOW_PRIORITY_BYTES_MIN else FULL, work)
+
+
+def _pack_transaction_index(request: _BuildRequest, entries: bytes) -> bytes:
+    slots = range(SLOTS_COUNT) if request.slots is None else set(request.slots)
+    index = BuildTransactions(find_commits(entries, slots), request.recovery_point_ns)
+    return pack_values(map(bytes, state_pack(encode_index(index if entries else None))))

@@ -36,6 +36,7 @@ def restore_directory(
     version: str,
     clock: Clock,
     fault: Fault,
+    keeps_partial_transactions: bool = False,
 ) -> RestoreSummary:
     """Create a data directory at ``path`` from a bucket's contents, and return a summary.
 
@@ -50,7 +51,13 @@ def restore_directory(
         ),
         LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock) as store,
     ):
-        summary = restore_states(bucket, store, identity.boot_counter, fault)
+        summary = restore_states(
+            bucket,
+            store,
+            identity.boot_counter,
+            fault,
+            keeps_partial_transactions=keeps_partial_transactions,
+        )
         fence_producers(store)
         return summary
 

@@ -7,6 +7,7 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.backup.protocol import BackupRequest
+from sprawl.backup.server import BackupServer
 from sprawl.backup.slot_export import SlotExport
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.tier import CloudTier
@@ -135,3 +136,19 @@ async def test_single_node_replaces_a_deleted_window_by_its_segment(
     assert offsets(twin, "a") == (0, EACH)
     assert [offset for offset, _ in (await twin.messages(NEIGHBOR))[NEIGHBOR]] == [*range(EACH)]
     await twin.tier.stop()
+
+
+async def test_segments_are_not_compacted_while_the_log_is_copied(
+    worker: Worker, place: StoreLocation, source: Storage
+) -> None:
+    async with running(source, worker, place) as cloud:
+        await source.publish("a", EACH)
+        await upload_until(source, cloud, lambda: cloud.stats().moved_windows > 0)
+        server = BackupServer(source.engine, source.tier, cloud, list)
+        for step in ("begin", "seal", "keep_alive"):
+            await server.advance(BackupRequest(step, "session", node="n"))
+        (key,) = cloud.catalogue.segment_keys()
+        with pytest.raises(Unavailable, match="a backup is copying"):
+            await cloud.revisions.replace(key, [], lambda: None)
+        await server.advance(BackupRequest("abort", "session", node="n"))
+        await cloud.revisions.replace(key, [], lambda: None)

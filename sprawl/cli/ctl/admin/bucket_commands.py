@@ -107,7 +107,14 @@ def show_verified(source: Source, output: str) -> None:
 
 
 def show_restored(
-    source: Source, path: str, bind_port: int, node_id: str, output: str, *, skips: bool
+    source: Source,
+    path: str,
+    bind_port: int,
+    node_id: str,
+    output: str,
+    *,
+    skips: bool,
+    keeps_partial_transactions: bool,
 ) -> None:
     """Restore a data directory. With ``skips``, omit corrupt objects instead of failing."""
 
@@ -125,6 +132,18 @@ def show_restored(
             version=__version__,
             clock=SystemClock(),
             fault=fault,
+            keeps_partial_transactions=keeps_partial_transactions,
+        )
+    if found.hidden_records:
+        out.print_stderr(
+            f"warning: hid {found.hidden_records} messages of transactions that may be only partly "
+            "uploaded; reset the consumer group offsets that they committed, or restore them with "
+            "--keep-partial-transactions"
+        )
+    if not (found.transactions_atomic or keeps_partial_transactions):
+        out.print_stderr(
+            "warning: transactions, if any, may be partially restored: some objects were skipped "
+            "or do not record them, such as those that version 0.3.0 wrote"
         )
     row = _format_times(asdict(found))
     out.record({"directory": path, "recovery_point": row.pop("newest")} | row, output)

@@ -172,9 +172,20 @@ def verify(output: str, **bucket: Any) -> None:
 @source_options
 @target_options
 @click.option("--skip-damaged", is_flag=True, help="Skip and report unreadable objects.")
+@click.option(
+    "--keep-partial-transactions",
+    is_flag=True,
+    help="Also restore transactions that may be only partly uploaded.",
+)
 @output_option
 def restore(
-    path: str, bind_port: int, node_id: str, skip_damaged: bool, output: str, **bucket: Any
+    path: str,
+    bind_port: int,
+    node_id: str,
+    skip_damaged: bool,
+    keep_partial_transactions: bool,
+    output: str,
+    **bucket: Any,
 ) -> None:
     """Create a node's data directory from a bucket.
 
@@ -184,7 +195,15 @@ def restore(
     from sprawl.cli.ctl.admin.bucket_commands import Source, show_restored
 
     chosen = path or f"./data/{bind_port}"
-    show_restored(Source(**bucket), chosen, bind_port, node_id, output, skips=skip_damaged)
+    show_restored(
+        Source(**bucket),
+        chosen,
+        bind_port,
+        node_id,
+        output,
+        skips=skip_damaged,
+        keeps_partial_transactions=keep_partial_transactions,
+    )
     if output == "table":
         print_start_command(chosen, bind_port)
 
