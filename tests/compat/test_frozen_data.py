@@ -69,6 +69,7 @@ def run_offline(sprawlctl, monkeypatch):
                 patch.setenv(name, value)
             result = sprawlctl(*map(str, arguments))
         assert result.status == 0, result.err
+        return result
 
     return run
 
@@ -202,7 +203,8 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     node.directory.rename(tmp_path / "lost")
     del node.settings["SPRAWL_NODE_ID"]
     target = ("--path", node.directory, "--bindPort", node.bind_port)
-    run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
+    result = run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
+    assert "may be partially restored" in result.err
     node.start()
     for topic, messages in expected["messages"].items():
         uploaded = [one for one in messages if one["id"] in expected["before_cursors"]]
@@ -212,6 +214,7 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
         check_messages(node, expected["features"])
     if case.has_deadlines:
         transactions.check_messages(node, expected["transactions"])
+        transactions.check_open_cannot_commit([node], expected["transactions"])
         jobs.check_pending(node, expected["jobs"])
 
 
@@ -225,7 +228,8 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
         node = cluster.make("restored", **settings)
         target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
         for arguments in (("verify", backup), ("restore", backup, *target)):
-            run_offline(settings, "backup", *arguments)
+            result = run_offline(settings, "backup", *arguments)
+        assert ("may be partially restored" in result.err) == case.has_deadlines
         node.program = "isolated"
         node.start()
         for topic, messages in expected["messages"].items():
@@ -238,5 +242,6 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
             jobs.check_idempotency_keys(node, expected["jobs"])
             transactions.check_ended([node], expected["transactions"])
             transactions.check_open_are_hidden([node])
+            transactions.check_open_cannot_commit([node], expected["transactions"])
         _until_imported(tmp_path / "new")
     assert file_contents(tmp_path / "backup") == before

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from sprawl.backup.producer_fencing import fence_producers
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.restore import Fault, RestoreSummary, restore_states
@@ -35,6 +36,7 @@ def restore_directory(
     version: str,
     clock: Clock,
     fault: Fault,
+    keeps_partial_transactions: bool = False,
 ) -> RestoreSummary:
     """Create a data directory at ``path`` from a bucket's contents, and return a summary.
 
@@ -49,7 +51,15 @@ def restore_directory(
         ),
         LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock) as store,
     ):
-        return restore_states(bucket, store, identity.boot_counter, fault)
+        summary = restore_states(
+            bucket,
+            store,
+            identity.boot_counter,
+            fault,
+            keeps_partial_transactions=keeps_partial_transactions,
+        )
+        fence_producers(store)
+        return summary
 
 
 @contextmanager
