@@ -1,4 +1,4 @@
-"""Merge flags, environment variables and the settings file by precedence.
+"""Merge flags, environment variables and settings files by precedence.
 
 Flag syntax follows Go's ``flag`` package. Invalid input raises a one-line ``SettingsError``, which
 suggests the closest match for an unknown name.
@@ -37,6 +37,7 @@ _SETTING_BY_KEY: Final[Mapping[str, Setting]] = {
 _SETTING_BY_VARIABLE: Final[Mapping[str, Setting]] = {
     variable: row for row in TABLE.values() for variable in row.variables
 }
+_LIST_KINDS: Final = ("seeds", "hosts", "origins")
 _NUMERIC_KINDS: Final = ("integer", "size", "bandwidth", "number", "percentage", "duration")
 _KUBERNETES_SERVICE_VARIABLE_PATTERN: Final = re.compile(
     r"_SERVICE_HOST$|_SERVICE_PORT(_|$)|_PORT(_|$)"
@@ -50,6 +51,9 @@ class Invocation:
 
     texts: Mapping[str, tuple[str, str]]
     """The unparsed value and the flag as typed, by setting name."""
+    settings_files: tuple[str, ...] = ()
+    """The unparsed value of each ``-settings`` flag."""
+    warnings: tuple[str, ...] = ()
     asks_help: bool = False
     asks_help_all: bool = False
     asks_version: bool = False
@@ -66,8 +70,10 @@ class Loaded:
 
 
 def parse_flags(argv: Iterable[str]) -> Invocation:
-    """Parse Go-style flags. If a flag is repeated, the last value wins."""
+    """Parse Go-style flags. Repeated lists and settings files add up; otherwise the last value wins."""
     texts: dict[str, tuple[str, str]] = {}
+    settings_files: list[str] = []
+    warnings: list[str] = []
     asked: set[str] = set()
     rest = list(argv)
     while rest:
@@ -82,9 +88,22 @@ def parse_flags(argv: Iterable[str]) -> Invocation:
             raise _unknown_name_error("flag", f"-{name}", (*_SETTING_BY_FLAG, *_COMMANDS), "-")
         if not has_value:
             text = _next_text(row, rest, f"-{name}")
+        value = row.clean(text)
+        earlier = row.clean(texts[row.name][0]) if row.name in texts else ""
+        if row.name == "settings":
+            if not value:
+                continue
+            settings_files.append(text)
+        elif earlier and earlier != value:
+            if value and row.kind in _LIST_KINDS:
+                text = f"{earlier},{value}"
+            else:
+                warnings.append(f"-{name} is given more than once; only its last value is used")
         texts[row.name] = (text, f"-{name}")
     return Invocation(
         texts=MappingProxyType(texts),
+        settings_files=tuple(settings_files),
+        warnings=tuple(dict.fromkeys(warnings)),
         asks_help="help" in asked,
         asks_help_all="help_all" in asked,
         asks_version="version" in asked,
@@ -97,10 +116,10 @@ def load(
     environment: Mapping[str, str],
     read_file: Callable[[str], bytes] | None = None,
 ) -> Loaded:
-    """Resolve each setting from its flag, else its variables, else the file, else its default."""
+    """Resolve each setting from its flag, else its variables, else the files, else its default."""
     # The byte order mark of an env file can end up in the name of its first variable.
     environment = {name.removeprefix(BYTE_ORDER_MARK): text for name, text in environment.items()}
-    warnings: list[str] = []
+    warnings = list(invocation.warnings)
     values: dict[str, Value] = {}
     origins: dict[str, Origin] = {}
 
@@ -122,13 +141,24 @@ def load(
             )
             continue
         assign(row, text, Origin("environment", variable))
-    if path := str(values.get("settings", "")):
+    paths = _settings_paths(invocation, environment)
+    values["settings"] = ", ".join(paths)
+    # The first assignment wins, so a later file overrides an earlier one.
+    for path in reversed(paths):
         for row, text in _read_entries(path, read_file or _read_file):
             assign(row, text, Origin("file", f"{path}: {row.key}"))
     settings = Settings(**_arguments(values), origins=MappingProxyType(origins))
     _check_threshold_order(settings)
     warnings += _unknown_variables(environment)
     return Loaded(settings, tuple(warnings), tuple(_notices(settings, environment)))
+
+
+def _settings_paths(invocation: Invocation, environment: Mapping[str, str]) -> list[str]:
+    """Return the settings files in ascending precedence: the variable's, then those of the flags."""
+    row = TABLE["settings"]
+    given = [(environment.get(variable, ""), variable) for variable in row.variables]
+    given += [(text, f"-{row.flag}") for text in invocation.settings_files]
+    return [str(row.parse(text, source)) for text, source in given if row.clean(text)]
 
 
 def _env_file_syntax(row: Setting, text: str) -> str:
@@ -208,7 +238,7 @@ def _text_of(row: Setting, value: object, source: str) -> str:
         return "true" if value else "false"
     if isinstance(value, str):
         return value
-    takes_list = row.kind in {"seeds", "hosts", "origins"}
+    takes_list = row.kind in _LIST_KINDS
     if takes_list and isinstance(value, list) and all(isinstance(v, str) for v in value):
         return ",".join(value)
     if (

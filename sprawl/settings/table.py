@@ -161,7 +161,9 @@ class Settings:
         "SPRAWL_STORAGE_DISK_PATH",
         "SPRAWL_STORAGE_PATH",
     )
-    settings: str = _option("", "path", "settings file (TOML)", "SPRAWL_SETTINGS_FILE")
+    settings: str = _option(
+        "", "path", "settings file (TOML); repeat the flag to merge several", "SPRAWL_SETTINGS_FILE"
+    )
 
     # Tiers.
     storage_type: str = _option(

@@ -398,3 +398,13 @@ def test_the_process_keeps_its_title(node: Callable[..., RunningNode]) -> None:
     if not line.exists():
         pytest.skip("no /proc here")
     assert f"-bindPort={running.bind_port}" in line.read_bytes().decode().split("\0")
+
+
+def test_every_settings_file_is_read(sprawl: Run, tmp_path: Path) -> None:
+    (tmp_path / "secure.toml").write_text("authFile = 'auth'\nbindPort = 1\n")
+    (tmp_path / "tuning.toml").write_text("bindPort = 2\n")
+    _, out, _ = sprawl("-printConfig", "-settings=secure.toml", "-settings=tuning.toml")
+    assert 'authFile = "auth"  # file secure.toml' in out
+    assert "bindPort = 2  # file tuning.toml" in out
+    status, _, error = sprawl("-printConfig", "-settings=missing.toml", "-settings=tuning.toml")
+    assert status == 2 and "missing.toml" in error

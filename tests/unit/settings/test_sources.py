@@ -214,3 +214,32 @@ def test_changing_unimplemented_setting_gives_notice() -> None:
     assert loaded("-clusterRefreshInterval=60").notices == (
         "-clusterRefreshInterval has no effect: slot table changes are pushed immediately",
     )
+
+
+def test_settings_files_merge_in_order() -> None:
+    files = {
+        "base": b"authFile = 'auth'\nbindPort = 1\nhttpPort = 1\nhealthPort = 1",
+        "a,b": b"bind_port = 2\nhttpPort = 2\nseeds = ['a:1']",
+        "last": b"bindPort = 3\nseeds = ['b:1']\nauthFile = ''",
+    }
+    flags = parse_flags(["-healthPort=4", "-settings=a,b", "--settings", "last", "-settings="])
+    result = load(flags, {"SPRAWL_SETTINGS_FILE": "base"}, files.__getitem__)
+    read = result.settings
+    assert (read.auth_file, read.http_port, read.bind_port, read.health_port) == ("auth", 2, 3, 4)
+    assert (read.seeds, result.warnings) == (("b:1",), ())
+    assert str(read.origin("http_port")) == "file a,b: httpPort"
+
+
+@pytest.mark.parametrize("name", [name for name, row in TABLE.items() if row.default == ()])
+def test_repeated_lists_are_joined(name: str) -> None:
+    items = {"seeds": ("a:1", "b:1"), "cors_origins": ("http://a", "http://b")}.get(
+        name, ("a", "b")
+    )
+    assert getattr(loaded(*(f"-{name}='{one}'" for one in items)).settings, name) == items
+
+
+@pytest.mark.parametrize("last", ["b", ""])
+def test_no_repeated_flag_is_dropped_silently(last: str) -> None:
+    result = loaded("-authFile=a", f"-authFile={last}", "-bindPort=1", "-bindPort=1")
+    assert result.settings.auth_file == last
+    assert result.warnings == ("-authFile is given more than once; only its last value is used",)
