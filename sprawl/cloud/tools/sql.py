@@ -7,6 +7,7 @@ time. The packages of the ``sql`` extra are imported on first use.
 
 import contextlib
 import fnmatch
+import itertools
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
@@ -33,11 +34,11 @@ _MISSING_PACKAGES_MESSAGE: Final = (
 
 
 class Result:
-    """The column names and rows of a query result."""
+    """The unique column names and rows of a query result."""
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
-        self.columns: Final = [column[0] for column in cursor.description]
+        self.columns: Final = _unique_names([column[0] for column in cursor.description])
 
     def rows(self) -> Iterator[Sequence[object]]:
         """Yield the rows in order, fetching a bounded number at a time."""
@@ -78,6 +79,17 @@ def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterat
             if "Timestamp(MS)" in detail:
                 detail += f"; {_TIMESTAMP_ADVICE}"
             raise InvalidRequest(detail) from error
+
+
+def _unique_names(names: Sequence[str]) -> list[str]:
+    """Add ``_1``, ``_2`` and so on to repeated names, avoiding the names of other columns."""
+    unique: list[str] = []
+    taken = set(names)
+    for name in names:
+        numbered = (f"{name}_{number}" for number in itertools.count(1))
+        unique.append(next(one for one in numbered if one not in taken) if name in unique else name)
+        taken.add(unique[-1])
+    return unique
 
 
 def _configure_connection(connection: Any, folder: str, files: "_Files") -> None:

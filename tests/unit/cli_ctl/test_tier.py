@@ -165,3 +165,13 @@ def test_query_without_duckdb_prints_an_install_hint(tmp_path: Path) -> None:
     assert done.stderr == (
         "sprawlctl: tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout\n"
     )
+
+
+@pytest.mark.medium
+@pytest.mark.needs("duckdb")
+def test_query_keeps_columns_with_the_same_name(tmp_path: Path) -> None:
+    query = "select o.v, p.v, 3 as v_1, 4 as v from (select 1 as v) o, (select 2 as v) p"
+    command = "query", query, "--from", filled(tmp_path).url
+    assert tier(*command, "-o", "ndjson").stdout == '{"v":1,"v_2":2,"v_1":3,"v_3":4}\n'
+    assert tier(*command).stdout.split() == ["V", "V_2", "V_1", "V_3", *"1234"]
+    assert tier(*command, "-o", "raw").stdout == "1\n"
