@@ -32,7 +32,7 @@ from sprawl.edge.request.ignored_input import (
     unknown_names,
     unused_headers,
 )
-from sprawl.edge.request.paths import decode_parameters, normalize_path
+from sprawl.edge.request.paths import decode_parameters, normalize_path, reject_escaped_literals
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
 from sprawl.edge.transport.asgi import BODY, GUARD
 from sprawl.edge.transport.interfaces import Guard
@@ -102,8 +102,10 @@ class Application:
     async def respond(self, methods: dict[str, Endpoint], request: Request) -> Response:
         """Call the handler for the request's method and return its response or error response."""
         request_id = next(self._request_ids)
-        error_format: ErrorFormat = next(iter(methods.values())).error_format
+        first = next(iter(methods.values()))
+        error_format: ErrorFormat = first.error_format
         try:
+            reject_escaped_literals(request.scope["raw_path"], first.path)
             endpoint = _endpoint_for(methods, request.method)
             error_format = endpoint.error_format
             call = await _authorize_and_read_call(endpoint, request, self._context, request_id)
@@ -218,7 +220,8 @@ async def _authorize_and_read_call(
         authorize(guard.principal, endpoint.permission, parameters, context.broker.delivery)
     elif endpoint.guard == "local":
         check_local(peer, request.headers)
-    body = await request.body()
+    # The server passes the whole body in one message. ``request.body()`` would keep a reference.
+    body: bytes = (await request.receive())["body"]
     if len(body) > endpoint.body_bytes_max:
         raise TooLarge(f"body of {len(body)} bytes exceeds {endpoint.body_bytes_max}")
     if endpoint.error_format == "problem" and endpoint.implementation == "python":

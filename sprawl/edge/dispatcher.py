@@ -22,6 +22,7 @@ from sprawl.edge.request.ignored_input import (
     ignored,
     unused_headers,
 )
+from sprawl.edge.request.paths import unescape_colons
 from sprawl.edge.request.problems import error_response, request_ids
 from sprawl.edge.streams.pull_fast_path import PullFastPath
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
@@ -105,7 +106,7 @@ class Dispatcher:
 
     def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:
         """Open a WebSocket on a topic or subscription, or send an error response."""
-        path = request.path.partition("?")[0]
+        path = unescape_colons(request.path.partition("?")[0])
         topic, subscription = _TOPIC_MESSAGES_PATH.fullmatch(path), _PULL_PATH.fullmatch(path)
         try:
             if self._is_health_port:
@@ -126,7 +127,7 @@ class Dispatcher:
         except SprawlError as error:
             if protocol.guard is not None and isinstance(error, NotAllowed):
                 protocol.guard.record_denial(request.method, path, error)
-            self._reject(protocol, request, error)
+            self._reject(protocol, request.path, error)
 
     def keep_alive(self) -> None:
         """Ping idle WebSocket clients and disconnect unresponsive ones."""
@@ -209,14 +210,13 @@ class Dispatcher:
     def _reject(
         self,
         protocol: Connection,
-        request: ParsedRequest,
+        path: str,
         error: SprawlError,
         *,
         closes: bool = True,
     ) -> None:
-        path = request.path[:1024]
         response = error_response(
-            error, "problem", instance=path, request_id=next(self._request_ids)
+            error, "problem", instance=path[:1024], request_id=next(self._request_ids)
         )
         headers = [*_title_case_headers(response)]
         if closes:

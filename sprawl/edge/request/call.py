@@ -80,7 +80,7 @@ class Context:
         }
 
 
-class Call(Struct, frozen=True, kw_only=True):
+class Call(Struct, kw_only=True):
     """A fully read HTTP request.
 
     ``url_path`` is percent-encoded, and ``path`` contains its decoded parameters. ``peer`` is the
@@ -122,6 +122,11 @@ class Call(Struct, frozen=True, kw_only=True):
     def view(self) -> NodeView:
         """The node's identity, settings and state."""
         return self.broker.view
+
+    def take_body(self) -> bytes:
+        """Return the body and release it. A handler that waits must not keep it in memory."""
+        body, self.body = self.body, b""
+        return body
 
     async def find_message(
         self, message_id: str, *, includes_uncommitted: bool = False

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote, unquote, unquote_to_bytes
 
+from sprawl.errors import InvalidRequest
+
 _UNESCAPED_PATH_CHARACTERS: Final = "!$&'()*+,;=@>"
 _MESSAGE_PATH_SEGMENTS: Final = [b"", b"v1", b"messages"]
 
@@ -30,6 +32,32 @@ def normalize_path(raw_path: bytes) -> str:
         ":".join(quote(unquote_to_bytes(part), safe=safe) for part in segment.split(b":"))
         for segment in segments
     )
+
+
+def unescape_colons(path: str) -> str:
+    """Decode only the colons of a path."""
+    return path.replace("%3A", ":").replace("%3a", ":")
+
+
+def reject_escaped_literals(raw_path: bytes, template: str) -> None:
+    """Raise InvalidRequest if a path matches ``template`` only after decoding its literal parts.
+
+    The engine compares those parts as sent, to apply quotas, route to a leader and check quorum.
+    Serving another spelling would bypass all three. None of them depends on how a colon is written
+    after the resource type, which is the segment that follows ``/v1``.
+    """
+    if b"%" not in raw_path:
+        return
+    segments = raw_path.decode("latin-1").split("/")
+    segments[3:] = map(unescape_colons, segments[3:])
+    for segment, expected in zip(segments, template.split("/"), strict=False):
+        literal = expected.rpartition("}")[2]
+        if not segment.endswith(literal):
+            raise InvalidRequest(
+                f"path segment {segment[:256]!r} must have {literal!r} without percent-encoding; "
+                f"encode only the parameters of {template}",
+                code="bad_request",
+            )
 
 
 def decode_parameters(parameters: Mapping[str, str]) -> dict[str, str]:

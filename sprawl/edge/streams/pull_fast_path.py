@@ -34,12 +34,12 @@ class PullFastPath:
         acks: Acks,
         *,
         spawn: Spawn,
-        reject: Callable[[Connection, ParsedRequest, SprawlError], None],
+        reject: Callable[[Connection, str, SprawlError], None],
         fallback: Callable[[Connection, ParsedRequest], None],
         now_ns: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """``reject`` writes an error response. ``fallback`` passes a request to the application."""
+        """``reject`` writes the error response for a path. ``fallback`` calls the application."""
         self._subscriptions = subscriptions
         self._pulls = pulls
         self._acks = acks
@@ -91,7 +91,7 @@ class PullFastPath:
     def _ack(self, connection: Connection, request: ParsedRequest, name: str) -> None:
         def done(result: bytes | SprawlError) -> None:
             if isinstance(result, SprawlError):
-                self.reject(connection, request, result)
+                self.reject(connection, request.path, result)
             else:
                 self.respond(connection, result)
 
@@ -156,7 +156,7 @@ def _split_acks(body: bytes) -> tuple[bytes, bytes]:
 class _HttpPull(PendingPull):
     """A pending pull that writes its result to an HTTP connection."""
 
-    __slots__ = ("_ack_results", "_connection", "_fast_path", "_request")
+    __slots__ = ("_ack_results", "_connection", "_fast_path", "_url_path")
 
     def __init__(
         self,
@@ -171,7 +171,8 @@ class _HttpPull(PendingPull):
         PendingPull.__init__(self, scheduler, live, pull_options, wait_s, connection)
         self._fast_path = path
         self._connection = connection
-        self._request = request
+        # Keeping the request would keep its body in memory during the wait.
+        self._url_path = request.path
         self._ack_results = b""
 
     def on_acked(self, result: bytes | SprawlError) -> None:
@@ -193,4 +194,4 @@ class _HttpPull(PendingPull):
             # Closing makes the forwarding node retry at the subscription's current owner.
             self._connection.close()
         else:
-            self._fast_path.reject(self._connection, self._request, error)
+            self._fast_path.reject(self._connection, self._url_path, error)

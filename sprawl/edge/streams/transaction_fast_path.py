@@ -42,7 +42,7 @@ class TransactionFastPath:
         self,
         publisher: AtomicPublisher,
         *,
-        reject: Callable[[Connection, ParsedRequest, SprawlError], None],
+        reject: Callable[[Connection, str, SprawlError], None],
         now_ns: Callable[[], int],
     ) -> None:
         self._publisher: Final = publisher
@@ -72,13 +72,12 @@ class TransactionFastPath:
             result = self._publisher.submit(request.body, key, caller)
         except SprawlError:
             return False
-        result.add_done_callback(partial(self._respond, connection, request))
+        result.add_done_callback(partial(self._respond, connection))
         return True
 
     def _respond(
         self,
         connection: Connection,
-        request: ParsedRequest,
         done: "asyncio.Future[TransactionResult]",
     ) -> None:
         if done.cancelled():
@@ -90,8 +89,8 @@ class TransactionFastPath:
             connection.write(_RESPONSE % (status, date, len(body), body))
             connection.finish(False)
         elif isinstance(error, SprawlError):
-            self._reject(connection, request, error)
+            self._reject(connection, _PATH, error)
         else:
             _log.error("request failed", exc_info=error, extra={"path": _PATH})
             internal = InternalError("internal error; see the node's log for details")
-            self._reject(connection, request, internal)
+            self._reject(connection, _PATH, internal)

@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, Final
-from urllib.parse import unquote_to_bytes
+from urllib.parse import unquote, unquote_to_bytes
 
 from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
 from sprawl.edge.transport.response_headers import LAST_CHUNK, DateCache, chunk, head
@@ -49,7 +49,8 @@ class AsgiServer:
     def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Start a task that handles ``request``."""
         exchange = _Exchange(protocol, request, self._date_header_cache.at(self._now_ns()))
-        task = self._spawn("edge.request", self._run(exchange))
+        scope = exchange.scope(request, self._server_address)
+        task = self._spawn("edge.request", self._run(exchange, scope))
         if not task.done():
             self._running_requests[protocol] = (task, exchange)
             task.add_done_callback(lambda done: self._remove_running_request(protocol, done))
@@ -63,7 +64,7 @@ class AsgiServer:
     def ended(self, protocol: Connection) -> None:
         """Handle a half-close: cancel a pull, which would lease messages, but finish others."""
         running = self._running_requests.get(protocol)
-        if running is not None and running[1].path.partition("?")[0].endswith(":pull"):
+        if running is not None and unquote(running[1].path).endswith(":pull"):
             self.disconnected(protocol)
 
     def _remove_running_request(self, protocol: Connection, task: asyncio.Task[None]) -> None:
@@ -71,11 +72,9 @@ class AsgiServer:
         if running is not None and running[0] is task:
             del self._running_requests[protocol]
 
-    async def _run(self, exchange: "_Exchange") -> None:
+    async def _run(self, exchange: "_Exchange", scope: Scope) -> None:
         try:
-            await self._application(
-                exchange.scope(self._server_address), exchange.receive, exchange.send
-            )
+            await self._application(scope, exchange.receive, exchange.send)
         except asyncio.CancelledError:
             exchange.abort()
             # Suppress a cancellation caused by a disconnect, but propagate one caused by shutdown.
@@ -89,14 +88,18 @@ class AsgiServer:
 
 
 class _Exchange:
-    """Translates one request and its response to and from ASGI messages."""
+    """Translates one request and its response to and from ASGI messages.
+
+    It keeps no reference to the request body once the application has received it.
+    """
 
     def __init__(self, connection: Connection, request: ParsedRequest, date: bytes) -> None:
         self._connection = connection
-        self._request = request
+        self.path: Final = request.path.partition("?")[0]
+        self._http_version = request.http_version
         self._date = date
         self._should_close = _should_close(request)
-        self._was_body_read = False
+        self._unread_body: bytes | None = request.body
         self._is_head_sent = False
         self._is_finished = False
         self._response_start_message: Message | None = None
@@ -106,16 +109,11 @@ class _Exchange:
         self._has_body = request.method != "HEAD"
 
     @property
-    def path(self) -> str:
-        return self._request.path
-
-    @property
     def is_disconnected(self) -> bool:
         return self._connection.is_closing
 
-    def scope(self, server: tuple[str, int]) -> Scope:
-        request = self._request
-        raw_path = request.path.encode("latin-1", "replace").partition(b"?")[0]
+    def scope(self, request: ParsedRequest, server: tuple[str, int]) -> Scope:
+        raw_path = self.path.encode("latin-1", "replace")
         return {
             "type": "http",
             "asgi": {"version": "3.0", "spec_version": "2.4"},
@@ -154,9 +152,9 @@ class _Exchange:
         self._is_interrupted = self._connection.is_forwarded
 
     async def receive(self) -> Message:
-        if not self._was_body_read:
-            self._was_body_read = True
-            return {"type": "http.request", "body": self._request.body, "more_body": False}
+        body, self._unread_body = self._unread_body, None
+        if body is not None:
+            return {"type": "http.request", "body": body, "more_body": False}
         return {"type": "http.disconnect"}
 
     async def send(self, message: Message) -> None:
@@ -224,14 +222,14 @@ class _Exchange:
         if may_have_body and b"content-length" not in names:
             if is_last:
                 headers.append((b"Content-Length", b"%d" % len(body)))
-            elif self._request.http_version == "1.0":
+            elif self._http_version == "1.0":
                 self._should_close = True
             else:
                 self._is_chunked = True
                 headers.append((b"Transfer-Encoding", b"chunked"))
         if self._should_close:
             headers.append((b"Connection", b"close"))
-        elif self._request.http_version == "1.0":
+        elif self._http_version == "1.0":
             headers.append((b"Connection", b"keep-alive"))
         self._is_head_sent = True
         first = head(status, headers, self._date)

@@ -37,7 +37,7 @@ def put(call: Call) -> Response:
 
 async def receive(call: Call) -> Response:
     """Wait for the reply that belongs to a secret."""
-    topic, request = call.path["topic"], decode(call.body, ReceiveReply)
+    topic, request = call.path["topic"], decode(call.take_body(), ReceiveReply)
     check_topic_name(topic)
     if request.secret is UNSET:
         raise InvalidRequest("secret is required", code="missing_member", location="/secret")

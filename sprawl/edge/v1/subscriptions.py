@@ -146,7 +146,7 @@ async def pull(call: Call) -> Response:
     Responds with a stream if ``Accept`` requests one. Most plain pulls do not get here; see
     ``pull_fast_path``.
     """
-    request = decode(call.body, requests.Pull)
+    request = decode(call.take_body(), requests.Pull)
     if (form := stream_format(call)) is not None:
         if request.ack_ids is not UNSET:
             raise InvalidRequest(
@@ -163,7 +163,10 @@ async def pull(call: Call) -> Response:
     if request.ack_ids:
         results = await call.broker.acks.execute(live.name, AckCommand("ack", request.ack_ids))
     ack_results = b"" if request.ack_ids is UNSET else b',"results":' + orjson.dumps(results)
-    batch = await pulls.pull(live, pull_options, request.wait_s, has_acked=bool(request.ack_ids))
+    wait_s, has_acked = request.wait_s, bool(request.ack_ids)
+    # Release the ack ids before the wait.
+    del request, results
+    batch = await pulls.pull(live, pull_options, wait_s, has_acked=has_acked)
     body = encode_pull_response(batch, live.config.topics, ack_results)
     if not batch or live.config.ack != "auto":
         return Response(body, media_type="application/json")
@@ -284,7 +287,7 @@ async def term(call: Call) -> Response:
 
 async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
     name = call.path["name"]
-    request = decode(call.body, model)
+    request = decode(call.take_body(), model)
     command = ack_command(request, call.broker.delivery.table.get(name).config.lease_s)
     return json_response({"results": await call.broker.acks.execute(name, command)})
 

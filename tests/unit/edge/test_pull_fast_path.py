@@ -13,7 +13,7 @@ from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions import progress_writer
 from sprawl.edge.streams.pull_fast_path import PullFastPath
-from sprawl.edge.transport.interfaces import Connection, ParsedRequest
+from sprawl.edge.transport.interfaces import Connection
 from sprawl.errors import SprawlError, Unavailable
 from tests.support.fakes.delivery import DeliveryHarness
 from tests.support.fakes.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
@@ -49,7 +49,7 @@ class Harness:
             loop=asyncio.get_running_loop(),
         )
 
-    def _reject(self, connection: Connection, request: ParsedRequest, error: SprawlError) -> None:
+    def _reject(self, connection: Connection, path: str, error: SprawlError) -> None:
         self.rejected.append(error)
 
     def send(self, verb: str, body: object, connection: PlainConnection | None = None) -> Any:
