@@ -34,6 +34,7 @@ from sprawl.limits import REDRIVE_RANGES_MAX
 
 _CHECKPOINT_INTERVAL_NS: Final = 5 * SECOND_NS
 _STEP_S: Final = 0.1
+_FAILURE_RETRY_S: Final = 60.0
 _RETRY_S: Final = 1.0
 # Errors that clients do not retry, but that pass: a lagging replica and a full disk.
 _TEMPORARY_ERROR_CODES: Final = frozenset({"offset_out_of_range", "storage_full"})
@@ -115,6 +116,10 @@ class JobRunner:
             except SprawlError as error:
                 _log.debug("will retry the redrive of %s: %s", self._live.name, error.detail)
                 pause_s = _RETRY_S
+            except Exception:  # noqa: BLE001 - the job would stop every node that resumes it
+                _log.exception("the redrive of %s failed and will be retried", self._live.name)
+                # Continue from the last checkpoint, as after a restart.
+                self._ledger, pause_s = None, _FAILURE_RETRY_S
             self._job_started.clear()
             await _wait(self._job_started, pause_s)
 

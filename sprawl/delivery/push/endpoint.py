@@ -271,6 +271,9 @@ class Endpoint:
         except SprawlError as error:
             # A request that certainly did not reach the endpoint is not an attempt.
             return PushResult("defer" if error.outcome == "none" else "nack", error.detail)
+        except Exception:  # noqa: BLE001 - the same message would stop the node after every restart
+            _log.exception("push of subscription %s failed", self.live.name)
+            return PushResult("nack", "internal error; see the node's log for details")
         return classify_response(response.status, response.retry_after, self._now_ns() / SECOND_NS)
 
     async def _ack_in_batch(self, ack_id: str) -> None:

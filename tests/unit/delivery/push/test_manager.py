@@ -496,3 +496,12 @@ async def test_forbidden_url_creates_no_subscription() -> None:
             with pytest.raises(InvalidRequest, match="loopback"):
                 await harness.push(url)
         assert "work" not in harness.all
+
+
+async def test_an_internal_error_fails_only_the_attempt(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sprawl.delivery.push.endpoint.encode_request", lambda *_, **__: 1 / 0)
+    with Receiver(lambda _: answer(200)) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), max_attempts=2)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.dead)
