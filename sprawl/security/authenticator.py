@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAllowed
-from sprawl.security.claims import JWT_PREFIX, matches, merge_rights
+from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights
 from sprawl.security.namespaces import ReservedNames, reserves
 from sprawl.security.principal import Principal
 from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_read
@@ -129,23 +129,25 @@ class RuleAuthenticator:
         return name in self._reserved and not is_granted_name(caller, name)
 
     def is_revoked(self, user: str) -> bool:
-        """Return True if the token or certificate of a principal's name has no valid rule.
+        """Return True if no valid rule can apply to a principal's name."""
+        return self.current_rights(user) is ANONYMOUS
 
-        The rules cannot tell this for the subject of a JWT.
-        """
-        return not user.startswith(JWT_PREFIX) and self._active_rule(*_rule_key(user)) is None
-
-    def current_rights(self, user: str) -> Principal:
+    def current_rights(self, user: str, jwt_conditions: Sequence[str] | None = None) -> Principal:
         """Return the rights of a principal's name under the current rules; none if it is revoked.
 
-        The claims of a JWT are not known here, so its subject gets the rights of all JWT rules.
+        Without the principal's ``jwt_conditions``, the result for a JWT is an upper bound.
         """
         if not user.startswith(JWT_PREFIX):
             rule = self._active_rule(*_rule_key(user))
             return ANONYMOUS if rule is None else rule.principal
-        rules = (self._active_rule("jwt", condition) for condition in self._jwt_conditions)
-        granted = [rule.principal for rule in rules if rule is not None]
-        return merge_rights(user.removeprefix(JWT_PREFIX), math.inf, granted)
+        subject = user.removeprefix(JWT_PREFIX)
+        granted = [
+            rule.principal
+            for condition in self._jwt_conditions
+            if may_match(condition, subject, jwt_conditions)
+            and (rule := self._active_rule("jwt", condition))
+        ]
+        return merge_rights(subject, math.inf, granted) if granted else ANONYMOUS
 
     def _identify(self, token: str) -> Identity | None:
         if rule := self._rules_by_token_hash.get(hash_token(token)):

@@ -30,6 +30,16 @@ def matches(condition: str, claims: Mapping[str, object]) -> bool:
     )
 
 
+def may_match(condition: str, subject: str, matched: Sequence[str] | None) -> bool:
+    """Like ``matches``, for a JWT of which only the subject and its earlier matches are known.
+
+    If ``matched`` is None, a condition on any other claim may hold.
+    """
+    if condition.startswith("sub="):
+        return matches(condition, {"sub": subject})
+    return matched is None or condition in matched
+
+
 def merge_rights(subject: str, expires_at_s: float, rules: Sequence[Principal]) -> Principal:
     """Combine the rights of all rules that match a JWT.
 
@@ -53,6 +63,7 @@ def merge_rights(subject: str, expires_at_s: float, rules: Sequence[Principal]) 
         else (),
         quotas=Quotas(*map(max, quotas)),
         expires_at_s=min([expires_at_s, *(rule.expires_at_s or expires_at_s for rule in rules)]),
+        jwt_conditions=tuple(sorted(rule.name for rule in rules)),
     )
 
 

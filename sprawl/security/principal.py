@@ -33,6 +33,8 @@ class Principal:
     """Unix time at which the credential expires."""
     describe: tuple[str, ...] = ()
     """Patterns of further topics whose names and statistics it may see, but not their messages."""
+    jwt_conditions: tuple[str, ...] | None = None
+    """The `CLAIM=VALUE` of each rule that its JWT matched. None without a JWT, or if a peer omitted it."""
 
 
 class Authenticator(Protocol):

@@ -195,3 +195,14 @@ def test_a_ticket_needs_an_intact_signature_by_a_current_key(env):
 def test_a_ticket_must_fit_in_a_url(env):
     with pytest.raises(InvalidRequest, match="fewer topics"):
         env.ticket("token", "admin", ["t" * 200] * 20)
+
+
+def test_a_subject_has_only_the_current_rules_that_its_jwt_could_match(env):
+    env.use("jwt sub=ada publish=a\njwt groups=g publish=g")
+    matched = env.login(groups=["g"]).jwt_conditions
+    env.use("jwt sub=bob admin\njwt sub=* publish={sub}\njwt groups=g publish=g\njwt x=y publish=x")
+    assert env.auth.current_rights("jwt:ada", matched).publish == ("ada", "g")
+    unknown = env.auth.current_rights("jwt:ada")
+    assert (unknown.admin, unknown.publish) == (False, ("ada", "g", "x"))
+    env.use("jwt sub=bob admin")
+    assert env.auth.is_revoked("jwt:ada") and not env.auth.is_revoked("jwt:bob")
