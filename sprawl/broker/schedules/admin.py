@@ -116,8 +116,8 @@ class ScheduleAdmin:
         self._engine.require_upgraded_cluster("a schedule")
         if principal is not None:
             check_schedule_quotas(self._table, principal, name, config)
-        author = "" if principal is None else principal.name
-        schedule = self._table.put(name, config, author, int(schedule_clock_s(self._node_view)))
+        author, now_s = principal or rights.ANONYMOUS, int(schedule_clock_s(self._node_view))
+        schedule = self._table.put(name, config, author.name, now_s, author.jwt_conditions)
         await self._wait_durable()
         return _status(schedule), known is None
 

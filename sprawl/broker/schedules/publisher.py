@@ -71,6 +71,16 @@ class SchedulePublisher:
             self._tasks[name] = self._spawn("broker.schedule", self._run(schedule))
 
     async def _run(self, schedule: Schedule) -> None:
+        try:
+            await self._publish_occurrences(schedule)
+        except Exception as error:  # noqa: BLE001 - it would stop every node that loads the schedule
+            _log.exception("schedule %s has stopped", schedule.definition.name)
+            schedule.error = (
+                f"stopped by an internal error ({type(error).__name__}); "
+                "see the node's log, and change or delete the schedule"
+            )
+
+    async def _publish_occurrences(self, schedule: Schedule) -> None:
         while (next_s := schedule.progress.next_s) is not None:
             now_s = schedule_clock_s(self._node_view)
             pause_s = min(next_s - now_s, _SLEEP_S_MAX)
@@ -91,6 +101,7 @@ class SchedulePublisher:
         if (skipped := skip_missed(definition.config, progress, now_s)) != progress:
             self._table.advance(schedule, skipped)
             return
+        next_s = occurrence_after(definition.config, due_s)
         async with self._limiter:
             # A failover must find this definition, and must not return to an older occurrence.
             await self._wait_durable()
@@ -102,7 +113,6 @@ class SchedulePublisher:
                 # A conflict means that the occurrence was published before the payload was changed.
                 if error.code != "idempotency_conflict":
                     raise
-        next_s = occurrence_after(definition.config, due_s)
         published = progress.published + 1
         self._table.advance(
             schedule, replace(progress, next_s=next_s, last_s=due_s, published=published)
@@ -113,7 +123,7 @@ class SchedulePublisher:
         """Raise NotAllowed if the credential that wrote the schedule may no longer publish."""
         if self._authenticator is None or not definition.author:
             return
-        author = self._authenticator.current_rights(definition.author)
+        author = self._authenticator.current_rights(definition.author, definition.jwt_conditions)
         if not rights.may_publish(author, definition.config.topic):
             raise NotAllowed(
                 "the credential that wrote the schedule may no longer publish to its topic; "

@@ -2,9 +2,13 @@
 
 Cron expressions follow Debian cron. If the minute and hour are fixed, a time that a daylight-saving
 change skips occurs at that change, and a time that it repeats occurs once.
+
+cronsim only gets naive local times. Its own time zone arithmetic does not terminate at some changes
+that are not on the hour, as in Pacific/Chatham.
 """
 
-from datetime import datetime
+from bisect import bisect_left
+from datetime import datetime, timedelta
 from functools import cache
 from importlib.resources import files
 from typing import Final
@@ -13,7 +17,7 @@ from zoneinfo import ZoneInfo
 from cronsim import CronSim, CronSimError
 
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
-from sprawl.errors import InvalidRequest
+from sprawl.errors import InvalidRequest, NotAvailable
 from sprawl.limits import SCHEDULE_LATE_S_MAX
 
 _CRON_FIELDS_COUNT: Final = 5
@@ -28,6 +32,8 @@ _CRON_ALIASES: Final = {
 }
 # Missed occurrences that one call of ``skip_missed`` computes.
 _SKIP_STEPS_MAX: Final = 100
+# Ends the search for an expression that matches only skipped times.
+_SEARCH_YEARS_MAX: Final = 50
 
 
 def find_timezone(name: str) -> str:
@@ -65,10 +71,7 @@ def occurrence_after(config: ScheduleConfig, time_s: int) -> int | None:
     """Return the first occurrence after ``time_s``, or None. An interval counts from that time."""
     if config.every_s:
         return time_s + config.every_s
-    start = datetime.fromtimestamp(time_s, ZoneInfo(config.timezone))
-    times = (int(one.timestamp()) for one in CronSim(_expand_alias(config.cron), start))
-    # From within a repeated hour, the first match can be in that hour's earlier pass.
-    return next((one for one in times if one > time_s), None)
+    return _cron_occurrence_after(_expand_alias(config.cron), _load_zone(config.timezone), time_s)
 
 
 def skip_missed(config: ScheduleConfig, progress: ScheduleProgress, now_s: int) -> ScheduleProgress:
@@ -90,8 +93,59 @@ def skip_missed(config: ScheduleConfig, progress: ScheduleProgress, now_s: int) 
     return ScheduleProgress(next_s, progress.last_s, progress.published, skipped)
 
 
+def _cron_occurrence_after(cron: str, zone: ZoneInfo, time_s: int) -> int | None:
+    is_fixed = not any(field.startswith("*") for field in cron.split()[:2])
+    start = _local_time(time_s, zone)
+    # During the first pass of a repeated interval, earlier local times are still to come.
+    start -= timedelta(seconds=_timestamps(start, zone)[1] - time_s)
+    candidates = []
+    for local in CronSim(cron, start):
+        if local.year > start.year + _SEARCH_YEARS_MAX:
+            break
+        first_s, second_s = _timestamps(local, zone)
+        if first_s > second_s:
+            if not is_fixed:
+                continue
+            first_s = _end_of_gap(local, zone)
+        if first_s > time_s:
+            candidates.append(first_s)
+            break
+        if second_s > time_s and not is_fixed:
+            candidates.append(second_s)
+    return min(candidates, default=None)
+
+
+def _local_time(time_s: int, zone: ZoneInfo) -> datetime:
+    return datetime.fromtimestamp(time_s, zone).replace(tzinfo=None)
+
+
+def _timestamps(local: datetime, zone: ZoneInfo) -> tuple[int, int]:
+    """Convert a local time with the UTC offsets before and after a clock change (PEP 495).
+
+    The results ascend if the time is repeated, descend if it is skipped, and are otherwise equal.
+    """
+    before, after = (local.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+    return int(before.timestamp()), int(after.timestamp())
+
+
+def _end_of_gap(skipped: datetime, zone: ZoneInfo) -> int:
+    """Return the time of the clock change that skips a local time."""
+    high_s, low_s = _timestamps(skipped, zone)
+    return low_s + bisect_left(range(low_s, high_s), skipped, key=lambda at: _local_time(at, zone))
+
+
 def _expand_alias(cron: str) -> str:
     return _CRON_ALIASES.get(cron.lower(), cron)
+
+
+@cache
+def _load_zone(name: str) -> ZoneInfo:
+    """Load a zone from the tzdata package. ``ZoneInfo(name)`` would prefer the host's rules."""
+    if name.lower() not in _timezones():
+        detail = f"this node's tzdata package has no time zone {name[:64]!r}; upgrade the package"
+        raise NotAvailable(detail, code="not_available")
+    with files("tzdata").joinpath(f"zoneinfo/{name}").open("rb") as file:
+        return ZoneInfo.from_file(file, key=name)
 
 
 @cache

@@ -5,13 +5,14 @@ separate records, so that an occurrence does not rewrite the payload. Callers mu
 be durable before they rely on a change.
 """
 
+import logging
 import secrets
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 import xxhash
-from msgspec import Struct, json
+from msgspec import DecodeError, Struct, json
 from msgspec.structs import replace
 
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
@@ -24,18 +25,21 @@ from sprawl.security.fair_share import FairShare, Owner, owner_of
 _DEFINITION_KEY_PREFIX: Final = b"j"
 _PROGRESS_KEY_PREFIX: Final = b"h"
 
+_log: Final = logging.getLogger("sprawl.delivery")
 
-class ScheduleDefinition(Struct, frozen=True):
+
+class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
     """The value of a definition record.
 
     ``secret`` stays the same when the schedule is replaced. ``author`` names the credential that
-    wrote it last, and is empty if authentication was off.
+    wrote it last, and is empty if authentication was off. ``jwt_conditions`` is from its principal.
     """
 
     name: str
     secret: bytes
     author: str
     config: ScheduleConfig
+    jwt_conditions: tuple[str, ...] | None = None
 
     @property
     def owner(self) -> Owner:
@@ -69,9 +73,15 @@ class ScheduleTable:
             if key[:1] != _DEFINITION_KEY_PREFIX:
                 continue
             # A crash between the two records of a deletion leaves only the definition.
-            if (progress := found.get(_PROGRESS_KEY_PREFIX + key[1:])) is not None:
+            if (stored_progress := found.get(_PROGRESS_KEY_PREFIX + key[1:])) is None:
+                continue
+            try:
                 definition = json.decode(value, type=ScheduleDefinition)
-                self._add(definition, json.decode(progress, type=ScheduleProgress))
+                progress = json.decode(stored_progress, type=ScheduleProgress)
+            except (DecodeError, UnicodeDecodeError) as error:
+                _log.error("ignoring the invalid schedule record %s: %s", key.hex(), error)
+            else:
+                self._add(definition, progress)
 
     def give_up(self, slots: Collection[int]) -> None:
         """Unload the schedules of slots that moved to another node."""
@@ -82,17 +92,28 @@ class ScheduleTable:
         """Return the usage of ``SCHEDULES_MAX``."""
         return self.shares.usage(len(self.by_name))
 
-    def put(self, name: str, config: ScheduleConfig, author: str, now_s: int) -> Schedule:
+    def put(
+        self,
+        name: str,
+        config: ScheduleConfig,
+        author: str,
+        now_s: int,
+        jwt_conditions: tuple[str, ...] | None = None,
+    ) -> Schedule:
         """Create or replace a schedule. It keeps its next occurrence unless its times change.
 
         Raises RateLimited at the limit on schedules.
         """
         if (known := self.by_name.get(name)) is None:
             self.shares.require(owner_of(author, config.topic), len(self.by_name))
-            definition = ScheduleDefinition(name, secrets.token_bytes(16), author, config)
+            definition = ScheduleDefinition(
+                name, secrets.token_bytes(16), author, config, jwt_conditions
+            )
             progress = ScheduleProgress(occurrence_after(config, now_s))
         else:
-            definition = replace(known.definition, author=author, config=config)
+            definition = replace(
+                known.definition, author=author, config=config, jwt_conditions=jwt_conditions
+            )
             progress = known.progress
             if definition == known.definition:
                 return known

@@ -1,11 +1,19 @@
 """The times at which schedules occur."""
 
+import zoneinfo
+from bisect import bisect_right
 from datetime import datetime
+from importlib.resources import files
+from unittest.mock import Mock
 
 import pytest
 
+from sprawl.delivery.schedules import recurrence
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.schedules.recurrence import occurrence_after, skip_missed
+from sprawl.delivery.schedules.table import ScheduleTable
+from sprawl.errors import NotAvailable
+from tests.models.cron import DAY_S, distinct_transitions, occurrences
 
 
 def seconds(time: str) -> int:
@@ -52,3 +60,61 @@ def test_missed_occurrences_follow_the_policy(times, missed, late_s, skipped):
     while (advanced := skip_missed(config, progress, due_s + late_s)) != progress:
         progress = advanced
     assert progress == ScheduleProgress(due_s + skipped * 600, skipped=skipped)
+
+
+def check_against_model(zone, change_s, cron, minutes, hours):
+    def matches(local):
+        return local.minute in minutes and local.hour in hours
+
+    times_s = range(change_s - DAY_S // 4, change_s + 2 * DAY_S, 60)
+    expected = list(occurrences(zone, times_s, matches, is_fixed="*" not in cron))
+    config = ScheduleConfig("t", cron=f"{cron} * * *", timezone=zone.key)
+    for near_s in range(change_s - 3 * 3_600, change_s + 3 * 3_600, 900):
+        for start_s in (near_s - 1, near_s):
+            wanted = expected[bisect_right(expected, start_s)]
+            assert occurrence_after(config, start_s) == wanted, (zone, cron, start_s)
+
+
+@pytest.mark.long
+def test_cron_agrees_with_the_model_at_every_kind_of_clock_change():
+    year_s = 365 * DAY_S
+    transitions = distinct_transitions(40 * year_s, 70 * year_s)
+    assert len(transitions) > 20
+    minute_fields = {"*": range(60), "*/15": (0, 15, 30, 45), "0": (0,), "20,50": (20, 50)}
+    for zone, change_s in transitions:
+        near = {datetime.fromtimestamp(change_s + at, zone).hour for at in (-1, 0)}
+        near |= {(hour + 1) % 24 for hour in near}
+        for hour, hours in ({"*": range(24)} | {hour: (hour,) for hour in near}).items():
+            for minute, minutes in minute_fields.items():
+                check_against_model(zone, change_s, f"{minute} {hour}", minutes, hours)
+
+
+def test_cron_passes_a_clock_change_that_is_not_on_the_hour():
+    config = ScheduleConfig("t", cron="*/15 3 * * *", timezone="Pacific/Chatham")
+    assert occurrence_after(config, seconds("04-05T03:30+13:45")) == seconds("04-05T03:00+12:45")
+
+
+def test_cron_that_matches_only_skipped_times_never_occurs():
+    config = ScheduleConfig("t", cron="*/30 2 * 3 0L", timezone="Europe/Berlin")
+    assert occurrence_after(config, seconds("01-01T00:00Z")) is None
+
+
+def test_the_zone_files_of_the_host_are_ignored(tmp_path):
+    for name in ("Japan", "Atlantis"):
+        (tmp_path / name).write_bytes(files("tzdata").joinpath("zoneinfo/UTC").read_bytes())
+    recurrence._load_zone.cache_clear()
+    zoneinfo.reset_tzpath([tmp_path])
+    try:
+        assert occurrence_after(ScheduleConfig("t", cron="@daily", timezone="Japan"), 0) == 54_000
+        with pytest.raises(NotAvailable, match="no time zone 'Atlantis'"):
+            occurrence_after(ScheduleConfig("t", cron="@daily", timezone="Atlantis"), 0)
+    finally:
+        zoneinfo.reset_tzpath()
+
+
+def test_an_invalid_record_does_not_keep_other_schedules_from_loading(caplog):
+    records = Mock()
+    ScheduleTable(records, {}).put("valid", ScheduleConfig("t", every_s=1), "", 0)
+    found = {b"jx": b"{}", b"hx": b"{}"} | dict(records.write_all.call_args.args[1])
+    assert list(ScheduleTable(records, found).by_name) == ["valid"]
+    assert "invalid schedule record" in caplog.text

@@ -48,6 +48,8 @@ PROGRAMS: Final = {
         "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000); "
         "from sprawl.cluster.membership import peer_monitor; peer_monitor.CLOCK_STEP_S_MAX = 1e9"
     ),
+    # Creates schedules in the past, and fails to run some.
+    "backdated-schedules": ["-m", "tests.support.nodes.variants.backdated_schedules"],
     # Drops outgoing gossip once it knows two peers.
     "muted": _patched(
         "from sprawl.cluster.gossip import Gossip; write = Gossip._write; "
