@@ -42,6 +42,7 @@ from sprawl.broker.tiers import NO_TIERS, Tiers
 from sprawl.broker.topics.acknowledged import AcknowledgedRetention
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
+from sprawl.broker.transactions.revocation import RevocationMonitor
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.broker.transactions.service import Transactions
 from sprawl.cluster.reads.partitions import Partitions
@@ -157,6 +158,9 @@ class LocalBroker:
         self._access: Final = OperationAccess(
             view.node_id, requires_credential=authenticator is not None
         )
+        self._revocations: Final = (
+            None if authenticator is None else RevocationMonitor(self.transactions, authenticator)
+        )
         self._blocking_transactions: Final = tiers.blocking_transactions
         self._spawn: Final = spawn
         self._tasks: list[asyncio.Task[None]] = []
@@ -185,6 +189,8 @@ class LocalBroker:
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
         ]
+        if self._revocations is not None:
+            self._tasks.append(self._spawn("broker.revocations", self._revocations.run()))
 
     def drain(self) -> None:
         """Stop leases, redrives and schedules, as the first step of a shutdown."""
@@ -251,7 +257,14 @@ class LocalBroker:
         principal = None if caller is None else caller.principal
         result: object = None
         if isinstance(operation, requests.CoordinatorOperation | requests.WriteMarkers):
-            return await self.transactions.execute(operation)
+            outcome = await self.transactions.execute(operation)
+            if (
+                self._revocations
+                and isinstance(operation, requests.VerifyParticipants)
+                and not outcome
+            ):
+                self._revocations.record_writer(operation.producer, operation.principal)
+            return outcome
         match operation:
             case requests.DescribeTopic(topic):
                 result = describe_topic(find_topic(self.engine, topic), self.view.cluster)

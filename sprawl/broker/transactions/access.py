@@ -2,6 +2,9 @@
 
 An id belongs to the credential that first used it. As with consumer groups, a name that the rules
 grant explicitly is reserved for its grantees. Topics and groups in a transaction have their own rules.
+
+A read-only credential can commit offsets in a transaction, but only under an id that is granted to it,
+and it never takes an id from another credential.
 """
 
 from sprawl.delivery.transactions.records import TransactionRecord
@@ -27,11 +30,24 @@ def may_use_id(
     if not may_use_transactions(principal):
         return False
     owner = "" if record is None else record.owner
-    if owner == principal.name or rights.is_granted_name(principal, transactional_id):
+    if owner == principal.name:
         return True
-    if rules is not None and rules.is_granted_to_others(principal, transactional_id):
+    if not principal.publish:
+        return record is None and _may_claim_id(principal, transactional_id)
+    if rights.is_granted_name(principal, transactional_id):
+        return True
+    if rules is None:
+        return not owner
+    if rules.is_granted_to_others(principal, transactional_id):
         return False
-    return not owner or (rules is not None and rules.is_revoked(owner))
+    return not owner or not _may_claim_id(rules.current_rights(owner), transactional_id)
+
+
+def _may_claim_id(principal: Principal, transactional_id: str) -> bool:
+    """Return True if the rights suffice to take an unused id, and to keep others from using it."""
+    if principal.admin or principal.publish:
+        return True
+    return bool(principal.read) and rights.is_granted_name(principal, transactional_id)
 
 
 def may_describe_id(principal: Principal | None, transactional_id: str, owner: str) -> bool:

@@ -12,6 +12,8 @@ PRINCIPALS = (
     Principal("root", admin=True),
     Principal("app", publish=("orders",), read=("orders",), subscriptions=("team-*",)),
     Principal("other", publish=("orders",)),
+    Principal("reader", read=("orders",), subscriptions=("*",)),
+    Principal("team-reader", read=("orders",), subscriptions=("team-*",)),
     Principal("observer", describe=("orders",)),
 )
 DENIED = ErrorCode.transactional_id_authorization_failed
@@ -63,3 +65,13 @@ def test_topics_and_groups_need_their_own_rights(client, version):
     marker = producer.identity() | {"topics": [{"name": "orders", "partition_indexes": [0]}]}
     (result,) = producer.ask(WRITE_MARKERS, 1, {"markers": [marker]}).markers
     assert result.topics[0].partitions[0].error_code == ErrorCode.cluster_authorization_failed
+
+
+def test_a_read_only_credential_cannot_keep_a_publisher_from_its_id(client):
+    assert client("reader").init() == client("team-reader").init() == DENIED
+    reader = client("team-reader", name=unique("team-")).started()
+    assert not reader.commit_offset("team-r", "orders", 1) and not reader.commit()
+    publisher = client("app", name=reader.name).started()
+    assert not publisher.send("orders", "a")
+    assert reader.init() == DENIED
+    assert not publisher.commit()

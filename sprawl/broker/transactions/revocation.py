@@ -1,0 +1,67 @@
+"""Abort the open transactions of credentials that were revoked or have lost their rights.
+
+Such a transaction would block ``read_committed`` consumers until its timeout. HTTP transactions are
+not checked, because the node ends them without the client.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from sprawl.broker.pacing import paced
+from sprawl.broker.transactions.access import may_use_transactions
+from sprawl.broker.transactions.service import Transactions
+from sprawl.delivery.transactions.records import Producer, TransactionRecord
+from sprawl.errors import SprawlError
+from sprawl.security import rights
+from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.security.principal import Principal
+
+_CHECK_INTERVAL_S: Final = 1.0
+# Most transactions end sooner, and are never checked.
+_AGE_MS_MIN: Final = 3_000
+
+
+class RevocationMonitor:
+    """Checks the transactions that this node coordinates against its current rules."""
+
+    def __init__(self, transactions: Transactions, rules: RuleAuthenticator) -> None:
+        self._transactions: Final = transactions
+        self._coordinator: Final = transactions.coordinator
+        self._rules: Final = rules
+        self._writers: dict[Producer, Principal] = {}
+
+    def record_writer(self, producer: Producer, principal: Principal | None) -> None:
+        """Remember the caller of a verified write. It can be an admin instead of the id's owner."""
+        if principal is not None:
+            self._writers[producer] = principal
+
+    async def run(self) -> None:
+        """Check the open transactions periodically, until cancelled."""
+        table = self._coordinator.table
+        while True:
+            await asyncio.sleep(_CHECK_INTERVAL_S)
+            producers = {table.by_id[name].producer for name in table.open_ids}
+            self._writers = {one: self._writers[one] for one in producers & self._writers.keys()}
+            async for name in paced(tuple(table.open_ids)):
+                if (record := table.by_id.get(name)) is not None and self._must_abort(record):
+                    reason = "its credential was revoked or has lost a right that it needs"
+                    with suppress(SprawlError):
+                        await self._coordinator.abort(name, record.producer, reason)
+
+    def _must_abort(self, record: TransactionRecord) -> bool:
+        if record.state != "Ongoing" or record.is_one_request:
+            return False
+        if self._coordinator.age_ms(record) < _AGE_MS_MIN:
+            return False
+        if (writer := self._writers.get(record.producer)) is None:
+            # After a change of coordinator, only the name of the id's owner is known.
+            owner = self._rules.current_rights(record.owner) if record.owner else None
+            return not may_use_transactions(owner)
+        current = self._rules.current_rights(writer.name, writer.jwt_conditions)
+        if not may_use_transactions(current):
+            return True
+        if (current.admin, current.publish) == (writer.admin, writer.publish):
+            return False
+        topics = {topic for topic, _ in self._transactions.description_of(record).partitions}
+        return not all(rights.may_publish(current, topic) for topic in topics)
