@@ -1,6 +1,7 @@
 """Open the log of a data directory and return its disk tier. ``recovery`` has the steps."""
 
 from collections.abc import Callable
+from functools import partial
 
 from sprawl._native import Engine
 from sprawl.clock import Clock
@@ -30,22 +31,25 @@ def open_tier(
     is repaired. ``on_failed`` must stop the node.
 
     Raises StartError if the log cannot be opened or is stale, and LogDamaged if it is unrecoverably
-    corrupt. Nothing has been deleted in either case.
+    corrupt. The stored log is unchanged in both cases.
     """
     install_copy(location.path)
     has_cloud = limits.cloud_age_s is not None
+    open_store = partial(
+        LogStore,
+        location.path,
+        disk_bytes_max=limits.disk_bytes_max,
+        is_new=location.boots.last_log_boot == 0,
+        clock=clock,
+        is_volatile=location.is_volatile,
+    )
     while True:
-        store = LogStore(
-            location.path,
-            disk_bytes_max=limits.disk_bytes_max,
-            is_new=location.boots.last_log_boot == 0,
-            clock=clock,
-            is_volatile=location.is_volatile,
-        )
+        store = open_store()
         try:
             recovered = recover_log(store, location, hooks, has_cloud=has_cloud)
         except LogDamaged as error:
-            quarantine_corrupt_log(store, location.boots, clock, error)
+            store.close()
+            quarantine_corrupt_log(open_store(), location.boots, clock, error)
         except BaseException:
             store.close()
             raise

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS, Clock
-from sprawl.errors import Conflict, SprawlError
+from sprawl.errors import Conflict, DiskFailed, SprawlError
 from sprawl.limits import DEDUP_DISK_PERCENT, TIME_SAVE_INTERVAL_S, WINDOW_BYTES
 from sprawl.log.cleanup.maintenance import LogMaintenance, MakeRoom
 from sprawl.log.cleanup.reclaim import SpaceReclaimer
@@ -227,6 +227,13 @@ class DiskTier(OpenLog):
         if self._listener is not None:
             await self.maintenance.maintain()
             self._limit_key_indexes()
+
+    async def verify_open_files(self) -> None:
+        """Stop the node if a file that it writes to has been deleted. Call every second."""
+        try:
+            await self.pool.run(self.store.verify_open_files)
+        except DiskFailed as error:
+            self.on_failed(error)
 
     def _limit_key_indexes(self) -> None:
         bytes_max = self.maintenance.limit.bytes_max * DEDUP_DISK_PERCENT // 100

@@ -140,6 +140,7 @@ class Node:
 
             self.tasks.start("log.tick", self._every_second(components.disk.tick))
             self.tasks.start("log.keep", self._every_second(components.disk.maintain))
+            self.tasks.start("log.files", self._every_second(components.disk.verify_open_files))
             self.tasks.start("log.scrub", components.disk.scrubber.run())
             self.tasks.start("log.relocate", relocate_payloads(components.disk))
         if components.cloud is not None:

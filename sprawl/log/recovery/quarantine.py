@@ -4,6 +4,7 @@
 """
 
 import logging
+from contextlib import suppress
 from typing import Final
 
 from sprawl.clock import Clock
@@ -23,6 +24,7 @@ from sprawl.log.recovery.staged_log import (
     keep_quarantined_log,
     quarantine_log,
 )
+from sprawl.log.recovery.tail import open_journal
 from sprawl.log.store.boot_records import BootHistory
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 from sprawl.model import start_of
@@ -38,6 +40,9 @@ def quarantine_corrupt_log(
     with store:
         if store.state.get(REPLICA_STATE) not in {LOST_REPLICA, SHARED_REPLICA}:
             raise error
+        # The failed recovery was rolled back, and the repair needs the journal's commits.
+        with suppress(LogDamaged):
+            open_journal(store, boots)
         # The replacement keeps the bucket identity.
         names = (CLUSTER_STATE, HISTORY_STATE, BINDING_STATE)
         kept = {name: value for name in names if (value := store.state.get(name)) is not None}

@@ -25,7 +25,6 @@ from sprawl.log.catalogue.manifest_records import (
     window_ends,
 )
 from sprawl.log.catalogue.segments import Catalogue, unapplied_states
-from sprawl.log.checkpoint.dropped_partitions import removal_transactions
 from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.node_time import load_time, time_state
 from sprawl.log.checkpoint.records import (
@@ -62,7 +61,7 @@ from sprawl.log.recovery.lost_entries import (
 from sprawl.log.recovery.quarantine import dispose_of_quarantined_log
 from sprawl.log.recovery.replica_status import LOST_LOG_STATE, LOST_REPLICA, UNVERIFIED_STATE
 from sprawl.log.recovery.scan import UNCLEAN_STATE, ScannedLog, scan_log
-from sprawl.log.recovery.tail import open_journal
+from sprawl.log.recovery.tail import recovering
 from sprawl.log.store.boot_records import LogLocation, boot_state
 from sprawl.log.store.index_store import IndexStore, Section, section_values
 from sprawl.log.store.journal import Journal
@@ -114,11 +113,27 @@ def recover_log(
     """Replay the journal, verify the log and load it into a new engine.
 
     Raises StartError if the log is stale or needs a cloud tier, and LogDamaged if it is corrupt.
+    The stored log is unchanged in both cases, and ``store`` must be closed.
     """
     boot_number = location.boots.number
-    journal = open_journal(store, location.boots)
-    found = scan_log(store, location.boots)
+    with recovering(store, location.boots) as journal:
+        recovered = _load_log(store, journal, location, hooks, has_cloud=has_cloud)
+    # The journal records this boot before the store does, so a journal that lags is stale.
+    journal.begin(boot_number)
+    store.state.put(boot_state(boot_number))
     dispose_of_quarantined_log(store, boot_number)
+    return recovered
+
+
+def _load_log(
+    store: LogStore,
+    journal: Journal,
+    location: LogLocation,
+    hooks: RecoveryHooks,
+    *,
+    has_cloud: bool,
+) -> RecoveredLog:
+    found = scan_log(store, location.boots)
     if location.is_lost:
         store.state.put({REPLICA_STATE: b"1", LOST_LOG_STATE: b"1"})
     newest_ns, downtime = load_time(store.state, found.windows)
@@ -126,9 +141,7 @@ def recover_log(
         _require_no_cloud_data(store)
     catalogue = Catalogue(store) if has_cloud else None
     engine = hooks.new_engine(found.end_lsn)
-    # The journal records this boot before the store does, so a journal that lags is stale.
-    journal.begin(boot_number)
-    subscriptions = _restore_windows(engine, store, found, boot_number, catalogue)
+    subscriptions = _restore_windows(engine, store, found, catalogue)
 
     began_ns = hooks.begin_time(newest_ns)
     if newest_ns:
@@ -165,7 +178,7 @@ def recover_log(
         store=store,
         journal=journal,
         engine=engine,
-        boot_number=boot_number,
+        boot_number=location.boots.number,
         windows=found.windows,
         key_sources=key_sources,
         catalogue=catalogue,
@@ -202,7 +215,6 @@ def _restore_windows(
     engine: Engine,
     store: LogStore,
     found: ScannedLog,
-    boot_number: int,
     catalogue: Catalogue | None,
 ) -> dict[bytes, bytes]:
     """Load the stored log into the engine, then persist the results of the scan ``found``.
@@ -252,7 +264,7 @@ def _restore_windows(
         raise LogDamaged(
             f"the log holds messages of topic id {unconfigured_id:x}, but not the topic's config record"
         )
-    state = boot_state(boot_number) | unapplied | advanced
+    state = unapplied | advanced
     deletes: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states
@@ -281,8 +293,6 @@ def _restore_dedup(
     Call this after adding all downtime intervals, which do not count towards the deduplication
     period, and before the first publish.
     """
-    for changes in removal_transactions(store.state):
-        store.state.put(*changes)
     since_ns = engine.remembered_since(now_ns)
     key_sources = KeySources(engine, store)
     saved: dict[int, list[bytes]] = {}

@@ -129,6 +129,12 @@ def scan_log(store: LogStore, boots: BootHistory) -> ScannedLog:
         ]
         if corrupt and is_replica:
             raise _unindexed_corruption(store)
+        if corrupt and (missing := _missing_files(store)):
+            # An index without these entries would make their loss permanent.
+            raise LogDamaged(
+                f"log files are missing: {missing}; put them back, or create empty files with "
+                "these names to start without their messages"
+            )
         found += corrupt
         skip = sorted([*skip, *((one.lsn, one.end_lsn) for one in corrupt)])
         rebuilt = rebuild_index(store, first_lsn, stop_lsn, skip)
@@ -160,7 +166,12 @@ def scan_log(store: LogStore, boots: BootHistory) -> ScannedLog:
 
 
 def _unindexed_corruption(store: LogStore) -> UnindexedCorruption:
-    return UnindexedCorruption(f"the log under {store.path} is corrupt")
+    cause = f" (missing files: {missing})" if (missing := _missing_files(store)) else ""
+    return UnindexedCorruption(f"the log under {store.path} is corrupt{cause}")
+
+
+def _missing_files(store: LogStore) -> str:
+    return ", ".join(map(str, store.missing_files()))
 
 
 def _split_at_floors(

@@ -8,7 +8,7 @@ sleeps, and leaves the repair of indexed batches to ``BatchRepair``.
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -59,7 +59,9 @@ class Scrubber:
         self._repair_lock = asyncio.Lock()
 
     async def run(self) -> None:
-        """Scrub all windows periodically until cancelled."""
+        """Scrub all windows periodically until cancelled. Report missing files without delay."""
+        if self._store.missing_files():
+            await self._verify_all(await self._run_in_pool(self._windows_without_file), math.inf)
         await asyncio.sleep(SCRUB_START_S)
         while True:
             await self.round(SCRUB_BYTES_PER_S)
@@ -67,7 +69,14 @@ class Scrubber:
 
     async def round(self, bytes_per_s: float) -> None:
         """Verify every current window, reading at most ``bytes_per_s``."""
-        for window in self._windows.all:
+        await self._verify_all(self._windows.all, bytes_per_s)
+
+    def _windows_without_file(self) -> list[Window]:
+        has_missing_file = self._store.files.has_missing_file
+        return [one for one in self._windows.all if has_missing_file(one.first_lsn, one.end_lsn)]
+
+    async def _verify_all(self, windows: Iterable[Window], bytes_per_s: float) -> None:
+        for window in windows:
             try:
                 await self._verify(window, bytes_per_s)
             except LogDamaged as error:

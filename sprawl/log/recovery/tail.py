@@ -7,12 +7,14 @@ shutdown. See docs/design/storage.md.
 
 import logging
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
-from sprawl.errors import LogDamaged, StartError
+from sprawl.errors import DiskFailed, DiskFull, LogDamaged, StartError
 from sprawl.limits import LOG_RESERVE_BYTES
+from sprawl.log.checkpoint.dropped_partitions import removal_transactions
 from sprawl.log.recovery.lost_entries import known_corruption
 from sprawl.log.store.boot_records import BootHistory, clean_shutdown_lsn, last_boot_number
 from sprawl.log.store.journal import JOURNAL_NAME, Journal, Record, make_journal, records_to_replay
@@ -22,14 +24,52 @@ from sprawl.log.store.payloads import Corruption
 _log: Final = logging.getLogger("sprawl.log")
 
 
-def open_journal(store: LogStore, boots: BootHistory) -> Journal:
-    """Open or create the log's journal, and bring all commits into the store.
+@contextmanager
+def recovering(store: LogStore, boots: BootHistory) -> Iterator[Journal]:
+    """Bring all commits into the store, in one transaction with the writes of the ``with`` block.
 
-    Raises StartError, without changing anything, if the journal is missing, corrupt or older than
-    the log, or if the log is stale.
+    If the block raises, the stored log stays as it was, and ``store`` must be closed. Raises
+    StartError if the journal is missing, corrupt or older than the log, or if the log is stale.
     """
-    path, log_boot = store.path / JOURNAL_NAME, last_boot_number(store.state)
     clean_lsn = clean_shutdown_lsn(store, boots)
+    journal, recovery = _open_or_create_journal(store), store.file_recovery()
+    recovery.delete_spares()
+    # The disk may be full, and startup has to write. The committer restores the reserve.
+    store.reserve.release()
+    # These only finish a committed drop, and can be too large for one transaction.
+    for changes in removal_transactions(store.state):
+        store.state.put(*changes)
+    with store.environment.single_transaction("recovering the log"):
+        try:
+            records = list(journal.records())
+            recovery.rebuild_extents()
+            if clean_lsn is None or clean_lsn > _end_lsn(store):
+                recovery.recover_tail(partial(_is_torn, journal, records, clean_lsn or 0))
+            else:
+                recovery.skip_tail()
+            has_losses = _replay_journal(store, journal, records, clean_lsn)
+            # An earlier boot may have found losses whose markers cleaning has removed since.
+            has_losses |= any(lsn > store.start_lsn() for lsn in known_corruption(store.state, ()))
+            yield journal
+        except BaseException:
+            recovery.delete_new_files()
+            with suppress(DiskFull, DiskFailed):
+                store.reserve.restore()
+            raise
+        recovery.release_unused_space(has_losses=has_losses)
+        if shutil.disk_usage(store.path).free < LOG_RESERVE_BYTES:
+            # The commit needs space, and cannot wait for the background thread.
+            store.return_reclaimable_space()
+
+
+def open_journal(store: LogStore, boots: BootHistory) -> Journal:
+    """Bring all commits into the store, without verifying the log. Raises like ``recovering``."""
+    with recovering(store, boots) as journal:
+        return journal
+
+
+def _open_or_create_journal(store: LogStore) -> Journal:
+    path, log_boot = store.path / JOURNAL_NAME, last_boot_number(store.state)
     if not store.has_journal():
         if not (log_boot and path.exists()):
             make_journal(path, log_boot)
@@ -41,22 +81,6 @@ def open_journal(store: LogStore, boots: BootHistory) -> Journal:
             f"the log is from start {log_boot}; restore the newer copy",
             code="directory_unreadable",
         )
-    records, recovery = list(journal.records()), store.file_recovery()
-    recovery.delete_spares()
-    # The disk may be full, and startup has to write. The committer restores the reserve.
-    store.reserve.release()
-    recovery.rebuild_extents()
-    if clean_lsn is None or clean_lsn > _end_lsn(store):
-        recovery.recover_tail(partial(_is_torn, journal, records, clean_lsn or 0))
-    else:
-        recovery.skip_tail()
-    has_losses = _replay_journal(store, journal, records, clean_lsn)
-    # An earlier boot may have found the losses, and cleaning may have removed their markers since.
-    has_losses |= any(lsn > store.start_lsn() for lsn in known_corruption(store.state, ()))
-    recovery.release_unused_space(has_losses=has_losses)
-    if shutil.disk_usage(store.path).free < LOG_RESERVE_BYTES:
-        # The rest of startup writes too, and cannot wait for the background thread.
-        store.return_reclaimable_space()
     return journal
 
 

@@ -103,6 +103,7 @@ class Environment:
         # True while LMDB is closed, which includes the time of a reopen.
         self._is_lmdb_closed = True
         self._is_closed = False
+        self._outer_txn: Transaction | None = None
         _check_directory(self.path, is_new=is_new)
         try:
             is_created = not self.path.exists()
@@ -181,12 +182,28 @@ class Environment:
     # --- Transactions ---
 
     @contextlib.contextmanager
+    def single_transaction(self, action: str) -> Iterator[None]:
+        """Run all reads and writes of the block in one transaction, which an exception aborts.
+
+        No other thread may use the environment meanwhile.
+        """
+        with self.writing(action) as txn:
+            self._outer_txn = txn
+            try:
+                yield
+            finally:
+                self._outer_txn = None
+
+    @contextlib.contextmanager
     def writing(self, action: str, size_bytes: int = 0) -> Iterator[Transaction]:
         """Open a write transaction, which is synced at the end of the ``with`` block.
 
         ``action`` names the operation in errors, and ``size_bytes`` estimates the data written.
         Only one thread may write at a time.
         """
+        if self._outer_txn is not None:
+            yield self._outer_txn
+            return
         if self._is_lmdb_closed and not self._is_closed:
             # An earlier attempt to reopen failed.
             self.reopen()
@@ -208,6 +225,9 @@ class Environment:
     @contextlib.contextmanager
     def reading(self) -> Iterator[Transaction]:
         """Open a read transaction for the ``with`` block, waiting if the store is reopening."""
+        if self._outer_txn is not None:
+            yield self._outer_txn
+            return
         token = threading.get_ident()
         try:
             with self._begin_read(token) as txn:

@@ -125,6 +125,14 @@ class LogStore:
         """Return the steps that reconcile the log files with LMDB."""
         return FileRecovery(self.files, self.start_lsn(), is_volatile=self.is_volatile)
 
+    def missing_files(self) -> list[Path]:
+        """Return the log files that were missing when the log was opened. Does not block."""
+        return sorted(map(self.files.space.path, self.files.space.missing_numbers))
+
+    def verify_open_files(self) -> None:
+        """Raise DiskFailed if a file that is open for writing has been deleted or replaced."""
+        self.files.space.open_files.verify()
+
     # --- Space ---
 
     def used_bytes(self) -> int:

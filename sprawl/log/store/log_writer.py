@@ -17,6 +17,7 @@ from typing import Final
 from sprawl._native import CommitSignal, Engine
 from sprawl.errors import DiskFull
 from sprawl.log.store.committer import Commit
+from sprawl.log.store.environment import DATA_NAME
 from sprawl.log.store.filesystem import translating_errors
 from sprawl.log.store.journal import Journal
 from sprawl.log.store.log_store import LogStore
@@ -29,6 +30,9 @@ class JournaledWriter:
     def __init__(self, store: LogStore, journal: Journal) -> None:
         self._store: Final = store
         self._native: Final = journal.commit_writer(store.files.space.writer)
+        with translating_errors(f"opening the log under {store.path}"):
+            for path in (journal.path, store.path / DATA_NAME):
+                store.files.space.open_files.add(path)
         store.files.space.start()
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:

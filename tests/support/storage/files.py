@@ -121,7 +121,7 @@ def live_ranges(file: Path) -> Ranges:
         return [(0, _JOURNAL_HEAD_BYTES)]
     if file.name == "data.mdb":
         return sorted(_live_pages(file.read_bytes()))
-    if file.name == "reserve":
+    if file.name in {"active", "reserve"}:
         return []
     if file.parent.name == "files":
         extents = [one for one in live_extents(file.parents[1]) if one.file == int(file.name) > 0]

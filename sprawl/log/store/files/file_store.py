@@ -136,6 +136,8 @@ class FileStore:
 
     def write_with_file(self, write: Callable[[], bool]) -> None:
         """Run a native write, which returns False if the writer needs its first file."""
+        # The write may move the journal's commits to a log file, and then reuse the journal.
+        self.space.open_files.verify()
         with translating_errors(f"writing the log under {self._environment.path}"):
             while not write():
                 self.space.prepare_append_file()
@@ -145,6 +147,11 @@ class FileStore:
     def bounds(self) -> tuple[int, int]:
         first_lsn = self.extents.first_lsn()
         return (0, 0) if first_lsn is None else (first_lsn, self.checkpoint.end_lsn)
+
+    def has_missing_file(self, lsn: int, end_lsn: int) -> bool:
+        """Return whether a part of a range is in a file that was missing at startup."""
+        extents = filter(None, map(parse_extent, self.extents.values([(lsn, end_lsn - lsn)])))
+        return any(extent.file_number in self.space.missing_numbers for extent in extents)
 
     def with_extents(
         self, ranges: Sequence[tuple[int, int]], read: Callable[[ExtentReader], T]

@@ -54,6 +54,12 @@ class FileRecovery:
             for path in self._space.folder.glob(f"*{SPARE_SUFFIX}"):
                 unlink_quietly(path)
 
+    def delete_new_files(self) -> None:
+        """Delete the files that a failed recovery has written."""
+        for number in self._space.numbers():
+            if number >= self._space.first_new_number and self._space.is_used(number):
+                self._space.delete_new_file(number)
+
     # --- Corrupt values in LMDB ---
 
     def rebuild_extents(self) -> None:

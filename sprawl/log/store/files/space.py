@@ -27,6 +27,7 @@ from sprawl.limits import (
     LOG_RECLAIM_DELAY_S,
     LOG_SPARE_FILES_MAX,
 )
+from sprawl.log.store.files.active_list import read_active_list, write_active_list
 from sprawl.log.store.files.extent_map import add_file_range
 from sprawl.log.store.files.layout import (
     ADOPTED_FILE_NUMBER,
@@ -39,6 +40,7 @@ from sprawl.log.store.files.layout import (
     read_file_header,
 )
 from sprawl.log.store.filesystem import NO_SPACE_ERRNOS, sync_folder
+from sprawl.log.store.open_files import OpenFiles
 from sprawl.log.store.payloads import Range
 from sprawl.native_types import Extent
 
@@ -109,7 +111,13 @@ class FileSpace:
         """Increases after extents have left LMDB, and before their space is reused."""
         self.used_bytes = sum(live_bytes.values())
         """The space that cannot be returned to the file system."""
-        self.first_new_number: Final = 1 + max(number_min, *live_bytes, *self.numbers(), 0)
+        self.open_files: Final = OpenFiles()
+        expected = {*live_bytes, *(n for n in read_active_list(folder.parent) if n >= number_min)}
+        existing = self.numbers()
+        self.missing_numbers: Final = frozenset(expected.difference(existing))
+        """The files that should have existed when the log was opened. Some may have been empty."""
+        # A missing file that is put back must not replace a new one.
+        self.first_new_number: Final = 1 + max(number_min, *expected, *existing, 0)
         """The files from this number on were created since the log was opened."""
         self._next_number = self.first_new_number
         self._log_id: Final = log_id
@@ -165,6 +173,7 @@ class FileSpace:
     def start(self) -> None:
         """Start to prepare files ahead of the writer, and to delay the return of released space."""
         if self._thread is None:
+            write_active_list(self.folder.parent, self._append_numbers)
             self._thread = threading.Thread(target=self._run, name="sprawl-log-files", daemon=True)
             self._thread.start()
 
@@ -221,6 +230,9 @@ class FileSpace:
                     self._mark_reclaimable(new.number, file)
                     file.unwritten = PAGE_BYTES, size
                     self._append_numbers.append(new.number)
+                self.open_files.add(self.path(new.number))
+                if self._thread is not None:
+                    write_active_list(self.folder.parent, self._append_numbers.copy())
                 self.writer.set_next_file(self.path(new.number), new.number, new.salt)
             except OSError:
                 self.delete_new_file(new.number)
@@ -270,6 +282,7 @@ class FileSpace:
             self._reclaimable.pop(number, None)
             if number in self._append_numbers:
                 self._append_numbers.remove(number)
+        self.open_files.discard(self.path(number))
         for path in (self._spare_path(number), self.path(number)):
             unlink_quietly(path)
 
@@ -356,6 +369,7 @@ class FileSpace:
         left = self._append_numbers[: self._append_numbers.index(extent.file_number)]
         del self._append_numbers[: len(left)]
         for number in left:
+            self.open_files.discard(self.path(number))
             file = self._files[number]
             self._mark_reclaimable(number, file)
             file.dead.append(file.unwritten)
