@@ -27,6 +27,7 @@ from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.metadata import METADATA_KEY
 from sprawl.cloud.commit.metadata_writer import MetadataWriter
 from sprawl.cloud.commit.recorder import Recorder
+from sprawl.cloud.commit.slot_leaders import RETRY_INTERVAL_S
 from sprawl.cloud.commit.slot_service import SlotService
 from sprawl.cloud.connection.admission import ReplicaAdmission
 from sprawl.cloud.connection.binding import BucketBinding
@@ -60,6 +61,8 @@ from sprawl.native_types import ReadRequest
 from sprawl.worker.work import SPARE, CpuShare
 
 _log: Final = logging.getLogger("sprawl.log")
+# With the leadership transfer and the drain, this has to fit in the 30 s of service managers.
+_METADATA_FLUSH_TIMEOUT_S: Final = 6.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +79,8 @@ class Membership:
     """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
     is_upgrading: Callable[[], bool] = lambda: False
     """Returns whether a member runs an older release."""
+    can_flush_metadata: Callable[[], bool] = lambda: False
+    """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
 
 
 class CloudTier:
@@ -111,6 +116,7 @@ class CloudTier:
         self._peers: Final = peers
         self._prepare_log: Final = membership.prepare_log
         self._has_metadata: Final = membership.has_metadata
+        self._can_flush_metadata: Final = membership.can_flush_metadata
         cluster_id = catalogue.owner_record().for_history(catalogue.history()).fork_id or cluster_id
         window_queries = WindowQueries(log.store, log.windows, catalogue, disk)
         self._planner: Final = UploadPlanner(
@@ -248,6 +254,35 @@ class CloudTier:
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
         await asyncio.gather(self._run_after_bucket_agreed(), self.outage.run())
+
+    async def prepare_shutdown(self) -> None:
+        """On a replica, wait a few seconds at most until the metadata object is up to date.
+
+        Call this before transferring leadership. The upload needs the leaders of all slots, and
+        the other nodes may be shutting down too.
+        """
+        if not self._disk.is_replica or not self.session.is_connected:
+            return
+        reason = "timed out during shutdown"
+        try:
+            async with asyncio.timeout(_METADATA_FLUSH_TIMEOUT_S):
+                while self._can_flush_metadata() and not self._ownership.fence_reason:
+                    try:
+                        peers = self._peers()
+                        await (peers if peers and peers.is_remote(0) else self).flush_metadata()
+                    except SprawlError as error:
+                        reason = error.detail
+                        await asyncio.sleep(RETRY_INTERVAL_S)
+                    else:
+                        return
+        except TimeoutError:
+            _log.warning(
+                "cannot upload the metadata object; a restore would miss recent changes: %s", reason
+            )
+
+    async def flush_metadata(self) -> None:
+        """On the coordinator, bring the metadata object up to date. Raises SprawlError."""
+        await self._metadata_writer.flush()
 
     async def stop(self) -> None:
         """Stop the metadata writer, pending reads and the worker process."""

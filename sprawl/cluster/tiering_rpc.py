@@ -110,6 +110,9 @@ class Cloud(Protocol):
     async def flush(self) -> None:
         """Schedule everything in the local log for immediate upload."""
 
+    async def flush_metadata(self) -> None:
+        """On the coordinator, bring the metadata object up to date."""
+
     async def watermarks(self) -> BySlot:
         """Return the upload watermarks in the local catalogue."""
 
@@ -180,6 +183,10 @@ class _Flush(msgspec.Struct, array_like=True, tag=11):
     pass
 
 
+class _FlushMetadata(msgspec.Struct, array_like=True, tag=12):
+    pass
+
+
 _Request = (
     _CallLeader
     | _GetWatermarks
@@ -192,6 +199,7 @@ _Request = (
     | _SyncOwnership
     | _Revise
     | _Flush
+    | _FlushMetadata
 )
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
@@ -348,6 +356,10 @@ class TieringRpc:
         """Ask a peer to upload everything that it has now."""
         await self._call(node_id, _Flush())
 
+    async def flush_metadata(self) -> None:
+        """Wait until the coordinator has brought the metadata object up to date."""
+        await self._call_coordinator(_FlushMetadata())
+
     async def watermarks(self, node_id: str) -> BySlot:
         """Return the upload watermarks that a peer has applied."""
         return _decode_response(await self._call(node_id, _GetWatermarks()), dict[int, int])
@@ -445,6 +457,8 @@ def _dispatch(cloud: Cloud, node_id: str, request: _Request) -> Awaitable[object
             result = cloud.revisions.handle(body)
         case _Flush():
             result = cloud.flush()
+        case _FlushMetadata():
+            result = cloud.flush_metadata()
         case _GetWatermarks():
             result = cloud.watermarks()
     return result

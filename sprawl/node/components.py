@@ -76,6 +76,9 @@ class CloudService(Protocol):
     async def run(self) -> None:
         """Upload sealed log windows to the object store until cancelled."""
 
+    async def prepare_shutdown(self) -> None:
+        """Have the cluster's metadata uploaded while this node still leads its slots."""
+
     async def stop(self) -> None:
         """Stop in-flight reads and the worker process."""
 

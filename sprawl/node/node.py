@@ -171,6 +171,8 @@ class Node:
         if self._components is not None:
             self.view.state = "draining"
             if self._cluster is not None and drain:
+                if self._components.cloud is not None:
+                    await self._components.cloud.prepare_shutdown()
                 # Transfer leadership before rejecting any client.
                 await self._cluster.leave()
             await self._drain(self._components, self.view.settings.drain_timeout_s if drain else 0)

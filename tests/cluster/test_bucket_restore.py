@@ -1,6 +1,7 @@
 """A restore from the bucket returns topics and subscriptions as they last were."""
 
 import json
+import signal
 
 import httpx
 import pytest
@@ -14,7 +15,8 @@ from tests.support.cloud.queries import settings_of
 from tests.support.cloud.tier import minio_place, restored, to_cloud
 from tests.support.cloud.tier import settings_of as s3_settings
 from tests.support.nodes.cluster import until_all_vote
-from tests.support.nodes.sharded import until_settled
+from tests.support.nodes.process import READY_S
+from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
 
@@ -82,6 +84,30 @@ def test_topic_changes_after_the_last_upload_are_restored(nodes, tmp_path, size)
     node.start()
     assert partition(node, "later")["high_offset"] == 0
     assert ask(node, "/v1/topics/empty")["partitions"][0]["high_offset"] == 1 << 24
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("size", "at_once"), [(1, True), (3, True), (4, True), (4, False)])
+def test_changes_just_before_all_nodes_stop_are_restored(nodes, tmp_path, size, at_once):
+    objects = tmp_path / "objects"
+    cluster = start_sharded(nodes, size, **settings_of(objects))
+    node, names = cluster[0], [f"work-{number}" for number in range(8)]
+    for name in ("a", "deleted"):
+        store(node, name, "old")
+    move(node, objects, 2)
+    for name in names:
+        call(node, "PUT", f"subscriptions/{name}", topics=["a"])
+    call(node, "DELETE", "topics/deleted")
+    call(node, "PUT", "topics/new", partitions=2)
+    for node in cluster:
+        node.signal(signal.SIGTERM)
+        if not at_once:
+            node.wait(READY_S)
+    assert [node.wait(READY_S) for node in cluster] == [0] * size
+
+    node = start_restored(nodes, "restored", objects)
+    assert set(topics(node)) == {"a", "new"}
+    assert [one["name"] for one in ask(node, "/v1/subscriptions")["subscriptions"]] == names
 
 
 def test_subscriptions_are_restored_and_do_not_count_the_offset_jump(nodes, tmp_path):

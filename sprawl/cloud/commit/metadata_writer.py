@@ -12,10 +12,10 @@ import msgspec
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.recorder import Recorder
-from sprawl.cloud.commit.slot_requests import GetState
+from sprawl.cloud.commit.slot_requests import GetState, Seal
 from sprawl.cloud.commit.slot_scans import iter_topics
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.errors import SprawlError
+from sprawl.errors import SprawlError, Unavailable
 from sprawl.log.checkpoint.records import load_subscriptions
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -30,6 +30,8 @@ _RETENTION_DELAY_S: Final = 10
 # shutdown has to fit in the 30 s that service managers allow.
 _FLUSH_TIMEOUT_S: Final = 6.0
 _FLUSH_TIMEOUT_WHILE_FAILING_S: Final = 2.0
+# A leader that cannot seal its log must not keep the topics from being uploaded.
+_SEAL_TIMEOUT_S: Final = 2.0
 
 
 class MetadataWriter:
@@ -54,6 +56,8 @@ class MetadataWriter:
         self._coordinator_epoch = epoch
         self._upload = upload
         self._lock = asyncio.Lock()
+        self._flush_lock = asyncio.Lock()
+        self._flushes_count = 0
         self._upload_requested = asyncio.Event()
         # Digests of the uploaded object, and of the local structure when it was last checked.
         self._uploaded_digest: bytes | None = None
@@ -83,6 +87,25 @@ class MetadataWriter:
                 await self._upload_if_due(is_urgent=is_requested)
             except SprawlError as error:
                 self._log_upload_failure(error.detail)
+
+    async def flush(self) -> None:
+        """Have all leaders seal their logs, and upload any change. Raises SprawlError.
+
+        Concurrent calls share one upload: the first caller to return may shut its node down, after
+        which a second upload could fail.
+        """
+        flushes_count = self._flushes_count
+        async with self._flush_lock:
+            if flushes_count != self._flushes_count:
+                return
+            epoch = self._coordinator_epoch()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_SEAL_TIMEOUT_S):
+                    await self._recorder.leaders.collect(Seal(), epoch)
+            await self._upload_if_due(is_urgent=True)
+            if not self._structure_digest:
+                raise Unavailable("the coordinator cannot write to the bucket", retry_after_s=1)
+            self._flushes_count += 1
 
     async def stop(self) -> None:
         """Upload pending changes one last time, without delaying shutdown for long."""

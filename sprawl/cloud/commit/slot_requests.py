@@ -60,7 +60,11 @@ class GetState(_Message, tag=7):
     with_offsets: bool = False
 
 
-Operation = Append | GetCovers | ListSegments | Expire | LocateUpload | CountParts | GetState
+class Seal(_Message, tag=8):
+    """Seal the log, which checkpoints the subscription records that ``GetState`` reports."""
+
+
+Operation = Append | GetCovers | ListSegments | Expire | LocateUpload | CountParts | GetState | Seal
 
 
 class SlotRequest(_Message):

@@ -114,6 +114,8 @@ class SlotService:
                         s: len(catalogue.stored_parts(s, lasts.get(s, 0), part)) for s in slots
                     }
                 )
+            case requests.Seal():
+                await self._disk.seal_until_now()
             case requests.GetState(with_offsets):
                 report = await asyncio.to_thread(
                     scans.scan_subscription_records,

@@ -153,6 +153,9 @@ class Peers(Protocol):
     async def flush(self, node_id: str) -> None:
         """Ask a peer to upload everything that it has now."""
 
+    async def flush_metadata(self) -> None:
+        """Call ``CloudTier.flush_metadata`` on the coordinator."""
+
     async def watermarks(self, node_id: str) -> Sequences:
         """Return the upload watermarks that a peer has applied, which may be behind."""
 

@@ -57,6 +57,8 @@ FEATURE_ENVELOPE_FLAGS: Final = 9
 FEATURE_QUEUES: Final = 10
 # HTTP transactions that share one transaction, and their key claims and receipts.
 FEATURE_SHARED_TRANSACTIONS: Final = 10
+# A node that shuts down has the coordinator upload the metadata object.
+FEATURE_METADATA_FLUSH: Final = 10
 # The level that this version advertises. Version 0.2.0 advertises 8, and 0.3.0 advertises 9.
 SUPPORTED_FEATURE_LEVEL: Final = 10
 

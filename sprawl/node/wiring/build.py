@@ -101,7 +101,14 @@ def _wire_components(
     cloud = None
     if store_check is not None and disk is not None:
         worker = store_check.take_worker(tasks)
-        cloud = build_cloud_tier(context, worker, engine, disk, lambda: cluster.tiering_rpc)
+        cloud = build_cloud_tier(
+            context,
+            worker,
+            engine,
+            disk,
+            lambda: cluster.tiering_rpc,
+            has_quorum=lambda: cluster.missing_quorum is None,
+        )
     partitions = Partitions(engine, view.node_id, None if disk is None else disk.reader.page)
     delivery = build_delivery(context, storage)
     replica_storage = None

@@ -23,6 +23,8 @@ def build_cloud_tier(
     engine: "Engine",
     disk: "DiskTier",
     peers: Callable[[], "TieringRpc | None"],
+    *,
+    has_quorum: Callable[[], bool],
 ) -> "CloudTier":
     """Build the cloud tier. ``peers`` returns None while this node is standalone."""
     from sprawl._native import Replicas
@@ -30,6 +32,7 @@ def build_cloud_tier(
     from sprawl.cloud.pressure.monitor import DiskPressure
     from sprawl.cloud.store.client import RemoteStore
     from sprawl.cloud.tier import CloudTier, Membership
+    from sprawl.cluster.control.commands import FEATURE_METADATA_FLUSH
     from sprawl.log.tiering_source import TieringSource
 
     settings, view, directory = context.settings, context.view, context.directory
@@ -64,6 +67,9 @@ def build_cloud_tier(
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
             is_upgrading=lambda: view.cluster.is_upgrading,
+            can_flush_metadata=lambda: (
+                has_quorum() and not view.cluster.members_below(FEATURE_METADATA_FLUSH)
+            ),
         ),
         cluster_id=disk.catalogue.cluster_id() or directory.identity.cluster_id,
         age_s=settings.disk_to_cloud_age,
