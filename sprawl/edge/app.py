@@ -17,6 +17,7 @@ from starlette.responses import Response
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
+from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.edge.access.origin import SAFE_METHODS, check_local, check_origin
 from sprawl.edge.access.permissions import authorize
 from sprawl.edge.audit import is_audited, run_audited
@@ -34,9 +35,18 @@ from sprawl.edge.request.ignored_input import (
 )
 from sprawl.edge.request.paths import decode_parameters, normalize_path
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
-from sprawl.edge.transport.asgi import BODY, GUARD
+from sprawl.edge.transport.asgi import BODY, GUARD, TABLE_EPOCH
 from sprawl.edge.transport.interfaces import Guard
-from sprawl.errors import InternalError, InvalidRequest, NotAllowed, NotFound, SprawlError, TooLarge
+from sprawl.errors import (
+    Conflict,
+    InternalError,
+    InvalidRequest,
+    NotAllowed,
+    NotFound,
+    SprawlError,
+    TooLarge,
+    Unavailable,
+)
 from sprawl.limits import KNOWN_PATHS_MAX
 from sprawl.security.audit import record_denial
 
@@ -118,7 +128,8 @@ class Application:
             error: SprawlError = _login_error(request) or rejected.error
             return self._reject(error, error_format, request, request_id, allow=rejected.allow)
         except SprawlError as raised:
-            return self._reject(raised, error_format, request, request_id)
+            error = await self._confirm_error(raised, request.scope)
+            return self._reject(error, error_format, request, request_id)
         except Exception:  # noqa: BLE001 - any unexpected error is logged and becomes a 500
             _log.exception(
                 "request failed",
@@ -126,6 +137,21 @@ class Application:
             )
             internal = InternalError("internal error; see the node's log for details")
             return self._reject(internal, error_format, request, request_id)
+
+    async def _confirm_error(self, error: SprawlError, scope: Scope) -> SprawlError:
+        """Return ``error``, or a retryable one if it may result from a deposed leader's state."""
+        # Redrives use generic error codes, which other routes use for a node's local state.
+        is_of_subscription = scope["path"].startswith("/v1/subscriptions/")
+        if depends_on_replicated_state(error) or (
+            is_of_subscription and isinstance(error, NotFound | Conflict)
+        ):
+            broker = self._context.broker
+            epoch = scope.get("extensions", {}).get(TABLE_EPOCH, broker.view.cluster.table_epoch)
+            try:
+                await confirm_slot_table(broker.view, broker.peers, epoch)
+            except Unavailable as stale:
+                return stale
+        return error
 
     async def _handle_unmatched_path(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)

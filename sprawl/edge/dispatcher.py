@@ -13,6 +13,7 @@ from urllib.parse import parse_qs, unquote
 
 from starlette.responses import Response
 
+from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.subscriptions.access import require_consume
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
@@ -55,6 +56,8 @@ class Dispatcher:
         self._is_health_port = context.is_health_port
         self._connect_loopback = context.connect
         self._engine = broker.engine
+        self._view = broker.view
+        self._peers = broker.peers
         self._subscriptions = broker.delivery
         self._pulls = broker.pulls
         self._acks = broker.acks
@@ -126,7 +129,13 @@ class Dispatcher:
         except SprawlError as error:
             if protocol.guard is not None and isinstance(error, NotAllowed):
                 protocol.guard.record_denial(request.method, path, error)
-            self._reject(protocol, request, error)
+            if self._peers is not None and depends_on_replicated_state(error):
+                epoch = self._view.cluster.table_epoch
+                self._spawn(
+                    "edge.reject", self._confirm_and_reject(protocol, request, error, epoch)
+                )
+            else:
+                self._reject(protocol, request, error)
 
     def keep_alive(self) -> None:
         """Ping idle WebSocket clients and disconnect unresponsive ones."""
@@ -205,6 +214,16 @@ class Dispatcher:
         headers: dict[str, str],  # noqa: ARG002
     ) -> WebSocketApplication:
         return SubscriptionSocket(self._pulls, self._acks, subscription, spawn=self._spawn)
+
+    async def _confirm_and_reject(
+        self, protocol: Connection, request: ParsedRequest, error: SprawlError, table_epoch: int
+    ) -> None:
+        try:
+            await confirm_slot_table(self._view, self._peers, table_epoch)
+        except Unavailable as stale:
+            error = stale
+        if not protocol.is_closing:
+            self._reject(protocol, request, error)
 
     def _reject(
         self,

@@ -196,6 +196,7 @@ class EdgeServer:
             now_ns=self._node_view.now_ns,
             host=self._node_view.address,
             port=number or 0,
+            table_epoch=lambda: self._node_view.cluster.table_epoch,
         )
         dispatcher = Dispatcher(asgi, context, spawn=self._spawn, loop=self._loop)
         caps = self._health_connection_limits if is_health_port else self._connection_limits

@@ -1,4 +1,4 @@
-"""A leader that resumes after a pause receives positions that its successor assigned."""
+"""A leader that resumes after a pause receives requests for what its successor added."""
 
 import itertools
 import json
@@ -11,6 +11,7 @@ from http.client import HTTPConnection
 import httpx
 import pytest
 
+from sprawl._native import slot_of
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.testing.ports import reserve_port
@@ -25,7 +26,13 @@ pytestmark = pytest.mark.long
 _MESSAGES = "/v1/topics/t/messages"
 _DELETE_RECORDS = 21
 _OFFSET_OUT_OF_RANGE = 1
-_ALLOWED_STATUSES = {200, 201, 202, 503, 504}
+_ALLOWED_STATUSES = {200, 201, 202, 204, 503, 504}
+_WEBSOCKET_HEADERS = {
+    "Connection": "Upgrade",
+    "Upgrade": "websocket",
+    "Sec-WebSocket-Key": "A" * 22 + "==",
+    "Sec-WebSocket-Version": "13",
+}
 
 
 @pytest.fixture
@@ -160,3 +167,46 @@ def test_a_cursor_in_a_partition_that_the_successor_added_is_valid(cluster):
             _publish_once(other, partition, partition)
             until(lambda node=other, count=partition + 1: len(payloads(node, "t")) == count)
             _assert_not_rejected(deposed, connections, _cursor_requests(other, name))
+
+
+def _put(node, path, body):
+    until(lambda: _send(node, "PUT", path, body).is_success)
+    return ask(node, path)
+
+
+def test_objects_that_the_successor_created_are_not_reported_missing(cluster):
+    for number in range(3):
+        deposed, other = _leader_and_other(cluster)
+        kept, gone = (
+            _name_led_by(deposed, f"{prefix}{number}", lambda name: slot_of(name, 0))
+            for prefix in ("kept", "gone")
+        )
+        group = _name_led_by(deposed, number, slot_of_group)
+        before = _put(deposed, f"/consumer-groups/{group}", {"topic": "t"})
+        bodies = {
+            "topics": {"partitions": 1},
+            "subscriptions": {"topics": ["t"]},
+            "schedules": {"topic": "t", "payload": "", "every_s": 86_400},
+        }
+        with ExitStack() as stack:
+            websocket, *connections = _connect(stack, deposed, 10)
+            deposed.signal(signal.SIGSTOP)
+            _publish_once(other, number)
+            for kind, name in itertools.product(bodies, (kept, gone)):
+                _put(other, f"/v1/{kind}/{name}", bodies[kind])
+            after = _put(other, f"/consumer-groups/{group}", {"topic": "t", "members": ["m"]})
+            assert after["generation"] != before["generation"]
+            requests = [
+                *(("GET", f"/v1/{kind}/{kept}", None) for kind in bodies),
+                *(("DELETE", f"/v1/{kind}/{gone}", None) for kind in bodies),
+                ("POST", f"/v1/subscriptions/{kept}:pull", {"max": 1}),
+                ("POST", f"/v1/topics/{kept}:purge", {"below": [0]}),
+                ("PUT", f"/offsets/t/{group}", {"offset": 1, "generation": after["generation"]}),
+            ]
+            websocket.request("GET", f"/v1/subscriptions/{kept}:pull", headers=_WEBSOCKET_HEADERS)
+            _assert_not_rejected(deposed, connections, requests)
+            assert websocket.getresponse().status in {101, 503}
+
+    until_settled(cluster)
+    for node, kind in itertools.product(cluster, bodies):
+        assert _send(node, "GET", f"/v1/{kind}/unknown", None).status_code == 404

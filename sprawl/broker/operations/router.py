@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import msgspec
 
 from sprawl.broker.engine import Engine
+from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import (
     AnyOperation,
@@ -107,7 +108,12 @@ class OperationRouter:
         if operation.is_delivery and not self._is_delivery_sharded():
             slot = COORDINATOR_SLOT
         if self._may_execute(operation, slot):
-            return await self._execute(operation, request.caller)
+            try:
+                return await self._execute(operation, request.caller)
+            except SprawlError as error:
+                if depends_on_replicated_state(error):
+                    await confirm_slot_table(self._node_view, self._peers, cluster.table_epoch)
+                raise
         # The caller may have chosen the operation before this node knew all members.
         if cluster.members_below(operation.feature_level):
             raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)

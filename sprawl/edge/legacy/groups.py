@@ -8,7 +8,6 @@ from starlette.responses import Response
 from sprawl.broker.groups.access import require_group
 from sprawl.broker.groups.offsets import commit_offset, reset_offset
 from sprawl.broker.pacing import paced
-from sprawl.broker.position_checks import confirm_rejected_position
 from sprawl.broker.subscriptions import access
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.groups.offsets import (
@@ -124,8 +123,7 @@ async def commit(call: Call) -> Response:
         committed = await reset_offset(delivery, groups, place, offset)
     else:
         try:
-            async with confirm_rejected_position(call.view, call.broker.peers):
-                committed = await commit_offset(delivery, groups, place, offset, generation)
+            committed = await commit_offset(delivery, groups, place, offset, generation)
         except InvalidRequest as error:
             # The legacy API reports an out-of-range offset as 400.
             raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error

@@ -24,6 +24,8 @@ BODY: Final = "sprawl.body"
 """The ASGI scope extension that holds the response's ``interfaces.Body``."""
 GUARD: Final = "sprawl.guard"
 """The ASGI scope extension that holds the connection's ``interfaces.Guard``, or None."""
+TABLE_EPOCH: Final = "sprawl.table_epoch"
+"""The ASGI scope extension that holds the epoch of the slot table that routed the request."""
 
 _log: Final = logging.getLogger("sprawl.edge")
 
@@ -32,11 +34,19 @@ class AsgiServer:
     """Runs an ASGI application, with one task per request."""
 
     def __init__(
-        self, application: Application, *, spawn: Spawn, now_ns: Clock, port: int, host: str
+        self,
+        application: Application,
+        *,
+        spawn: Spawn,
+        now_ns: Clock,
+        port: int,
+        host: str,
+        table_epoch: Callable[[], int],
     ) -> None:
         self._application = application
         self._spawn = spawn
         self._now_ns = now_ns
+        self._table_epoch = table_epoch
         self._server_address = (host, port)
         self._date_header_cache = DateCache()
         self._running_requests: dict[Connection, tuple[asyncio.Task[None], _Exchange]] = {}
@@ -49,7 +59,7 @@ class AsgiServer:
     def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Start a task that handles ``request``."""
         exchange = _Exchange(protocol, request, self._date_header_cache.at(self._now_ns()))
-        task = self._spawn("edge.request", self._run(exchange))
+        task = self._spawn("edge.request", self._run(exchange, self._table_epoch()))
         if not task.done():
             self._running_requests[protocol] = (task, exchange)
             task.add_done_callback(lambda done: self._remove_running_request(protocol, done))
@@ -71,10 +81,10 @@ class AsgiServer:
         if running is not None and running[0] is task:
             del self._running_requests[protocol]
 
-    async def _run(self, exchange: "_Exchange") -> None:
+    async def _run(self, exchange: "_Exchange", table_epoch: int) -> None:
         try:
             await self._application(
-                exchange.scope(self._server_address), exchange.receive, exchange.send
+                exchange.scope(self._server_address, table_epoch), exchange.receive, exchange.send
             )
         except asyncio.CancelledError:
             exchange.abort()
@@ -113,7 +123,7 @@ class _Exchange:
     def is_disconnected(self) -> bool:
         return self._connection.is_closing
 
-    def scope(self, server: tuple[str, int]) -> Scope:
+    def scope(self, server: tuple[str, int], table_epoch: int) -> Scope:
         request = self._request
         raw_path = request.path.encode("latin-1", "replace").partition(b"?")[0]
         return {
@@ -129,7 +139,7 @@ class _Exchange:
             "headers": request.headers,
             "client": self._connection.peer,
             "server": server,
-            "extensions": {BODY: self, GUARD: self._connection.guard},
+            "extensions": {BODY: self, GUARD: self._connection.guard, TABLE_EPOCH: table_epoch},
         }
 
     @property

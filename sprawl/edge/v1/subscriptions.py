@@ -9,7 +9,6 @@ from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from sprawl._native import pattern_matches, topic_id_text
-from sprawl.broker.position_checks import confirm_rejected_position
 from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.acks import AckCommand
 from sprawl.broker.subscriptions.admin import (
@@ -83,16 +82,15 @@ async def put(call: Call) -> Response:
     elif "from" in fields and config.start != call.broker.delivery.table.get(name).config.start:
         reason = "it applies only to added topics; use seek to move the subscription"
         call.warnings.append(ignored("field", "from", reason))
-    async with confirm_rejected_position(call.view, call.broker.peers):
-        is_new = await put_subscription(
-            call.broker.delivery,
-            call.broker.push,
-            name,
-            config,
-            replaces=replaces,
-            authorize=authorize,
-            creator=call.principal.name if call.principal else "",
-        )
+    is_new = await put_subscription(
+        call.broker.delivery,
+        call.broker.push,
+        name,
+        config,
+        replaces=replaces,
+        authorize=authorize,
+        creator=call.principal.name if call.principal else "",
+    )
     return await _describe_when_durable(call, 201 if is_new else 200)
 
 
@@ -203,8 +201,7 @@ async def seek(call: Call) -> Response:
     await flush_dead_letters(call.broker.delivery, call.path["name"], start)
     # The subscription may have been replaced during the waits.
     access.require_manage(call.principal, call.broker.delivery, call.path["name"])
-    async with confirm_rejected_position(call.view, call.broker.peers):
-        await seek_subscription(call.broker.delivery, call.path["name"], start)
+    await seek_subscription(call.broker.delivery, call.path["name"], start)
     return await _describe_when_durable(call)
 
 

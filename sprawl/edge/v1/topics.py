@@ -7,7 +7,6 @@ from starlette.responses import Response
 
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.operations.requests import PutMode
-from sprawl.broker.position_checks import confirm_rejected_position
 from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import (
     requests_compaction,
@@ -87,8 +86,7 @@ async def purge(call: Call) -> Response:
         raise InvalidRequest(detail, code="invalid_member", location="/below")
     if request.deleted or (below is None and call.engine.topic_get(name) is None):
         return await _purge_deleted(call, name, request.topic_id or None)
-    async with confirm_rejected_position(call.view, call.broker.peers):
-        is_done = await call.broker.topics.purge(name, below, request.topic_id or None)
+    is_done = await call.broker.topics.purge(name, below, request.topic_id or None)
     status = 200 if is_done else 202
     return json_response(await _current_details(call, find_topic(call.engine, name)), status)
 

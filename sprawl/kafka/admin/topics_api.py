@@ -7,8 +7,8 @@ from typing import Any, Final
 from uuid import UUID
 
 from sprawl._native import topic_id_text
+from sprawl.broker.leadership_check import confirm_slot_table
 from sprawl.broker.pacing import paced
-from sprawl.broker.position_checks import LeadershipCheck
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
@@ -165,7 +165,7 @@ def _check_partitions(count: int, minimum: int) -> None:
 async def _delete_records(call: Call, topic: TopicClient, request: Any) -> Fields:
     if (await topic.config())["cleanup_policy"] == "compact":
         raise Rejected(ErrorCode.policy_violation)
-    leadership = LeadershipCheck(call.node.view, call.node.peers)
+    table_epoch = call.node.view.cluster.table_epoch
     current = await topic.offsets()
     below, results = [0] * len(current.partitions), []
     for number, wanted in {one.partition_index: one.offset for one in request.partitions}.items():
@@ -181,7 +181,7 @@ async def _delete_records(call: Call, topic: TopicClient, request: Any) -> Field
                 )
             )
     if any(result["error_code"] != ErrorCode.none for result in results):
-        await leadership.confirm()
+        await confirm_slot_table(call.node.view, call.node.peers, table_epoch)
     if any(below):
         await topic.purge(current.topic_id, below)
     return {"partitions": results}

@@ -14,7 +14,9 @@ DATE = b"Date: Thu, 01 Jan 2026 00:00:00 GMT\r\n"
 
 
 def host_of(application: Application) -> AsgiServer:
-    return AsgiServer(application, spawn=spawn, now_ns=lambda: START_NS, host="h", port=1)
+    return AsgiServer(
+        application, spawn=spawn, now_ns=lambda: START_NS, host="h", port=1, table_epoch=lambda: 1
+    )
 
 
 def responding(*pieces: bytes, status: int = 200) -> Application:
