@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, cast
 from sprawl._native import Engine, PartitionStats
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.stored_expiries import StoredExpiries
 from sprawl.limits import (
     LOSS_CHECK_COST,
     LOSS_CHECKS_MAX,
@@ -58,6 +59,7 @@ class LossMonitor:
     """Incrementally predicts message loss for all subscriptions on a node."""
 
     def __init__(self, engine: Engine, *, has_disk: bool, now_ns: Callable[[], int]) -> None:
+        self.stored_expiries: Final = StoredExpiries()
         self._engine = engine
         self._has_disk = has_disk
         self._now_ns = now_ns
@@ -105,6 +107,7 @@ class LossMonitor:
 
     def _run_pass(self, subscriptions: tuple[LiveSubscription, ...]) -> Iterator[None]:
         before, self._publish_rates = self._publish_rates, {}
+        self.stored_expiries.start_pass()
         if not 0 <= self._now_ns() - self._limits_cached_at_ns < LOSS_CONFIG_S * SECOND_NS:
             self._limits, self._limits_cached_at_ns = {}, self._now_ns()
         near: dict[str, Loss] = {}
@@ -162,6 +165,10 @@ class LossMonitor:
             return
         if one.until_ns is not None:
             yield lost_by_age(since_ns, one.until_ns, now_ns)
+        # The engine knows a message's own TTL only in the memory tier.
+        times = self.stored_expiries.get(live.name, one) if self._has_disk else None
+        if times is not None and times.expiry_ns:
+            yield lost_by_age(times.append_ns, times.expiry_ns, now_ns)
         limits = self._limits_of(one.topic)
         count = one.behind
         if not live.config.hold_retention and (limits.count_max or limits.bytes_max):
@@ -190,6 +197,9 @@ class LossMonitor:
             assert info is not None, "stats exclude deleted topics"
             config = cast("dict[str, Any]", info["config"])
             retention = config["retention"]
+            if config["cleanup_policy"] == "compact":
+                # This policy ignores the retention limits.
+                retention = dict.fromkeys(retention, 0)
             is_old = config["discard"] == "old"
             limits = self._limits[topic] = _RetentionLimits(
                 retention["count"], retention["bytes"], is_old

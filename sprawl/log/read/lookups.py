@@ -1,7 +1,9 @@
 """Look up sealed data by slot sequence, idempotency key or subscription key."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple
 
 from sprawl._native import find_key_entries, key_hash
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
@@ -14,6 +16,17 @@ from sprawl.log.recovery.lost_entries import unidentified_loss_end_lsn
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned
 from sprawl.model import RECEIPTS_KIND
+
+# How many transaction markers a search for the next message passes.
+_SKIPPED_BATCHES_MAX: Final = 16
+_END_OF_TIME_NS: Final = (1 << 63) - 1
+
+
+class MessageTimes(NamedTuple):
+    """When a message was appended, and when its TTL ends (0 for never)."""
+
+    append_ns: int
+    expiry_ns: int
 
 
 class LogLookups:
@@ -30,6 +43,7 @@ class LogLookups:
         self._now_ns = log.now_ns
         self._key_sources = log.key_sources
         self._windows = log.windows
+        self._locator = log.locator
         self._index_repair = log.index_repair
         self._run_in_pool = log.pool.run
         self._batch_repair = batch_repair
@@ -95,6 +109,35 @@ class LogLookups:
             if (kept := self._engine.without_expired_keys(value, self._now_ns())) is not None:
                 matches += reversed(find_key_entries(kept, hashed)[0])
         return matches
+
+    async def message_times(
+        self, topic_id: int, partition: int, offset: int
+    ) -> MessageTimes | None:
+        """Return the times of the first message from ``offset`` on, or None if it is not sealed.
+
+        Reads only indexes and manifests. For an uploaded message, ``append_ns`` is a lower bound.
+        """
+        find = partial(self._find_message_times, topic_id, partition, offset)
+        return await self._index_repair.run(find)
+
+    def _find_message_times(
+        self, topic_id: int, partition: int, offset: int
+    ) -> MessageTimes | None:
+        # Markers are indexed as if they had expired before they were appended.
+        found = self._iter_times(topic_id, partition, offset)
+        return next((one for one in found if not 0 < one.expiry_ns <= one.append_ns), None)
+
+    def _iter_times(self, topic_id: int, partition: int, offset: int) -> Iterator[MessageTimes]:
+        if self._locator.is_uploaded(topic_id, partition, offset):
+            for span in self._locator.cloud_spans(topic_id, partition, offset):
+                yield MessageTimes(span.oldest_ns, span.expiry_ns)
+        batches = self._windows.batches(topic_id, partition, offset, lookup_bytes=1)
+        for batch in islice(batches, _SKIPPED_BATCHES_MAX):
+            ttls = self._windows.ttls_of(topic_id, partition, [batch])
+            # With the real append time, the engine would add downtime, which only defers deletion.
+            record = max(offset, batch.base), 1, batch.length, _END_OF_TIME_NS
+            expiry_ns = self._engine.stored_expiry((topic_id, partition), record, ttls)
+            yield MessageTimes(batch.append_ns, max(expiry_ns or 0, 0))
 
     async def checkpointed_subscriptions(
         self, prefixes: Sequence[bytes] = (b"",)

@@ -68,6 +68,8 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
     # The records of the startup may include millions of transaction keys.
     disk.subscriptions.clear()
     subscriptions.transactions.receipts.read_sealed = disk.lookups.checkpointed_subscriptions
+    expiries = subscriptions.losses.stored_expiries
+    context.tasks.start("delivery.expiries", expiries.run(disk.lookups.message_times))
     ownership = Ownership(
         engine,
         records,

@@ -202,3 +202,16 @@ async def test_the_pass_finds_the_partition_with_the_most_delayed_messages() -> 
         3,
         "subscription work, in partition 0 of jobs",
     )
+
+
+@pytest.mark.parametrize("retention", [{"count": 100}, {"bytes": 20_000}])
+@pytest.mark.parametrize("policy", ["compact", "compact,delete"])
+def test_limits_count_only_if_the_policy_deletes(policy: str, retention: dict[str, int]) -> None:
+    harness = DeliveryHarness(has_disk=True)
+    config = {"durability": "memory", "cleanup_policy": policy, "retention": retention}
+    harness.engine.topic_put("jobs", config)
+    harness.put("work")
+    harness.publish("jobs", *({"payload": "x" * 150, "key": str(key)} for key in range(90)))
+    harness.now_ns += 60 * SECOND_NS
+    harness.tick()
+    assert harness.all.losses.at_risk_count == (policy != "compact")
