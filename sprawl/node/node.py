@@ -140,6 +140,7 @@ class Node:
 
             self.tasks.start("log.tick", self._every_second(components.disk.tick))
             self.tasks.start("log.keep", self._every_second(components.disk.maintain))
+            self.tasks.start("log.files", self._every_second(components.disk.verify_open_files))
             self.tasks.start("log.scrub", components.disk.scrubber.run())
             self.tasks.start("log.relocate", relocate_payloads(components.disk))
         if components.cloud is not None:
@@ -170,6 +171,8 @@ class Node:
         if self._components is not None:
             self.view.state = "draining"
             if self._cluster is not None and drain:
+                if self._components.cloud is not None:
+                    await self._components.cloud.prepare_shutdown()
                 # Transfer leadership before rejecting any client.
                 await self._cluster.leave()
             await self._drain(self._components, self.view.settings.drain_timeout_s if drain else 0)

@@ -24,6 +24,8 @@ BODY: Final = "sprawl.body"
 """The ASGI scope extension that holds the response's ``interfaces.Body``."""
 GUARD: Final = "sprawl.guard"
 """The ASGI scope extension that holds the connection's ``interfaces.Guard``, or None."""
+TABLE_EPOCH: Final = "sprawl.table_epoch"
+"""The ASGI scope extension that holds the epoch of the slot table that routed the request."""
 
 _log: Final = logging.getLogger("sprawl.edge")
 
@@ -32,11 +34,19 @@ class AsgiServer:
     """Runs an ASGI application, with one task per request."""
 
     def __init__(
-        self, application: Application, *, spawn: Spawn, now_ns: Clock, port: int, host: str
+        self,
+        application: Application,
+        *,
+        spawn: Spawn,
+        now_ns: Clock,
+        port: int,
+        host: str,
+        table_epoch: Callable[[], int],
     ) -> None:
         self._application = application
         self._spawn = spawn
         self._now_ns = now_ns
+        self._table_epoch = table_epoch
         self._server_address = (host, port)
         self._date_header_cache = DateCache()
         self._running_requests: dict[Connection, tuple[asyncio.Task[None], _Exchange]] = {}
@@ -49,7 +59,7 @@ class AsgiServer:
     def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Start a task that handles ``request``."""
         exchange = _Exchange(protocol, request, self._date_header_cache.at(self._now_ns()))
-        scope = exchange.scope(request, self._server_address)
+        scope = exchange.scope(request, self._server_address, self._table_epoch())
         task = self._spawn("edge.request", self._run(exchange, scope))
         if not task.done():
             self._running_requests[protocol] = (task, exchange)
@@ -112,7 +122,7 @@ class _Exchange:
     def is_disconnected(self) -> bool:
         return self._connection.is_closing
 
-    def scope(self, request: ParsedRequest, server: tuple[str, int]) -> Scope:
+    def scope(self, request: ParsedRequest, server: tuple[str, int], table_epoch: int) -> Scope:
         raw_path = self.path.encode("latin-1", "replace")
         return {
             "type": "http",
@@ -127,7 +137,7 @@ class _Exchange:
             "headers": request.headers,
             "client": self._connection.peer,
             "server": server,
-            "extensions": {BODY: self, GUARD: self._connection.guard},
+            "extensions": {BODY: self, GUARD: self._connection.guard, TABLE_EPOCH: table_epoch},
         }
 
     @property
