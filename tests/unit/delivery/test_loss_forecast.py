@@ -204,7 +204,7 @@ async def test_the_pass_finds_the_partition_with_the_most_delayed_messages() -> 
     )
 
 
-@pytest.mark.parametrize("retention", [{"count": 100}, {"bytes": 20_000}])
+@pytest.mark.parametrize("retention", [{"count": 100}, {"bytes": 20_000}, {"age_s": 100}])
 @pytest.mark.parametrize("policy", ["compact", "compact,delete"])
 def test_limits_count_only_if_the_policy_deletes(policy: str, retention: dict[str, int]) -> None:
     harness = DeliveryHarness(has_disk=True)

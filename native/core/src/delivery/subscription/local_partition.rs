@@ -3,7 +3,7 @@
 use super::requests_and_stats::PartitionStats;
 use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
-use crate::log::{seconds, Log};
+use crate::log::{seconds, CleanupPolicy, Log};
 use crate::problem::{Code, Problem};
 
 /// The most urgent kind of change since a source's progress was last persisted.
@@ -228,7 +228,9 @@ impl Source {
             (stats.oldest_ns, stats.is_dated) = (held.oldest_ns, floor == partition.retained_start);
         }
         let ttl_s = log.topics().ttl_s(self.topic, stats.oldest_ns);
-        let age_s = log.topics().get(self.topic).config.as_deref().map_or(0, |config| config.retention_age_s);
+        let config = log.topics().get(self.topic).config.as_deref();
+        let limits = config.filter(|config| config.cleanup_policy != CleanupPolicy::Compact);
+        let age_s = limits.map_or(0, |config| config.retention_age_s);
         let ends = [ttl_s, if is_held { 0 } else { age_s }].into_iter().filter(|bound_s| *bound_s > 0);
         let ends = ends.map(|bound_s| stats.oldest_ns.saturating_add(seconds(bound_s)));
         stats.until_ns = ends.chain(Some(expiry_ns).filter(|ns| *ns > 0)).min().unwrap_or(0);
