@@ -1,6 +1,6 @@
 //! Journal file I/O, and the choice between the journal and a log file for each commit.
 use crate::commits::locked;
-use crate::log_files::{os_error, ExtentWriter};
+use crate::log_files::{os_error, sync_linked, ExtentWriter};
 use crate::slice::View;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -48,7 +48,7 @@ impl JournalFile {
         if self.is_volatile {
             return Ok(());
         }
-        self.file.sync_data()
+        sync_linked(&self.file, format_args!("the journal"))
     }
 
     /// Records at `at` that the log is synced up to `end_lsn`. The marker needs no fsync: the next

@@ -1,8 +1,9 @@
 """A failed start leaves the log unchanged, and a node stops if a file that it writes is deleted."""
 
 import hashlib
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
+import httpx
 import pytest
 
 from sprawl.clock import SystemClock
@@ -10,7 +11,7 @@ from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.store.log_store import LogStore
 from tests.faults.stored_log import log_files
-from tests.support.api.calls import call, payloads, store
+from tests.support.api.calls import call, payloads, publish, store
 from tests.support.api.tiers import tiers, to_disk
 from tests.support.nodes.process import READY_S, StartFailed
 from tests.support.nodes.sharded import leader_first, start_sharded, until_settled
@@ -128,6 +129,17 @@ def test_a_node_stops_if_an_open_file_is_deleted(nodes, name):
         assert ctl(node, "doctor").returncode != 0
     node.start()
     assert payloads(node, "t") == _MESSAGES
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("name", "index"), [("newest", 0), ("log/journal", 1)])
+def test_a_write_to_a_deleted_file_is_not_acknowledged(nodes, name, index):
+    node = nodes.start("only")
+    _publish_messages(node)
+    _file(node, name).unlink()
+    with suppress(httpx.TransportError):
+        assert not publish(node, "t", _MESSAGES[index]).is_success
+    assert node.wait(READY_S) == 1
 
 
 @pytest.mark.long

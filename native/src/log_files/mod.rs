@@ -18,7 +18,17 @@ pub use writer::ExtentWriter;
 
 use pyo3::exceptions::PyOSError;
 use pyo3::PyErr;
+use std::fs::File;
 use std::io::Error;
+
+/// Syncs a file's data. Fails if the file has been deleted, because a restart would not find it.
+pub fn sync_linked(file: &File, name: std::fmt::Arguments<'_>) -> Result<(), Error> {
+    file.sync_data()?;
+    if sys::link_count(file)? == 0 {
+        return Err(Error::other(format!("{name} was deleted while the node was writing to it")));
+    }
+    Ok(())
+}
 
 /// Converts an I/O error to an `OSError` with its errno, which PyO3's own conversion drops.
 pub fn os_error(error: Error) -> PyErr {

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 
 /// The most buffers that one `pwritev` accepts, on both Linux and macOS.
 const IOV_MAX: usize = 1024;
@@ -29,6 +30,23 @@ pub fn write_all_vectored_at(file: &File, mut buffers: &mut [IoSlice<'_>], mut o
         }
     }
     Ok(())
+}
+
+/// Returns the number of hard links to a file.
+///
+/// It avoids asking for timestamps: since Linux 6.13, that makes the next write update the inode.
+pub fn link_count(file: &File) -> Result<u64> {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: `statx` has only integer fields, and both pointers outlive the call.
+    unsafe {
+        let mut found: libc::statx = std::mem::zeroed();
+        let (fd, flags) = (file.as_raw_fd(), libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC);
+        let status = libc::statx(fd, c"".as_ptr(), flags, libc::STATX_NLINK, &raw mut found);
+        if status == 0 && found.stx_mask & libc::STATX_NLINK != 0 {
+            return Ok(found.stx_nlink.into());
+        }
+    }
+    Ok(file.metadata()?.nlink())
 }
 
 #[cfg(target_os = "linux")]

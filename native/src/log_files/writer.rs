@@ -1,5 +1,5 @@
 //! Appends extents to log files.
-use super::{os_error, sys};
+use super::{os_error, sync_linked, sys};
 use crate::commits::locked;
 use crate::slice::View;
 use pyo3::prelude::*;
@@ -197,7 +197,7 @@ impl ExtentWriter {
             return Err(error);
         }
         if !self.is_volatile {
-            open.file.sync_data()?;
+            sync_linked(&open.file, format_args!("log file {:020}", open.number))?;
         }
         open.advance(&extent);
         locked(&self.unstored).push(extent.encode());
