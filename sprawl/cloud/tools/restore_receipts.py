@@ -4,17 +4,22 @@ Receipts are uploaded when their window is sealed, which can be long before its 
 retry of such a transaction must store it again, instead of getting the receipts of lost messages.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from itertools import groupby
 from typing import Final
 
-from msgspec import DecodeError, Struct, msgpack
+from msgspec import DecodeError, Raw, Struct, msgpack
 
 from sprawl.log.checkpoint.transaction_keys import RECEIPTS_HEADER
 from sprawl.model import RECEIPTS_KIND
 
-# A key has "/", the slot, the kind and the producer id, and ends with the position of the part.
+# A key has "/", the slot, the kind and an id, and ends with the position of the part.
 _KIND_AT: Final = 3
-_POSITION_BYTES: Final = 8
+_TRANSACTIONAL_ID_KIND: Final = b"y"
+_POSITION_BYTES: Final = {RECEIPTS_KIND: 8, _TRANSACTIONAL_ID_KIND: 1}
+# The index of ``receipt`` in a ``TransactionRecord``, whose first field is the transactional id.
+_RECEIPT_FIELD: Final = 12
+_SHARED_ID_PREFIX: Final = "$http/shared-"
 
 IsUploaded = Callable[[tuple[int, int], int], bool]
 """Tells whether a restore has the message at a (topic id, partition) and an offset."""
@@ -28,9 +33,16 @@ class _Batch(Struct, array_like=True):
     base_offset: int
 
 
-class _Receipts(Struct, array_like=True):
+class _SharedReceipts(Struct, array_like=True):
     """The leading field of ``SharedReceipts``."""
 
+    batches: list[_Batch]
+
+
+class _RequestReceipts(Struct, array_like=True):
+    """The leading fields of ``RequestReceipts``."""
+
+    fingerprint: Raw
     batches: list[_Batch]
 
 
@@ -38,18 +50,39 @@ def without_lost_receipts(
     records: Mapping[bytes, bytes], is_uploaded: IsUploaded
 ) -> dict[bytes, bytes]:
     """Return the records of ``$sys.subscriptions``, except for receipts of a lost batch."""
-    parts: dict[bytes, list[bytes]] = {}
-    for key in sorted(records):
-        if key.startswith(b"/") and key.startswith(RECEIPTS_KIND, _KIND_AT):
-            parts.setdefault(key[:-_POSITION_BYTES], []).append(records[key])
-    lost = {name for name, of in parts.items() if not _is_restored(b"".join(of), is_uploaded)}
-    return {key: value for key, value in records.items() if key[:-_POSITION_BYTES] not in lost}
+    lost = {
+        key
+        for kind in _POSITION_BYTES
+        for keys in _group_parts(records, kind)
+        if not _is_restored(kind, b"".join(records[part] for part in keys), is_uploaded)
+        for key in keys
+    }
+    return {key: value for key, value in records.items() if key not in lost}
 
 
-def _is_restored(stored: bytes, is_uploaded: IsUploaded) -> bool:
+def _group_parts(records: Mapping[bytes, bytes], kind: bytes) -> Iterator[list[bytes]]:
+    """Yield the keys of the parts of each value of one kind."""
+    keys = sorted(key for key in records if key.startswith(b"/") and key.startswith(kind, _KIND_AT))
+    for _, parts in groupby(keys, lambda key: key[: -_POSITION_BYTES[kind]]):
+        yield list(parts)
+
+
+def _is_restored(kind: bytes, stored: bytes, is_uploaded: IsUploaded) -> bool:
     try:
-        batches = msgpack.decode(stored[RECEIPTS_HEADER.size :], type=_Receipts).batches
+        batches = _decode_batches(kind, stored)
     except DecodeError:
         # Some parts had expired, or were not checkpointed yet.
         return False
     return all(is_uploaded((one.topic_id, one.partition), one.base_offset) for one in batches)
+
+
+def _decode_batches(kind: bytes, stored: bytes) -> list[_Batch]:
+    if kind == RECEIPTS_KIND:
+        return msgpack.decode(stored[RECEIPTS_HEADER.size :], type=_SharedReceipts).batches
+    # A transactional id keeps the receipts while markers are written, and afterwards if unshared.
+    fields = msgpack.decode(stored)
+    if not (receipt := fields[_RECEIPT_FIELD]):
+        return []
+    if fields[0].startswith(_SHARED_ID_PREFIX):
+        return msgpack.decode(receipt, type=_SharedReceipts).batches
+    return msgpack.decode(receipt, type=_RequestReceipts).batches
