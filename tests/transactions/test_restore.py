@@ -7,9 +7,10 @@ from contextlib import closing
 
 import httpx
 import pytest
+from msgspec.structs import replace
 
 from sprawl._native import SegmentManifest, slot_of
-from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
+from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata, encode_metadata
 from sprawl.kafka.errors import ErrorCode
 from tests.support.api.backups import (
     create_backup,
@@ -278,6 +279,25 @@ def test_hidden_transaction_stays_hidden_on_new_nodes_and_after_another_restore(
     assert (summary["hidden_records"], summary["transactions_atomic"]) == (0, True)
     assert_only_whole(node)
     assert [payloads(node, f"later{n}") for n in range(6)] == [["whole"]] * 6
+
+
+@pytest.mark.medium
+def test_topic_change_is_restored_if_slots_without_messages_have_no_watermark(nodes, tmp_path):
+    (first,) = start(nodes, 1, **settings_of(objects := tmp_path / "objects"))
+    commit_http(first, "key")
+    request_upload(first)
+    until_uploaded(objects, len(PARTITIONS))
+    topics = read_metadata(objects).topics
+    call(first, "PUT", "topics/orders", partitions=len(PARTITIONS), dedup_window_s=1800)
+    until(lambda: read_metadata(objects).topics != topics)
+    first.kill()
+    # New leaders report this if they got their slots from a restored node.
+    metadata = read_metadata(objects)
+    covers = {slot: metadata.covers[slot] for slot in (slot_of("orders", n) for n in PARTITIONS)}
+    metadata = replace(metadata, covers=covers, pending_builds=())
+    next(objects.rglob(METADATA_KEY)).write_bytes(encode_metadata(metadata))
+    node, _ = restore_bucket(nodes, "restored", [], objects)
+    assert ask(node, "/v1/topics/orders")["config"]["dedup_window_s"] == 1800
 
 
 @pytest.mark.long

@@ -202,10 +202,12 @@ class _UploadedRanges:
 
         Return False if that upload's manifests disagree on its number of segments.
         """
+        # A snapshot can omit the watermark of a slot that has only internal records in the build.
+        slots_with_rows = {span.slot for span in manifest.partitions}
         for slot, _, _, last in manifest.covers:
             # Include skipped segments, so that the takeover does not see them as unknown data.
             self.covered[slot] = max(self.covered.get(slot, 0), last)
-            if last > self.metadata.covers.get(slot, -1):
+            if slot in slots_with_rows and last > self.metadata.covers.get(slot, -1):
                 self.newer.add(cover)
         parts = manifest.part[1]
         known, newest_ns = self._parts_and_newest_ns_by_build.get(
