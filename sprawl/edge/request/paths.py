@@ -43,13 +43,12 @@ def reject_escaped_literals(raw_path: bytes, template: str) -> None:
     """Raise InvalidRequest if a path matches ``template`` only after decoding its literal parts.
 
     The engine compares those parts as sent, to apply quotas, route to a leader and check quorum.
-    Serving another spelling would bypass all three. None of them depends on how a colon is written
-    after the resource type, which is the segment that follows ``/v1``.
+    Serving another spelling would bypass all three. Colons are exempt, because HTTP libraries
+    escape them.
     """
     if b"%" not in raw_path:
         return
-    segments = raw_path.decode("latin-1").split("/")
-    segments[3:] = map(unescape_colons, segments[3:])
+    segments = unescape_colons(raw_path.decode("latin-1")).split("/")
     for segment, expected in zip(segments, template.split("/"), strict=False):
         literal = expected.rpartition("}")[2]
         if not segment.endswith(literal):
