@@ -154,10 +154,10 @@ def load(
 
 
 def _settings_paths(invocation: Invocation, environment: Mapping[str, str]) -> list[str]:
-    """Return the settings files in ascending precedence: the variable's, then those of the flags."""
+    """Return the settings files in ascending precedence: those of the flags, else the variable's."""
     row = TABLE["settings"]
-    given = [(environment.get(variable, ""), variable) for variable in row.variables]
-    given += [(text, f"-{row.flag}") for text in invocation.settings_files]
+    flags = [(text, f"-{row.flag}") for text in invocation.settings_files]
+    given = flags or [(environment.get(variable, ""), variable) for variable in row.variables]
     return [str(row.parse(text, source)) for text, source in given if row.clean(text)]
 
 

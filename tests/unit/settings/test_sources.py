@@ -216,14 +216,23 @@ def test_changing_unimplemented_setting_gives_notice() -> None:
     )
 
 
+@pytest.mark.parametrize(("flag", "path"), [("flag", "flag"), ("", "variable")])
+def test_the_settings_flag_replaces_its_variable(flag: str, path: str) -> None:
+    flags, files = parse_flags([f"-settings={flag}"]), {path: b"bindPort = 1"}
+    read = load(flags, {"SPRAWL_SETTINGS_FILE": "variable"}, files.__getitem__).settings
+    assert (read.settings, read.bind_port) == (path, 1)
+
+
 def test_settings_files_merge_in_order() -> None:
     files = {
         "base": b"authFile = 'auth'\nbindPort = 1\nhttpPort = 1\nhealthPort = 1",
         "a,b": b"bind_port = 2\nhttpPort = 2\nseeds = ['a:1']",
         "last": b"bindPort = 3\nseeds = ['b:1']\nauthFile = ''",
     }
-    flags = parse_flags(["-healthPort=4", "-settings=a,b", "--settings", "last", "-settings="])
-    result = load(flags, {"SPRAWL_SETTINGS_FILE": "base"}, files.__getitem__)
+    flags = parse_flags(
+        ["-healthPort=4", "-settings=base", "-settings=a,b", "--settings", "last", "-settings="]
+    )
+    result = load(flags, {}, files.__getitem__)
     read = result.settings
     assert (read.auth_file, read.http_port, read.bind_port, read.health_port) == ("auth", 2, 3, 4)
     assert (read.seeds, result.warnings) == (("b:1",), ())
