@@ -26,6 +26,7 @@ pytestmark = pytest.mark.long
 _MESSAGES = "/v1/topics/t/messages"
 _DELETE_RECORDS = 21
 _OFFSET_OUT_OF_RANGE = 1
+_UNKNOWN_TOPIC_OR_PARTITION = 3
 _ALLOWED_STATUSES = {200, 201, 202, 204, 503, 504}
 _WEBSOCKET_HEADERS = {
     "Connection": "Upgrade",
@@ -210,3 +211,19 @@ def test_objects_that_the_successor_created_are_not_reported_missing(cluster):
     until_settled(cluster)
     for node, kind in itertools.product(cluster, bodies):
         assert _send(node, "GET", f"/v1/{kind}/unknown", None).status_code == 404
+
+
+@pytest.mark.no_failover
+def test_metadata_for_unknown_topics_does_not_write_to_the_raft_log(cluster):
+    names = [f"unknown-{number}" for number in range(20)]
+    journal = cluster[0].directory / "raft/journal"
+
+    def is_served_without_a_write():
+        before = journal.read_bytes()
+        topics = wire.metadata(*names, allow_auto_topic_creation=False).topics
+        codes = {topic.error_code for topic in topics}
+        return codes == {_UNKNOWN_TOPIC_OR_PARTITION} and journal.read_bytes() == before
+
+    with Wire(int(cluster[0].settings["SPRAWL_KAFKA_PORT"])) as wire:
+        # The cluster may still be committing changes of its own.
+        until(is_served_without_a_write)

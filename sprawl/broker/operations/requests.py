@@ -256,6 +256,8 @@ class Operation(Struct, Generic[Result], array_like=True, frozen=True):
     """A write needs a quorum, and is not retried once it may have reached the leader."""
     is_delivery: ClassVar[bool] = False
     """Whether the slot is that of a subscription, a consumer group or a schedule."""
+    allows_stale_errors: ClassVar[bool] = False
+    """Whether a missing or conflicting object is reported without a Raft barrier."""
     feature_level: ClassVar[int] = 0
     """The level that every member must have before the operation is sent to a peer."""
 
@@ -268,6 +270,8 @@ class Operation(Struct, Generic[Result], array_like=True, frozen=True):
 class DescribeTopic(Operation[TopicDescription], tag=1, frozen=True):
     """Describe a topic as the leader of ``partition`` sees it."""
 
+    # Kafka clients poll for unknown topics, and every auto-creation starts with a miss.
+    allows_stale_errors: ClassVar[bool] = True
     topic: str
     partition: _Partition = 0
 

@@ -111,7 +111,7 @@ class OperationRouter:
             try:
                 return await self._execute(operation, request.caller)
             except SprawlError as error:
-                if depends_on_replicated_state(error):
+                if depends_on_replicated_state(error) and not operation.allows_stale_errors:
                     await confirm_slot_table(self._node_view, self._peers, cluster.table_epoch)
                 raise
         # The caller may have chosen the operation before this node knew all members.
