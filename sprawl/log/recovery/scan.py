@@ -14,12 +14,13 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl.errors import LogDamaged
+from sprawl.log.checkpoint.dropped_partitions import removal_transactions
 from sprawl.log.checkpoint.records import (
     cleaned_windows,
     subscriptions_end,
 )
 from sprawl.log.index.builder import rebuild_index
-from sprawl.log.index.floors import finish_drop, load_floors
+from sprawl.log.index.floors import DROPPING_STATE, finish_drop, load_floors
 from sprawl.log.index.windows import Window, verify_index, window_of
 from sprawl.log.recovery.lost_entries import (
     forced_seal_lsn,
@@ -92,6 +93,17 @@ def read_layout(store: LogStore) -> LogLayout:
     ranges = [(start, end) for start, end, _ in (*index.unindexed, (index.end_lsn, end_lsn, ""))]
     unindexed = [(start, end) for start, end in ranges if start < end]
     return LogLayout(index.windows, unindexed, index.end_lsn, end_lsn)
+
+
+def remove_dropped_slots(store: LogStore) -> None:
+    """Finish an interrupted drop in the indexes and the deduplication checkpoints.
+
+    Both can have gigabytes, so this uses many transactions. Raises LogDamaged.
+    """
+    if store.state.get(DROPPING_STATE) is not None:
+        finish_drop(store, _read_index(store).windows, ())
+    for changes in removal_transactions(store.state):
+        store.state.put(*changes)
 
 
 def scan_log(store: LogStore, boots: BootHistory) -> ScannedLog:

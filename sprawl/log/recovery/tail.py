@@ -14,8 +14,8 @@ from typing import Final
 
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, StartError
 from sprawl.limits import LOG_RESERVE_BYTES
-from sprawl.log.checkpoint.dropped_partitions import removal_transactions
 from sprawl.log.recovery.lost_entries import known_corruption
+from sprawl.log.recovery.scan import remove_dropped_slots
 from sprawl.log.store.boot_records import BootHistory, clean_shutdown_lsn, last_boot_number
 from sprawl.log.store.journal import JOURNAL_NAME, Journal, Record, make_journal, records_to_replay
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
@@ -36,9 +36,8 @@ def recovering(store: LogStore, boots: BootHistory) -> Iterator[Journal]:
     recovery.delete_spares()
     # The disk may be full, and startup has to write. The committer restores the reserve.
     store.reserve.release()
-    # These only finish a committed drop, and can be too large for one transaction.
-    for changes in removal_transactions(store.state):
-        store.state.put(*changes)
+    # This only finishes a committed drop, and can be too large for one transaction.
+    remove_dropped_slots(store)
     with store.environment.single_transaction("recovering the log"):
         try:
             records = list(journal.records())

@@ -12,9 +12,10 @@ from sprawl._native import build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
 from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
+from sprawl.log.index.floors import DROPPING_STATE, floor_states
 from sprawl.log.recovery.lost_entries import corruption_state
 from sprawl.log.recovery.scan import corrupt_ranges, scan_log
-from sprawl.log.recovery.tail import open_journal
+from sprawl.log.recovery.tail import open_journal, recovering
 from sprawl.log.store.boot_records import BootHistory, boot_state
 from sprawl.log.store.files.layout import ExtentKind, file_name
 from sprawl.log.store.journal import JOURNAL_NAME
@@ -357,3 +358,12 @@ def test_journal_records_after_a_clean_shutdown_are_rejected(storage: Storage) -
     assert "has records after the clean shutdown" in startup_error(
         storage.crash(), BootHistory(2, 1, was_clean=True)
     )
+
+
+def test_an_interrupted_drop_is_finished_before_the_recovery_transaction(storage: Storage) -> None:
+    storage.store.state.put(floor_states([0], 0))
+    with (
+        LogStore(storage.crash(), disk_bytes_max=0, is_new=False, clock=SystemClock()) as store,
+        recovering(store, CRASHED),
+    ):
+        assert store.state.get(DROPPING_STATE) is None
