@@ -76,9 +76,9 @@ class Traffic:
 
         node = self._nodes[-1]
         self._until(lambda: self._delivered == self._published.keys())
-        self._until(lambda: self._consumed == set(self._produced.items()))
         ends = {partition: offset + 1 for partition, offset in sorted(self._produced.values())}
         self._until(lambda: committed_offsets(self._brokers, "readers", "events") == ends)
+        assert self._consumed == set(self._produced.items())
         self._until(lambda: call(node, "GET", "/v1/subscriptions/work")["backlog"] == 0)
         poison = sorted(filter(_is_poison, self._published))
         self._until(lambda: len(read(node, "work.dead")[0]) >= len(poison))
@@ -164,6 +164,7 @@ class Traffic:
             "session.timeout.ms": 10_000,
             "log_level": 2,
         }
+        ends = Counter()
         with closing(Consumer(config)) as consumer:
             consumer.subscribe(["events"])
             while not self._stop.is_set():
@@ -171,6 +172,8 @@ class Traffic:
                     if message.error() is None:
                         position = partition, offset = message.partition(), message.offset()
                         assert offset >= self._committed.get(partition, 0), "a commit was lost"
+                        assert offset <= ends[partition], f"{position} follows {ends}"
+                        ends[partition] = max(ends[partition], offset + 1)
                         self._consumed.add((message.value().decode(), position))
                 # A commit fails if nothing is new, or during a rebalance.
                 with suppress(KafkaException):
