@@ -146,11 +146,14 @@ async def _place_partitions(call: Call, topics: Mapping[str, _Topic]) -> dict[st
     views = dict(zip(used, call.node.view.cluster.slots(used), strict=True))
     placements = {slot: _partition_replica_fields(view, live) for slot, view in views.items()}
     lowered = set(kafka_topics_with_lowered_epochs(call.node.engine))
+    # Version 0.2.0 reports -1, and librdkafka can skip records if that alternates with an epoch.
+    is_upgrading = call.node.view.cluster.is_upgrading
     described: dict[str, Fields] = {}
     async for name, topic in paced(topics.items()):
         partitions = []
+        omits_epoch = is_upgrading or name in lowered
         for at, slot in enumerate(slots[name]):
-            epoch = -1 if name in lowered else leader_epoch(topic.created_ns, views[slot].epoch)
+            epoch = -1 if omits_epoch else leader_epoch(topic.created_ns, views[slot].epoch)
             partitions.append(placements[slot] | {"partition_index": at, "leader_epoch": epoch})
         described[name] = {"name": name, "topic_id": topic.uuid, "partitions": partitions}
     return described
