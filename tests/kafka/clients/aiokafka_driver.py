@@ -24,7 +24,12 @@ async def produce(brokers, topic, codec, *flags):
 
 async def consume(brokers, topic, group, count):
     async with AIOKafkaConsumer(
-        topic, bootstrap_servers=brokers, group_id=group, auto_offset_reset="earliest"
+        topic,
+        bootstrap_servers=brokers,
+        group_id=group,
+        auto_offset_reset="earliest",
+        # aiokafka does not refresh its metadata if an offset reset gets NOT_LEADER_OR_FOLLOWER.
+        metadata_max_age_ms=60_000,
     ) as consumer:
         for _ in range(int(count)):
             message = await consumer.getone()
