@@ -98,7 +98,10 @@ def test_credentials_are_never_printed(tmp_path: Path) -> None:
 def test_restore_creates_a_directory_and_prints_the_recovery_point(tmp_path: Path) -> None:
     made = filled(tmp_path)
     done = tier("restore", "--from", made.url, "--bindPort", "7999", "-o", "json", cwd=tmp_path)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    # Like the builds of earlier releases, these have no transaction index.
+    (warning,) = done.stderr.splitlines()
+    assert warning.startswith("warning: transactions, if any, may be partially restored")
     found = json.loads(done.stdout)
     assert found["recovery_point"] == "2023-11-17T03:01:20.123456789Z"
     assert (found["directory"], found["records"], found["topics"]) == ("./data/7999", 36, 2)
