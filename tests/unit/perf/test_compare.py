@@ -206,7 +206,9 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
             continue
         if budget.row in figures:
             _, unit, _ = figures[budget.row]
-            assert (budget.against, budget.unit) == (None, unit), budget
+            assert budget.against is None, budget
+            # A row's unit is that of its main value.
+            assert budget.unit == unit or budget.metric != "value", budget
             continue
         assert budget.against is None or budget.against in ROWS[budget.row].loads, budget
         assert budget.unit in ("", ROWS[budget.row].unit), budget
