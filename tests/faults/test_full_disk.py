@@ -34,8 +34,13 @@ def until_full(workload: Workload) -> None:
 
 
 def assert_reads_go_on(node: NodeProcess) -> None:
-    read = httpx.get(f"{node.url}/v1/topics/faults-0/messages?partition=0&limit=10", timeout=60)
-    assert read.status_code == 200 and len(read.json()["messages"]) == 10
+    """Read ten messages. A response from disk ends with its page, so it can have fewer."""
+    count, start = 0, "earliest"
+    while count < 10:
+        query = {"partition": 0, "limit": 10, "from": start}
+        read = httpx.get(f"{node.url}/v1/topics/faults-0/messages", params=query, timeout=60)
+        assert read.status_code == 200 and read.json()["messages"], read.text
+        count, start = count + len(read.json()["messages"]), f"cursor:{read.json()['cursor']}"
 
 
 @pytest.mark.parametrize("leave_bytes", [0, 4 << 20], ids=["at-once", "gradually"])
