@@ -35,6 +35,11 @@ _CONCURRENCY_MAX: Final = 8
 _PROGRESS_POLL_S: Final = 2.0
 
 
+def _is_concurrent_change(error: Exception) -> bool:
+    """Return True if a request failed because a resource was changed or deleted during the pass."""
+    return isinstance(error, ApiError) and error.status.code in (404, 409)
+
+
 class _Controller:
     def __init__(self, client: AsyncClient, http: aiohttp.ClientSession, resync_s: float) -> None:
         self._client: Final = client
@@ -70,9 +75,12 @@ class _Controller:
             try:
                 async with self._semaphores_by_kind[kind]:
                     delay_s = await self._reconcile(kube, kind, name)
-            except Exception:  # noqa: BLE001 # the loop must outlive any failure
-                _log.exception("Failed to reconcile %s %s/%s; retrying", kind, namespace, name)
-                delay_s = self._resync_s
+            except Exception as error:  # noqa: BLE001 # the loop must outlive any failure
+                if _is_concurrent_change(error):
+                    delay_s = min(self._resync_s, _PROGRESS_POLL_S)
+                else:
+                    _log.exception("Failed to reconcile %s %s/%s; retrying", kind, namespace, name)
+                    delay_s = self._resync_s
             if delay_s is None and not wake.is_set():
                 del self._loops[kind, namespace, name]
                 return
@@ -88,9 +96,8 @@ class _Controller:
         try:
             is_done = await _RECONCILERS[kind](kube, self._http, resource)
         except (ReconcileError, ApiError) as error:
-            if isinstance(error, ApiError) and error.status.code in (404, 409):
-                # A resource changed during this pass.
-                return _PROGRESS_POLL_S
+            if _is_concurrent_change(error):
+                raise
             reason = error.reason if isinstance(error, ReconcileError) else "KubernetesError"
             failed = Condition(
                 "Ready", holds=False, reason=reason, message=str(error), is_warning=True
