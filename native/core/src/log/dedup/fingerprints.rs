@@ -12,7 +12,7 @@ const GROUP_BITS: u32 = 12;
 const BUCKET_BITS: u32 = 16;
 const REMAINDER_BITS: u32 = 28;
 /// A full bucket grows by this fraction of its length, plus [`SPARE_MIN`] entries.
-const SPARE_SHARE: usize = 16;
+const SPARE_SHARE: usize = 32;
 const SPARE_MIN: usize = 4;
 
 /// The remainder of a fingerprint above a group number, little-endian.

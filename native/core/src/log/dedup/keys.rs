@@ -1,6 +1,7 @@
 //! The table of the idempotency keys that are not indexed on disk yet.
 
-use hashbrown::{HashMap, HashSet, HashTable};
+use super::key_shard::{table_hash, Shard};
+use hashbrown::{HashMap, HashSet};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::hash::{BuildHasher, RandomState};
@@ -37,7 +38,7 @@ pub struct DedupEntry {
 /// Idempotency keys with their receipts, each kept until it is indexed on disk or expires.
 pub struct Keys {
     /// Sharded by one byte of the hash, because resizing a table blocks publishes.
-    tables: Box<[HashTable<DedupEntry>]>,
+    tables: Box<[Shard]>,
     count: usize,
     /// Min-heap of (expiry, table hash). Windows differ by topic, so insertion order is not expiry
     /// order. It also has stale items, of keys that were removed or extended.
@@ -48,13 +49,6 @@ pub struct Keys {
     seed: u64,
 }
 
-/// Mixes both halves of a key with the secret seed into a table hash.
-#[allow(clippy::cast_possible_truncation)] // the halves of a product
-fn table_hash(seed: u64, key: u128) -> u64 {
-    let product = u128::from(key as u64 ^ seed) * u128::from((key >> 64) as u64 ^ seed.rotate_left(32));
-    product as u64 ^ (product >> 64) as u64
-}
-
 /// Selects a shard, using hash bits that the table itself does not use.
 fn table_of(hash: u64) -> usize {
     usize::from(hash.to_be_bytes()[3])
@@ -62,8 +56,8 @@ fn table_of(hash: u64) -> usize {
 
 impl Keys {
     pub(super) fn new() -> Self {
-        let tables = vec![HashTable::new(); TABLES_COUNT].into_boxed_slice();
         let seed = RandomState::new().hash_one(0);
+        let tables = vec![Shard::new(seed); TABLES_COUNT].into_boxed_slice();
         Self { tables, count: 0, by_end: BinaryHeap::new(), counts: HashMap::new(), seed }
     }
 
@@ -74,7 +68,7 @@ impl Keys {
 
     /// Returns the allocated bytes.
     pub(super) fn bytes(&self) -> usize {
-        let tables: usize = self.tables.iter().map(HashTable::allocation_size).sum();
+        let tables: usize = self.tables.iter().map(Shard::bytes).sum();
         tables + self.by_end.capacity() * size_of::<(i64, u64)>()
     }
 
@@ -108,10 +102,9 @@ impl Keys {
 
     /// Inserts a key that has no unexpired entry in its partition.
     pub fn insert(&mut self, entry: DedupEntry) {
-        let seed = self.seed;
-        let hash = table_hash(seed, entry.key);
+        let hash = table_hash(self.seed, entry.key);
         self.by_end.push(Reverse((entry.until_ns, hash)));
-        self.tables[table_of(hash)].insert_unique(hash, entry, |e| table_hash(seed, e.key));
+        self.tables[table_of(hash)].insert(hash, entry);
         self.count += 1;
         *self.counts.entry(entry.topic_id).or_default() += 1;
     }
@@ -138,24 +131,21 @@ impl Keys {
         let is_same = |e: &DedupEntry| e.key == key && e.handle == handle && e.offset == offset;
         let removed = self.take(table_hash(self.seed, key), is_same)?;
         if self.by_end.len() > STALE_FACTOR * self.count + TABLES_COUNT {
-            let seed = self.seed;
-            for table in &mut self.tables {
-                table.shrink_to(2 * table.len(), |e| table_hash(seed, e.key));
-            }
+            self.tables.iter_mut().for_each(Shard::shrink);
             self.rebuild_heap();
         }
         Some(removed)
     }
 
     fn take(&mut self, hash: u64, is_same: impl Fn(&DedupEntry) -> bool) -> Option<DedupEntry> {
-        let (entry, _) = self.tables[table_of(hash)].find_entry(hash, is_same).ok()?.remove();
+        let entry = self.tables[table_of(hash)].remove(hash, is_same)?;
         self.count -= 1;
         super::subtract(&mut self.counts, entry.topic_id, 1);
         Some(entry)
     }
 
     fn rebuild_heap(&mut self) {
-        let entries = self.tables.iter().flatten();
+        let entries = self.tables.iter().flat_map(Shard::entries);
         self.by_end = entries.map(|e| Reverse((e.until_ns, table_hash(self.seed, e.key)))).collect();
     }
 
@@ -163,7 +153,7 @@ impl Keys {
     /// `start_ns..end_ns`.
     pub fn extend_by_downtime(&mut self, start_ns: i64, end_ns: i64) {
         self.retain(|entry| entry.until_ns > start_ns);
-        for entry in self.tables.iter_mut().flatten() {
+        for entry in self.tables.iter_mut().flat_map(Shard::entries_mut) {
             entry.until_ns = entry.until_ns.saturating_add((end_ns - start_ns).max(0));
         }
         self.rebuild_heap();
@@ -172,7 +162,7 @@ impl Keys {
     /// Extends the keys of the given topics to their new deduplication windows. `until_ns` maps an
     /// append time and a window in seconds to the expiry time. Never shortens an entry.
     pub(super) fn extend(&mut self, windows_s: &HashMap<u64, u64>, until_ns: impl Fn(i64, u64) -> i64) {
-        for entry in self.tables.iter_mut().flatten() {
+        for entry in self.tables.iter_mut().flat_map(Shard::entries_mut) {
             let Some(&window_s) = windows_s.get(&entry.topic_id) else { continue };
             let later_ns = until_ns(entry.append_ms * 1_000_000, window_s);
             if later_ns > entry.until_ns {
@@ -191,7 +181,9 @@ impl Keys {
 
     fn retain(&mut self, stays: impl Fn(&DedupEntry) -> bool) {
         for table in &mut self.tables {
-            for entry in table.extract_if(|entry| !stays(entry)) {
+            let removed: Vec<_> = table.entries().iter().filter(|entry| !stays(entry)).copied().collect();
+            for entry in removed {
+                table.remove(table_hash(self.seed, entry.key), |other| *other == entry);
                 self.count -= 1;
                 super::subtract(&mut self.counts, entry.topic_id, 1);
             }

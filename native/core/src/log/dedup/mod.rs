@@ -7,6 +7,7 @@
 
 mod fingerprints;
 pub(super) mod indexed;
+mod key_shard;
 pub(super) mod keys;
 pub(super) mod lookups;
 pub(super) mod producer_eviction;
