@@ -104,6 +104,7 @@ class Context:
         )
         position = receipt["partition"], receipt["offset"]
         message = Message(receipt["id"], payload, topic, *position, key, delay_s, reply_to=reply_to)
+        message.has_idempotency_key = True
         message.removable_by = "ttl" if ttl_s else None
         self.model.publish(message)
         self.log(f"{message} to {topic.name} {headers}")

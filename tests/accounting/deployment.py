@@ -25,6 +25,7 @@ class Deployment:
                 "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
                 "SPRAWL_S3_ENDPOINT": f"file://{bucket}",
             }
+        self._factory, self._settings = nodes, settings
         self.has_bucket = bucket is not None
         self.is_cluster = count > 1
         # A cluster keeps its local data for ten minutes before it compacts or drops it. The variant
@@ -48,6 +49,10 @@ class Deployment:
 
     def close(self) -> None:
         self._http.close()
+
+    def make_separate_node(self, name: str) -> NodeProcess:
+        """Return a stopped node with the same settings, outside the cluster."""
+        return self._factory.make(name, **self._settings)
 
     def stop(self, node: NodeProcess, *, is_graceful: bool) -> None:
         if not is_graceful:

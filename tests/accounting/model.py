@@ -44,6 +44,7 @@ class Message:
     key: str | None = None
     delay_s: float = 0
     removable_by: Cause | None = None
+    has_idempotency_key: bool = False
     removed_by: Cause | None = None
     reply_to: str | None = None
     """The header that makes it a request."""

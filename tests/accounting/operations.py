@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from sprawl.client.replies import ReplyAddress
+from tests.accounting.backups import check_backup
 from tests.accounting.context import TOPIC_CONFIGS, VERBS, Context, NotApplicable
 from tests.accounting.deployment import DEADLINE_S
 from tests.accounting.model import DeadLetter, Delivery, Message, Subscription, Topic, Violation
@@ -175,7 +176,9 @@ def cancel(context: Context) -> None:
         one for topic in model.live_topics for one in topic.readable if not one.removable_by
     ]
     for message in context.choose_some(messages)[:4]:
-        found = context.deployment.call("POST", f"/v1/messages/{message.id}:cancel")
+        # Every other message that has its own idempotency key is cancelled by that key.
+        name = message.payload if message.has_idempotency_key and message.offset % 2 else message.id
+        found = context.deployment.call("POST", f"/v1/messages/{name}:cancel")
         results = {one["name"]: one["result"] for one in found["subscriptions"]}
         context.log(f"{message}: {results}")
         model.observe_slot_epoch(context.deployment.epoch())
@@ -465,6 +468,13 @@ def _move(context: Context, topic: Topic, tier: str) -> None:
         # An upload that takes longer overlaps with the next steps, which is valid too.
         with suppress(Violation):
             context.wait_until("the upload ends", is_moved, seconds=5)
+
+
+@operation(1)
+def back_up(context: Context) -> None:
+    if context.deployment.stopped:
+        raise NotApplicable
+    check_backup(context)
 
 
 # Faults
