@@ -564,13 +564,13 @@ HTTP_TRANSACTION_KEYS_MAX: Final = 16_000_000
 HTTP_TRANSACTION_RECEIPTS_BYTES_MAX: Final = 2 * GIB
 # The same limit on a node without a disk tier, which keeps them in memory.
 HTTP_TRANSACTION_RECEIPTS_MEMORY_BYTES_MAX: Final = 256 * MIB
-# Bytes of a cluster's newest receipts of HTTP transactions that a restore from the bucket gets.
-BUCKET_TRANSACTION_RECEIPTS_BYTES_MAX: Final = 8 * MIB
+# Offsets that transactions commit on a node, after which their messages are uploaded early.
+OFFSET_HISTORY_UPLOAD_RECORDS: Final = 250_000
 # Age at which an open transaction is reported as a problem of the cluster.
 TRANSACTION_AGE_WARN_S: Final = 120
 # Open transactions that each node contributes to a list.
 TRANSACTIONS_LISTED_MAX: Final = 1_000
-# Age from which an open transaction is aborted if it keeps a nearly full log from freeing space.
+# Age from which an open transaction is left out of uploads, and aborted if it fills the log.
 TRANSACTION_BLOCKING_S_MAX: Final = 5
 # Time for which a backup may delay a transaction's commit; after that, the backup starts over.
 BACKUP_COMMIT_DELAY_S_MAX: Final = 5

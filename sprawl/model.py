@@ -26,6 +26,13 @@ RECEIPT_INDEX_KIND: Final = b"I"
 RECEIPTS_KIND: Final = b"R"
 """The types of the ``$sys.subscriptions`` records that deduplicate HTTP transactions."""
 
+COMMITTED_OFFSET_KINDS: Final = (b"d", b"x", b"i", b"n", b"o")
+"""The types of the records that make up a group's offset. The offset itself comes last."""
+OFFSET_HISTORY_KIND: Final = b"U"
+"""The type of the records with the offsets that transactions have replaced."""
+DISK_ONLY_KINDS: Final = (RECEIPTS_KIND, OFFSET_HISTORY_KIND)
+"""The types of the records that a slot's leader does not load."""
+
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
 

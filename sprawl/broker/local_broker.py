@@ -137,7 +137,8 @@ class LocalBroker:
             spawn,
         )
         if tiers.cloud is not None:
-            tiers.cloud.track_markers(lambda: self.transactions.participant.markers_count)
+            self.transactions.participant.keeps_offset_history = True
+            tiers.cloud.track_transactions(self.transactions.count_writes)
         if tiers.backups is not None:
             tiers.backups.leader.commit_gate = self.transactions.coordinator.commit_gate
         self.atomic_publisher: Final = AtomicPublisher(
@@ -261,14 +262,7 @@ class LocalBroker:
         principal = None if caller is None else caller.principal
         result: object = None
         if isinstance(operation, requests.CoordinatorOperation | requests.WriteMarkers):
-            outcome = await self.transactions.execute(operation)
-            if (
-                self._revocations
-                and isinstance(operation, requests.VerifyParticipants)
-                and not outcome
-            ):
-                self._revocations.record_writer(operation.producer, operation.principal)
-            return outcome
+            return await self.transactions.execute(operation)
         match operation:
             case requests.DescribeTopic(topic):
                 result = describe_topic(find_topic(self.engine, topic), self.view.cluster)

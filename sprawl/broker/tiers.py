@@ -6,7 +6,7 @@ from typing import Final, NamedTuple, Protocol
 from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
 from sprawl.cloud.pressure.throttle import PublishThrottle
-from sprawl.cloud.stats import CloudStats
+from sprawl.cloud.stats import CloudStats, TransactionWrites
 from sprawl.log.stats import DiskStats
 from sprawl.native_types import PartitionTransaction
 
@@ -43,8 +43,8 @@ class Cloud(Protocol):
     async def check_store(self) -> str:
         """Probe the object store. Return the failure reason, or an empty string if it works."""
 
-    def track_markers(self, count: Callable[[], int]) -> None:
-        """Set the function that counts the transaction markers that this node has appended."""
+    def track_transactions(self, writes: Callable[[], TransactionWrites]) -> None:
+        """Set the function that counts what transactions have appended on this node."""
 
     async def fork(self) -> None:
         """Start moving the cloud tier to a new bucket prefix after it was fenced from its own."""

@@ -1,16 +1,43 @@
 """Statistics of the cloud tier. Collecting them never blocks."""
 
+from collections import Counter
 from collections.abc import Sequence
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct
 
 from sprawl.log.index.corruption import CorruptRange
+from sprawl.native_types import PartitionTransaction
 
 NON_ATOMIC_FENCING: Final = (
     "bucket fencing is not atomic, because the object store does not support conditional writes "
     "(If-None-Match); never run a copy of this cluster against the same bucket"
 )
+_TRANSACTIONS_NAMED_MAX: Final = 5
+
+
+def describe_blocked_uploads(transactions: Sequence[PartitionTransaction]) -> str:
+    """Describe the transactions that block uploads without naming a client, or return ""."""
+    if not (counts := Counter(one.producer_id for one in transactions)):
+        return ""
+    named = [
+        f"the transaction of producer {producer_id} is open and blocks the upload of {count} "
+        + ("partition" if count == 1 else "partitions")
+        for producer_id, count in islice(counts.items(), _TRANSACTIONS_NAMED_MAX)
+    ]
+    more = len(counts) - len(named)
+    return "; ".join(named) + (f"; and {more} more" if more else "")
+
+
+class TransactionWrites(Struct, frozen=True):
+    """What transactions have appended to the slots that this node leads, since startup."""
+
+    markers: int = 0
+    records: int = 0
+    """Claims and commit decisions."""
+    offsets: int = 0
+    """Records of the offset history."""
 
 
 class CloudStats(Struct, frozen=True, kw_only=True):
@@ -46,6 +73,7 @@ class CloudStats(Struct, frozen=True, kw_only=True):
     corrupt_count: int
     throttled_s: float = 0.0
     publish_rate_limit: int = 0
+    blocking_transactions: Sequence[PartitionTransaction] = ()
     is_fenced: bool = False
     is_forking: bool = False
     fork_status: str = ""
@@ -53,12 +81,14 @@ class CloudStats(Struct, frozen=True, kw_only=True):
 
     @property
     def state(self) -> str:
-        """One of ``ok``, ``degraded``, ``fenced`` and ``forking``."""
+        """One of ``ok``, ``blocked``, ``degraded``, ``fenced`` and ``forking``."""
         if self.is_forking:
             return "forking"
         if self.is_fenced:
             return "fenced"
-        return "degraded" if self.is_degraded else "ok"
+        if self.is_degraded:
+            return "degraded"
+        return "blocked" if self.blocking_transactions else "ok"
 
     def counters(self) -> dict[str, int]:
         """Return the counters by their names in ``metrics.registry``."""

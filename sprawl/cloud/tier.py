@@ -14,7 +14,7 @@ See docs/design/cloud.md.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -27,7 +27,9 @@ from sprawl.cloud.cleanup.revisions import Revisions
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.metadata import METADATA_KEY
 from sprawl.cloud.commit.metadata_writer import MetadataWriter
+from sprawl.cloud.commit.receipt_uploader import ReceiptUploader
 from sprawl.cloud.commit.recorder import Recorder
+from sprawl.cloud.commit.recovery_point import RecoveryPoint
 from sprawl.cloud.commit.slot_leaders import RETRY_INTERVAL_S
 from sprawl.cloud.commit.slot_service import SlotService
 from sprawl.cloud.commit.transaction_scans import TransactionScanner
@@ -37,6 +39,7 @@ from sprawl.cloud.connection.fencing_driver import Fencing
 from sprawl.cloud.connection.outage import OutageMonitor
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan import planner as plan
+from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.planner import UploadPlanner
@@ -45,7 +48,7 @@ from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.pressure.throttle import PublishThrottle
 from sprawl.cloud.read.hidden_rows import load_hidden_ranges
 from sprawl.cloud.read.reader import CloudReader
-from sprawl.cloud.stats import CloudStats
+from sprawl.cloud.stats import CloudStats, TransactionWrites, describe_blocked_uploads
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
@@ -128,14 +131,24 @@ class CloudTier:
         self._scheduler: Final = Scheduler(self._planner, log.now_ns)
         self.binding: Final = BucketBinding(remote, catalogue, disk, peers)
         self._transaction_scanner: Final = TransactionScanner(log, window_queries)
+        self._prefix: Final = Prefix(remote, cluster_prefix(cluster_id))
+        manifests = ManifestLog(log)
+        self.receipts: Final[ReceiptUploader] = ReceiptUploader(
+            log, manifests, self._prefix, self._history_if_owner
+        )
+        self._recovery_point: Final = RecoveryPoint(
+            log,
+            self._transaction_scanner,
+            notify=self._scheduler.notify,
+            flush_receipts=self.receipts.flush,
+        )
         self.slots: Final = SlotService(
             log,
-            ManifestLog(log),
+            manifests,
             has_metadata=membership.has_metadata,
-            transactions=self._transaction_scanner,
+            recovery_point=self._recovery_point,
             window_queries=window_queries,
         )
-        self._prefix: Final = Prefix(remote, cluster_prefix(cluster_id))
         self.recorder: Final[Recorder] = Recorder(
             log,
             prefix=self._prefix,
@@ -183,8 +196,10 @@ class CloudTier:
         self._coordinator_client: Final[CoordinatorClient] = CoordinatorClient(
             self.recorder, self.fencing, peers
         )
+        self._deferred_slots: Final = DeferredSlots(log, window_queries)
         self._window_tracker: Final = WindowTracker(
             log,
+            deferred=self._deferred_slots,
             planner=self._planner,
             leads_any_slot=lambda: bool(engine.led_slots()),
             # Waiting for the other nodes can take arbitrarily long.
@@ -209,7 +224,11 @@ class CloudTier:
             cpu_share=lambda: self.upload_cpu_share,
         )
         self._upload_steps: Final = UploadSteps(
-            log, session=self.session, builder=self._builder, coordinator=self._coordinator_client
+            log,
+            session=self.session,
+            builder=self._builder,
+            deferred=self._deferred_slots,
+            coordinator=self._coordinator_client,
         )
         self.revisions: Final = Revisions(
             self.recorder, engine, owner_epoch=self._epoch_if_may_write, now_ns=log.now_ns
@@ -222,6 +241,7 @@ class CloudTier:
             session=self.session,
             tracker=self._window_tracker,
             steps=self._upload_steps,
+            deferred=self._deferred_slots,
             coordinator=self._coordinator_client,
             early_uploader=self.early_uploader,
             janitor=self.janitor,
@@ -344,9 +364,9 @@ class CloudTier:
         # The other leaders have checkpointed their subscriptions now.
         self._metadata_writer.request()
 
-    def track_markers(self, count: Callable[[], int]) -> None:
-        """Set the function that counts the transaction markers that this node has appended."""
-        self._transaction_scanner.markers_count = count
+    def track_transactions(self, writes: Callable[[], TransactionWrites]) -> None:
+        """Set the function that counts what transactions have appended on this node."""
+        self._transaction_scanner.writes = writes
 
     def pause_commits(self) -> AbstractAsyncContextManager[None]:
         """On the coordinator, return a context in which each build is in all of its slots or none."""
@@ -400,6 +420,7 @@ class CloudTier:
             uploaded_bytes=self._upload_steps.uploaded_bytes,
             throttled_s=self.throttle.throttled_s,
             publish_rate_limit=self.throttle.bytes_per_s,
+            blocking_transactions=self._deferred_slots.blocking_transactions,
             waiting_windows=len(waiting),
             lag_s=max(0, now_ns - waiting[0].newest_ns) / SECOND_NS if waiting else 0.0,
             reads=stats.reads,
@@ -412,11 +433,15 @@ class CloudTier:
         )
 
     def fault(self) -> tuple[str, str]:
-        """Return ``fenced``, ``unreachable`` or ``failing`` and the error, or two empty strings."""
+        """Return ``fenced``, ``unreachable``, ``failing`` or ``blocked`` and the cause, or empty strings."""
         if reason := self._ownership.fence_reason:
             return "fenced", reason
         if self._health.error is None:
-            return "", ""
+            # Each leader reports its own partitions.
+            blocking = self._deferred_slots.blocking_transactions
+            led = set(self._engine.transactions.open_transactions()) if blocking else set()
+            reason = describe_blocked_uploads([one for one in blocking if one in led])
+            return "blocked" if reason else "", reason
         return "failing" if self.session.is_connected else "unreachable", self._health.error
 
     async def _run_after_bucket_agreed(self) -> None:
@@ -433,6 +458,8 @@ class CloudTier:
             self._resolve_permits(),
             self.early_uploader.run(),
             self._metadata_writer.run(),
+            self._recovery_point.run(),
+            self.receipts.run(),
             self.fencing.run(),
             self._probe_bucket(),
         )
@@ -467,6 +494,15 @@ class CloudTier:
 
     def _owns_bucket(self) -> bool:
         return self.session.is_bound() and self._ownership.is_owner
+
+    async def _history_if_owner(self) -> str:
+        """Return the history id if this cluster owns the bucket, or else ""."""
+        if self._disk.is_replica and self.session.is_connected and not self._owns_bucket():
+            # A node that has just joined or started may not have checked yet.
+            with suppress(SprawlError):
+                await self.session.check_connection()
+                await self.fencing.sync()
+        return self.session.history if self._owns_bucket() else ""
 
     def _epoch_if_may_write(self) -> int | None:
         """Return the coordinator epoch if this node has caught up and owns the bucket."""

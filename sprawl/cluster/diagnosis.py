@@ -82,6 +82,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
             "or run: sprawlctl transaction abort ID"
         ),
     ),
+    "uploads_blocked": (
+        "warning",
+        "Wait for the transaction to end, or run: sprawlctl transaction abort ID",
+    ),
     "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
     "limit_nearly_reached": ("warning", "{remedy}"),
 }
@@ -96,6 +100,7 @@ _DISK_STATES: Final = {
 _BUCKET_STATES: Final = {
     "unreachable": "bucket_unreachable",
     "fenced": "bucket_fenced",
+    "blocked": "uploads_blocked",
     "failing": "uploads_failing",
 }
 

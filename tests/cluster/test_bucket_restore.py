@@ -6,7 +6,9 @@ import signal
 import httpx
 import pytest
 
+from sprawl._native import state_entries
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
+from sprawl.cloud.store.layout import RECEIPTS_PREFIX, unpack_values
 from sprawl.model import RECEIPTS_KIND
 from tests.cluster.uploads import move, request_move, restore
 from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable, store
@@ -16,6 +18,7 @@ from tests.support.cloud.credentials_server import credentials_server, restricte
 from tests.support.cloud.queries import settings_of
 from tests.support.cloud.tier import minio_place, restored, to_cloud
 from tests.support.cloud.tier import settings_of as s3_settings
+from tests.support.cloud.transactions import until_uploaded
 from tests.support.nodes.cluster import until_all_vote
 from tests.support.nodes.process import READY_S
 from tests.support.nodes.sharded import start_sharded, until_settled
@@ -95,8 +98,10 @@ def test_retried_transactions_are_stored_once_after_a_restore(nodes, tmp_path, s
         return [{"topic": "a", "partition": number, "payload": key} for number in (0, 1)]
 
     def uploaded_receipts_count():
-        snapshots = [decode_metadata(path.read_bytes()) for path in objects.rglob(METADATA_KEY)]
-        return sum(key[3:4] == RECEIPTS_KIND for one in snapshots for key in one.subscriptions)
+        paths = objects.glob(f"*/sprawl/*/{RECEIPTS_PREFIX}*/[0-9]*")
+        values = [value for path in paths for value in unpack_values(path.read_bytes())]
+        names = {name for value in values for name, _ in state_entries(value)}
+        return sum(name[3:4] == RECEIPTS_KIND for name in names)
 
     def checkpoint(count):
         for one in members:
@@ -112,6 +117,7 @@ def test_retried_transactions_are_stored_once_after_a_restore(nodes, tmp_path, s
     call(node, "PUT", "topics/a", partitions=2)
     receipts = [commit(node, pair(key), key) for key in keys]
     move(node, objects, 2 * len(keys))
+    until_uploaded(objects, 2 * len(keys))
     commit(node, pair("lost"), "lost")
     until(lambda: checkpoint(len(keys) + 1), interval_s=1)
     for one in members:

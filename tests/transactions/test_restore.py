@@ -1,16 +1,14 @@
 """Transactions stay atomic across a restore from a backup or a bucket."""
 
-import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 
 import httpx
 import pytest
 from msgspec.structs import replace
 
-from sprawl._native import SegmentManifest, slot_of
-from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata, encode_metadata
+from sprawl._native import slot_of
+from sprawl.cloud.commit.metadata import METADATA_KEY, encode_metadata
 from sprawl.kafka.errors import ErrorCode
 from tests.support.api.backups import (
     create_backup,
@@ -21,35 +19,26 @@ from tests.support.api.backups import (
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.transactions import commit
 from tests.support.cloud.queries import settings_of
-from tests.support.kafka.nodes import KafkaNodes, kafka_port
+from tests.support.cloud.transactions import (
+    NO_OFFSET,
+    PARTITIONS,
+    SIZES,
+    nodes,
+    read_metadata,
+    request_upload,
+    restore_bucket,
+    start,
+    start_producer,
+    until_uploaded,
+)
+from tests.support.kafka.nodes import kafka_port
 from tests.support.kafka.transactions import Transactor
 from tests.support.kafka.wire import batches
-from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, until_settled
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
 
-PARTITIONS = range(6)
-NO_OFFSET = -1
-SIZES = [pytest.param(1, marks=pytest.mark.medium), pytest.param(4, marks=pytest.mark.long)]
-
-
-@pytest.fixture
-def nodes(tmp_path):
-    with closing(KafkaNodes(tmp_path, no_failover=True)) as started:
-        yield started
-
-
-def start(nodes, size, **settings):
-    cluster = (
-        start_sharded(nodes, size, **settings) if size > 1 else [nodes.start("n0", **settings)]
-    )
-    for topic in ("orders", "payments"):
-        call(cluster[0], "PUT", f"topics/{topic}", partitions=len(PARTITIONS), dedup_window_s=3600)
-    return cluster
-
-
-def start_producer(cluster, version):
-    return Transactor(map(kafka_port, cluster), version, timeout_s=600).started()
+__all__ = ["nodes"]
 
 
 def write_order(producer):
@@ -154,45 +143,6 @@ def test_stalled_backup_lets_a_commit_continue_and_starts_over(nodes, tmp_path, 
     node = restore_and_start(nodes.make("restored"), tmp_path / "backup")
     assert payloads(node, "orders") == ["order"]
     assert Transactor([kafka_port(node)]).offset(producer.name, "orders") == 1
-
-
-def request_upload(node):
-    sprawlctl("tier", "move", "orders", "--to", "cloud", "-n", node.url)
-
-
-def read_metadata(objects):
-    return decode_metadata(until(lambda: next(objects.rglob(METADATA_KEY), None)).read_bytes())
-
-
-def until_uploaded(objects, count):
-    """Wait until the bucket has ``count`` messages, and its metadata object covers them."""
-
-    def is_uploaded():
-        paths = objects.glob("*/sprawl/*/_sprawl/manifest/*/[0-9a-f]*")
-        manifests = [SegmentManifest(path.read_bytes()) for path in paths]
-        covers = read_metadata(objects).covers
-        return sum(one.records for one in manifests) == count and all(
-            covers.get(slot, -1) >= last
-            for one in manifests
-            for slot, _, _, last in one.covers
-            if dict(one.slots(1 << 16)).get(slot)
-        )
-
-    until(is_uploaded)
-
-
-def restore_bucket(nodes, name, cluster, objects, *options):
-    """Kill a cluster, and return a node that is restored from its bucket, and the summary."""
-    for running in cluster:
-        running.kill()
-    node = nodes.make(name, **settings_of(objects))
-    target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
-    done = ctl_tier(settings_of(objects), "restore", *target, *options)
-    assert done.returncode == 0, done.stderr
-    summary = json.loads(done.stdout)
-    assert ("warning" in done.stderr) == bool(summary["hidden_records"])
-    node.start()
-    return node, summary
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -300,20 +250,95 @@ def test_topic_change_is_restored_if_slots_without_messages_have_no_watermark(no
     assert ask(node, "/v1/topics/orders")["config"]["dedup_window_s"] == 1800
 
 
-@pytest.mark.long
-def test_transaction_that_only_one_leader_has_uploaded_is_hidden(nodes, tmp_path):
-    settings = settings_of(objects := tmp_path / "objects")
+def start_with_one_early_uploader(nodes, objects):
+    """Return a cluster whose first node uploads after two seconds, and a topic of each leader."""
     early = {"SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": "1", "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE": "2"}
-    first = nodes.start("n0", **settings, **early)
-    cluster = [first, *(nodes.start(f"n{n}", first, **settings) for n in range(1, 4))]
+    first = nodes.start("n0", **settings_of(objects), **early)
+    cluster = [first, *(nodes.start(f"n{n}", first, **settings_of(objects)) for n in range(1, 4))]
     until_settled(cluster)
     slots = slot_rows(first)
-    topics = {slots[slot_of(f"t{n}", 0)]["leader"]: f"t{n}" for n in range(100)}.values()
-    messages = [{"topic": topic, "payload": "partial"} for topic in topics]
-    commit(first, messages, "key")
-    until_uploaded(objects, 1)
+    topics = [*{slots[slot_of(f"t{n}", 0)]["leader"]: f"t{n}" for n in range(100)}.values()]
+    for topic in topics:
+        call(first, "PUT", f"topics/{topic}", dedup_window_s=3600)
+    return cluster, topics
+
+
+@pytest.mark.long
+def test_idle_leaders_upload_their_part_of_a_transaction(nodes, tmp_path):
+    cluster, topics = start_with_one_early_uploader(nodes, objects := tmp_path / "objects")
+    messages = [{"topic": topic, "payload": "whole"} for topic in topics]
+    receipts = commit(cluster[0], messages, "key")
+    # The first leader's window may end before the other leaders' batches.
+    for topic in topics:
+        assert not (producer := start_producer(cluster, 2)).send(topic, "aborted")
+        assert not producer.abort()
+    until_uploaded(objects, 4)
     node, summary = restore_bucket(nodes, "restored", cluster, objects)
-    assert summary["hidden_records"] == 1
-    assert not any(payloads(node, topic) for topic in topics)
-    commit(node, messages, "key")
-    assert [payloads(node, topic) for topic in topics] == [["partial"]] * 4
+    assert (summary["hidden_records"], summary["transactions_atomic"]) == (0, True)
+    assert commit(node, messages, "key") == receipts
+    assert [payloads(node, topic) for topic in topics] == [["whole"]] * 4
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 4])
+def test_transaction_with_a_blocked_partition_is_hidden_and_can_be_retried(nodes, tmp_path, size):
+    cluster = start(nodes, size, **settings_of(objects := tmp_path / "objects"))
+    assert not start_producer(cluster, 2).send("orders", "open")
+    commit_http(cluster[0], "key")
+    request_upload(cluster[0])
+    until_uploaded(objects, len(PARTITIONS) - 1)
+    node, summary = restore_bucket(nodes, "restored", cluster, objects)
+    assert (summary["hidden_records"], payloads(node, "orders")) == (len(PARTITIONS) - 1, [])
+    commit_http(node, "key")
+    assert payloads(node, "orders") == ["key"] * len(PARTITIONS)
+
+
+def process(producer, offset, *topics):
+    """Commit an input offset together with a message in each topic."""
+    for topic in topics:
+        assert not producer.send(topic, f"{producer.version}-{offset}")
+    assert not producer.commit_offset(producer.name, "orders", offset)
+    assert not producer.commit()
+    producer.wait_for_state("CompleteCommit")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 4])
+def test_offsets_of_hidden_and_lost_transactions_are_not_restored(nodes, tmp_path, size):
+    cluster = start(nodes, size, **settings_of(objects := tmp_path / "objects"))
+    *producers, newcomer, blocker = (start_producer(cluster, version) for version in (1, 2, 2, 2))
+    for offset in (1, 2):
+        for producer in producers:
+            process(producer, offset, "payments")
+    assert not blocker.send("orders", "open")
+    for producer in (*producers, newcomer):
+        process(producer, 3, "orders", "payments")
+        for offset in (4, 5):
+            process(producer, offset, "orders")
+    request_upload(cluster[0])
+    until_uploaded(objects, 7)
+    node, summary = restore_bucket(nodes, "restored", cluster, objects)
+    assert (summary["hidden_records"], summary["rewound_offsets"]) == (3, 3)
+    assert payloads(node, "payments") == ["1-1", "2-1", "1-2", "2-2"]
+    reader = Transactor([kafka_port(node)])
+    offsets = [reader.offset(one.name, "orders") for one in (*producers, newcomer)]
+    assert offsets == [2, 2, NO_OFFSET]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 4])
+def test_all_keys_survive_two_bucket_restores(nodes, tmp_path, size):
+    cluster, receipts = start(nodes, size, **settings_of(objects := tmp_path / "objects")), {}
+    for name in ("restored", "again"):
+        for _ in range(2):
+            for _ in range(8):
+                key = f"key-{len(receipts)}"
+                receipts[key] = commit_http(cluster[-1], key)
+            request_upload(cluster[0])
+            until_uploaded(objects, len(receipts) * len(PARTITIONS))
+        assert not any(
+            key[3:4] in (b"K", b"I", b"R") for key in read_metadata(objects).subscriptions
+        )
+        cluster = [restore_bucket(nodes, name, cluster, objects)[0]]
+        assert {key: commit_http(cluster[0], key) for key in receipts} == receipts
+    assert ctl_tier(settings_of(objects), "verify").returncode == 0

@@ -25,6 +25,7 @@ from sprawl.broker.transactions.commit_gate import CommitGate
 from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.control.commands import FEATURE_TRANSACTION_WRITERS
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions import state_machine
 from sprawl.delivery.transactions.key_index import hash_key
@@ -32,6 +33,7 @@ from sprawl.delivery.transactions.records import (
     Producer,
     TopicPartition,
     TransactionRecord,
+    Writer,
     producer_id_for,
     slot_of_producer,
     slot_of_transaction,
@@ -141,11 +143,14 @@ class Coordinator:
         self, name: str, producer: Producer, wanted: Participants, principal: Principal | None
     ) -> None:
         """Durably add partitions and groups to a transaction."""
+        writer, cluster = None, self._slots.view.cluster
+        if principal is not None and not cluster.members_below(FEATURE_TRANSACTION_WRITERS):
+            writer = Writer(principal.name, principal.jwt_conditions)
 
         def add(record: TransactionRecord | None) -> TransactionRecord:
             self._authorize(name, record, principal)
             return state_machine.add_participants(
-                record, producer, wanted.partitions, wanted.groups, self._now_ns()
+                record, producer, wanted.partitions, wanted.groups, self._now_ns(), writer
             )
 
         await self._apply(name, add, may_be_stale=True)

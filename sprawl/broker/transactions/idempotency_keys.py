@@ -40,6 +40,7 @@ class IdempotencyKeys:
     def __init__(
         self, slots: ServedSlots, coordinator: Coordinator, router: OperationRouter
     ) -> None:
+        self.claims_count = 0
         self._slots: Final = slots
         self._coordinator: Final = coordinator
         self._table: Final = coordinator.table
@@ -81,6 +82,7 @@ class IdempotencyKeys:
             else:
                 unload_counts[slot] = table.unload_count(slot)
         if unload_counts:
+            self.claims_count += len(request.claims) - len(rejected)
             await self._slots.disk_waits.synced(self._slots.engine.mark())
         for slot, unload_count in unload_counts.items():
             self._require_continuity(slot, unload_count)

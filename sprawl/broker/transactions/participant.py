@@ -8,6 +8,7 @@ from typing import Final
 from sprawl.broker.operations.requests import Participants, VerifyParticipants, WriteMarkers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
+from sprawl.cluster.control.commands import FEATURE_OFFSET_HISTORY
 from sprawl.delivery.groups.offsets import Commit, Groups, slot_of_group
 from sprawl.delivery.transactions.records import Marker, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
@@ -24,6 +25,8 @@ class Participant:
 
     def __init__(self, slots: ServedSlots, groups: Groups, router: OperationRouter) -> None:
         self.markers_count = 0
+        self.keeps_offset_history = False
+        """Whether a restore from the bucket may have to undo offset commits."""
         self._slots: Final = slots
         self._groups: Final = groups
         self._router: Final = router
@@ -138,7 +141,17 @@ class Participant:
     def end_offsets(self, group: str, marker: Marker) -> bool:
         """Apply a marker to a consumer group. Return False if the transaction has no offsets."""
         self._verifying_commits.pop((group, marker.producer.producer_id), None)
-        return self._groups.end_transaction(group, marker.producer, is_commit=marker.is_commit)
+        cluster = self._slots.view.cluster
+        keeps_history = self.keeps_offset_history and not cluster.members_below(
+            FEATURE_OFFSET_HISTORY
+        )
+        return self._groups.end_transaction(
+            group,
+            marker.producer,
+            is_commit=marker.is_commit,
+            bumps_epoch=marker.bumps_epoch,
+            keeps_history=keeps_history,
+        )
 
     def _current_slots(self, request: WriteMarkers) -> set[int]:
         return {

@@ -11,11 +11,10 @@ from typing import Final
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.access import may_use_transactions
 from sprawl.broker.transactions.service import Transactions
-from sprawl.delivery.transactions.records import Producer, TransactionRecord
+from sprawl.delivery.transactions.records import TransactionRecord
 from sprawl.errors import SprawlError
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
-from sprawl.security.principal import Principal
 
 _CHECK_INTERVAL_S: Final = 1.0
 # Most transactions end sooner, and are never checked.
@@ -29,20 +28,12 @@ class RevocationMonitor:
         self._transactions: Final = transactions
         self._coordinator: Final = transactions.coordinator
         self._rules: Final = rules
-        self._writers: dict[Producer, Principal] = {}
-
-    def record_writer(self, producer: Producer, principal: Principal | None) -> None:
-        """Remember the caller of a verified write. It can be an admin instead of the id's owner."""
-        if principal is not None:
-            self._writers[producer] = principal
 
     async def run(self) -> None:
         """Check the open transactions periodically, until cancelled."""
         table = self._coordinator.table
         while True:
             await asyncio.sleep(_CHECK_INTERVAL_S)
-            producers = {table.by_id[name].producer for name in table.open_ids}
-            self._writers = {one: self._writers[one] for one in producers & self._writers.keys()}
             async for name in paced(tuple(table.open_ids)):
                 if (record := table.by_id.get(name)) is not None and self._must_abort(record):
                     reason = "its credential was revoked or has lost a right that it needs"
@@ -54,14 +45,12 @@ class RevocationMonitor:
             return False
         if self._coordinator.age_ms(record) < _AGE_MS_MIN:
             return False
-        if (writer := self._writers.get(record.producer)) is None:
-            # After a change of coordinator, only the name of the id's owner is known.
+        if (writer := record.writer) is None:
+            # The transaction began during an upgrade, or without authentication.
             owner = self._rules.current_rights(record.owner) if record.owner else None
             return not may_use_transactions(owner)
         current = self._rules.current_rights(writer.name, writer.jwt_conditions)
         if not may_use_transactions(current):
             return True
-        if (current.admin, current.publish) == (writer.admin, writer.publish):
-            return False
         topics = {topic for topic, _ in self._transactions.description_of(record).partitions}
         return not all(rights.may_publish(current, topic) for topic in topics)

@@ -16,13 +16,14 @@ from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.monitor import OrphanMonitor
 from sprawl.broker.transactions.participant import Participant, aborted_error
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
+from sprawl.cloud.stats import TransactionWrites
 from sprawl.cluster.control.commands import FEATURE_SHARED_TRANSACTIONS
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions.records import Producer, TransactionRecord
 from sprawl.delivery.transactions.state_machine import HttpSummary, Reason, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
-from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge, Unavailable
+from sprawl.errors import Conflict, NotAvailable, NotFound, SprawlError, TooLarge, Unavailable
 from sprawl.limits import (
     TRANSACTION_RECEIPT_BYTES_MAX,
     TRANSACTIONS_LISTED_MAX,
@@ -33,6 +34,7 @@ _MARKERS_WAIT_S: Final = 5.0
 _COMMIT_RETRIES_S: Final = 10.0
 _RETRY_S: Final = 0.1
 _LIST_TIMEOUT_S: Final = 3.0
+_LONG_RUNNING_WAIT_S: Final = 2.0
 _MAINTENANCE_INTERVAL_S: Final = 5.0
 _SPACE_CHECK_INTERVAL_S: Final = 1.0
 # A pass over all ids is slower, so it runs in every few rounds only.
@@ -57,6 +59,7 @@ class Transactions:
         self.participant: Final = Participant(slots, groups, router)
         self.keys: Final = IdempotencyKeys(slots, self.coordinator, router)
         self.orphans: Final = OrphanMonitor(slots, groups, self.participant, router)
+        self._groups: Final = groups
         self._router: Final = router
         self._spawn: Final = spawn
         self._tasks: list[asyncio.Task[None]] = []
@@ -73,6 +76,14 @@ class Transactions:
         self.coordinator.stop()
         for task in self._tasks:
             task.cancel()
+
+    def count_writes(self) -> TransactionWrites:
+        """Count what transactions have appended on this node."""
+        return TransactionWrites(
+            markers=self.participant.markers_count,
+            records=self.keys.claims_count + self.coordinator.stats().committed_total,
+            offsets=self._groups.history_count,
+        )
 
     def require_enabled(self) -> None:
         """Raise NotAvailable while a member runs a release without transactions."""
@@ -143,6 +154,22 @@ class Transactions:
         if None in slots_by_leader:
             missing.update(one.node_id for one in cluster.members if one.liveness != "alive")
         return sorted(found.values(), key=lambda one: -one.age_ms), sorted(missing)
+
+    async def list_long_running(self) -> list[str]:
+        """Return the ids of the transactions that have partitions now, and do not end shortly."""
+        deadline_s = time.monotonic() + _LONG_RUNNING_WAIT_S
+        remaining = await self._list_with_partitions()
+        while remaining and time.monotonic() < deadline_s:
+            await asyncio.sleep(_RETRY_S)
+            remaining &= await self._list_with_partitions()
+        return sorted(name for name, _ in remaining)
+
+    async def _list_with_partitions(self) -> set[tuple[str, int]]:
+        try:
+            found, _ = await self.list_open()
+        except NotAvailable:
+            return set()
+        return {(one.transactional_id, one.started_ns) for one in found if one.partitions}
 
     async def _list_at(self, slots: list[int]) -> list[TransactionDescription] | None:
         with suppress(SprawlError, TimeoutError):

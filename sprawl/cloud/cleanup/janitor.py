@@ -101,6 +101,7 @@ class Janitor:
         gone = disposable.keys() - unreferenced - named
         expired = {name for name in gone if grace_periods.has_expired(disposable[name], now_ns)}
         trash = grace_periods.expired_trash(objects, now_ns)
+        trash += grace_periods.expired_receipts(objects, now_ns)
         if self._ownership.is_owner and (expired or trash):
             await self._ownership.acquire(unmark=expired)
             await self._delete_objects([[key] for key in trash])

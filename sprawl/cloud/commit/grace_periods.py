@@ -10,7 +10,7 @@ from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.interfaces import Disk
-from sprawl.cloud.store.layout import TRASH_PREFIX, trash_key
+from sprawl.cloud.store.layout import TRASH_PREFIX, receipts_expiry_ns, trash_key
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.limits import STATES_PUT_MAX
@@ -69,3 +69,8 @@ def expired_trash(objects: Iterable[ObjectInfo], now_ns: int) -> list[str]:
         for info in objects
         if info.key.startswith(TRASH_PREFIX) and has_expired(info.modified_ns, now_ns)
     ]
+
+
+def expired_receipts(objects: Iterable[ObjectInfo], now_ns: int) -> list[str]:
+    """Return the keys of the objects whose claims and receipts have all expired."""
+    return [info.key for info in objects if 0 < receipts_expiry_ns(info.key) < now_ns]

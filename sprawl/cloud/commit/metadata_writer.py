@@ -12,10 +12,11 @@ import msgspec
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.recorder import Recorder
-from sprawl.cloud.commit.slot_requests import GetState, Seal
+from sprawl.cloud.commit.slot_requests import GetCovers, GetState, Seal
 from sprawl.cloud.commit.slot_scans import iter_topics
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.log.checkpoint.offset_history import count_later
 from sprawl.log.checkpoint.records import load_subscriptions
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -165,17 +166,25 @@ class MetadataWriter:
         started_ns = self._now_ns()
         # Upload watermarks are read before topics: a restore treats a topic as purged if a covered
         # upload names it and the object does not.
-        state = await self._recorder.leaders.require(GetState(with_offsets=True), epoch)
+        uploaded = await self._recorder.leaders.require(GetCovers(with_transactions=True), epoch)
+        local_ns = uploaded.oldest_local_ns
+        point_ns = started_ns if local_ns is None else min(started_ns, local_ns)
+        self._transaction_recovery_point_ns = max(self._transaction_recovery_point_ns, point_ns)
+        request = GetState(
+            with_offsets=True,
+            point_ns=self._transaction_recovery_point_ns,
+            upload_target_ns=uploaded.upload_target_ns,
+        )
+        state = await self._recorder.leaders.require(request, epoch)
         topics = await asyncio.to_thread(self._read_topic_records)
         if not (topics or state.subscriptions or state.covers or self._has_uploaded):
             return
         await asyncio.to_thread(state.offsets.sort)
-        local_ns = state.oldest_local_ns
-        point_ns = started_ns if local_ns is None else min(started_ns, local_ns)
-        self._transaction_recovery_point_ns = max(self._transaction_recovery_point_ns, point_ns)
-        contents = state.covers, topics, state.offsets, state.subscriptions
+        contents = uploaded.covers, topics, state.offsets, state.subscriptions
+        # The point itself changes all the time, and matters only when it passes a commit.
+        late_count = await asyncio.to_thread(count_later, state.subscriptions, request.point_ns)
         # The epoch counts because another coordinator may have replaced the object in between.
-        digest = await asyncio.to_thread(_digest, epoch, contents, pending, local_ns)
+        digest = await asyncio.to_thread(_digest, epoch, contents, pending, local_ns, late_count)
         if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
             self._uploaded_digest = None

@@ -25,7 +25,9 @@ class Append(_Message, tag=1):
 
 
 class GetCovers(_Message, tag=2):
-    """Report ``covers``."""
+    """Report ``covers`` and, if requested, ``oldest_local_ns`` and ``upload_target_ns``."""
+
+    with_transactions: bool = False
 
 
 class ListSegments(_Message, tag=3):
@@ -55,9 +57,13 @@ class CountParts(_Message, tag=6):
 
 
 class GetState(_Message, tag=7):
-    """Report ``covers``, ``subscriptions`` and, if requested, ``offsets`` and ``oldest_local_ns``."""
+    """Report ``covers``, ``subscriptions`` and, if requested, ``offsets``."""
 
     with_offsets: bool = False
+    point_ns: _Number = 0
+    """The transaction recovery point for which to select the offset history, or 0."""
+    upload_target_ns: _Number = 0
+    """The highest one that any leader has reported."""
 
 
 class Seal(_Message, tag=8):
@@ -94,11 +100,14 @@ class SlotReport(Struct, omit_defaults=True):
     """See ``BucketMetadata.offsets``."""
     oldest_local_ns: int | None = 0
     """The append time of the oldest transactional batch to upload, if any. 0 means unknown."""
+    upload_target_ns: int = 0
+    """The time up to which all leaders should upload their transactional batches."""
 
     def merge(self, other: "SlotReport") -> None:
         """Add the result for further slots."""
         times = [one.oldest_local_ns for one in (self, other) if one.slots] or [0]
         self.oldest_local_ns = min((one for one in times if one is not None), default=None)
+        self.upload_target_ns = max(self.upload_target_ns, other.upload_target_ns)
         self.slots += other.slots
         self.covers |= other.covers
         self.segments = list(dict.fromkeys(self.segments + other.segments))

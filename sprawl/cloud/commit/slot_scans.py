@@ -12,8 +12,8 @@ from sprawl.cloud.commit.slot_requests import SlotReport
 from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.catalogue.manifest_records import MANIFEST_STATE
 from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.checkpoint.offset_history import load_history_around
 from sprawl.log.checkpoint.records import load_subscriptions, without_largest_pages
-from sprawl.log.checkpoint.transaction_keys import load_recent_transaction_keys
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
@@ -93,18 +93,18 @@ def slot_of_subscription_key(key: bytes) -> int:
 
 
 def load_bucket_records(
-    store: LogStore, slots: Sequence[int] = range(SLOTS_COUNT)
+    store: LogStore, slots: Sequence[int] = range(SLOTS_COUNT), point_ns: int = 0
 ) -> dict[bytes, bytes]:
     """Return the subscription records that the bucket stores, including all those of ``slots``."""
-    return load_subscriptions(store.state) | load_recent_transaction_keys(store.state, slots)
+    return load_subscriptions(store.state) | load_history_around(store.state, set(slots), point_ns)
 
 
 def scan_subscription_records(
-    engine: Engine, store: LogStore, slots: Sequence[int], *, with_offsets: bool
+    engine: Engine, store: LogStore, slots: Sequence[int], *, with_offsets: bool, point_ns: int = 0
 ) -> SlotReport:
     """Report the checkpointed subscription records of slots, and optionally their offsets."""
     records: dict[int, dict[bytes, bytes]] = {}
-    for key, value in load_bucket_records(store, slots).items():
+    for key, value in load_bucket_records(store, slots, point_ns).items():
         records.setdefault(slot_of_subscription_key(key), {})[key] = value
     offsets = _offsets_by_slot(engine) if with_offsets else {}
     report, size = SlotReport(), 0

@@ -9,8 +9,8 @@ import msgspec
 from sprawl.cloud.commit import slot_requests as requests
 from sprawl.cloud.commit import slot_scans as scans
 from sprawl.cloud.commit.manifest_log import ManifestLog
+from sprawl.cloud.commit.recovery_point import RecoveryPoint
 from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
-from sprawl.cloud.commit.transaction_scans import TransactionScanner
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.errors import Unavailable
@@ -32,12 +32,12 @@ class SlotService:
         manifests: ManifestLog,
         *,
         has_metadata: Callable[[], bool],
-        transactions: TransactionScanner,
+        recovery_point: RecoveryPoint,
         window_queries: WindowQueries,
     ) -> None:
         self.log: Final = manifests
         self._has_metadata: Final = has_metadata
-        self._transactions: Final = transactions
+        self._recovery_point: Final = recovery_point
         self._engine: Final = log.engine
         self._disk: Final = log.disk
         self._log_store: Final = log.store
@@ -55,6 +55,13 @@ class SlotService:
         if isinstance(request.operation, requests.Expire) and not self._has_metadata():
             # The data of an unknown topic counts as unreadable.
             raise Unavailable("a leader's topic metadata is not current", retry_after_s=1)
+        report = await self._serve_with_timeout(request)
+        if isinstance(request.operation, requests.GetState):
+            # Receipts move out of their transaction's record, so they are read after it.
+            await self._recovery_point.flush_receipts()
+        return report
+
+    async def _serve_with_timeout(self, request: SlotRequest) -> SlotReport:
         if not self._disk.is_replica:
             return await self._serve_locked(request)
         # Cancellation could separate the stored catalogue from its cache.
@@ -96,8 +103,14 @@ class SlotService:
         match operation:
             case requests.Append(records):
                 await self._append({slot: records.get(slot, []) for slot in slots})
-            case requests.GetCovers():
+            case requests.GetCovers(with_transactions):
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, slots)
+                if with_transactions:
+                    led = self.log.led_epochs()
+                    times = await self._recovery_point.report(
+                        {s: led[s] for s in slots if s in led}
+                    )
+                    report.oldest_local_ns, report.upload_target_ns = times
             case requests.ListSegments():
                 report.slots, parts = await asyncio.to_thread(
                     scans.scan_parts, self._log_store, catalogue, slots
@@ -119,19 +132,18 @@ class SlotService:
                 )
             case requests.Seal():
                 await self._disk.seal_until_now()
-            case requests.GetState(with_offsets):
+            case requests.GetState(with_offsets, point_ns, upload_target_ns):
+                if point_ns:
+                    await self._recovery_point.advance(point_ns, upload_target_ns)
                 report = await asyncio.to_thread(
                     scans.scan_subscription_records,
                     self._engine,
                     self._log_store,
                     slots,
                     with_offsets=with_offsets,
+                    point_ns=point_ns,
                 )
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, report.slots)
-                if with_offsets:
-                    led = self.log.led_epochs()
-                    epochs = {slot: led[slot] for slot in report.slots if slot in led}
-                    report.oldest_local_ns = await self._transactions.oldest_local_ns(epochs)
         return report
 
     async def _append(self, recorded: Mapping[int, list[Record]]) -> None:

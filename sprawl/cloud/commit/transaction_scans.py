@@ -10,6 +10,7 @@ from sprawl._native import TransactionIndex
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.cloud.plan.window_queries import WindowQueries
+from sprawl.cloud.stats import TransactionWrites
 from sprawl.cloud.store.transaction_index import BATCH_KIND, ENTRY
 from sprawl.errors import LogDamaged, NotFound, Unavailable
 from sprawl.log.index.windows import IndexCorrupted, Window
@@ -21,11 +22,12 @@ _producer_key: Final = itemgetter(0, 6, 2)
 
 
 class TransactionScanner:
-    """Reads the windows' transactional batches and markers. The broker sets ``markers_count``."""
+    """Reads the windows' transactional batches and markers. The broker sets ``writes``."""
 
     def __init__(self, log: LocalLog, window_queries: WindowQueries) -> None:
-        self.markers_count: Callable[[], int] = lambda: 0
-        """Returns how many markers this node has appended as a leader."""
+        self.writes: Callable[[], TransactionWrites] = TransactionWrites
+        self.last_built: Window | None = None
+        """The window of the last build that had transactional batches."""
         self._log: Final = log
         self._query: Final = window_queries.query
         self._sealed_markers_count = 0
@@ -49,7 +51,7 @@ class TransactionScanner:
 
         Return None if ``slots`` have no such batch, and 0 if that cannot be determined now.
         """
-        markers_count = self.markers_count()
+        markers_count = self.writes().markers
         times = [one.started_ns for one in self._log.engine.transactions.open_transactions()[:1]]
         try:
             sealed_ns = await self._query(self._oldest_sealed_ns, slots)
@@ -64,6 +66,10 @@ class TransactionScanner:
     def _read_with_markers(self, window: Window, slots: Container[int]) -> bytes | None:
         if not (entries := self._read_entries(window)):
             return entries
+        if any(
+            kind == BATCH_KIND and slot in slots for *_, slot, kind in ENTRY.iter_unpack(entries)
+        ):
+            self.last_built = window
         if window.cleaned_bytes:
             return None
         keys = map(_producer_key, ENTRY.iter_unpack(entries))

@@ -124,6 +124,10 @@ class Assigned(Struct, frozen=True):
     """This node gained slots or the coordinator changed, so all windows must be reconsidered."""
 
 
+class Resumed(Struct, frozen=True):
+    """Deferred slots can be uploaded, so all windows must be reconsidered. No upload is running."""
+
+
 class OrphansRemoved(Struct, frozen=True):
     """The coordinator removed the objects of an aborted upload. More of them may still arrive."""
 
@@ -171,6 +175,12 @@ class OwnSlotsCommitted(Struct, frozen=True):
     """
 
 
+class PartlyCommitted(Struct, frozen=True):
+    """A standalone node committed a ``Record``, but has deferred slots from ``incomplete_lsn`` on."""
+
+    incomplete_lsn: int
+
+
 class Mismatch(Struct, frozen=True):
     """``Check`` found the object missing or different from what was uploaded."""
 
@@ -189,9 +199,11 @@ class Tick(Struct, frozen=True):
     """Time has passed. Send it no later than ``UploadPlanner.wakes_ns``."""
 
 
-Result = Built | Listed | UploadsListed | Done | OwnSlotsCommitted | Mismatch | Failed
+Result = (
+    Built | Listed | UploadsListed | Done | OwnSlotsCommitted | PartlyCommitted | Mismatch | Failed
+)
 _RoleChange = Elected | Deposed | Assigned | OrphansRemoved
-Event = Sealed | Requested | Covered | DropsAllowed | WindowsDeleted | Tick | _RoleChange
+Event = Sealed | Requested | Covered | DropsAllowed | WindowsDeleted | Resumed | Tick | _RoleChange
 
 
 class UploadPlanner:
@@ -213,7 +225,7 @@ class UploadPlanner:
         self._has_slot_assignment = False
         self._covered_lsn = 0
         self._uploaded_lsn = 0
-        """This node's slots are uploaded below this LSN."""
+        """This node's slots are uploaded or deferred below this LSN."""
         self._permit_has_all_slots = True
         """Whether the current permit includes all slots assigned to this node."""
         self._droppable_below_lsn = sys.maxsize
@@ -298,6 +310,9 @@ class UploadPlanner:
                 self._change_role(leads=isinstance(event, Elected))
             case Assigned():
                 self._restart_for_new_slots()
+            case Resumed():
+                assert self._pipeline.is_idle, "a later commit would skip the deferred slots"
+                self._uploaded_lsn = 0
             case OrphansRemoved():
                 self._late_object_cleanup_ns = now_ns + JANITOR_LATE_S * SECOND_NS
                 self._next_cleanup_ns = min(self._next_cleanup_ns, self._late_object_cleanup_ns)
@@ -384,7 +399,10 @@ class UploadPlanner:
             assert isinstance(result, Built)
             self._pipeline.built(step, result.objects)
         elif end_lsn := self._pipeline.succeeded(step, self._now_ns):
-            if not isinstance(result, OwnSlotsCommitted):
+            if isinstance(result, PartlyCommitted):
+                self._covered_lsn = max(self._covered_lsn, result.incomplete_lsn)
+                self._uploaded_lsn = end_lsn
+            elif not isinstance(result, OwnSlotsCommitted):
                 self._covered_lsn = max(self._covered_lsn, end_lsn)
             elif self._permit_has_all_slots:
                 self._uploaded_lsn = end_lsn

@@ -23,6 +23,7 @@ SUBSCRIPTIONS_KEY: Final = "_sprawl/subscriptions"
 DATA_PREFIX: Final = "data/"
 MANIFESTS_PREFIX: Final = "_sprawl/manifest/"
 TOPICS_PREFIX: Final = "_sprawl/topics/"
+RECEIPTS_PREFIX: Final = "_sprawl/receipts/"
 INVENTORY_PREFIX: Final = "_sprawl/inventory/"
 TRASH_PREFIX: Final = "_sprawl/trash/"
 OWNER_PREFIX: Final = "_sprawl/owner/"
@@ -37,6 +38,7 @@ _BUILD_OBJECT_KEY: Final = re.compile(
     r"(?:data|_sprawl/manifest|_sprawl/topics)/day=(?P<day>\d{4}-\d\d-\d\d)/"
     r"(?P<name>[0-9a-f]{32}(?:-\d{4}(?:r[0-9a-f]{24})?)?)(?:\.parquet)?"
 )
+_RECEIPTS_KEY: Final = re.compile(RECEIPTS_PREFIX + r"[0-9a-f]{32}/(\d{20})-[0-9a-f]{32}")
 _LENGTH_PREFIX_STRUCT: Final = struct.Struct("<I")
 
 
@@ -97,6 +99,17 @@ def topics_key(key: str) -> str:
     """Return the key of the topic configurations that were uploaded with the segment ``key``."""
     match = _parse_segment_key(key)
     return f"{TOPICS_PREFIX}{match['day']}/{match['cover']}"
+
+
+def receipts_key(history: str, expiry_ns: int, sha256: bytes) -> str:
+    """Return the key of an object whose claims and receipts all expire by ``expiry_ns``."""
+    return f"{RECEIPTS_PREFIX}{history}/{expiry_ns:020}-{sha256[:16].hex()}"
+
+
+def receipts_expiry_ns(key: str) -> int:
+    """Return the expiry time in the key of a receipts object, or 0 for any other key."""
+    match = _RECEIPTS_KEY.fullmatch(key)
+    return 0 if match is None else int(match[1])
 
 
 def pack_values(values: Iterable[bytes]) -> bytes:

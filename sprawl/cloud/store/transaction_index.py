@@ -42,8 +42,6 @@ class BuildTransactions(Struct, array_like=True):
     """The transaction index of a build."""
 
     commits: list[PartitionCommit] = []
-    recovery_point_ns: int = 0
-    """The end of the window on a standalone node, which uploads in log order. Otherwise 0."""
 
 
 def find_commits(entries: bytes, slots: Container[int]) -> list[PartitionCommit]:

@@ -19,13 +19,16 @@ from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_me
 from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
 from sprawl.cloud.store.layout import (
     DATA_PREFIX,
+    RECEIPTS_PREFIX,
     SUBSCRIPTIONS_KEY,
     TOPICS_PREFIX,
     manifest_key,
+    receipts_expiry_ns,
     unpack_values,
 )
 from sprawl.cloud.store.transaction_index import BuildTransactions, decode_index
-from sprawl.cloud.tools.restore_receipts import without_lost_receipts
+from sprawl.cloud.tools.restore_offsets import read_offset_history, rewind_offsets
+from sprawl.cloud.tools.restore_receipts import merge_receipts, without_lost_receipts
 from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.cloud.tools.restore_transactions import PartialTransactions, find_partial_transactions
 from sprawl.errors import LogDamaged, ObjectDamaged
@@ -87,6 +90,8 @@ class RestoreSummary:
     """Time of the metadata object, or 0 if the bucket has none."""
     hidden_records: int = 0
     """The records that readers skip, because their transactions may be only partly uploaded."""
+    rewound_offsets: int = 0
+    """The group offsets that were set back, because their transactions are lost or hidden."""
     transactions_atomic: bool = False
     """Whether each transaction is known to be restored with all of its messages or with none."""
 
@@ -125,12 +130,15 @@ def restore_states(
         else:
             skip(manifest.key, "the manifests of its build contradict each other")
     found.unfinished_builds, found.partitions = len(unfinished), len(totals.starts)
-    if not keeps_partial_transactions:
-        totals.hidden = find_partial_transactions(
-            totals.newest_ns_by_build(),
-            lambda build: _read_transaction_index(bucket, topics[build]),
-            totals.metadata.transaction_recovery_point_ns,
-        )
+    offset_history = read_offset_history(totals.metadata.subscriptions)
+    totals.hidden = find_partial_transactions(
+        totals.newest_ns_by_build(),
+        lambda build: _read_transaction_index(bucket, topics[build]),
+        totals.metadata.transaction_recovery_point_ns,
+        [commit for commits in offset_history.values() for commit in commits],
+    )
+    if keeps_partial_transactions:
+        totals.hidden.ranges, totals.hidden.is_exhaustive = {}, False
     found.hidden_records = totals.hidden.records_count
     found.transactions_atomic = totals.hidden.is_exhaustive and not skipped
     for hidden_states in totals.hidden.states():
@@ -176,6 +184,7 @@ class _StateWriter:
 
     def flush(self) -> None:
         """Write and fsync the buffered entries."""
+        self._log_store.environment.grow_map_if_needed()
         self._log_store.state.put(self._buffered_states)
         self._buffered_states, self._buffered_bytes = {}, 0
 
@@ -284,14 +293,23 @@ def _restore_metadata(
         starts[place] = max(start, starts.get(place, 0))
         missing = max(missing, end - max(start, totals.ends.get(place, 0)))
     states.put(start_offset_states((*place, start) for place, start in starts.items()))
-    subscriptions = without_lost_receipts(
-        subscriptions,
-        lambda place, offset: (
-            offset < max(starts.get(place, 0), totals.ends.get(place, 0))
-            and not totals.hidden.contains(place, offset)
-        ),
+
+    def is_uploaded(place: tuple[int, int], offset: int) -> bool:
+        end = max(starts.get(place, 0), totals.ends.get(place, 0))
+        return offset < end and not totals.hidden.contains(place, offset)
+
+    subscriptions, found.rewound_offsets = rewind_offsets(
+        subscriptions, metadata.subscriptions, totals.hidden
     )
-    states.put(subscription_states(subscriptions))
+    states.put(subscription_states(without_lost_receipts(subscriptions, is_uploaded)))
+    # The objects of other histories can have receipts that an earlier restore has dropped.
+    receipts = (
+        _read_state_object(bucket, info.key, fault)[0]
+        for info in bucket.objects(f"{RECEIPTS_PREFIX}{found.history}/")
+        if receipts_expiry_ns(info.key) > metadata.taken_ns
+    )
+    for records in merge_receipts(receipts, is_uploaded):
+        states.put(subscription_states(records))
     # Jump past offsets that are known to have been assigned, for example after an earlier restore.
     jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
     states.put(corruption_state(range(_LOST_LSN, _LOST_LSN + jumps)))
@@ -367,7 +385,7 @@ def _read_transaction_index(bucket: Bucket, key: str) -> BuildTransactions | Non
 
 
 def _read_state_object(bucket: Bucket, key: str, fault: Fault) -> tuple[dict[bytes, bytes], bytes]:
-    """Return the latest record for each key of a topics or subscriptions object, and its hash."""
+    """Return the latest record for each key of an object with packed records, and its hash."""
     data = b""
     newest: dict[bytes, bytes | None] = {}
     try:

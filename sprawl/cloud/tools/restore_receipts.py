@@ -4,7 +4,7 @@ Receipts are uploaded when their window is sealed, which can be long before its 
 retry of such a transaction must store it again, instead of getting the receipts of lost messages.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import groupby
 from typing import Final
 
@@ -58,6 +58,19 @@ def without_lost_receipts(
         for key in keys
     }
     return {key: value for key, value in records.items() if key not in lost}
+
+
+def merge_receipts(
+    objects: Iterable[Mapping[bytes, bytes]], is_uploaded: IsUploaded
+) -> Iterator[dict[bytes, bytes]]:
+    """Yield the records to write for each receipts object, given in any order."""
+    # An index chunk only grows, so its longest version is the newest.
+    chunk_sizes: dict[bytes, int] = {}
+    for records in objects:
+        kept = without_lost_receipts(records, is_uploaded)
+        kept = {key: value for key, value in kept.items() if len(value) > chunk_sizes.get(key, 0)}
+        chunk_sizes |= {k: len(kept[k]) for k in kept if not k.startswith(RECEIPTS_KIND, _KIND_AT)}
+        yield kept
 
 
 def _group_parts(records: Mapping[bytes, bytes], kind: bytes) -> Iterator[list[bytes]]:

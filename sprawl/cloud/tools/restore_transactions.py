@@ -4,9 +4,10 @@ Every transactional batch from before the *transaction recovery point* is in the
 follows all batches of its transaction, so one marker up to that point proves it complete.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from itertools import chain
+from typing import Final, NamedTuple
 
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.read.hidden_rows import contains_offset, hidden_states
@@ -14,6 +15,19 @@ from sprawl.cloud.store.transaction_index import BuildTransactions, PartitionCom
 
 # Above the highest -transactionMaxTimeout. Older builds have only complete transactions.
 _TRANSACTION_DURATION_NS_MAX: Final = 25 * 3600 * SECOND_NS
+
+
+class OffsetCommit(NamedTuple):
+    """A transaction's commit of one group offset. See ``ReplacedOffset`` for the fields."""
+
+    producer_id: int
+    producer_epoch: int
+    started_ns: int
+    marker_ns: int
+    previous: Mapping[bytes, bytes]
+
+
+_Commit = PartitionCommit | OffsetCommit
 
 
 @dataclass(slots=True)
@@ -25,6 +39,14 @@ class PartialTransactions:
     slots: dict[tuple[int, int], int] = field(default_factory=dict)
     is_exhaustive: bool = False
     """Whether all other transactions are known to be complete."""
+    point_ns: int = 0
+    last_marker_ns: dict[tuple[int, int], int] = field(default_factory=dict)
+    """The last marker up to the point, for each producer id and epoch that also has a later one."""
+
+    def has_earlier_marker(self, late: _Commit) -> bool:
+        """Return whether the transaction of a commit after the point has a marker up to it."""
+        # A producer has one transaction at a time.
+        return self.last_marker_ns[late.producer_id, late.producer_epoch] > late.started_ns
 
     @property
     def records_count(self) -> int:
@@ -44,10 +66,13 @@ class PartialTransactions:
 def find_partial_transactions(
     newest_ns_by_build: Mapping[str, int],
     read_index: Callable[[str], BuildTransactions | None],
-    metadata_point_ns: int,
+    point_ns: int,
+    offset_commits: Sequence[OffsetCommit] = (),
 ) -> PartialTransactions:
-    """Check the recent builds. ``metadata_point_ns`` is 0 if the metadata has no recovery point."""
-    result, point_ns = PartialTransactions(is_exhaustive=True), metadata_point_ns
+    """Check the recent builds. ``point_ns`` is 0 if the metadata has no recovery point."""
+    result = PartialTransactions(
+        is_exhaustive=bool(point_ns or not offset_commits), point_ns=point_ns
+    )
     late: list[PartitionCommit] = []
     builds = []
     for build in sorted(newest_ns_by_build, key=newest_ns_by_build.__getitem__, reverse=True):
@@ -55,37 +80,35 @@ def find_partial_transactions(
         if is_old or not (point_ns or result.is_exhaustive):
             break
         index = read_index(build)
-        if index is None or (index.commits and not (point_ns or index.recovery_point_ns)):
+        if index is None or (index.commits and not point_ns):
             result.is_exhaustive = False
             continue
-        point_ns = max(point_ns, index.recovery_point_ns)
         late += (one for one in index.commits if one.marker_ns > point_ns)
         if index.commits:
             builds.append(build)
+    all_late: list[_Commit] = [*late, *(one for one in offset_commits if one.marker_ns > point_ns)]
     # A second pass keeps only the late commits in memory.
-    indexes = filter(None, map(read_index, builds if late else ()))
-    for commit in _without_earlier_marker(late, indexes, point_ns):
-        partition = commit.topic_id, commit.partition
-        result.slots[partition] = commit.slot
-        result.ranges.setdefault(partition, []).extend(commit.ranges)
+    indexes = filter(None, map(read_index, builds if all_late else ()))
+    commits = chain[_Commit](offset_commits, (one for index in indexes for one in index.commits))
+    result.last_marker_ns = _find_last_markers(all_late, commits, point_ns)
+    for commit in late:
+        if not result.has_earlier_marker(commit):
+            partition = commit.topic_id, commit.partition
+            result.slots[partition] = commit.slot
+            result.ranges.setdefault(partition, []).extend(commit.ranges)
     result.ranges = {key: _merge_ranges(ranges) for key, ranges in result.ranges.items()}
     return result
 
 
-def _without_earlier_marker(
-    late: Sequence[PartitionCommit], indexes: Iterator[BuildTransactions], point_ns: int
-) -> list[PartitionCommit]:
-    """Select the commits whose transaction has no marker up to ``point_ns`` in any partition."""
+def _find_last_markers(
+    late: Iterable[_Commit], commits: Iterable[_Commit], point_ns: int
+) -> dict[tuple[int, int], int]:
     last_marker_ns = {(one.producer_id, one.producer_epoch): 0 for one in late}
-    for index in indexes:
-        for one in index.commits:
-            producer = one.producer_id, one.producer_epoch
-            if last_marker_ns.get(producer, point_ns) < one.marker_ns <= point_ns:
-                last_marker_ns[producer] = one.marker_ns
-    # A producer has one transaction at a time.
-    return [
-        one for one in late if last_marker_ns[one.producer_id, one.producer_epoch] <= one.started_ns
-    ]
+    for one in commits:
+        producer = one.producer_id, one.producer_epoch
+        if last_marker_ns.get(producer, point_ns) < one.marker_ns <= point_ns:
+            last_marker_ns[producer] = one.marker_ns
+    return last_marker_ns
 
 
 def _merge_ranges(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:

@@ -25,6 +25,7 @@ from sprawl.cloud.store.layout import (
     DATA_PREFIX,
     HISTORY_KEY,
     INVENTORY_PREFIX,
+    RECEIPTS_PREFIX,
     TOPICS_PREFIX,
     build_name,
     manifest_key,
@@ -93,6 +94,7 @@ def verify(bucket: Bucket, fault: Fault) -> VerificationSummary:
             for why in _object_faults(bucket, manifest):
                 report(manifest.key, why)
         _check_topic_objects(bucket, ledger, report)
+        _check_receipts(bucket, report)
         for key, why in ledger.faults():
             report(key, why)
         found.unnamed_objects = _check_segments_without_manifest(bucket, ledger, report)
@@ -201,6 +203,17 @@ def _check_topic_objects(bucket: Bucket, ledger: "_ManifestDatabase", report: Fa
             for value in unpack_values(bucket.read(info.key)):
                 ledger.add_topics(key for key, _ in state_entries(value))
         except (LogDamaged, ObjectDamaged, ObjectNotFound) as error:
+            report(info.key, error.detail)
+
+
+def _check_receipts(bucket: Bucket, report: Fault) -> None:
+    for info in bucket.objects(RECEIPTS_PREFIX):
+        try:
+            for value in unpack_values(bucket.read(info.key)):
+                state_entries(value)
+        except ObjectNotFound:
+            continue  # Deleted since the listing.
+        except (LogDamaged, ObjectDamaged) as error:
             report(info.key, error.detail)
 
 

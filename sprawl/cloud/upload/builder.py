@@ -2,14 +2,15 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from operator import itemgetter
 from typing import Final
 
 import msgspec
 
-from sprawl._native import SegmentManifest
+from sprawl._native import SegmentManifest, last_entries
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.commit.transaction_scans import TransactionScanner
@@ -20,7 +21,7 @@ from sprawl.cloud.plan.window_queries import ALL_SLOTS, INTERNAL_TOPIC_ID_MAX, W
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import build_name
 from sprawl.cloud.upload.coordinator_client import HeldPermit
-from sprawl.errors import LogDamaged, ObjectNotFound, Unavailable
+from sprawl.errors import LogDamaged, NotFound, ObjectNotFound, Unavailable
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD_OBJECT_TIMEOUT_S
 from sprawl.log.catalogue.manifest_records import Record, slot_records
 from sprawl.log.index.windows import Window
@@ -113,22 +114,25 @@ class SegmentBuilder:
         window: LocalWindow,
         permit: HeldPermit | None = None,
         keep: Sequence[LocalWindow] = (),
+        only_slots: Collection[int] | None = None,
     ) -> WindowBuild:
         """Convert a sealed log window to Parquet segments and metadata objects, in the worker.
 
-        With an upload ``permit``, include only its slots. Corrupt ranges are replaced with the
-        batches that other replicas have. The worker discards all earlier builds but those of
-        ``keep``. Nothing is uploaded yet.
+        Include only the slots of an upload ``permit``, or ``only_slots``. Corrupt ranges are replaced
+        with the batches that other replicas have. The worker discards all earlier builds but those
+        of ``keep``. Nothing is uploaded yet.
         """
         epoch = self._recorder.epoch
         await self._require_intact_index(window)
         topics = await asyncio.to_thread(self._window_queries.topics, window.first_lsn)
         slots = ALL_SLOTS if permit is None else permit.assignment.slots
+        if only_slots is not None:
+            slots = {slot: slots[slot] for slot in sorted(only_slots)}
         ids = sorted({topic_id for topic_id, slot in topics if slot in slots})
         if not ids:
             return WindowBuild(epoch, window, [], ())
         try:
-            return await self._request_build(epoch, window, ids, (), permit, keep)
+            return await self._request_build(epoch, window, ids, (), permit, keep, slots)
         except LogDamaged:
             corrupt = await asyncio.to_thread(
                 corrupt_ranges, self._log_store.payloads, window.first_lsn, window.end_lsn
@@ -140,7 +144,7 @@ class SegmentBuilder:
                 (start, end, await self._fetch_from_peers(window, start, end))
                 for start, end in corrupt
             ]
-            return await self._request_build(epoch, window, ids, patches, permit, keep)
+            return await self._request_build(epoch, window, ids, patches, permit, keep, slots)
 
     async def put(self, window: LocalWindow, built: BuiltObject) -> None:
         """Upload one object of a window's build. Raises BuildLost."""
@@ -208,22 +212,24 @@ class SegmentBuilder:
         patches: _Patches,
         permit: HeldPermit | None,
         keep: Sequence[LocalWindow],
+        slots: Epochs,
     ) -> WindowBuild:
         if permit is None:
             self._recorder.require_leading(epoch)
-            # A standalone node always builds the whole window.
+            # A standalone node repeats the whole of a partly committed build.
             is_replica = self._disk.is_replica
             covered = await asyncio.to_thread(self._catalogue.watermarks) if is_replica else []
             scope: dict[str, object] = {"covered": covered, "epoch": epoch}
         else:
-            led = [*permit.assignment.slots]
-            scope = {"covered": permit.covered, "epoch": permit.number, "slots": led}
-        slots = ALL_SLOTS if permit is None else permit.assignment.slots
+            scope = {"covered": permit.covered, "epoch": permit.number}
+        if slots is not ALL_SLOTS:
+            scope["slots"] = [*slots]
         sections = await asyncio.to_thread(self._topic_sections, ids)
-        sections["aborted_bytes"] = await self._window_queries.query(self._encode_aborted, window)
+        sections["aborted_bytes"] = await self._window_queries.query(
+            self._encode_aborted, window, slots
+        )
         if (transactions := await self._transaction_entries(window, slots)) is not None:
             sections["transactions_bytes"] = transactions
-            scope["recovery_point_ns"] = 0 if self._disk.is_replica else window.newest_ns
         fields = {
             "window": window.first_lsn,
             "keep": [one.first_lsn for one in keep],
@@ -280,18 +286,28 @@ class SegmentBuilder:
             at = max(at, end)
         return self._log_store.payloads.locate(live)
 
-    def _encode_aborted(self, window: LocalWindow) -> bytes:
-        """Encode the ranges of a window's aborted batches. Raises Unavailable if any is undecided."""
+    def _encode_aborted(self, window: LocalWindow, slots: Epochs) -> bytes:
+        """Encode the ranges of a window's aborted batches. Raises BuildLost if ``slots`` have open ones."""
         stored, aborted = self._find_window(window), []
         if stored is None:
             raise BuildLost(f"window {window.first_lsn} has been deleted", retry_after_s=1)
         for value in self._windows.partition_values(stored):
             # A snapshot can bring an open transaction after the window was found stable.
-            if not self._engine.transactions.is_stable(value):
+            if not self._is_stable(value, slots):
                 detail = f"window {window.first_lsn} has records of an open transaction"
                 raise BuildLost(detail, retry_after_s=1)
             aborted += self._engine.aborted_batches(value)
         return msgspec.msgpack.encode(aborted)
+
+    def _is_stable(self, index_value: bytes, slots: Epochs) -> bool:
+        """Return whether the batches of ``slots`` are below their last stable offsets."""
+        log = self._engine.transactions
+        for last in () if log.is_stable(index_value) else last_entries(index_value):
+            if last.slot in slots and last.topic_id > INTERNAL_TOPIC_ID_MAX:
+                with suppress(NotFound):
+                    if last.end > log.last_stable_offset(*last.partition_id):
+                        return False
+        return True
 
     def _topic_sections(self, ids: list[int]) -> dict[str, bytes]:
         """Encode the names and states of topics, by the request field that has their size."""

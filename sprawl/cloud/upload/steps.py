@@ -9,6 +9,7 @@ from sprawl.cloud.commit.slot_scans import load_bucket_records
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan import pipeline
 from sprawl.cloud.plan import planner as plan
+from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.pipeline import BuiltObject, LocalWindow
 from sprawl.cloud.store.layout import DATA_PREFIX
@@ -34,6 +35,7 @@ class UploadSteps:
         *,
         session: BucketSession,
         builder: SegmentBuilder,
+        deferred: DeferredSlots,
         coordinator: CoordinatorClient,
     ) -> None:
         self._disk: Final = log.disk
@@ -41,6 +43,7 @@ class UploadSteps:
         self._session: Final = session
         self._recorder: Final = session.recorder
         self._builder: Final = builder
+        self._deferred: Final = deferred
         self._coordinator: Final = coordinator
         self._builds: dict[LocalWindow, WindowBuild] = {}
         # The windows of ``_builds`` whose manifest records a standalone node has committed.
@@ -83,6 +86,8 @@ class UploadSteps:
                     await self._commit_with_permit(windows)
                 if self._disk.is_replica:
                     return plan.OwnSlotsCommitted()
+                if (lsn := self._deferred.first_incomplete_lsn(windows[-1].end_lsn)) is not None:
+                    return plan.PartlyCommitted(lsn)
         return plan.Done()
 
     def forget_builds(self) -> None:
@@ -112,7 +117,11 @@ class UploadSteps:
         assert assignment is not None, "a standalone node needs no permit"
         self._permit, self._announced_keys = None, {}
         permits = self._window_permits = dict.fromkeys(windows)
-        pending = [await self._builder.pending_slots(one, assignment.slots) for one in windows]
+        pending = []
+        for window in windows:
+            found = await self._builder.pending_slots(window, assignment.slots)
+            selected = self._deferred.select_for_permit(window, found)
+            pending.append({slot: last for slot, last in found.items() if slot in selected})
         lasts: dict[int, int] = {}
         for of_window in pending:
             lasts |= {slot: max(last, lasts.get(slot, -1)) for slot, last in of_window.items()}
@@ -136,7 +145,8 @@ class UploadSteps:
         builds = self._builds = {one: self._builds[one] for one in keep if one in self._builds}
         self._committed.intersection_update(builds)
         if self._coordinator.assignment is None:
-            build = await self._builder.build(window, None, keep)
+            slots = await self._deferred.select_standalone(window)
+            build = await self._builder.build(window, None, keep, slots)
         elif window not in self._window_permits:
             raise _prefix_changed()
         elif (permit := self._window_permits[window]) is None:
@@ -213,6 +223,7 @@ class UploadSteps:
                     await recorder.commit_standalone(build.records, end_lsn, build.epoch)
                 elif build.name:
                     await recorder.commit_builds({build.name: dict(build.records)}, build.epoch)
+                await self._deferred.mark_committed(build.window)
                 self._committed.add(build.window)
             if segments := [key for key in keys if key.startswith(DATA_PREFIX)]:
                 await recorder.register_committed_segments(segments)

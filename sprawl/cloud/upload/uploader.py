@@ -10,6 +10,7 @@ from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan import pipeline
 from sprawl.cloud.plan import planner as plan
+from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.store.objects import Upload
@@ -53,6 +54,7 @@ class Uploader:
         session: BucketSession,
         tracker: WindowTracker,
         steps: UploadSteps,
+        deferred: DeferredSlots,
         coordinator: CoordinatorClient,
         early_uploader: EarlyUploader,
         janitor: Janitor,
@@ -65,6 +67,7 @@ class Uploader:
         self._binding: Final = session.binding
         self._window_tracker: Final = tracker
         self._steps: Final = steps
+        self._deferred: Final = deferred
         self._coordinator: Final = coordinator
         self._early_uploader: Final = early_uploader
         self._recorder: Final = session.recorder
@@ -106,11 +109,17 @@ class Uploader:
             await self._health.attempt(self._early_uploader.mark_deleted_as_uploaded())
         if not self._planner.is_uploading:
             await self._steps.discard_abandoned()
+            if self._deferred.can_resume:
+                self._deferred.resume()
+                self._scheduler.report(plan.Resumed())
         while (effect := self._planner.take(self._permit_windows_max())) is not None:
             self._tasks.add(asyncio.create_task(self._run_effect(effect), name="cloud.step"))
         await self._scheduler.wait()
 
     def _permit_windows_max(self) -> int | None:
+        if self._deferred.can_resume:
+            # Deferred slots keep the oldest windows on disk, so they go before any backlog.
+            return 0
         if self._coordinator.assignment is None:
             # Once the log is replicated, the uploads without a permit have to finish first.
             return 0 if self._disk.is_replica else None

@@ -7,11 +7,11 @@ from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import planner as plan
+from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.pipeline import LocalWindow
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.uploaded_windows import UploadedWindows
-from sprawl.errors import LogDamaged
 from sprawl.limits import COVERED_KEPT_S
 from sprawl.log.index.windows import Window
 
@@ -27,10 +27,12 @@ class WindowTracker:
         log: LocalLog,
         *,
         planner: UploadPlanner,
+        deferred: DeferredSlots,
         leads_any_slot: Callable[[], bool],
         trusts_indexes: bool,
     ) -> None:
         self._planner: Final = planner
+        self._deferred: Final = deferred
         self._engine: Final = log.engine
         self._disk: Final = log.disk
         self._windows: Final = log.windows
@@ -56,9 +58,10 @@ class WindowTracker:
     async def report_sealed(self) -> None:
         """Tell the upload planner which log windows were evicted from memory or deleted.
 
-        A window is withheld, with all later ones, until its transactions have ended.
+        A window with a recent open transaction is withheld, which usually saves a second build.
         """
         windows, tail_lsn, now_ns = self._windows.all, self._engine.tail_lsn(), self._now_ns()
+        await self._deferred.refresh(windows)
         self._planner.receive(
             plan.WindowsDeleted(windows[0].first_lsn if windows else self._reported_to_planner_lsn),
             now_ns,
@@ -72,10 +75,12 @@ class WindowTracker:
             if not (is_verified or await self._disk.verify_index(window)):
                 return  # The next call reports it, with its index rebuilt.
             # Window boundaries differ between replicas, so replicas rely on ``report_covered``.
-            is_covered = not self._disk.is_replica and await asyncio.to_thread(
-                self._catalogue.is_uploaded, window
+            is_covered = (
+                not self._disk.is_replica
+                and self._deferred.first_incomplete_lsn(window.end_lsn) is None
+                and await asyncio.to_thread(self._catalogue.is_uploaded, window)
             )
-            if not (is_covered or await asyncio.to_thread(self._is_stable, window)):
+            if self._deferred.has_recent_transaction(window):
                 return
             self._reported_to_planner_lsn = window.end_lsn
             self._planner.receive(plan.Sealed(local_window(window), is_covered=is_covered), now_ns)
@@ -114,15 +119,6 @@ class WindowTracker:
                 unreadable = self._uploaded_windows.lost if self._disk.is_replica else None
                 await self._disk.release_to_cloud(oldest, unreadable)
                 self.dropped_count += 1
-
-    def _is_stable(self, window: Window) -> bool:
-        try:
-            return all(
-                map(self._engine.transactions.is_stable, self._windows.partition_values(window))
-            )
-        except LogDamaged:
-            # The build repairs the index, and checks again.
-            return True
 
     def _allow_drops_below(self, covered_lsn: int) -> None:
         """Allow dropping the uploaded log windows below ``covered_lsn`` after a delay.

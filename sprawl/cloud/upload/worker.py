@@ -67,7 +67,6 @@ class _BuildRequest(msgspec.Struct):
     states_bytes: int
     aborted_bytes: int = 0
     transactions_bytes: int | None = None
-    recovery_point_ns: int = 0
     has_file_ranges: bool = False
     cpu_share: CpuShare = FULL
     covered: list[tuple[int, int]] = []
@@ -224,5 +223,5 @@ class SegmentBuildHandlers:
 
 def _pack_transaction_index(request: _BuildRequest, entries: bytes) -> bytes:
     slots = range(SLOTS_COUNT) if request.slots is None else set(request.slots)
-    index = BuildTransactions(find_commits(entries, slots), request.recovery_point_ns)
+    index = BuildTransactions(find_commits(entries, slots))
     return pack_values(map(bytes, state_pack(encode_index(index if entries else None))))

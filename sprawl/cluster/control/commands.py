@@ -61,6 +61,10 @@ FEATURE_CONSISTENT_BACKUPS: Final = 10
 FEATURE_SHARED_TRANSACTIONS: Final = 10
 # A node that shuts down has the coordinator upload the metadata object.
 FEATURE_METADATA_FLUSH: Final = 10
+# A transaction's record names the credential that writes it.
+FEATURE_TRANSACTION_WRITERS: Final = 10
+# Transactions store the group offsets that they replace.
+FEATURE_OFFSET_HISTORY: Final = 10
 # The level that this version advertises. Version 0.2.0 advertises 8, and 0.3.0 advertises 9.
 SUPPORTED_FEATURE_LEVEL: Final = 10
 

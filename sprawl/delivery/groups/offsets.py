@@ -20,7 +20,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 
 import orjson
 import xxhash
-from msgspec import Struct
+from msgspec import Struct, msgpack
 
 from sprawl._native import topic_id_parse
 from sprawl.delivery.groups.configs import (
@@ -43,7 +43,9 @@ from sprawl.limits import (
     GROUPS_MAX,
     SUBSCRIPTION_TOPICS_MAX,
 )
+from sprawl.log.checkpoint.offset_history import HISTORY_KEY, ReplacedOffset
 from sprawl.metrics.limit_usage import Usage
+from sprawl.model import COMMITTED_OFFSET_KINDS, OFFSET_HISTORY_KIND
 from sprawl.security.fair_share import FairShare, Owner
 
 _GROUP_KEY_PREFIX: Final = b"g"
@@ -54,13 +56,6 @@ _NEGATIVE_OFFSET_KEY_PREFIX: Final = b"n"
 _LEADER_EPOCH_KEY_PREFIX: Final = b"x"
 _TOPIC_ID_KEY_PREFIX: Final = b"i"
 _METADATA_KEY_PREFIX: Final = b"d"
-_COMMIT_KEY_PREFIXES: Final = (
-    _METADATA_KEY_PREFIX,
-    _LEADER_EPOCH_KEY_PREFIX,
-    _TOPIC_ID_KEY_PREFIX,
-    _NEGATIVE_OFFSET_KEY_PREFIX,
-    _OFFSET_KEY_PREFIX,
-)
 _TOPIC_ID_VALUE_FORMAT: Final = struct.Struct(">Qq")
 _NO_TOPIC_ID_VALUE: Final = _TOPIC_ID_VALUE_FORMAT.pack(0, -1)
 _EPOCH_VALUE_FORMAT: Final = struct.Struct(">iq")
@@ -173,6 +168,8 @@ class Groups:
         now_ns: Callable[[], int],
     ) -> None:
         """Load groups and offsets from the records ``found`` at startup."""
+        self.history_count = 0
+        """The number of offset history records that this node has written."""
         self._records = records
         self._topic_lookup = topics
         self._now_ns = now_ns
@@ -425,7 +422,7 @@ class Groups:
         """Delete the offset of a (group, topic, partition), if there is one."""
         if place in self._offsets:
             digest = _offset_digest(place)
-            self._write(place[0], [(kind + digest, None) for kind in _COMMIT_KEY_PREFIXES])
+            self._write(place[0], [(kind + digest, None) for kind in COMMITTED_OFFSET_KINDS])
             self._uncache_offset(place)
 
     def _offset_keys(self, name: str) -> list[Place]:
@@ -579,10 +576,18 @@ class Groups:
         self._check_offset_limits(dict(map(_as_committed, pending)))
         self.pending.add(name, pending)
 
-    def end_transaction(self, name: str, producer: Producer, *, is_commit: bool) -> bool:
+    def end_transaction(
+        self,
+        name: str,
+        producer: Producer,
+        *,
+        is_commit: bool,
+        bumps_epoch: bool = False,
+        keeps_history: bool = False,
+    ) -> bool:
         """Apply or discard a transaction's offsets. Return False if it has none.
 
-        An offset that was committed later stays.
+        An offset that was committed later stays. ``keeps_history`` also stores the replaced ones.
         """
         pending = self.pending.of_producer(name, producer.producer_id)
         if not pending or pending[0].producer_epoch > producer.epoch:
@@ -594,12 +599,31 @@ class Groups:
                 if place not in self._offsets or self._offsets[place].at_ns < one.at_ns
             }
             if commits:
-                self._write_offsets(name, commits)
+                history = [
+                    self._history_record(place, producer, 0 if bumps_epoch else one.at_ns)
+                    for place, one in (commits.items() if keeps_history else ())
+                ]
+                self._write_offsets(name, commits, history)
+                self.history_count += len(history)
         self.pending.delete(name, producer.producer_id)
         return True
 
-    def _write_offsets(self, name: str, commits: Mapping[Place, Committed]) -> None:
-        records: list[tuple[bytes, bytes | None]] = []
+    def _history_record(
+        self, place: Place, producer: Producer, started_ns: int
+    ) -> tuple[bytes, bytes]:
+        known = self._offsets.get(place)
+        previous = {} if known is None else _offset_values(place, known)
+        replaced = ReplacedOffset(producer.producer_id, producer.epoch, started_ns, previous)
+        key = HISTORY_KEY.pack(OFFSET_HISTORY_KIND, _offset_digest(place), self._now_ns())
+        return key, msgpack.encode(replaced)
+
+    def _write_offsets(
+        self,
+        name: str,
+        commits: Mapping[Place, Committed],
+        history: Sequence[tuple[bytes, bytes]] = (),
+    ) -> None:
+        records: list[tuple[bytes, bytes | None]] = [*history]
         for place, committed in commits.items():
             previous = self._offsets.get(place)
             values = _offset_values(place, committed)
@@ -700,7 +724,7 @@ def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
             slots[key] = slots[_COUNTS_KEY_PREFIX + key[1:]] = slot_of_group(read_group(value).name)
         elif key[:1] in (_OFFSET_KEY_PREFIX, _NEGATIVE_OFFSET_KEY_PREFIX):
             slot = slot_of_group(orjson.loads(value)[0])
-            slots |= {kind + key[1:]: slot for kind in _COMMIT_KEY_PREFIXES}
+            slots |= {kind + key[1:]: slot for kind in COMMITTED_OFFSET_KINDS}
         elif is_membership(key):
             slots[key] = slot_of_membership(key)
     return slots

@@ -13,6 +13,7 @@ identifies the record type. Keys differ in length from those of the other system
 | ``d``, same hash | JSON: that commit time, and the metadata of a Kafka commit |
 | ``x``, same hash | leader epoch i32 of a Kafka commit, and that commit time i64 |
 | ``n``, same hash | replaces the ``o`` record while the offset is negative |
+| ``U``, same hash, 0 u16, marker time u64 | the offset that a transaction replaced; see ``offset_history`` |
 | ``e``, slot u16, 13 bytes of the group name's XXH3-128, chunk u8 | Kafka members; see ``memberships`` |
 | ``f``, XXH3-128 of the group name | JSON: the group's name and config; see ``configs`` |
 | ``j``, XXH3-128 of the schedule name | JSON: a schedule's definition; see ``schedules.table`` |

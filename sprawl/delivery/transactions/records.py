@@ -45,6 +45,13 @@ class Marker(Struct, array_like=True, frozen=True):
     coordinator_epoch: int
 
 
+class Writer(Struct, array_like=True, frozen=True, gc=False):
+    """The name of a credential and, for a JWT, the conditions of the rules that it matched."""
+
+    name: str
+    jwt_conditions: tuple[str, ...] | None = None
+
+
 class TransactionRecord(Struct, array_like=True, frozen=True, gc=False):
     """A transactional id with its current or last transaction."""
 
@@ -69,6 +76,8 @@ class TransactionRecord(Struct, array_like=True, frozen=True, gc=False):
     """The response to a committed one-request transaction. If shared: until it is complete."""
     requests_count: int = 1
     """The number of transactions that it ends, as their clients count them."""
+    writer: Writer | None = None
+    """The last caller that added to the open transaction. It can be an admin instead of the owner."""
 
     @property
     def is_ending(self) -> bool:

@@ -17,7 +17,13 @@ from typing import Final, Literal, NamedTuple
 from msgspec.structs import replace
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.transactions.records import Marker, Producer, TopicPartition, TransactionRecord
+from sprawl.delivery.transactions.records import (
+    Marker,
+    Producer,
+    TopicPartition,
+    TransactionRecord,
+    Writer,
+)
 from sprawl.limits import (
     HTTP_TRANSACTION_ABORTED_RETENTION_S,
     TRANSACTION_GROUPS_MAX,
@@ -91,6 +97,7 @@ def add_participants(
     partitions: Iterable[TopicPartition],
     groups: Iterable[str],
     now_ns: int,
+    writer: Writer | None = None,
 ) -> TransactionRecord:
     """Add partitions and consumer groups to the producer's transaction, and begin it if needed."""
     record = _require_producer(record, producer)
@@ -112,6 +119,7 @@ def add_participants(
         updated_ns=now_ns,
         partitions=all_partitions,
         groups=all_groups,
+        writer=writer,
         previous_producer=None,
     )
 
@@ -204,6 +212,7 @@ def complete(record: TransactionRecord, now_ns: int) -> TransactionRecord:
         updated_ns=now_ns,
         partitions=(),
         groups=(),
+        writer=None,
         ending_producer=None,
     )
 

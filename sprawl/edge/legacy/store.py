@@ -87,7 +87,10 @@ async def set_tier(call: Call) -> Response:
             raise
         detail = f"Failed to set storage tier: {error.detail}"
         raise error_for(error.code, detail, retry_after_s=error.retry_after_s) from error
-    return json_response({"status": "success", "tier": tier, "topic": topic})
+    done = {"status": "success", "tier": tier, "topic": topic}
+    if tier == "cloud" and (blocking := await call.broker.transactions.list_long_running()):
+        return json_response({**done, "status": "partial", "blocking_transactions": blocking})
+    return json_response(done)
 
 
 async def compact_now(call: Call) -> Response:

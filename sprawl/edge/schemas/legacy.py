@@ -277,11 +277,15 @@ class SetTier(TypedDict):
 
 
 class SetTierDone(TypedDict):
-    """Confirmation of a request to move a topic to a tier."""
+    """Confirmation of a request to move a topic to a tier.
+
+    ``status`` is ``partial`` if the partitions of ``blocking_transactions`` must wait for those.
+    """
 
     status: str
     tier: str
     topic: str
+    blocking_transactions: NotRequired[list[str]]
 
 
 class Dht(TypedDict):

@@ -4,7 +4,7 @@ from starlette.responses import Response
 
 from sprawl._native import topic_id_text
 from sprawl.broker.storage.usage import TierReport, store_report
-from sprawl.cloud.stats import NON_ATOMIC_FENCING, CloudStats
+from sprawl.cloud.stats import NON_ATOMIC_FENCING, CloudStats, describe_blocked_uploads
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.errors import NotAvailable
@@ -45,6 +45,7 @@ def get(call: Call) -> Response:
                 "bucket": cloud_stats.bucket,
                 "prefix": cloud_stats.prefix,
                 "state": cloud_stats.state,
+                "blocked_by": describe_blocked_uploads(cloud_stats.blocking_transactions) or None,
                 "fork_status": cloud_stats.fork_status or None,
                 "atomic_fencing": cloud_stats.is_fencing_atomic,
                 "warning": NON_ATOMIC_FENCING if cloud_stats.is_fencing_atomic is False else None,

@@ -34,7 +34,7 @@ from sprawl.log.store.state_store import (
     decode_counter,
     encode_counter,
 )
-from sprawl.model import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
+from sprawl.model import DISK_ONLY_KINDS, KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND
 
 TOPIC_STATE: Final = b"topic:"
 _START_OFFSET_STATE: Final = b"low:"
@@ -70,7 +70,7 @@ def restore_topics(engine: Engine, store: StateStore) -> None:
 
 def restore_metadata(engine: Engine, store: StateStore) -> None:
     """Load the subscription records that all nodes share, and each slot's metadata version."""
-    for name, value in _subscription_items(store, b"", [RECEIPTS_KIND]):
+    for name, value in _subscription_items(store, b"", DISK_ONLY_KINDS):
         engine.recovery.restore_metadata(name[len(SUBSCRIPTION_STATE) :], value)
 
 
@@ -97,12 +97,12 @@ def load_subscriptions(
     store: StateStore,
     prefixes: Iterable[bytes] = (b"",),
     *,
-    skipped_kinds: Collection[bytes] = (KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND),
+    skipped_kinds: Collection[bytes] = (KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, *DISK_ONLY_KINDS),
 ) -> dict[bytes, bytes]:
     """Return the checkpointed ``$sys.subscriptions`` records whose keys have one of ``prefixes``.
 
     Records of ``skipped_kinds`` are read only for a prefix that includes their type. By default
-    these are the keys and receipts of HTTP transactions, which can be far larger than the rest.
+    these are the keys, receipts and offset history of transactions, which can be very large.
     """
     return {
         name[len(SUBSCRIPTION_STATE) :]: value
@@ -125,6 +125,21 @@ def _subscription_items(
 
     names_kind = len(prefix) > _SLOT_PREFIX_BYTES
     return store.items(SUBSCRIPTION_STATE + prefix, None if names_kind else skip_to)
+
+
+def slot_state_prefix(slot: int) -> bytes:
+    """Return the state key prefix of a slot's ``$sys.subscriptions`` records."""
+    return SUBSCRIPTION_STATE + _SLOT_KEY_MARKER + _SLOT_NUMBER.pack(slot)
+
+
+def used_slots(store: StateStore) -> list[int]:
+    """Return the slots that have checkpointed ``$sys.subscriptions`` records."""
+    slots, start, prefix = [], 0, SUBSCRIPTION_STATE + _SLOT_KEY_MARKER
+    with store.view() as states:
+        while found := states.seek_ge(slot_state_prefix(start), prefix):
+            slots.append(_SLOT_NUMBER.unpack_from(found[0], len(prefix))[0])
+            start = slots[-1] + 1
+    return slots
 
 
 def subscription_states(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:

@@ -1,22 +1,15 @@
-"""The records that deduplicate HTTP transactions, and the newest of them for the bucket.
-
-``sprawl.delivery.transactions`` writes these records. A node can have gigabytes of them, and the
-bucket's metadata is rewritten as a whole, so it gets a bounded selection.
-"""
+"""The records that deduplicate HTTP transactions, which ``sprawl.delivery.transactions`` writes."""
 
 import struct
-from collections.abc import Collection, Iterator
-from typing import Final
+from collections.abc import Collection, Container, Iterable, Iterator
+from typing import Final, NamedTuple
 
 from msgspec import Struct, msgpack
 
 from sprawl.limits import (
-    BUCKET_TRANSACTION_RECEIPTS_BYTES_MAX,
-    KIB,
-    SLOTS_COUNT,
     TOPIC_STATE_BYTES_MAX,
 )
-from sprawl.log.checkpoint.records import SUBSCRIPTION_STATE
+from sprawl.log.checkpoint.records import SUBSCRIPTION_STATE, slot_state_prefix, used_slots
 from sprawl.log.store.state_store import StateStore
 from sprawl.model import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 
@@ -30,8 +23,9 @@ RECEIPTS_HEADER: Final = struct.Struct("<qI")
 """The completion time in ns, and the retention in seconds."""
 
 _SLOTTED_STATE: Final = SUBSCRIPTION_STATE + b"/"
-# Keys and transactions hash evenly to slots, so this covers about 400,000 of each in a cluster.
-_INDEX_BYTES_PER_SLOT: Final = 2 * KIB
+_KIND_AT: Final = len(slot_state_prefix(0))
+_KINDS: Final = (RECEIPT_INDEX_KIND, KEY_CLAIMS_KIND, RECEIPTS_KIND)
+_POSITION_BYTES: Final = 8
 
 
 class IndexChunk(Struct, array_like=True, gc=False):
@@ -56,63 +50,37 @@ def receipt_part_keys(entries: bytes) -> list[bytes]:
     ]
 
 
-def load_recent_transaction_keys(
-    store: StateStore, slots: Collection[int] = range(SLOTS_COUNT)
-) -> dict[bytes, bytes]:
-    """Return the newest checkpointed claims and receipts of ``slots``, by their key in the log.
+class KeyRecords(NamedTuple):
+    """An index chunk, or all parts of a transaction's receipts, with their keys in the log."""
 
-    The work does not depend on how many older ones there are.
-    """
-    states: dict[bytes, bytes] = {}
-    entries: list[tuple[int, int, bytes]] = []
-    for slot in sorted(set(slots).intersection(_used_slots(store))):
-        index = _newest_chunks(store, _slot_prefix(slot) + RECEIPT_INDEX_KIND)
-        states |= index | _newest_chunks(store, _slot_prefix(slot) + KEY_CLAIMS_KIND)
-        for name, value in index.items():
-            entries += _timed_entries(name, value)
-    free_bytes = BUCKET_TRANSACTION_RECEIPTS_BYTES_MAX * len(slots) // SLOTS_COUNT
-    for _, slot, entry in sorted(entries, reverse=True):
-        if free_bytes <= 0:
-            break
-        for key in receipt_part_keys(entry):
-            if (part := store.get(name := _slot_prefix(slot) + key)) is not None:
-                states[name] = part
-                free_bytes -= len(name) + len(part)
-    return {name.removeprefix(SUBSCRIPTION_STATE): value for name, value in states.items()}
+    retention_s: int
+    records: list[tuple[bytes, bytes]]
 
 
-def _slot_prefix(slot: int) -> bytes:
-    return _SLOTTED_STATE + slot.to_bytes(2)
+def list_key_states(store: StateStore, slots: Collection[int]) -> Iterator[list[bytes]]:
+    """Yield the state keys of the checkpointed claims and receipts of each of ``slots``."""
+    for slot in used_slots(store) if slots else ():
+        if slot in slots:
+            yield [name for kind in _KINDS for name in store.names(slot_state_prefix(slot) + kind)]
 
 
-def _used_slots(store: StateStore) -> list[int]:
-    slots, start = [], 0
-    with store.view() as states:
-        while found := states.seek_ge(_slot_prefix(start), _SLOTTED_STATE):
-            slots.append(int.from_bytes(found[0].removeprefix(_SLOTTED_STATE)[:2]))
-            start = slots[-1] + 1
-    return slots
-
-
-def _newest_chunks(store: StateStore, prefix: bytes) -> dict[bytes, bytes]:
-    """Return the last records with a prefix. Their keys have equal lengths, and sort by time."""
-    chunks, size, last = {}, 0, prefix + b"\xff"
-    with store.view() as states:
-        while size < _INDEX_BYTES_PER_SLOT and (found := states.seek_le(last, prefix)):
-            name, value = found
-            chunks[name] = bytes(value)
-            size += len(name) + len(value)
-            last = (int.from_bytes(name) - 1).to_bytes(len(name))
-    return chunks
-
-
-def _timed_entries(name: bytes, value: bytes) -> Iterator[tuple[int, int, bytes]]:
-    """Yield the entries of a chunk of the receipt index, each with a time and the slot.
-
-    Only the times of the first and the last entry are stored. The others are interpolated.
-    """
-    chunk, size = decode_chunk(value), RECEIPT_INDEX_ENTRY.size
-    _, created_ns, _ = CHUNK_KEY.unpack(name[-CHUNK_KEY.size :])
-    for at in range(0, len(chunk.entries), size):
-        elapsed_ns = (chunk.updated_ns - created_ns) * at // max(1, len(chunk.entries) - size)
-        yield created_ns + elapsed_ns, chunk.slot, chunk.entries[at : at + size]
+def read_key_records(
+    store: StateStore, names: Iterable[bytes], slots: Container[int]
+) -> Iterator[KeyRecords]:
+    """Read the claims and receipts of ``slots`` among the state keys ``names``, if they still exist."""
+    prefixes = {
+        name[:-_POSITION_BYTES] if name.startswith(RECEIPTS_KIND, _KIND_AT) else name
+        for name in names
+        if name.startswith(_KINDS, _KIND_AT)
+        and name.startswith(_SLOTTED_STATE)
+        and int.from_bytes(name[len(_SLOTTED_STATE) : _KIND_AT]) in slots
+    }
+    for prefix in sorted(prefixes):
+        key = prefix.removeprefix(SUBSCRIPTION_STATE)
+        if prefix.startswith(RECEIPTS_KIND, _KIND_AT):
+            parts = {name[len(prefix) :]: value for name, value in store.items(prefix)}
+            if first := parts.get(bytes(_POSITION_BYTES)):
+                _, retention_s = RECEIPTS_HEADER.unpack_from(first)
+                yield KeyRecords(retention_s, [(key + at, part) for at, part in parts.items()])
+        elif chunk := store.get(prefix):
+            yield KeyRecords(decode_chunk(chunk).retention_s, [(key, chunk)])

@@ -15,7 +15,7 @@ from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import unidentified_loss_end_lsn
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned
-from sprawl.model import RECEIPTS_KIND
+from sprawl.model import DISK_ONLY_KINDS
 
 # How many transaction markers a search for the next message passes.
 _SKIPPED_BATCHES_MAX: Final = 16
@@ -148,5 +148,5 @@ class LogLookups:
         transactions, unless a prefix names them.
         """
         return await self._run_in_pool(
-            partial(load_subscriptions, self._store.state, prefixes, skipped_kinds=[RECEIPTS_KIND])
+            partial(load_subscriptions, self._store.state, prefixes, skipped_kinds=DISK_ONLY_KINDS)
         )

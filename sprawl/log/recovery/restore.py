@@ -68,7 +68,7 @@ from sprawl.log.store.journal import Journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 from sprawl.log.store.payloads import Corruption, LogBytes, PayloadStore
 from sprawl.log.store.state_store import StateStore, decode_counter
-from sprawl.model import RECEIPTS_KIND
+from sprawl.model import DISK_ONLY_KINDS
 
 RESTORED_STATE: Final = b"restored"
 """State: creation time of the newest topic that was restored from a bucket."""
@@ -223,7 +223,7 @@ def _restore_windows(
     LogDamaged if a topic has messages but its config record is corrupt.
     """
     restore_topics(engine, store.state)
-    subscriptions = load_subscriptions(store.state, skipped_kinds=[RECEIPTS_KIND])
+    subscriptions = load_subscriptions(store.state, skipped_kinds=DISK_ONLY_KINDS)
     settled_lsn = subscriptions_end(store.state)
     later: dict[bytes, bytes | None] = {}
     transactions: list[bytes] = []

@@ -6,7 +6,7 @@ a replica, applies its cloud manifest records. Only then may the engine evict th
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Final
@@ -48,6 +48,8 @@ class WindowSealer:
 
     def __init__(self, log: OpenLog, window_bytes: int, on_sealed: Callable[[], None]) -> None:
         self.sealed_lsn = log.sealed_lsn()
+        self.on_checkpointed: Callable[[Collection[bytes]], None] = lambda _: None
+        """Gets the state keys that a window has written, once they are stored."""
         self._log: Final = log
         self._engine: Final = log.engine
         self._clock: Final = log.clock
@@ -202,11 +204,17 @@ class WindowSealer:
         and that time may already have skipped an interval.
         """
         (states, deletes), *rest = changes
+
+        def on_committed() -> None:
+            self.on_checkpointed(states.keys())
+            if rest:
+                self._store_window(window, items, rest, update)
+            else:
+                self._on_stored(window, items, update)
+
         self._log.committer.submit(
             () if rest else items,
-            partial(self._store_window, window, items, rest, update)
-            if rest
-            else partial(self._on_stored, window, items, update),
+            on_committed,
             state={**states, **self._log.checkpointer.time_state()},
             state_deletes=deletes,
         )

@@ -79,6 +79,7 @@ def build_cloud_tier(
     )
     pressure = DiskPressure(cloud, engine, disk.maintenance.limit)
     disk.use_cloud(cloud.reads.read, pressure.make_room)
+    disk.sealer.on_checkpointed = cloud.receipts.track_changes
     disk.on_window_sealed = pressure.update
     disk.compactor.rewriter = cloud.rewriter
     return cloud

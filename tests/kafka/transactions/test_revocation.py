@@ -107,12 +107,13 @@ def test_a_revocation_applies_to_what_was_stored_before_a_restart(teams):
         body = {"topic": f"{team}.ticks", "every_s": 1}
         teams.call("PUT", f"schedules/{team}", team, json=body)
     until(lambda: all(teams.schedule(team)["published"] for team in REVOKED))
-    kept, admin, _ = map(teams.begin, ("kept", "operator", "token"))
+    kept, *_ = map(teams.begin, ("kept", *REVOKED))
+    admin = teams.begin("operator", teams.begin("token").name)
     teams.restart()
     teams.revoke()
     until(lambda: all("no longer" in (teams.schedule(team)["error"] or "") for team in REVOKED))
     counts = {team: teams.schedule(team)["published"] for team in ("kept", *REVOKED)}
     until(lambda: teams.schedule("kept")["published"] > counts["kept"] + 1)
     assert all(teams.schedule(team)["published"] == counts[team] for team in REVOKED)
-    assert admin.read("token.t") == []
-    assert not kept.commit()
+    assert all(admin.read(f"{team}.t") == [] for team in REVOKED)
+    assert not kept.commit() and not admin.commit()

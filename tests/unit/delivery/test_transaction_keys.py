@@ -1,11 +1,19 @@
 """The key claims and the receipts of shared transactions: what they store, read and keep in memory."""
 
 import tracemalloc
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
-from msgspec.structs import replace
+from msgspec import msgpack
 
+from sprawl._native import state_entries
 from sprawl.clock import SECOND_NS
+from sprawl.cloud.commit.grace_periods import expired_receipts
+from sprawl.cloud.commit.receipt_uploader import ReceiptUploader
+from sprawl.cloud.store.layout import unpack_values
+from sprawl.cloud.store.objects import ObjectInfo
+from sprawl.cloud.tools.restore_receipts import merge_receipts
 from sprawl.delivery.state.records import Records, split_key
 from sprawl.delivery.transactions.key_index import KeyIndex, hash_key
 from sprawl.delivery.transactions.receipt_store import ReceiptStore
@@ -13,7 +21,6 @@ from sprawl.delivery.transactions.records import Producer, TransactionRecord
 from sprawl.errors import RateLimited, Unavailable
 from sprawl.limits import SLOTS_COUNT, TRANSACTION_RECEIPT_BYTES_MAX
 from sprawl.log.checkpoint.records import subscription_states
-from sprawl.log.checkpoint.transaction_keys import load_recent_transaction_keys
 from sprawl.model import RECEIPTS_KIND
 from tests.support.storage.local import open_store
 
@@ -166,18 +173,48 @@ def test_the_limit_on_receipts_applies_to_one_credential(monkeypatch):
     store.check_limit("quiet")
 
 
-async def test_the_bucket_gets_only_the_newest_claims_and_receipts(tmp_path):
-    log, count = Log(), 400
+class Objects:
+    """A bucket prefix in memory."""
+
+    def __init__(self):
+        self.path, self.stored, self.is_down = "", {}, False
+
+    async def put(self, key, data):
+        if self.is_down:
+            raise Unavailable("the bucket is down")
+        self.stored[key] = data
+
+    async def get(self, key):
+        return self.stored[key]
+
+
+async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp_path):
+    log, objects, receipt = Log(), Objects(), msgpack.encode([[], bytes(70_000)])
     keys, receipts = log.load(KeyIndex), log.load(ReceiptStore)
-    for number in range(count):
-        claim(keys, number, at_s=number)
-        receipts.add(replace(committed(number, bytes(1_000)), updated_ns=number * SECOND_NS))
     with open_store(tmp_path) as store:
-        store.state.put(subscription_states(log.records))
-        assert load_recent_transaction_keys(store.state, [SLOT + 1]) == {}
-        # The share of ten slots is 20 KiB.
-        log.records = load_recent_transaction_keys(store.state, range(10))
-    keys, receipts = log.load(KeyIndex), log.load(ReceiptStore)
-    assert [n for n in range(count) if claims_of(keys, n)] == list(range(count - 7 * 16, count))
-    kept = [n for n in range(count) if await receipts.read(SLOT, "", n * SLOTS_COUNT + SLOT)]
-    assert kept == list(range(count - 20, count))
+        local, led = (
+            SimpleNamespace(store=store, now_ns=int),
+            SimpleNamespace(led_epochs=lambda: {SLOT: 1}),
+        )
+        uploader = ReceiptUploader(local, led, objects, AsyncMock(return_value="0" * 32))
+        for first in (0, 50, 100):
+            before = dict(log.records)
+            for number in range(first, first + 50):
+                claim(keys, number, at_s=number)
+                receipts.add(committed(number, receipt))
+            store.state.put(
+                changed := subscription_states(dict(log.records.items() - before.items()))
+            )
+            uploader.track_changes(changed)
+            objects.is_down = first == 50
+            await uploader._try_upload()
+    assert sum(map(len, objects.stored.values())) < 155 * len(receipt)
+    newest_first = (
+        dict(entry for value in unpack_values(data) for entry in state_entries(value))
+        for data in reversed(objects.stored.values())
+    )
+    merged = merge_receipts(newest_first, lambda *_: True)
+    assert dict(record for records in merged for record in records.items()) == log.records
+    listed = [ObjectInfo(key, 0, "", 0) for key in (*objects.stored, "_sprawl/metadata")]
+    assert expired_receipts(listed, WINDOW_S * SECOND_NS) == []
+    assert expired_receipts(listed, 2 * WINDOW_S * SECOND_NS) == [*objects.stored]

@@ -137,8 +137,7 @@ def show_restored(
     if found.hidden_records:
         out.print_stderr(
             f"warning: hid {found.hidden_records} messages of transactions that may be only partly "
-            "uploaded; reset the consumer group offsets that they committed, or restore them with "
-            "--keep-partial-transactions"
+            "uploaded; to restore them, use --keep-partial-transactions"
         )
     if not (found.transactions_atomic or keeps_partial_transactions):
         out.print_stderr(

@@ -19,6 +19,7 @@ from sprawl.cli.ctl.common.options import (
 )
 from sprawl.cli.ctl.common.responses import list_field, query_nodes
 from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.transaction_names import with_transaction_names
 from sprawl.client import Client
 from sprawl.errors import BadAnswer, NotFound
 
@@ -44,15 +45,26 @@ def status(nodes: tuple[str, ...], output: str) -> None:
         rows, status = await query_nodes(
             nodes, "/v1/tiers", tiers_of, {"node": "", "state": "failed"}
         )
+        rows = [await _name_blocking_transactions(nodes, row) for row in rows]
         out.rows(_table_rows(rows) if output == "table" else rows, output)
         if output == "table":
             # Too long for a cell, and usually the same on every node.
-            notes = (row.get(name) for name in ("last_error", "warning") for row in rows)
+            notes = (
+                row.get(name) for name in ("last_error", "blocked_by", "warning") for row in rows
+            )
             for note in filter(None, dict.fromkeys(notes)):
                 out.line(f"\ncloud tier: {out.escaped(str(note))}")
         return status
 
     run(work())
+
+
+async def _name_blocking_transactions(nodes: Sequence[str], row: out.Row) -> dict[str, object]:
+    if not (text := row.get("blocked_by")):
+        return dict(row)
+    async with Client(nodes) as client:
+        (named,) = await with_transaction_names(client, [str(text)])
+    return {**row, "blocked_by": named}
 
 
 def _table_rows(rows: Sequence[out.Row]) -> list[out.Row]:
@@ -73,7 +85,8 @@ def _table_rows(rows: Sequence[out.Row]) -> list[out.Row]:
 def move(topic: str | None, to: str, nodes: tuple[str, ...], output: str) -> None:
     """Move the current messages of all topics to a colder tier, regardless of age.
 
-    Topics share one log and cannot move separately. TOPIC, if given, only has to exist.
+    Topics share one log and cannot move separately. TOPIC, if given, only has to exist. Exits 1 if
+    an open transaction blocks the upload of some partitions; they follow when it ends.
     """
 
     async def work() -> int:
@@ -88,7 +101,12 @@ def move(topic: str | None, to: str, nodes: tuple[str, ...], output: str) -> Non
             out.record({"topic": topic} | response, output)
             print_note = out.print_stderr if output == "table" else out.print_hint
             print_note(f"note: this moves all topics, not only {topic}: they share one log")
-        return exits.OK
+        for blocking in (blocked := response.get("blocking_transactions", ())):
+            out.print_stderr(
+                f"transaction {blocking!r} is open, so its partitions are uploaded only after it "
+                "ends; wait for it, or run: sprawlctl transaction abort ID"
+            )
+        return exits.FAILED if blocked else exits.OK
 
     run(work())
 

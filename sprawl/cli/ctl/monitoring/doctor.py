@@ -14,6 +14,7 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
 from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.transaction_names import with_transaction_names
 from sprawl.client import Client
 from sprawl.errors import Conflict, SprawlError
 
@@ -65,17 +66,18 @@ def _join_problem_codes(problems: Iterable[_Problem]) -> str:
     return ", ".join(dict.fromkeys(problem.code for problem in problems))
 
 
-async def _with_topic_names(client: Client, problems: list[_Problem]) -> list[_Problem]:
-    """Replace the topic ids in ``problems`` with the names that the credential may list."""
+async def _with_names(client: Client, problems: list[_Problem]) -> list[_Problem]:
+    """Replace the topic and producer ids in ``problems`` with the names that the caller may list."""
     names = {found[1]: found[0] for one in problems for found in _TOPIC_ID.finditer(one.detail)}
     if names:
         with suppress(SprawlError):
             async for topic in client.topics().list():
                 if topic.topic_id in names:
                     names[topic.topic_id] = f"topic {topic.name}"
+    details = await with_transaction_names(client, [one.detail for one in problems])
     return [
-        structs.replace(one, detail=_TOPIC_ID.sub(lambda found: names[found[1]], one.detail))
-        for one in problems
+        structs.replace(one, detail=_TOPIC_ID.sub(lambda found: names[found[1]], detail))
+        for one, detail in zip(problems, details, strict=True)
     ]
 
 
@@ -150,7 +152,7 @@ class _Report:
             )
         elif problems:
             self._add_check_result(url, "cluster", "failed", _join_problem_codes(problems))
-            named = await _with_topic_names(client, problems)
+            named = await _with_names(client, problems)
             self._problems |= {one.identity: one for one in named}
             self.status = self.status or exits.FAILED
         else:
