@@ -5,9 +5,10 @@ import json
 import httpx
 import pytest
 
+from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import call, payloads
 from tests.support.api.tiers import tiers
-from tests.support.cloud.queries import rows_of, settings_of
+from tests.support.cloud.queries import BUCKET, rows_of, settings_of
 from tests.support.cloud.transactions import (
     nodes,
     request_upload,
@@ -57,7 +58,7 @@ def test_other_topics_are_uploaded_and_the_transaction_is_named(nodes, tmp_path,
     assert (uploaded(objects, "orders"), uploaded(objects, "payments")) == ([], ["a", "b"])
 
     moved = run_ctl("tier", "move", "--to", "cloud", "-o", "json", "-n", cluster[-1].url)
-    assert (moved.returncode, json.loads(moved.stdout)["status"]) == (1, "partial")
+    assert (moved.returncode, json.loads(moved.stdout)["status"]) == (0, "partial")
     assert first.name in moved.stderr and second.name in moved.stderr
     blocked = until(lambda: [one for one in cluster if tiers(one)["cloud"]["state"] == "blocked"])
     assert first.name in run_ctl("tier", "status", "-o", "table", "-n", blocked[0].url).stdout
@@ -108,3 +109,17 @@ def test_uploaded_windows_leave_the_disk_when_the_deferred_messages_are_purged(n
     call(node, "POST", "topics/orders:purge")
     until(lambda: not tiers(node)["disk"]["messages"])
     assert (payloads(node, "payments"), tiers(node)["cloud"]["state"]) == (["a"], "ok")
+
+
+def test_a_backup_has_each_message_of_a_partly_uploaded_window_once(nodes, tmp_path):
+    (node,) = start(nodes, 1, **settings_of(objects := tmp_path / "objects"))
+    assert not start_producer([node], 2).send("orders", "open")
+    publish_and_upload(node, "a")
+    until_uploaded(objects, 1)
+    create_backup(node, tmp_path / "backup")
+    node.kill()
+    copy = nodes.make("restored", **settings_of(objects := tmp_path / "new-objects"))
+    bucket = ("--s3-endpoint", f"file://{objects}", "--s3-bucket", BUCKET)
+    restore_and_start(copy, tmp_path / "backup", *bucket)
+    request_upload(copy)
+    assert_only_in_bucket([copy], objects, orders=["a"], payments=["a"])

@@ -8,7 +8,6 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
-from contextlib import suppress
 from itertools import chain
 from typing import Final
 
@@ -48,6 +47,7 @@ class ReceiptUploader:
         self._history: Final = history
         self._lock: Final = asyncio.Lock()
         self._is_failing = False
+        self._has_flush_timed_out = False
         # Under this prefix and history id, the bucket has these slots except for ``_changed``.
         self._target: tuple[str, str] | None = None
         self._uploaded_epochs: Epochs = {}
@@ -67,10 +67,14 @@ class ReceiptUploader:
 
     async def flush(self) -> None:
         """Upload the changes now. If that fails or is slow, leave them to ``run``."""
-        if not self._is_failing:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_FLUSH_TIMEOUT_S):
-                    await self._try_upload()
+        if self._is_failing or self._has_flush_timed_out:
+            return
+        try:
+            async with asyncio.timeout(_FLUSH_TIMEOUT_S):
+                await self._try_upload()
+        except TimeoutError:
+            # Each further flush would delay a commit, and could upload the same records again.
+            self._has_flush_timed_out = True
 
     async def _try_upload(self) -> None:
         async with self._lock:
@@ -81,7 +85,7 @@ class ReceiptUploader:
                     _log.warning("cannot upload the receipts of transactions: %s", error.detail)
                 self._is_failing = True
             else:
-                self._is_failing = False
+                self._is_failing = self._has_flush_timed_out = False
 
     async def _upload(self) -> None:
         if not (history := await self._history()):

@@ -44,3 +44,12 @@ def test_an_object_store_error_is_escaped_on_a_terminal(run, monkeypatch):
     code, output = run({"problems": [problem | {"detail": "bad\x1b[2J"}]}, "doctor")
     assert code == 1
     assert r"bad\x1b[2J" in output
+
+
+@pytest.mark.parametrize(("others", "expected"), [([], 0), (["old_transaction"], 1)])
+def test_blocked_uploads_alone_do_not_fail_doctor(run, others, expected):
+    problem = {"severity": "warning", "node_id": "a", "action": "", "detail": ""}
+    problems = [problem | {"code": code} for code in ("uploads_blocked", *others)]
+    code, output = run({"problems": problems}, "doctor")
+    assert code == expected
+    assert "uploads_blocked" in output

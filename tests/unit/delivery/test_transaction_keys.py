@@ -1,8 +1,9 @@
 """The key claims and the receipts of shared transactions: what they store, read and keep in memory."""
 
+import asyncio
 import tracemalloc
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec import msgpack
@@ -218,3 +219,16 @@ async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp
     listed = [ObjectInfo(key, 0, "", 0) for key in (*objects.stored, "_sprawl/metadata")]
     assert expired_receipts(listed, WINDOW_S * SECOND_NS) == []
     assert expired_receipts(listed, 2 * WINDOW_S * SECOND_NS) == [*objects.stored]
+
+
+async def test_a_slow_receipt_upload_delays_only_one_flush(monkeypatch):
+    monkeypatch.setattr("sprawl.cloud.commit.receipt_uploader._FLUSH_TIMEOUT_S", 0)
+    uploader, finished = ReceiptUploader(Mock(), Mock(), Objects(), AsyncMock()), asyncio.Event()
+    uploader._upload = upload = AsyncMock(side_effect=finished.wait)
+    for _ in range(3):
+        await uploader.flush()
+    assert upload.await_count == 1
+    finished.set()
+    await uploader._try_upload()
+    await uploader.flush()
+    assert upload.await_count == 3

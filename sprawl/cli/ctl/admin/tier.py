@@ -85,7 +85,7 @@ def _table_rows(rows: Sequence[out.Row]) -> list[out.Row]:
 def move(topic: str | None, to: str, nodes: tuple[str, ...], output: str) -> None:
     """Move the current messages of all topics to a colder tier, regardless of age.
 
-    Topics share one log and cannot move separately. TOPIC, if given, only has to exist. Exits 1 if
+    Topics share one log and cannot move separately. TOPIC, if given, only has to exist. Warns if
     an open transaction blocks the upload of some partitions; they follow when it ends.
     """
 
@@ -101,12 +101,12 @@ def move(topic: str | None, to: str, nodes: tuple[str, ...], output: str) -> Non
             out.record({"topic": topic} | response, output)
             print_note = out.print_stderr if output == "table" else out.print_hint
             print_note(f"note: this moves all topics, not only {topic}: they share one log")
-        for blocking in (blocked := response.get("blocking_transactions", ())):
+        for blocking in response.get("blocking_transactions", ()):
             out.print_stderr(
-                f"transaction {blocking!r} is open, so its partitions are uploaded only after it "
-                "ends; wait for it, or run: sprawlctl transaction abort ID"
+                f"warning: transaction {blocking!r} is open, so its partitions are uploaded only "
+                "after it ends; wait for it, or run: sprawlctl transaction abort ID"
             )
-        return exits.FAILED if blocked else exits.OK
+        return exits.OK
 
     run(work())
 

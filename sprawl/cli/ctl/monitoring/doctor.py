@@ -151,10 +151,14 @@ class _Report:
                 url, "cluster", "unknown", "the node is too old to report problems"
             )
         elif problems:
-            self._add_check_result(url, "cluster", "failed", _join_problem_codes(problems))
+            # Ordinary transactions delay uploads too. A stuck one is also an ``old_transaction``.
+            has_failed = any(one.code != "uploads_blocked" for one in problems)
+            status = "failed" if has_failed else "warning"
+            self._add_check_result(url, "cluster", status, _join_problem_codes(problems))
             named = await _with_names(client, problems)
             self._problems |= {one.identity: one for one in named}
-            self.status = self.status or exits.FAILED
+            if has_failed:
+                self.status = self.status or exits.FAILED
         else:
             self._add_check_result(url, "cluster", "ok")
         try:
