@@ -80,7 +80,8 @@ PUBLIC_LIMITS = {
         idempotency_key_bytes_max content_type_bytes_max ttl_s_max delay_s_max batch_bytes_max
         batch_records_max inflated_bytes_max inflated_ratio_max""",
     "Requests": """
-        body_bytes_max body_inflated_bytes_max cold_body_bytes_max lines_count_max head_bytes_max
+        body_bytes_max body_inflated_bytes_max cold_body_bytes_max active_request_bytes_max
+        lines_count_max head_bytes_max
         request_line_bytes_max headers_count_max json_depth_max publish_timeout_s read_limit_max
         read_bytes_max read_wait_s_max read_topics_max read_partitions_max kafka_request_items_max""",
     "Connections": """

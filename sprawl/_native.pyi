@@ -1243,8 +1243,14 @@ class Engine:
     def finish_key_search(self, search: KeySearch, now_ns: int) -> None:
         """Make the results of a search available to publishes."""
 
-    def published_count(self) -> int:
-        """Return the number of records that publishers have appended on this node."""
+    def grant_publish_bytes(self, size: int, bytes_per_s: int) -> bool:
+        """Let the throttle admit ``size`` more bytes. A rate of 0 ends the throttling.
+
+        Returns whether a publish was waiting.
+        """
+
+    def take_admitted_bytes(self) -> int:
+        """Return the size of the publishes that the throttle has admitted since the last call."""
 
     def head_lsn(self) -> int:
         """Return the LSN of the next byte to be appended."""
@@ -1507,16 +1513,28 @@ class Engine:
 
     def parse_transaction(
         self, body: bytes
-    ) -> list[tuple[str, int | None, bytes | None, int, str]]:
+    ) -> list[tuple[str, int | None, bytes | None, int, bytes]]:
         """Validate the body of ``POST /v1/transactions``. Raises InvalidRequest or TooLarge.
 
         Returns the topic, partition, key, content hash and JSON text of each message.
         """
 
     def check_transaction_messages(
-        self, topic: str, messages: Sequence[tuple[int, str]], now_ns: int
+        self, topic: str, messages: Sequence[tuple[int, bytes]], now_ns: int
     ) -> None:
         """Raise if the node accepts no publishes, or the topic would reject an (index, JSON text)."""
+
+    @property
+    def is_throttling(self) -> bool:
+        """Whether publishes are throttled because the disk is filling."""
+
+    def throttle_transaction(
+        self, ticket: tuple[int, int] | None, size: int, now_ns: int
+    ) -> tuple[tuple[int, int] | None, int]:
+        """Queue an append at the throttle. Return a ticket and a delay in ns, 0 once admitted.
+
+        After the delay, call it again with the ticket.
+        """
 
     def admit_transaction(self, topic: str, address: str, now_ns: int) -> None:
         """Raise RateLimited if the topic or the client is above its publish rate."""
@@ -1525,7 +1543,7 @@ class Engine:
         self,
         topic: str,
         partition: int,
-        messages: Sequence[tuple[int, str]],
+        messages: Sequence[tuple[int, bytes | str]],
         producer: tuple[int, int, int],
         guard: tuple[int, int, int] | None,
         address: str,
@@ -1854,6 +1872,9 @@ class Connection:
 
     awaits_receipt: bool
     """Whether the oldest forwarded request is a write, which has a deadline."""
+
+    awaits_retry: bool
+    """Whether the next request is blocked until ``release`` retries it."""
 
     is_between_requests: bool
     """Whether no request that has passed the access checks is in progress."""
@@ -2642,8 +2663,14 @@ class RemoteReads:
     def enable(self, now_ns: int) -> None:
         """Make readers depend on ``apply`` for the partitions that this node does not lead."""
 
-    def take_requests(self) -> tuple[int, list[_PartitionKey], list[_PartitionKey]] | None:
-        """Return a round number, the partitions to refresh in it, and those to start watching."""
+    def take_requests(self) -> tuple[int, list[_PartitionKey], list[_PartitionKey], bool] | None:
+        """Return a round number, the partitions to refresh in it, and those to start watching.
+
+        The last item is whether the round needs a leadership check.
+        """
+
+    def complete_leadership_check(self, round_number: int, has_quorum: bool) -> None:
+        """Record the result of a round's Raft barrier."""
 
     def knows_topics(self) -> bool:
         """Return whether this node has the topic records of every slot that has a leader."""

@@ -115,6 +115,11 @@ FETCH_WAIT_S_MAX: Final = 300
 COLD_BODY_BYTES_MAX: Final = 1 * MIB
 # Buffered bytes of incomplete requests on all connections; more is 429.
 BUFFERED_BYTES_MAX: Final = 64 * MIB
+# Bytes allocated in advance for incomplete requests; further buffers grow as their bytes arrive.
+PREALLOCATED_BYTES_MAX: Final = 32 * MIB
+# Bytes of the requests above 64 KiB, other than publishes, that are in progress for one protocol;
+# more is 429, or closes a Kafka connection.
+ACTIVE_REQUEST_BYTES_MAX: Final = 32 * MIB
 # Bytes of forwarded requests that await a response; further requests with a body get 429.
 FORWARDED_BYTES_MAX: Final = 128 * MIB
 # Bytes of responses that wait for fsync. Above it publishes get 429, and connections with waiting
@@ -258,6 +263,8 @@ SHARED: Final = (
     "FETCH_WAIT_S_MAX",
     "COLD_BODY_BYTES_MAX",
     "BUFFERED_BYTES_MAX",
+    "PREALLOCATED_BYTES_MAX",
+    "ACTIVE_REQUEST_BYTES_MAX",
     "FORWARDED_BYTES_MAX",
     "HELD_RESPONSES_BYTES_MAX",
     "RATED_ADDRESSES_MAX",
@@ -556,7 +563,7 @@ HTTP_TRANSACTION_TIMEOUT_S: Final = PUBLISH_TIMEOUT_S
 HTTP_TRANSACTION_ABORTED_RETENTION_S: Final = 30
 # Time for which a committed HTTP transaction waits for earlier ones that hide it from readers.
 HTTP_TRANSACTION_READABLE_WAIT_S: Final = 2
-# Bytes of the HTTP transactions that a node has in progress; more is 429.
+# Bytes of the HTTP transactions that a node has in progress, plus 512 per message; more is 429.
 HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX: Final = 64 * MIB
 # Idempotency keys of HTTP transactions that a node remembers for one credential; more is 429.
 HTTP_TRANSACTION_KEYS_MAX: Final = 16_000_000
@@ -979,9 +986,8 @@ THROTTLE_ZONE_BYTES_MAX: Final = 256 * MIB
 THROTTLE_ZONE_S: Final = 0.5
 # While publishers are throttled, upload at least this multiple of the throttling zone's size.
 THROTTLE_UPLOAD_ZONES: Final = 3
-# Lowest throttled rate, and longest pause of one connection.
+# Lowest throttled rate.
 THROTTLE_BYTES_PER_S_MIN: Final = MIB
-THROTTLE_PAUSE_S_MAX: Final = 1.0
 # Windows in one request that asks slot leaders to upload early.
 CLOUD_EXPEDITED_WINDOWS_MAX: Final = 16
 # Interval at which a replica that is short of disk space seals a window to apply other leaders'

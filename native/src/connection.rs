@@ -147,8 +147,8 @@ impl Connection {
     }
 
     fn request_buffer<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let inner = self.engine.lock();
-        offer_buffer(py, self.lock().incomplete_request(&inner.edge))
+        let mut inner = self.engine.lock();
+        offer_buffer(py, self.lock().incomplete_request(&mut inner.edge))
     }
 
     fn request_buffer_updated(&self, count: usize) -> PyResult<()> {
@@ -247,6 +247,11 @@ impl Connection {
     #[getter]
     fn awaits_receipt(&self) -> bool {
         self.lock().awaits_receipt()
+    }
+
+    #[getter]
+    fn awaits_retry(&self) -> bool {
+        self.lock().awaits_leader()
     }
 
     #[getter]

@@ -79,7 +79,7 @@ impl KafkaConnection {
     }
 
     fn request_buffer<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let request = self.inner.incomplete_request(&self.engine.get().lock().edge);
+        let request = self.inner.incomplete_request(&mut self.engine.get().lock().edge);
         offer_buffer(py, request)
     }
 

@@ -58,12 +58,17 @@ impl RemoteReads {
         self.with_log(|log| log.replication.knows_topics())
     }
 
-    fn take_requests(&self) -> Option<(u64, Vec<Key>, Vec<Key>)> {
+    fn take_requests(&self) -> Option<(u64, Vec<Key>, Vec<Key>, bool)> {
         self.with_log(|log| {
+            let needs_check = log.remote.needs_leadership_check();
             let (round, refreshed, watched) =
                 log.remote.has_requests().then(|| log.remote.take_requests())?;
-            Some((round, keys(log, refreshed), keys(log, watched)))
+            Some((round, keys(log, refreshed), keys(log, watched), needs_check))
         })
+    }
+
+    fn complete_leadership_check(&self, round_number: u64, has_quorum: bool) {
+        self.with_log(|log| log.remote.complete_leadership_check(round_number, has_quorum));
     }
 
     fn renew_watches(&self) -> Vec<Key> {

@@ -8,15 +8,12 @@ from typing_extensions import disjoint_base
 from sprawl._hot.timing import NodeTime
 from sprawl._native import LoadedRecords, Page, Reader, RecordRead
 from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import OpenStream, RequestHandler, Throttle
+from sprawl.edge.transport.interfaces import OpenStream, RequestHandler
 from sprawl.native_types import ReadRequest
 
 @disjoint_base
 class Listener:
     """Manages all connections of one port. Implements ``sprawl.edge.transport.interfaces.Listener``."""
-
-    throttle: Throttle | None
-    """The publish throttle while the disk is filling."""
 
     def __init__(
         self,
@@ -96,7 +93,7 @@ class Listener:
         """Call ``send_requests`` after each tick, and try ``read_remote`` before a disk read."""
 
     def retry_leaderless(self) -> None:
-        """Retry the requests that wait for a leader, for its offsets or for a key lookup."""
+        """Retry the requests that wait for a leader, its offsets, a key lookup or the throttle."""
 
     def use_key_lookups(self, start: Callable[[], None]) -> None:
         """Call ``start`` after each tick in which publishes wait for a disk lookup of their keys."""

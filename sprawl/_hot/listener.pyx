@@ -68,15 +68,6 @@ cdef class Listener:
         """The function that opens a stream to another node, or None outside a cluster."""
         return self.port.open_stream
 
-    @property
-    def throttle(self):
-        """The publish throttle while the disk is filling, or None."""
-        return self.port.throttle
-
-    @throttle.setter
-    def throttle(self, throttle):
-        self.port.throttle = throttle
-
     # Watching
 
     def watch(self, reader, callback):
@@ -186,7 +177,7 @@ cdef class Listener:
             self.port.schedule()
 
     cpdef void retry_leaderless(self):
-        """Retry the requests that wait for a leader, for its offsets or for a key lookup."""
+        """Retry the requests that wait for a leader, its offsets, a key lookup or the throttle."""
         cdef Protocol protocol
         if self.port.leaderless:
             self.slots_changes = self.port.engine.slots_changes

@@ -27,8 +27,6 @@ cdef class Port:
     cdef object new_guard
     # The buffer that connections with ``BufferedInput`` read into. None until there is one.
     cdef bytearray shared_buffer
-    # Pauses publishers while the disk is filling (``PublishThrottle``). Otherwise None.
-    cdef object throttle
     cdef Histogram receive_time
     cdef Histogram deliver_time
     cdef Histogram tick_time

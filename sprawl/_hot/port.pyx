@@ -55,7 +55,6 @@ cdef class Port:
         self.send_remote_requests = None
         self.client_address = None
         self.open_stream = None
-        self.throttle = None
         self.leaderless = []
         self.forwarding = deque()
         self.receive_time = Histogram()

@@ -15,10 +15,6 @@ cdef class Protocol(ConnectionCallbacks):
     # The guard is told the size of all input, and may pause reading.
     cdef public bint is_metered
     cdef bint is_throttled
-    # ``receive_throttled`` is running.
-    cdef bint is_counting_publishes
-    # Reading is paused because the connection published while the disk is filling.
-    cdef bint is_waiting_for_space
     # A response that is written at the end of the tick, or None.
     cdef bytes deferred
     cdef object reader
@@ -71,7 +67,6 @@ cdef class Protocol(ConnectionCallbacks):
     cpdef void dismiss(self)
     cdef int receive(self, object data, Py_ssize_t size, bint is_shared) except -1
     cdef void start_buffered_input(self)
-    cdef int receive_throttled(self, object data, Py_ssize_t size, bint is_shared) except -1
     cdef void send(self, object data)
     cdef void flush(self)
     cdef void handle_step(self, tuple step)

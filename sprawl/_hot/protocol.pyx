@@ -166,8 +166,6 @@ cdef class Protocol(ConnectionCallbacks):
             if self.linger_until_ns:
                 self.extend_linger()
             return 0
-        if port.throttle is not None and not self.is_counting_publishes:
-            return self.receive_throttled(data, size, is_shared)
         if self.deferred is not None:
             self.flush()
         if self.handler is not None:
@@ -217,26 +215,6 @@ cdef class Protocol(ConnectionCallbacks):
             if self.port.shared_buffer is None:
                 self.port.shared_buffer = bytearray(SOCKET_READ_BYTES)
             transport.set_protocol(_BufferedInputProtocol(self))
-
-    cdef int receive_throttled(self, object data, Py_ssize_t size, bint is_shared) except -1:
-        """Process input, and pause reading if it published faster than the disk allows."""
-        throttle = self.port.throttle
-        count = throttle.published_count()
-        self.is_counting_publishes = True
-        try:
-            self.receive(data, size, is_shared)
-        finally:
-            self.is_counting_publishes = False
-        pause_s = throttle.pause_s(count)
-        if pause_s and self.is_open and not self.is_waiting_for_space:
-            self.is_waiting_for_space = True
-            self.set_reading(False)
-            self.port.loop.call_later(pause_s, self._end_wait_for_space)
-        return 0
-
-    def _end_wait_for_space(self):
-        self.is_waiting_for_space = False
-        self.set_reading(not self.is_paused)
 
     def pause_writing(self):
         self.is_paused = True
@@ -611,8 +589,10 @@ cdef class Protocol(ConnectionCallbacks):
 
     cdef void continue_with(self, object step):
         """Handle the step that follows a completed response."""
-        if not self.is_paused:
-            self.set_reading(True)
+        if not self.is_reading and not self.is_paused:
+            # Resuming a forwarded stream, even briefly, lets another window of input arrive.
+            if self.connection.held <= PENDING_INPUT_BYTES_MAX or not self.connection.awaits_retry:
+                self.set_reading(True)
         if step is True:
             self.hold()
         elif step is None or type(step) is bytes:
@@ -756,7 +736,7 @@ cdef class Protocol(ConnectionCallbacks):
             self.set_unsent(left)
 
     cdef void set_reading(self, bint wanted):
-        wanted = wanted and not self.is_backpressured and not self.is_throttled and not self.is_waiting_for_space
+        wanted = wanted and not self.is_backpressured and not self.is_throttled
         if wanted == self.is_reading or self.transport.is_closing():
             return
         self.is_reading = wanted

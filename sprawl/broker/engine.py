@@ -328,16 +328,28 @@ class Engine(Protocol):
 
     def parse_transaction(
         self, body: bytes
-    ) -> list[tuple[str, int | None, bytes | None, int, str]]:
+    ) -> list[tuple[str, int | None, bytes | None, int, bytes]]:
         """Validate the body of ``POST /v1/transactions``. Raises InvalidRequest or TooLarge.
 
         Returns the topic, partition, key, content hash and JSON text of each message.
         """
 
     def check_transaction_messages(
-        self, topic: str, messages: Sequence[tuple[int, str]], now_ns: int
+        self, topic: str, messages: Sequence[tuple[int, bytes]], now_ns: int
     ) -> None:
         """Raise if the node accepts no publishes, or the topic would reject an (index, JSON text)."""
+
+    @property
+    def is_throttling(self) -> bool:
+        """Whether publishes are throttled because the disk is filling."""
+
+    def throttle_transaction(
+        self, ticket: tuple[int, int] | None, size: int, now_ns: int
+    ) -> tuple[tuple[int, int] | None, int]:
+        """Queue an append at the throttle. Return a ticket and a delay in ns, 0 once admitted.
+
+        After the delay, call it again with the ticket.
+        """
 
     def admit_transaction(self, topic: str, address: str, now_ns: int) -> None:
         """Raise RateLimited if the topic or the client is above its publish rate."""
@@ -346,7 +358,7 @@ class Engine(Protocol):
         self,
         topic: str,
         partition: int,
-        messages: Sequence[tuple[int, str]],
+        messages: Sequence[tuple[int, bytes | str]],
         producer: tuple[int, int, int],
         guard: tuple[int, int, int] | None,
         address: str,

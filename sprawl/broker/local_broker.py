@@ -141,10 +141,10 @@ class LocalBroker:
         if tiers.backups is not None:
             tiers.backups.leader.commit_gate = self.transactions.coordinator.commit_gate
         self.atomic_publisher: Final = AtomicPublisher(
-            engine, view, router, self.transactions, spawn
+            engine, view, peers, router, self.transactions, spawn
         )
         self._transaction_appender: Final = TransactionAppender(
-            engine, view, self.disk_waits, self.transactions.participant, tiers.cloud
+            engine, view, self.disk_waits, self.transactions.participant
         )
         self.group_lag: Final = GroupLag(engine, self.groups, partitions)
         self.group_listing: Final = GroupListing(

@@ -5,7 +5,6 @@ from typing import Final, NamedTuple, Protocol
 
 from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
-from sprawl.cloud.pressure.throttle import PublishThrottle
 from sprawl.cloud.stats import CloudStats
 from sprawl.log.stats import DiskStats
 from sprawl.native_types import PartitionTransaction
@@ -32,10 +31,6 @@ class Disk(Protocol):
 
 class Cloud(Protocol):
     """The cloud tier operations that the broker uses."""
-
-    @property
-    def throttle(self) -> PublishThrottle:
-        """The limit on publishers while the disk fills faster than uploads free it."""
 
     def stats(self) -> CloudStats:
         """Return the tier's current statistics without blocking."""

@@ -69,7 +69,6 @@ class Connection(asyncio.BufferedProtocol):
         self._is_blocked = False
         self._is_closing = False
         self._is_read_paused = False
-        self._is_waiting_for_space = False
         self._is_write_paused = False
 
     @property
@@ -139,13 +138,9 @@ class Connection(asyncio.BufferedProtocol):
                 self._pause_reading()
             return
         listener = self._services.listener
-        throttle = listener.throttle
-        count = 0 if throttle is None else throttle.published_count()
         responses, marks, denial, rejection, step = self._native.receive(
             data, data_size, self._now_ns()
         )
-        if throttle is not None:
-            self._wait_for_space(throttle.pause_s(count))
         if buffered and self._native.buffered < buffered + size:
             # A request was completed.
             self._active_s = time.monotonic()
@@ -280,21 +275,10 @@ class Connection(asyncio.BufferedProtocol):
     def _resume(self) -> None:
         if self._task is not None or self._is_closing:
             return
-        if self._is_read_paused and not self._is_waiting_for_space:
+        if self._is_read_paused:
             self._is_read_paused = False
             self._transport.resume_reading()
         self._serve(b"", 0)
-
-    def _wait_for_space(self, pause_s: float) -> None:
-        """Stop reading for ``pause_s``, because the client publishes faster than the disk allows."""
-        if pause_s and not self._is_waiting_for_space:
-            self._is_waiting_for_space = True
-            self._pause_reading()
-            asyncio.get_running_loop().call_later(pause_s, self._end_wait_for_space)
-
-    def _end_wait_for_space(self) -> None:
-        self._is_waiting_for_space = False
-        self._resume()
 
     def _pause_reading(self) -> None:
         if not self._is_read_paused and not self._transport.is_closing():

@@ -4,6 +4,7 @@ That version knows no key claims. It uses a key's id as the transactional id, an
 that id's record, so a retry on any node gets them instead of a new transaction.
 """
 
+import asyncio
 import secrets
 from contextlib import nullcontext
 from typing import Final
@@ -39,6 +40,8 @@ class UnsharedTransactions:
     async def run(self, request: TransactionRequest) -> None:
         """Finish a request whose topics are set, or raise."""
         batches, (batch_numbers,) = group_by_partition([request], {})
+        for batch in batches:
+            batch.messages[:] = [(index, text.decode()) for index, text in batch.messages]
         name = request.key_id if request.window_s else HTTP_ID_PREFIX + secrets.token_hex(16)
         # With a key, the outcome stays unknown until the coordinator has looked for a commit.
         with nullcontext() if request.window_s else not_committed():
@@ -58,6 +61,7 @@ class UnsharedTransactions:
         except Conflict as error:
             raise retry_error(error) from error
         await self._writer.wait_until_readable(appended)
+        await asyncio.sleep(max(result.pause_s for result in appended.results))
         request.succeed(appended.receipts, batch_numbers, base_offsets(appended.receipts))
 
     async def find_receipts(self, request: TransactionRequest) -> bytes | None:

@@ -16,9 +16,10 @@ from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.testing.ports import reserve_port
 from tests.support.api.calls import DEADLINE_S, ask, payloads, publish, retry_unavailable, store
+from tests.support.api.raw_http import chunked
 from tests.support.api.subscriptions import subscribe
 from tests.support.kafka.wire import Wire
-from tests.support.nodes.sharded import partition_row, slot_rows, until_settled
+from tests.support.nodes.sharded import partition_row, slot_rows, start_sharded, until_settled
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
@@ -211,6 +212,60 @@ def test_objects_that_the_successor_created_are_not_reported_missing(cluster):
     until_settled(cluster)
     for node, kind in itertools.product(cluster, bodies):
         assert _send(node, "GET", f"/v1/{kind}/unknown", None).status_code == 404
+
+
+def _requests_for_topic(topic):
+    """Return the arguments of ``HTTPConnection.request`` for each kind of publish and read."""
+    path, message = f"/v1/topics/{topic}/messages", {"topic": topic, "payload": "x"}
+    in_chunks = {"Transfer-Encoding": "chunked"}
+    lines = {"Content-Type": "application/x-ndjson"}
+    return [
+        ("GET", path),
+        ("GET", f"{path}?wait=0.1"),
+        ("GET", f"{path}?read=follower"),
+        ("POST", path, b"x"),
+        ("POST", path, chunked(b"x"), in_chunks),
+        ("POST", path, chunked(b'{"payload":"x"}\n'), in_chunks | lines),
+        ("POST", "/publish", json.dumps(message)),
+        ("POST", "/v1/transactions", json.dumps({"messages": [message]})),
+    ]
+
+
+def test_publishes_and_reads_see_the_changes_of_the_successor(nodes):
+    cluster = start_sharded(nodes, 4, SPRAWL_AUTO_CREATE_TOPICS="false")
+    _put(cluster[0], "/v1/topics/t", {"partitions": 1})
+    for number in (1, 2, 3):
+        deposed, other = _leader_and_other(cluster)
+        topic = _name_led_by(deposed, f"new{number}", lambda name: slot_of(name, 0))
+        with ExitStack() as stack:
+            connections = _connect(stack, deposed, 11)
+            deposed.signal(signal.SIGSTOP)
+            _publish_once(other, number)
+            _put(other, f"/v1/topics/{topic}", {"partitions": 1})
+            _put(other, "/v1/topics/t", {"partitions": number + 1})
+            last = ask(other, f"{_MESSAGES}?partition=0")["messages"][-1]["offset"]
+            requests = [
+                *_requests_for_topic(topic),
+                ("POST", f"{_MESSAGES}?partition=0", b"x", {"If-Match": str(last)}),
+                ("POST", f"{_MESSAGES}?partition={number}", b"x"),
+                ("GET", f"{_MESSAGES}?partition={number}"),
+            ]
+            for connection, request in zip(connections, requests, strict=True):
+                connection.request(*request)
+            deposed.signal(signal.SIGCONT)
+            responses = [connection.getresponse() for connection in connections]
+            assert not [one.read() for one in responses if one.status not in _ALLOWED_STATUSES]
+
+    def is_not_found(node, request):
+        with closing(HTTPConnection("127.0.0.1", node.port, DEADLINE_S)) as connection:
+            connection.request(*request)
+            with connection.getresponse() as response:
+                assert response.status in {404, 503}, response.read()
+                return response.status == 404
+
+    until_settled(cluster)
+    for node, request in itertools.product(cluster, _requests_for_topic("unknown")):
+        until(partial(is_not_found, node, request))
 
 
 @pytest.mark.no_failover

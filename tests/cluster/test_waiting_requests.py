@@ -6,10 +6,10 @@ from contextlib import ExitStack
 import psutil
 import pytest
 
-from sprawl.limits import REPLY_WAIT_S_MAX
+from sprawl.limits import FORWARDED_BYTES_MAX, REPLY_WAIT_S_MAX
 from tests.support.api.calls import call
 from tests.support.api.raw_http import Wire, exchange, next_response, request
-from tests.support.nodes.sharded import leader_first
+from tests.support.nodes.sharded import leader_first, start_sharded
 
 COUNT, BODY_BYTES = 100, 1_000_000
 PULL = "/v1/subscriptions/jobs:pull"
@@ -53,3 +53,21 @@ def test_padded_requests_wait_without_their_bodies(nodes, size, kind):
             # A shutdown ends the waits early.
             assert entry.stop() == 0
         assert {next_response(wire).status for wire in wires} == {200}
+
+
+@pytest.mark.long
+@pytest.mark.no_failover
+@pytest.mark.parametrize(("fields", "statuses"), [({}, {200}), (ACKS, {200, 429})])
+def test_forwarded_pulls_do_not_exhaust_the_forwarding_budget(nodes, fields, statuses):
+    entry = leader_first(start_sharded(nodes, 4), "jobs")[-1]
+    call(entry, "PUT", "subscriptions/jobs", topics=["jobs"])
+    body = json.dumps(fields | {"wait_s": 60, "max": 1}).encode().ljust(BODY_BYTES)
+    count = FORWARDED_BYTES_MAX // BODY_BYTES + 20
+    with ExitStack() as stack:
+        probe, *wires = (stack.enter_context(Wire(entry.port)) for _ in range(count + 1))
+        for wire in wires:
+            assert wire.send(request("POST", PULL.replace(":", "%3A"), body))
+            assert exchange(probe, request("POST", PULL, b"{}".ljust(BODY_BYTES))).status == 200
+        for _ in wires:
+            assert exchange(probe, request("POST", "/v1/topics/jobs/messages", b"x")).status == 201
+        assert {next_response(wire).status for wire in wires} == statuses

@@ -102,6 +102,10 @@ pub const FETCH_WAIT_S_MAX: u32 = 300;
 pub const COLD_BODY_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes of incomplete requests that the node holds for all connections.
 pub const BUFFERED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bytes allocated in advance for incomplete requests; further buffers grow as their bytes arrive.
+pub const PREALLOCATED_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Bytes of the large requests, other than publishes, that are in progress for one protocol.
+pub const ACTIVE_REQUEST_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Client addresses tracked for publish rate limiting.
 pub const RATED_ADDRESSES_MAX: usize = 65_536;
 /// Response bytes waiting for durability, across all connections.

@@ -3,27 +3,26 @@ use super::transactions::{from_py_guard, PyGuard};
 use super::Engine;
 use crate::errors::to_py;
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedStr;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyString};
 use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::TransactionBatch;
-use sprawl_core::json::transaction::parse_messages;
+use sprawl_core::json::transaction::{split_messages, Message};
+use sprawl_core::problem::{Code, Problem};
 
 /// A message's topic, partition, key, content hash and raw JSON.
-type ParsedMessage<'py, 'a> = (String, Option<u32>, Option<Bound<'py, PyBytes>>, u64, &'a str);
+type ParsedMessage<'py> = (String, Option<u32>, Option<Bound<'py, PyBytes>>, u64, Bound<'py, PyBytes>);
 
 #[pymethods]
 impl Engine {
     #[allow(clippy::unused_self)] // part of the engine's Python interface
-    fn parse_transaction<'py, 'a>(
-        &self,
-        py: Python<'py>,
-        body: &'a [u8],
-    ) -> PyResult<Vec<ParsedMessage<'py, 'a>>> {
+    fn parse_transaction<'py>(&self, py: Python<'py>, body: &[u8]) -> PyResult<Vec<ParsedMessage<'py>>> {
         let mut parsed = Vec::new();
-        for (message, text) in parse_messages(body).map_err(to_py)? {
+        for (index, text) in split_messages(body).map_err(to_py)?.into_iter().enumerate() {
+            let message = Message::parse(index, text).map_err(to_py)?;
             let item = message.item().map_err(to_py)?;
             let key = message.key(&item).map(|key| PyBytes::new(py, key));
+            // A Python string can need four bytes per character, and a UTF-8 copy as well.
+            let text = PyBytes::new(py, text.as_bytes());
             parsed.push((message.topic.clone(), message.partition, key, message.content_hash(&item), text));
         }
         Ok(parsed)
@@ -32,10 +31,11 @@ impl Engine {
     fn check_transaction_messages(
         &self,
         topic: &str,
-        messages: Vec<(usize, PyBackedStr)>,
+        messages: Vec<(usize, Bound<'_, PyAny>)>,
         now_ns: i64,
     ) -> PyResult<()> {
-        let checked = self.lock().edge.check_transaction_messages(topic, &borrowed(&messages), now_ns);
+        let messages = borrowed(&messages)?;
+        let checked = self.lock().edge.check_transaction_messages(topic, &messages, now_ns);
         checked.map_err(to_py)
     }
 
@@ -50,13 +50,13 @@ impl Engine {
         py: Python<'py>,
         topic: &str,
         partition: u32,
-        messages: Vec<(usize, PyBackedStr)>,
+        messages: Vec<(usize, Bound<'_, PyAny>)>,
         producer: (i64, i16, i32),
         guard: Option<PyGuard>,
         address: &str,
         now_ns: i64,
     ) -> PyResult<(Bound<'py, PyBytes>, u64)> {
-        let batch = TransactionBatch { topic, partition, messages: &borrowed(&messages) };
+        let batch = TransactionBatch { topic, partition, messages: &borrowed(&messages)? };
         let (guard, from, mut receipt) = (guard.map(from_py_guard), Address::parse(address), Vec::new());
         let mark = {
             let edge = &mut self.lock().edge;
@@ -67,6 +67,15 @@ impl Engine {
     }
 }
 
-fn borrowed(messages: &[(usize, PyBackedStr)]) -> Vec<(usize, &str)> {
-    messages.iter().map(|(index, text)| (*index, &**text)).collect()
+/// Borrows the JSON of each message. It is `bytes`, or `str` below cluster feature level 10.
+fn borrowed<'a>(messages: &'a [(usize, Bound<'_, PyAny>)]) -> PyResult<Vec<(usize, &'a str)>> {
+    let texts = messages.iter().map(|(index, value)| {
+        let text = match value.cast::<PyBytes>() {
+            Ok(bytes) => std::str::from_utf8(bytes.as_bytes()).ok(),
+            Err(_) => value.cast::<PyString>().ok().and_then(|text| text.to_str().ok()),
+        };
+        let invalid = || to_py(Problem::new(Code::BadJson, format!("message {index} is not UTF-8 text")));
+        Ok((*index, text.ok_or_else(invalid)?))
+    });
+    texts.collect()
 }

@@ -12,6 +12,7 @@ mod recovery;
 mod requests;
 mod retention;
 mod stats;
+mod throttle;
 mod topic_config;
 mod topics;
 mod transactions;

@@ -10,10 +10,6 @@ type PyWork = (u16, u64, u64);
 
 #[pymethods]
 impl Engine {
-    fn published_count(&self) -> u64 {
-        self.lock().edge.log.counters().records
-    }
-
     fn known_topics_count(&self) -> usize {
         self.lock().edge.log.topics().known()
     }

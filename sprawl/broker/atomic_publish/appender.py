@@ -20,8 +20,8 @@ from sprawl.broker.operations.requests import (
     BatchReceipt,
     TransactionBatch,
 )
-from sprawl.broker.tiers import Cloud
 from sprawl.broker.transactions.participant import Participant
+from sprawl.clock import SECOND_NS
 from sprawl.errors import NotFound, Unavailable
 from sprawl.limits import HTTP_TRANSACTION_READABLE_WAIT_S
 
@@ -37,13 +37,11 @@ class TransactionAppender:
         view: NodeView,
         disk: DiskWaits,
         participant: Participant,
-        cloud: Cloud | None,
     ) -> None:
         self._engine: Final = engine
         self._now_ns: Final = view.now_ns
         self._disk_waits: Final = disk
         self._participant: Final = participant
-        self._throttle: Final = None if cloud is None else cloud.throttle
 
     async def append(self, request: AppendTransaction) -> AppendResult:
         """Append the batches and wait until they are durable. A repeated request stores nothing.
@@ -51,6 +49,8 @@ class TransactionAppender:
         Raises like a publish. Some batches may then be stored, so the caller must abort.
         """
         engine, producer, batches = self._engine, request.producer, request.batches
+        if engine.is_throttling:
+            await self._await_throttle(batches)
         self._require_same_topics(batches)
         guards = await self._participant.verify(producer, [batch.target for batch in batches])
         self._require_same_topics(batches)
@@ -58,7 +58,6 @@ class TransactionAppender:
         for batch in batches:
             with locate_errors(batch.first_index):
                 engine.admit_transaction(batch.topic, request.address, now_ns)
-        count_before = 0 if self._throttle is None else self._throttle.published_count()
         self._disk_waits.schedule_tick()
         sequence = producer.producer_id, producer.epoch, 0
         receipts, mark = [], 0
@@ -75,7 +74,6 @@ class TransactionAppender:
                 )
             receipts.append(_parse_receipt(batch, receipt))
             mark = max(mark, batch_mark)
-        pause_s = 0.0 if self._throttle is None else self._throttle.pause_s(count_before)
         await self._disk_waits.synced(mark)
         blocked = [
             (batch.target, receipt.base_offset)
@@ -83,7 +81,7 @@ class TransactionAppender:
             if engine.transactions.last_stable_offset(batch.target.topic_id, receipt.partition)
             < receipt.base_offset
         ]
-        return AppendResult(receipts, blocked, pause_s)
+        return AppendResult(receipts, blocked, pause_s=0.0)
 
     async def await_stable_offsets(self, request: AwaitStableOffsets) -> None:
         """Wait briefly until the last stable offset of each partition has passed its offset."""
@@ -96,6 +94,14 @@ class TransactionAppender:
                     and time.monotonic() < deadline_s
                 ):
                     await asyncio.sleep(_POLL_S)
+
+    async def _await_throttle(self, batches: Sequence[TransactionBatch]) -> None:
+        ticket, size = None, sum(len(text) for batch in batches for _, text in batch.messages)
+        while True:
+            ticket, delay_ns = self._engine.throttle_transaction(ticket, size, self._now_ns())
+            if not delay_ns:
+                return
+            await asyncio.sleep(delay_ns / SECOND_NS)
 
     def _require_same_topics(self, batches: Sequence[TransactionBatch]) -> None:
         """Raise Unavailable unless this node has the topics and partitions that the sender meant."""

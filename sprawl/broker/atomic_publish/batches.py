@@ -24,9 +24,9 @@ class Layout(NamedTuple):
     batch_numbers: list[list[int]]
 
 
-def group_by_topic(messages: Sequence[Message]) -> dict[str, list[tuple[int, str]]]:
+def group_by_topic(messages: Sequence[Message]) -> dict[str, list[tuple[int, bytes]]]:
     """Return the index and the JSON of each topic's messages."""
-    by_topic: dict[str, list[tuple[int, str]]] = {}
+    by_topic: dict[str, list[tuple[int, bytes]]] = {}
     for index, message in enumerate(messages):
         by_topic.setdefault(message.topic, []).append((index, message.text))
     _check_partitions_count(len(by_topic))

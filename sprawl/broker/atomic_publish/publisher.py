@@ -19,6 +19,7 @@ from sprawl.broker.atomic_publish.group_commit import GroupCommit
 from sprawl.broker.atomic_publish.request import Message, TransactionRequest, failing_on_error
 from sprawl.broker.atomic_publish.writer import not_committed
 from sprawl.broker.engine import Engine
+from sprawl.broker.leadership_check import confirm_slot_table
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import (
     Caller,
@@ -28,6 +29,7 @@ from sprawl.broker.operations.requests import (
     TopicDescription,
 )
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.peers import Peers
 from sprawl.broker.topics.lookup import describe_topic
 from sprawl.broker.transactions.receipts import TransactionResult
 from sprawl.broker.transactions.service import Transactions
@@ -36,7 +38,7 @@ from sprawl.errors import InvalidRequest, NotFound, PreconditionFailed, RateLimi
 from sprawl.limits import HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX
 from sprawl.security import rights
 
-_MessagesByTopic = Mapping[str, Sequence[tuple[int, str]]]
+_MessagesByTopic = Mapping[str, Sequence[tuple[int, bytes]]]
 
 
 class Unshared(Protocol):
@@ -56,6 +58,7 @@ class AtomicPublisher:
         self,
         engine: Engine,
         view: NodeView,
+        peers: Peers | None,
         router: OperationRouter,
         transactions: Transactions,
         spawn: Spawn,
@@ -63,6 +66,7 @@ class AtomicPublisher:
         self.unshared: Unshared | None = None
         self._engine: Final = engine
         self._node_view: Final = view
+        self._peers: Final = peers
         self._router: Final = router
         self._transactions: Final = transactions
         self._group_commit: Final = GroupCommit(view, router, transactions, spawn)
@@ -80,12 +84,7 @@ class AtomicPublisher:
         the transaction, which would block readers.
         """
         self._transactions.require_enabled()
-        if self._bytes_in_flight + len(body) > HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX:
-            detail = (
-                "the transactions in progress would exceed http_transaction_bytes_in_flight_max "
-                f"{HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX}"
-            )
-            raise RateLimited(detail, retry_after_s=1)
+        self._require_memory(len(body))
         messages = list(map(Message._make, self._engine.parse_transaction(body)))
         by_topic = group_by_topic(messages)
         for name, indexed in by_topic.items():
@@ -93,13 +92,22 @@ class AtomicPublisher:
                 with locate_errors(indexed[0][0], "topic"):
                     rights.require_publish(caller.principal, name)
         request = TransactionRequest(messages, len(body), idempotency_key, caller, self._release)
+        self._require_memory(request.memory_bytes)
         is_ready = self._transactions.can_share and self._try_prepare(request, by_topic)
         if not is_ready:
             self._spawn("broker.transaction", self._prepare_and_run(request, by_topic))
-        self._bytes_in_flight += len(body)
+        self._bytes_in_flight += request.memory_bytes
         if is_ready:
             self._group_commit.add(request)
         return request.result
+
+    def _require_memory(self, size_bytes: int) -> None:
+        if self._bytes_in_flight + size_bytes > HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX:
+            detail = (
+                "the transactions in progress would exceed http_transaction_bytes_in_flight_max "
+                f"{HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX}"
+            )
+            raise RateLimited(detail, retry_after_s=1)
 
     def _release(self, size_bytes: int) -> None:
         self._bytes_in_flight -= size_bytes
@@ -132,6 +140,7 @@ class AtomicPublisher:
         self, request: TransactionRequest, by_topic: _MessagesByTopic
     ) -> bytes | None:
         """Find or create a request's topics, or else return the receipts of an earlier attempt."""
+        table_epoch = self._node_view.cluster.table_epoch
         # A topic may have been changed or deleted since an earlier attempt committed.
         try:
             topics = self._check_local_topics(by_topic)
@@ -149,7 +158,7 @@ class AtomicPublisher:
                 return receipts
             for name in missing:
                 with not_committed(), locate_errors(by_topic[name][0][0], "topic"):
-                    topics[name] = await self._create_topic(name)
+                    topics[name] = await self._create_topic(name, table_epoch)
         request.set_topics(topics)
         check_partitions_count(request)
         return None
@@ -179,8 +188,10 @@ class AtomicPublisher:
         topic = self._topic_cache[name] = describe_topic(known, self._node_view.cluster)
         return topic
 
-    async def _create_topic(self, name: str) -> TopicDescription:
+    async def _create_topic(self, name: str, table_epoch: int) -> TopicDescription:
         if not self._node_view.auto_create_topics:
+            # A deposed leader may have reported the topic as missing.
+            await confirm_slot_table(self._node_view, self._peers, table_epoch)
             detail = f"topic {name} does not exist and auto_create_topics is off; create it first"
             raise NotFound(detail, code="topic_not_found")
         with suppress(PreconditionFailed):

@@ -21,6 +21,8 @@ from sprawl.errors import Conflict
 
 # A client needs some time for a retry, however short the window of the topics is.
 _WINDOW_S_MIN: Final = 30
+# The Python objects that describe one message.
+_MESSAGE_OVERHEAD_BYTES: Final = 512
 
 
 class Message(NamedTuple):
@@ -30,20 +32,21 @@ class Message(NamedTuple):
     partition: int | None
     key: bytes | None
     content_hash: int
-    text: str
+    text: bytes
 
 
 class TransactionRequest:
     """The messages of one request, and the future for its result.
 
     The request is finished exactly once, also if its caller has cancelled ``result``.
-    ``on_finished`` then receives its size.
+    ``on_finished`` then receives its ``memory_bytes``.
     """
 
     __slots__ = (
         "_on_finished",
         "address",
         "key_id",
+        "memory_bytes",
         "messages",
         "owner",
         "received_s",
@@ -64,6 +67,7 @@ class TransactionRequest:
     ) -> None:
         self.messages: Final = messages
         self.size_bytes: Final = size_bytes
+        self.memory_bytes: Final = size_bytes + _MESSAGE_OVERHEAD_BYTES * len(messages)
         self.owner: Final = "" if caller.principal is None else caller.principal.name
         self.address: Final = caller.address
         self.key_id: Final = "" if idempotency_key is None else _key_id(self.owner, idempotency_key)
@@ -102,7 +106,7 @@ class TransactionRequest:
         for message, number in zip(self.messages, batch_numbers, strict=True):
             receipts.append(MessageReceipt(message.topic, next_offsets[number], batches[number]))
             next_offsets[number] += 1
-        self._on_finished(self.size_bytes)
+        self._on_finished(self.memory_bytes)
         if not self.result.done():
             self.result.set_result(TransactionResult(receipts, is_duplicate))
 
@@ -118,7 +122,7 @@ class TransactionRequest:
 
     def fail(self, error: BaseException) -> None:
         """Finish with an error. A cancellation, as at shutdown, cancels the result."""
-        self._on_finished(self.size_bytes)
+        self._on_finished(self.memory_bytes)
         if not isinstance(error, Exception):
             self.result.cancel()
         elif not self.result.done():

@@ -79,12 +79,10 @@ class TransactionWriter:
         return Appended([receipts[number] for number in range(len(batches))], results)
 
     async def wait_until_readable(self, appended: Appended) -> None:
-        """After the commit, wait briefly until readers get the batches, and obey any throttling."""
+        """After the commit, wait briefly until readers get the batches."""
         # Readers stop at an earlier open transaction, which usually ends within milliseconds.
         if blocked := [result.blocked for result in appended.results if result.blocked]:
             await gather_outcomes(lambda one: self._router.run(AwaitStableOffsets(one)), blocked)
-        if pause_s := max(result.pause_s for result in appended.results):
-            await asyncio.sleep(pause_s)
 
 
 _Item = TypeVar("_Item")

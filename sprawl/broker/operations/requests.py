@@ -25,7 +25,7 @@ from sprawl.delivery.transactions.records import (
     slot_of_transaction,
 )
 from sprawl.delivery.transactions.state_machine import Reason
-from sprawl.limits import ACTIVITY_SAMPLES_MAX, SLOTS_COUNT, THROTTLE_PAUSE_S_MAX
+from sprawl.limits import ACTIVITY_SAMPLES_MAX, SLOTS_COUNT
 from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.principal import Principal
 
@@ -208,11 +208,14 @@ class Participants(Struct, array_like=True, frozen=True):
 
 
 class TransactionBatch(Struct, array_like=True, frozen=True):
-    """The messages of an HTTP transaction for one partition, as (index in the request, JSON)."""
+    """The messages of an HTTP transaction for one partition, as (index in the request, JSON).
+
+    The JSON is ``bytes``, or ``str`` below feature level 10. The engine checks its type.
+    """
 
     topic: str
     target: TopicPartition
-    messages: Annotated[list[tuple[Annotated[int, Meta(ge=0)], str]], Meta(min_length=1)]
+    messages: Annotated[list[tuple[Annotated[int, Meta(ge=0)], Any]], Meta(min_length=1)]
 
     @property
     def first_index(self) -> int:
@@ -230,14 +233,14 @@ class BatchReceipt(Struct, array_like=True, frozen=True):
 
 
 class AppendResult(Struct, array_like=True, frozen=True):
-    """A receipt per batch, and the time for which the leader throttles the publisher.
+    """A receipt per batch, and the time for which a 0.3.0 leader throttles the publisher.
 
     ``blocked`` has the base offsets of the batches that follow another open transaction.
     """
 
     receipts: list[BatchReceipt]
     blocked: list[tuple[TopicPartition, int]]
-    pause_s: Annotated[float, Meta(ge=0, le=THROTTLE_PAUSE_S_MAX)]
+    pause_s: Annotated[float, Meta(ge=0, le=1)]
 
 
 class RecordFailure(Struct, array_like=True, frozen=True):

@@ -1,44 +1,45 @@
-"""Limit the growth of the log by pausing the connections that publish.
+"""Limit the growth of the log by delaying publishes before they are appended.
 
-A connection that has appended records stops reading until the log's growth is back within the
-limit, and TCP passes that on to the client. Connections that only consume are never paused.
+The engine queues them (``native/core/src/edge/throttle.rs``), and this module sets the rate at which
+they leave the queue. Other requests are never delayed.
 """
 
+import asyncio
 import time
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from sprawl._native import Engine
-from sprawl.limits import THROTTLE_PAUSE_S_MAX
 
-# Unused allowance that publishers can catch up on, which makes up for late timers.
-_BURST_S: Final = 0.02
+_INTERVAL_S: Final = 0.02
+# A late timer grants at most this much time's bytes at once.
+_BURST_S: Final = 0.1
+# The share of the rate that publishers keep, however much the log grows by replication.
+_PUBLISHER_SHARE_MIN: Final = 0.25
 
 
 class ThrottledListener(Protocol):
-    """The client listener. Its connections consult ``throttle`` unless it is None."""
+    """The client listener."""
 
-    throttle: Any
+    def retry_leaderless(self) -> None:
+        """Retry the requests that are blocked."""
 
 
 class PublishThrottle:
-    """A rate limit on the growth of the log, shared by all connections.
-
-    A connection calls ``published_count`` before it processes input, and ``pause_s`` afterwards.
-    """
+    """A rate limit on the growth of the log, shared by all publishers."""
 
     def __init__(self, engine: Engine, now_s: Callable[[], float] = time.monotonic) -> None:
-        self.published_count: Final = engine.published_count
         self.throttled_s = 0.0
-        """The time for which at least one connection was paused."""
+        """The time for which at least one publish was delayed."""
         self._engine: Final = engine
         self._now_s: Final = now_s
         self._listener: ThrottledListener | None = None
         self._rate_limit: Callable[[], int] | None = None
-        # At ``_allowed_at_s``, the limit allows the log to have reached ``_charged_lsn``.
-        self._charged_lsn = 0
-        self._allowed_at_s = 0.0
-        self._paused_until_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._granted_s = 0.0
+        self._granted_lsn = 0
+        # Growth that the queue has not charged: replicated entries, and the overhead of the format.
+        self._debt_bytes = 0.0
 
     @property
     def bytes_per_s(self) -> int:
@@ -46,28 +47,35 @@ class PublishThrottle:
         return 0 if self._rate_limit is None else self._rate_limit()
 
     def use(self, listener: ThrottledListener) -> None:
-        """Set the listener whose HTTP and Kafka connections are throttled."""
+        """Set the listener whose delayed publishes are retried after each grant."""
         self._listener = listener
-        self.set_limit(self._rate_limit)
 
     def set_limit(self, bytes_per_s: Callable[[], int] | None) -> None:
-        """Set the function that returns the current limit. With None, connections skip the check."""
-        if self._rate_limit is None:
-            self._charged_lsn, self._allowed_at_s = self._engine.head_lsn(), self._now_s()
-        self._rate_limit = bytes_per_s
-        if self._listener is not None:
-            self._listener.throttle = None if bytes_per_s is None else self
+        """Set the function that returns the current limit, or end the throttling with None."""
+        previous, self._rate_limit = self._rate_limit, bytes_per_s
+        if previous is None and bytes_per_s is not None:
+            self._granted_s, self._granted_lsn = (
+                self._now_s() - _INTERVAL_S,
+                self._engine.head_lsn(),
+            )
+            self._debt_bytes = 0.0
+            self.grant()
 
-    def pause_s(self, count_before: int) -> float:
-        """Return how long to pause a connection that saw ``count_before`` before its input."""
-        if self._rate_limit is None or self.published_count() == count_before:
-            return 0.0
-        now_s, head_lsn = self._now_s(), self._engine.head_lsn()
-        due_s = self._allowed_at_s + (head_lsn - self._charged_lsn) / self._rate_limit()
-        self._allowed_at_s = min(max(due_s, now_s - _BURST_S), now_s + THROTTLE_PAUSE_S_MAX)
-        self._charged_lsn = head_lsn
-        if self._allowed_at_s <= now_s:
-            return 0.0
-        self.throttled_s += max(0.0, self._allowed_at_s - max(now_s, self._paused_until_s))
-        self._paused_until_s = max(self._paused_until_s, self._allowed_at_s)
-        return self._allowed_at_s - now_s
+    def grant(self) -> None:
+        """Admit the bytes that have become due. This repeats itself while there is a limit."""
+        now_s, head_lsn, rate = self._now_s(), self._engine.head_lsn(), self.bytes_per_s
+        elapsed_s, growth = now_s - self._granted_s, head_lsn - self._granted_lsn
+        self._granted_s, self._granted_lsn = now_s, head_lsn
+        # An admitted publish may reach the log only in the next interval, so the debt can be negative.
+        debt = min(max(0, self._debt_bytes + growth) - self._engine.take_admitted_bytes(), rate)
+        allowance = rate * min(elapsed_s, _BURST_S)
+        repaid = min(max(0, debt), allowance * (1 - _PUBLISHER_SHARE_MIN))
+        self._debt_bytes = debt - repaid
+        loop = asyncio.get_running_loop()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = loop.call_later(_INTERVAL_S, self.grant) if rate else None
+        if self._engine.grant_publish_bytes(int(allowance - repaid), rate):
+            self.throttled_s += elapsed_s
+            if self._listener is not None:
+                loop.call_soon(self._listener.retry_leaderless)

@@ -59,7 +59,9 @@ class Watermarks:
         """Send the requests that the engine queued during this tick."""
         if (requests := self._native.take_requests()) is None:
             return
-        round_number, refreshed, watched = requests
+        round_number, refreshed, watched, needs_leadership_check = requests
+        if needs_leadership_check:
+            self._start(self._check_leadership(round_number))
         for node_id, targets in self._partitions.route(map(Target, refreshed)).items():
             self._start(self._request(node_id, targets, round_number))
         self._watch(key for key in watched if key not in self._node_by_watched_partition)
@@ -103,6 +105,11 @@ class Watermarks:
         for node_id, targets in self._partitions.route(map(Target, sorted(keys))).items():
             self._node_by_watched_partition.update((target.key, node_id) for target in targets)
             self._start(self._request(node_id, targets, 0))
+
+    async def _check_leadership(self, round_number: int) -> None:
+        has_quorum = await self._confirm_leadership(time.monotonic())
+        self._native.complete_leadership_check(round_number, has_quorum)
+        self._listener.retry_leaderless()
 
     async def _request(self, node_id: str | None, targets: list[Target], round_number: int) -> None:
         """Complete a round of the read barrier or, with round 0, establish watches."""

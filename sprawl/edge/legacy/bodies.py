@@ -9,7 +9,7 @@ from sprawl.errors import InvalidRequest, SprawlError, error_for
 
 
 def parse_fields(call: Call, known: Collection[str]) -> dict[str, object]:
-    """Parse the body and warn about fields that are not ``known``.
+    """Return the ``known`` fields of the body, and warn about the others.
 
     Raises ``Invalid request body`` unless it is a JSON object.
     """
@@ -20,7 +20,8 @@ def parse_fields(call: Call, known: Collection[str]) -> dict[str, object]:
     if not isinstance(document, dict):
         raise invalid_body()
     call.warnings.extend(unknown_names("field", document, known))
-    return document
+    # Parsed JSON can be far larger than its text, and a handler keeps the result while it waits.
+    return {name: value for name, value in document.items() if name in known}
 
 
 def text_field(fields: dict[str, object], name: str) -> str | None:

@@ -33,6 +33,8 @@ _PULL_BYTES_MAX: Final = 256 * 1024
 _PULL_MESSAGES_MAX: Final = 1_000
 _NDJSON_HEADERS: Final = (("Content-Type", "application/x-ndjson"),)
 _SUBSCRIPTION_COMMANDS: Final = frozenset({"ack", "nack", "extend", "term"})
+_PROBLEM: Final = b'"code":'
+_NOT_FOUND: Final = b'"code":"topic_not_found"'
 _BUSY: Final = b'"code":"busy"'
 _HTTP_OK: Final = 200
 _NORMAL_CLOSURE: Final = 1000
@@ -158,13 +160,16 @@ class TopicSocket:
         if self._guard is not None:
             require_publish(self._guard.principal, self._topic)
         line = orjson.dumps(value)
-        if self._is_forwarding or not self._engine.leads_topic(self._topic):
+        engine = self._engine
+        if self._is_forwarding or engine.is_throttling or not engine.leads_topic(self._topic):
             self._enqueue(line)
             return
         now_ns = self._now_ns()
-        reply, mark = self._engine.publish_json(self._topic, line, now_ns, self._peer[0])
-        if _BUSY in reply and self._engine.has_key_lookups():
-            # An HTTP publish waits for the disk lookup of its idempotency key.
+        reply, mark = engine.publish_json(self._topic, line, now_ns, self._peer[0])
+        if _PROBLEM in reply and (
+            _NOT_FOUND in reply or (_BUSY in reply and engine.has_key_lookups())
+        ):
+            # An HTTP publish waits for a leadership check, or the disk lookup of its idempotency key.
             self._enqueue(line)
             return
         if mark:

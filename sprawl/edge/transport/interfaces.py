@@ -250,20 +250,8 @@ class Watcher(Protocol):
         """
 
 
-class Throttle(Protocol):
-    """Slows down the connections that publish while the disk is filling."""
-
-    def published_count(self) -> int:
-        """Return a counter to pass to ``pause_s`` after processing a connection's input."""
-
-    def pause_s(self, count_before: int) -> float:
-        """Return how long the connection must stop reading, or 0."""
-
-
 class Listener(Watcher, ReadListener, Protocol):
     """The compiled side of one listening port."""
-
-    throttle: Throttle | None
 
     @property
     def factory(self) -> Callable[[], asyncio.Protocol]:

@@ -236,6 +236,10 @@ class PlainEngine:
             "tiers": first["tiers"],
         }
 
+    @property
+    def is_throttling(self) -> bool:
+        return False
+
     def leads_topic(self, name: str) -> bool:
         return True
 

@@ -4,16 +4,17 @@ from typing import Any, cast
 
 import pytest
 
+from sprawl._native import Engine
 from sprawl.cloud.pressure.monitor import DiskPressure
 from sprawl.cloud.pressure.throttle import PublishThrottle
-from sprawl.limits import MIB, THROTTLE_PAUSE_S_MAX
+from sprawl.limits import MIB
 from sprawl.worker.work import FULL, SOME, SPARE, CpuShare
 
 WINDOW_BYTES = 25 * MIB
 
 
 class Node:
-    """Stands in for the engine, the disk limit, the listener and the cloud tier."""
+    """Stands in for the log, the disk limit and the cloud tier. The queue is the engine's."""
 
     bytes_max = 1000 * MIB
 
@@ -21,14 +22,20 @@ class Node:
         self.now_s, self.lsn, self.dropped_bytes, self.ahead_bytes = 0.0, 0, 0, 0
         self.upload_cpu_share: CpuShare = SPARE
         self.throttle = PublishThrottle(cast("Any", self), lambda: self.now_s)
-        self.listener = type("Listener", (), {"throttle": None})()
-        self.throttle.use(self.listener)
+        self.engine = Engine(
+            memory_bytes_max=16 * MIB,
+            chunk_bytes=MIB,
+            dedup_keys_max=1,
+            topics_max=1,
+            seed=1,
+            node_id="n",
+        )
+        self.grant_publish_bytes = self.engine.grant_publish_bytes
+        self.take_admitted_bytes = self.engine.take_admitted_bytes
         self.pressure = DiskPressure(self, cast("Any", self), cast("Any", self))
 
     def head_lsn(self) -> int:
         return self.lsn
-
-    published_count = head_lsn
 
     @property
     def headroom_bytes(self) -> int:
@@ -40,9 +47,15 @@ class Node:
     def make_room(self, *, ahead_bytes: int = 0) -> None:
         self.ahead_bytes = ahead_bytes
 
-    def publish(self, size: int) -> float:
-        before, self.lsn = self.lsn, self.lsn + size
-        return self.throttle.pause_s(before)
+    def publish(self, size: int, replicated_bytes_per_s: int = 0) -> float:
+        """Append ``size`` bytes once they are admitted, and return the time that they waited."""
+        ticket, started_s = None, self.now_s
+        while ticket := self.engine.throttle_transaction(ticket, size, int(self.now_s * 1e9))[0]:
+            self.now_s += 0.02
+            self.lsn += replicated_bytes_per_s // 50
+            self.throttle.grant()
+        self.lsn += size
+        return self.now_s - started_s
 
 
 async def test_response_escalates_and_ends() -> None:
@@ -50,11 +63,12 @@ async def test_response_escalates_and_ends() -> None:
     for lsn in (0, 100, 420, 500):
         node.lsn = lsn * MIB
         node.pressure.update()
-        stages.append((node.ahead_bytes > 0, node.upload_cpu_share, bool(node.listener.throttle)))
+        stages.append((node.ahead_bytes > 0, node.upload_cpu_share, node.engine.is_throttling))
     assert stages == [(False, SPARE, False)] * 2 + [(True, SOME, False), (True, FULL, True)]
     node.dropped_bytes = node.lsn
     node.pressure.update()
-    assert (node.upload_cpu_share, node.listener.throttle) == (SPARE, None)
+    node.throttle.grant()
+    assert (node.upload_cpu_share, node.engine.is_throttling) == (SPARE, False)
 
 
 @pytest.mark.parametrize("upload_bytes_per_s", [3 * MIB, 30 * MIB, 300 * MIB])
@@ -63,24 +77,34 @@ async def test_publisher_settles_at_the_upload_rate(upload_bytes_per_s: int) -> 
     while node.lsn < 2 * node.bytes_max:
         node.pressure.update()
         # Unthrottled, the publisher sends 1 GiB/s. Uploads free whole windows.
-        node.now_s += max(1 / 4096, node.publish(MIB // 4))
+        node.publish(MIB // 4)
+        node.now_s += 1 / 4096
         node.dropped_bytes = int(node.now_s * upload_bytes_per_s) // WINDOW_BYTES * WINDOW_BYTES
         assert node.headroom_bytes > 0
     assert node.lsn - node.dropped_bytes > node.bytes_max / 2
-    assert 0 < node.throttle.throttled_s <= node.now_s + THROTTLE_PAUSE_S_MAX
+    assert 0 < node.throttle.throttled_s <= node.now_s
 
 
 async def test_uploads_run_ahead_while_throttling_hides_the_demand() -> None:
     node = Node()
     node.lsn = 810 * MIB
     node.pressure.update()
-    assert node.listener.throttle
+    assert node.engine.is_throttling
     assert node.ahead_bytes == 450 * MIB
 
 
-async def test_only_publishers_are_paused_and_never_for_long() -> None:
+async def test_a_publish_waits_for_four_seconds_at_most() -> None:
     node = Node()
-    node.lsn = 940 * MIB
-    node.pressure.update()
-    assert node.publish(8 * MIB) == THROTTLE_PAUSE_S_MAX
-    assert node.publish(0) == 0
+    node.throttle.set_limit(lambda: MIB)
+    waits = [node.publish(size) for size in (8 * MIB, MIB, 1)]
+    assert waits == pytest.approx([0, 4, 1], abs=0.05)
+
+
+@pytest.mark.parametrize(("replicated", "wait_s"), [(0, 0.5), (MIB // 2, 1), (10 * MIB, 2)])
+async def test_replication_uses_up_to_three_quarters_of_the_rate(
+    replicated: int, wait_s: float
+) -> None:
+    node = Node()
+    node.throttle.set_limit(lambda: MIB)
+    node.publish(MIB // 2)
+    assert node.publish(1, replicated) == pytest.approx(wait_s, abs=0.1)

@@ -10,8 +10,10 @@ use super::read::reader::Reader;
 use super::request::publish_params::PublishOptions;
 use super::request::slow_path::Request;
 use super::request::warnings::Warnings;
+use super::reservation::Reservation;
 use super::state::Edge;
 use super::stats::Publishes;
+use super::throttle::Publisher;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
@@ -188,6 +190,11 @@ pub struct Connection {
     pub(super) buffer: Vec<u8>,
     /// Bytes that `buffer` must hold before parsing makes sense.
     pub(super) needed: usize,
+    /// The part of `buffer` that was allocated before its bytes arrived.
+    pub(super) preallocated: Reservation,
+    /// The body that the driver is serving, if it is large.
+    pub(super) active_request: Reservation,
+    pub(super) publisher: Publisher,
     pub(super) has_continued: bool,
     /// Whether parsing is paused until the client has read earlier responses.
     pub(super) is_full: bool,
@@ -200,13 +207,13 @@ pub struct Connection {
     pub(super) held_from: Option<usize>,
     /// Whether the next request waits for held or forwarded responses.
     pub(super) is_blocked: bool,
-    /// Whether the next request is blocked until its slot has a leader or its keys are looked up.
+    /// Whether the next request is blocked until the driver retries it; see [`Self::awaits_leader`].
     pub(super) awaits_leader: bool,
     /// When the wait for a leader began, or 0. Slot table changes do not reset it.
     pub(super) leaderless_ns: i64,
     /// When the next request began to wait for topic metadata.
     pub(super) awaits_topic_ns: Option<i64>,
-    /// The refresh round that the next read waits for, and when it began to wait.
+    /// The refresh round that the next request waits for, and when it began to wait.
     pub(super) read_barrier: Option<(u64, i64)>,
     /// Whether to close once the held responses are released.
     pub(super) closes: bool,
@@ -233,6 +240,9 @@ impl Connection {
             forwarded_bytes: 0,
             buffer: Vec::new(),
             needed: 0,
+            preallocated: Reservation::default(),
+            active_request: Reservation::default(),
+            publisher: Publisher::default(),
             has_continued: false,
             is_full: false,
             is_hot,
@@ -353,21 +363,22 @@ impl Connection {
 
     /// Returns the buffered input and the bytes that its request lacks, if the driver may append
     /// those itself. It then calls [`Edge::count_input`], and [`Edge::receive`] without data.
-    pub fn incomplete_request(&mut self, edge: &Edge) -> Option<(&mut Vec<u8>, usize)> {
+    pub fn incomplete_request(&mut self, edge: &mut Edge) -> Option<(&mut Vec<u8>, usize)> {
         let missing = self.missing_bytes().filter(|missing| edge.can_buffer(*missing))?;
         matches!(self.state, State::Request).then(|| {
-            self.buffer.reserve_exact(missing);
+            self.preallocated.preallocate(&mut edge.preallocated, &mut self.buffer, missing);
             (&mut self.buffer, missing)
         })
     }
 
-    /// Blocks the next request until the driver has looked up its idempotency keys.
-    pub(super) fn await_key_lookup(&mut self) -> Served {
+    /// Blocks the next request until the driver retries it.
+    pub(super) fn await_retry(&mut self) -> Served {
         (self.is_blocked, self.awaits_leader) = (true, true);
         Served::Incomplete
     }
 
-    /// Returns true if a request waits for a slot leader or a key lookup. [`Edge::release`] retries it.
+    /// Returns true if a request waits for a slot leader, a leadership check, a key lookup or the
+    /// throttle. [`Edge::release`] retries it.
     #[must_use]
     pub fn awaits_leader(&self) -> bool {
         self.awaits_leader && self.is_blocked

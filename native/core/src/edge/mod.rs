@@ -11,6 +11,7 @@
 //! | `handlers` | Publishes and reads that this node serves |
 //! | `routing` | Which node serves a request, and when |
 //! | `state`, `connection`, `auth_state` | Shared and per-connection state |
+//! | `reservation`, `rate_limits`, `throttle` | Memory budgets, and limits on publishers |
 //! | `proxy` | Requests and streams that another node serves |
 //! | `request` | Routes, options and warnings of one request |
 //! | `read` | Reading and encoding messages |
@@ -27,10 +28,12 @@ mod proxy;
 pub mod rate_limits;
 pub mod read;
 mod request;
+mod reservation;
 mod routing;
 mod server;
 mod state;
 pub mod stats;
+pub mod throttle;
 
 pub use auth_state::{Credential, Denied, Verdict};
 pub use connection::{Connection, PendingRead, RequestPhase, Step};

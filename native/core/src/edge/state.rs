@@ -9,11 +9,12 @@ use super::request::exchange::Exchange;
 use super::request::warnings::Warnings;
 use super::stats::PublishLatency;
 use super::stats::Stats;
+use super::throttle::Throttle;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::{
-    BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX, KAFKA_FETCH_STATE_BYTES_MAX,
-    UNSENT_BYTES_MAX,
+    ACTIVE_REQUEST_BYTES_MAX, BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX,
+    KAFKA_FETCH_STATE_BYTES_MAX, PREALLOCATED_BYTES_MAX, UNSENT_BYTES_MAX,
 };
 use crate::log::stricter_mark;
 use crate::log::Log;
@@ -45,6 +46,8 @@ pub struct Edge {
     pub cors_origins: Origins,
     /// Publish rate limits.
     pub admission: Admission,
+    /// Delays publishes while the disk is filling.
+    pub throttle: Throttle,
     /// Encodings of the messages that subscriptions delivered most recently.
     pub encoded: EncodeCache,
     pub(super) replica_selector: ReplicaSelector,
@@ -52,6 +55,12 @@ pub struct Edge {
     pub(super) inflated: Vec<u8>,
     /// Budget for the bytes of incomplete requests.
     pub(super) bodies: Credit,
+    /// Budget for the bytes that are allocated before they arrive.
+    pub(super) preallocated: Credit,
+    /// Budget for the large HTTP requests that the driver is serving.
+    pub(super) active_http_requests: Credit,
+    /// Budget for the large Kafka requests that the driver is serving.
+    pub(super) active_kafka_requests: Credit,
     /// Budget for the bytes of outstanding forwarded requests.
     pub(super) forwarded: Credit,
     /// Batch bytes scanned by reads during the current call.
@@ -82,11 +91,15 @@ impl Edge {
             unsent: Credit::of(UNSENT_BYTES_MAX as u64),
             cors_origins: Origins::default(),
             admission: Admission::default(),
+            throttle: Throttle::default(),
             encoded: EncodeCache::default(),
             replica_selector: ReplicaSelector::default(),
             scratch: Vec::new(),
             inflated: Vec::new(),
             bodies: Credit::of(BUFFERED_BYTES_MAX as u64),
+            preallocated: Credit::of(PREALLOCATED_BYTES_MAX as u64),
+            active_http_requests: Credit::of(ACTIVE_REQUEST_BYTES_MAX as u64),
+            active_kafka_requests: Credit::of(ACTIVE_REQUEST_BYTES_MAX as u64),
             forwarded: Credit::of(FORWARDED_BYTES_MAX as u64),
             scanned: 0,
             held_responses: Credit::of(HELD_RESPONSES_BYTES_MAX as u64),
@@ -185,6 +198,8 @@ impl Edge {
     pub(super) fn end(&mut self, connection: &mut Connection) {
         self.bodies.give_back(connection.held() as u64);
         connection.buffer = Vec::new();
+        connection.preallocated.release(&mut self.preallocated);
+        connection.active_request.release(&mut self.active_http_requests);
         connection.state = State::Closed;
         connection.split_bytes = 0;
         self.count_forwarded(connection);

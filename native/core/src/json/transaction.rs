@@ -28,17 +28,17 @@ pub struct Message {
     item_text: String,
 }
 
-/// Validates a body, and returns each message with its raw JSON.
+/// Returns the raw JSON of each message in a body.
 ///
 /// # Errors
-/// The first error in the document or in a message. Pointers are absolute (`/messages/3/topic`).
-pub fn parse_messages(body: &[u8]) -> Result<Vec<(Message, &str)>, Problem> {
+/// The document is invalid or has no messages.
+pub fn split_messages(body: &[u8]) -> Result<Vec<&str>, Problem> {
     let texts = message_texts(body)?;
     if texts.is_empty() {
         let detail = "messages is empty; a transaction needs at least one message";
         return Err(Problem::new(Code::InvalidMember, detail).at("/messages"));
     }
-    texts.into_iter().enumerate().map(|(index, text)| Ok((Message::parse(index, text)?, text))).collect()
+    Ok(texts)
 }
 
 impl Message {
@@ -53,7 +53,8 @@ impl Message {
             Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(format!("/messages/{index}"))
         };
         let mut own = [None, None, None];
-        let mut item_text = vec![b'{'];
+        let mut item_text = Vec::with_capacity(text.len());
+        item_text.push(b'{');
         for (Name(name), value) in
             serde_json::Deserializer::from_str(text).deserialize_map(Fields).map_err(malformed)?
         {

@@ -52,7 +52,7 @@ pub struct Extent {
     pub is_remote: bool,
 }
 
-/// The progress of a [`RemotePartitions::refresh`].
+/// The progress of a [`RemotePartitions::refresh`] or [`RemotePartitions::check_leadership`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refresh {
     /// The request has no response yet.
@@ -76,6 +76,14 @@ struct RemotePartition {
     used_ns: i64,
 }
 
+/// The latest rounds in which a leadership check was requested, succeeded and failed.
+#[derive(Default)]
+struct LeadershipRounds {
+    requested: u64,
+    confirmed: u64,
+    failed: u64,
+}
+
 /// Reported offsets and queued requests, by partition handle.
 #[derive(Default)]
 pub struct RemotePartitions {
@@ -87,6 +95,7 @@ pub struct RemotePartitions {
     requested: Vec<u32>,
     watched: HashSet<u32>,
     newly_watched: Vec<u32>,
+    leadership: LeadershipRounds,
 }
 
 impl RemotePartitions {
@@ -136,11 +145,38 @@ impl RemotePartitions {
         Refresh::Pending
     }
 
+    /// Requests a Raft barrier, unless one was requested in `round` or later.
+    pub fn check_leadership(&mut self, round: u64) -> Refresh {
+        if self.leadership.confirmed >= round {
+            return Refresh::Done;
+        }
+        if self.leadership.failed >= round {
+            return Refresh::Failed;
+        }
+        if self.leadership.requested < round {
+            self.leadership.requested = self.next_refresh_round();
+        }
+        Refresh::Pending
+    }
+
+    /// Returns whether the next round must commit a Raft barrier.
+    #[inline]
+    #[must_use]
+    pub fn needs_leadership_check(&self) -> bool {
+        self.leadership.requested > self.round
+    }
+
+    /// Records the result of a round's Raft barrier.
+    pub fn complete_leadership_check(&mut self, round: u64, has_quorum: bool) {
+        let latest = if has_quorum { &mut self.leadership.confirmed } else { &mut self.leadership.failed };
+        *latest = round.max(*latest);
+    }
+
     /// Returns whether [`RemotePartitions::take_requests`] has anything to return.
     #[inline]
     #[must_use]
     pub fn has_requests(&self) -> bool {
-        !self.requested.is_empty() || !self.newly_watched.is_empty()
+        !self.requested.is_empty() || !self.newly_watched.is_empty() || self.needs_leadership_check()
     }
 
     /// Starts a round. Returns its number, the partitions to refresh and those to start watching.

@@ -55,7 +55,18 @@ impl Edge {
         check_origin(head, &self.cors_origins)?;
         let requested = PublishOptions::parse(&exchange, self.log.storage.levels(&self.log.replication))?;
         requested.check_lines(head)?;
-        let reached = self.lines_level(&topic, &requested)?;
+        let reached = match self.lines_level(&topic, &requested) {
+            Ok(level) => level,
+            Err(problem) => {
+                if let Some(problem) = self.confirm_error(connection, &exchange, problem) {
+                    return Err(problem);
+                }
+                // The retry counts the request again.
+                connection.requests -= 1;
+                self.stats.publish_requests -= 1;
+                return Ok(connection.await_retry());
+            }
+        };
         connection.send_continue(head, out);
         connection.has_continued = false;
         let rest = match head.framing {
@@ -92,11 +103,14 @@ impl Edge {
         if let Some(served) = self.split_lines(connection, input, now_ns, out) {
             return served;
         }
-        if self.lines_await_keys(connection, input, LINES_CHUNK_BYTES, now_ns) {
-            return connection.await_key_lookup();
+        let bytes = input.len().min(LINES_CHUNK_BYTES);
+        if self.lines_await_keys(connection, input, bytes, now_ns)
+            || self.throttle.delay_ns(&mut connection.publisher, bytes, now_ns) > 0
+        {
+            return connection.await_retry();
         }
         let State::Lines(lines) = &mut connection.state else { return Served::Incomplete };
-        let (consumed, done, data, lost) = lines.rest.take(&input[..input.len().min(LINES_CHUNK_BYTES)]);
+        let (consumed, done, data, lost) = lines.rest.take(&input[..bytes]);
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
         let mut rest = &*data;

@@ -56,12 +56,10 @@ impl Edge {
         topic: &str,
         body: &[u8],
         out: &mut Vec<u8>,
-    ) {
-        self.stats.publish_requests += 1;
+    ) -> Result<(), Problem> {
         let content_type = exchange.head.get(Known::ContentType);
-        let done = if let Err(problem) = self.admit(Some(exchange.address), topic, exchange.now_ns) {
-            Err(problem)
-        } else if is_media_type(content_type, BATCH) {
+        self.admit(Some(exchange.address), topic, exchange.now_ns)?;
+        if is_media_type(content_type, BATCH) {
             self.post_batches(exchange, topic, body, out)
         } else if is_media_type(content_type, MESSAGES_JSON) {
             self.post_json(exchange, topic, body, out)
@@ -69,9 +67,6 @@ impl Edge {
             self.post_lines(exchange, topic, body, out)
         } else {
             self.post_raw(exchange, topic, body, out)
-        };
-        if let Err(problem) = done {
-            self.reject(exchange, &problem, out);
         }
     }
 
@@ -537,14 +532,12 @@ impl Edge {
     }
 
     /// Serves the legacy `POST /publish`.
-    pub(crate) fn post_legacy(&mut self, exchange: &Exchange<'_>, body: &[u8], out: &mut Vec<u8>) {
-        self.stats.publish_requests += 1;
-        if let Err(problem) = self.try_legacy(exchange, body, out) {
-            self.reject(exchange, &problem, out);
-        }
-    }
-
-    fn try_legacy(&mut self, exchange: &Exchange<'_>, body: &[u8], out: &mut Vec<u8>) -> Result<(), Problem> {
+    pub(crate) fn post_legacy(
+        &mut self,
+        exchange: &Exchange<'_>,
+        body: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), Problem> {
         let legacy: LegacyPublish<'_> = parse_legacy(body)?;
         self.admit(Some(exchange.address), &legacy.topic, exchange.now_ns)?;
         let by_header = exchange.head.get(Known::SprawlDurability);

@@ -39,26 +39,25 @@ pub enum Progress {
 
 impl Edge {
     /// Writes the response to a topic read, or returns a reader for the driver to poll or stream.
-    pub(crate) fn get_messages(&mut self, exchange: &Exchange<'_>, topic: &str, out: &mut Vec<u8>) -> Step {
+    pub(crate) fn get_messages(
+        &mut self,
+        exchange: &Exchange<'_>,
+        topic: &str,
+        out: &mut Vec<u8>,
+    ) -> Result<Step, Problem> {
+        let mut waiting = self.open_read(exchange, topic)?;
         self.stats.fetch_requests += 1;
-        let mut waiting = match self.open_read(exchange, topic) {
-            Ok(waiting) => waiting,
-            Err(problem) => {
-                self.reject(exchange, &problem, out);
-                return Step::More;
-            }
-        };
         if waiting.streams {
             self.begin_stream(exchange, &waiting, out);
-            return Step::Stream(Box::new(waiting));
+            return Ok(Step::Stream(Box::new(waiting)));
         }
         if self.poll_read(&mut waiting, exchange.now_ns, false, out) == Progress::Complete {
-            return Step::More;
+            return Ok(Step::More);
         }
         let is_evicted = waiting.want(&self.log).is_some();
         let look_ns = if is_evicted { DISK_READ_NS_MAX } else { SCAN_NS };
         let until_ns = waiting.wait_until_ns.max(exchange.now_ns.saturating_add(look_ns));
-        Step::Wait(Box::new(waiting), until_ns)
+        Ok(Step::Wait(Box::new(waiting), until_ns))
     }
 
     fn open_read(&mut self, exchange: &Exchange<'_>, topic: &str) -> Result<PendingRead, Problem> {

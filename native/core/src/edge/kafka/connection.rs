@@ -10,7 +10,9 @@ use super::verification::VerificationRequest;
 use super::wire::{Decoder, Malformed};
 use crate::access::{Denial, Grant};
 use crate::edge::rate_limits::Address;
+use crate::edge::reservation::{Reservation, SMALL_BODY_BYTES};
 use crate::edge::stats::Publishes;
+use crate::edge::throttle::Publisher;
 use crate::edge::Edge;
 use crate::limits::{BODY_BYTES_MAX, COLD_BODY_BYTES_MAX, HEAD_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};
 use std::collections::VecDeque;
@@ -22,8 +24,6 @@ const PRODUCE_FIRST_FLEXIBLE: i16 = 9;
 const FETCH_FIRST_FLEXIBLE: i16 = 12;
 /// The API key, version, correlation id and length of the client id.
 const HEADER_BYTES_MIN: usize = 10;
-/// A buffer is at most this many times larger than its contents, whatever size the client declared.
-const GROWTH_MAX: usize = 128;
 
 /// The driver's next action. To continue afterwards, it calls [`Connection::receive`] without data.
 pub enum Step {
@@ -55,17 +55,19 @@ fn missing_bytes(input: &[u8]) -> Option<usize> {
     (4 + size).checked_sub(input.len()).filter(|missing| *missing > 0)
 }
 
-/// Returns the capacity to reserve for the rest of the request in `input`.
-fn spare_capacity(input: &[u8]) -> usize {
-    missing_bytes(input).map_or(0, |missing| missing.min(input.len() * GROWTH_MAX))
-}
-
 /// One client connection.
 pub struct Connection {
     caller: Caller,
     producer: Producer,
     consumer: Consumer,
     buffer: Vec<u8>,
+    /// The part of `buffer` that was allocated before its bytes arrived.
+    preallocated: Reservation,
+    /// The request that the driver is serving, if it is large.
+    active_request: Reservation,
+    publisher: Publisher,
+    /// Whether the throttle has admitted the current request.
+    is_admitted: bool,
     held: VecDeque<HeldResponse>,
     held_bytes: usize,
     /// When the current request was charged to the caller's quota.
@@ -82,6 +84,10 @@ impl Connection {
             producer: Producer::default(),
             consumer: Consumer::default(),
             buffer: Vec::new(),
+            preallocated: Reservation::default(),
+            active_request: Reservation::default(),
+            publisher: Publisher::default(),
+            is_admitted: false,
             held: VecDeque::new(),
             held_bytes: 0,
             started_ns: None,
@@ -130,6 +136,7 @@ impl Connection {
     /// Processes the buffered input and `data`, and appends the responses that are ready to `out`.
     pub fn receive(&mut self, edge: &mut Edge, data: &[u8], now_ns: i64, out: &mut Vec<u8>) -> Step {
         edge.scanned = 0;
+        self.active_request.release(&mut edge.active_kafka_requests);
         // Copy only the bytes that complete a buffered request, and parse the rest in place.
         let (first, rest) = data.split_at(missing_bytes(&self.buffer).unwrap_or(usize::MAX).min(data.len()));
         let step = self.serve_all(edge, first, now_ns, out);
@@ -145,13 +152,11 @@ impl Connection {
 
     /// Returns the buffered input and the bytes that its first request lacks, if the driver may
     /// append those itself. It then calls [`Edge::count_input`], and [`Connection::receive`] without data.
-    pub fn incomplete_request(&mut self, edge: &Edge) -> Option<(&mut Vec<u8>, usize)> {
+    pub fn incomplete_request(&mut self, edge: &mut Edge) -> Option<(&mut Vec<u8>, usize)> {
         let missing = missing_bytes(&self.buffer).filter(|missing| edge.can_buffer(*missing))?;
         // The declared size may not have been checked yet.
         self.frame(&self.buffer).ok()?;
-        if self.buffer.len() == self.buffer.capacity() {
-            self.buffer.reserve_exact(spare_capacity(&self.buffer));
-        }
+        self.preallocated.preallocate(&mut edge.preallocated, &mut self.buffer, missing);
         Some((&mut self.buffer, missing))
     }
 
@@ -178,10 +183,8 @@ impl Connection {
         self.buffer = if input.len() == buffer.len() {
             buffer
         } else {
-            let spare = if matches!(step, Step::More) { spare_capacity(input) } else { 0 };
-            let mut kept = Vec::with_capacity(input.len() + spare);
-            kept.extend_from_slice(input);
-            kept
+            let missing = missing_bytes(input).filter(|_| matches!(step, Step::More));
+            self.preallocated.new_buffer(&mut edge.preallocated, input, missing.unwrap_or(0))
         };
         edge.bodies.spend(self.buffer.len() as u64);
         if matches!(step, Step::More) && self.buffer.len() > HEAD_BYTES_MAX && edge.bodies.is_used_up() {
@@ -215,6 +218,8 @@ impl Connection {
     pub fn forget(&mut self, edge: &mut Edge) {
         edge.bodies.give_back(self.buffer.len() as u64);
         edge.held_responses.give_back(self.held_bytes as u64);
+        self.preallocated.release(&mut edge.preallocated);
+        self.active_request.release(&mut edge.active_kafka_requests);
         self.consumer.forget(edge);
         *self = Self::new(self.caller.address);
     }
@@ -240,6 +245,23 @@ impl Connection {
         })
     }
 
+    /// Returns how long the throttle delays the first request in `input`, whose size is valid.
+    ///
+    /// A large Produce request waits before it is complete, so that most of it stays in the socket.
+    #[cold]
+    fn throttle_delay_ns(&mut self, edge: &mut Edge, input: &[u8], now_ns: i64) -> i64 {
+        let mut fields = Decoder::new(input);
+        let (Ok(size), Ok(PRODUCE)) = (fields.i32(), fields.i16()) else { return 0 };
+        let size = size as usize;
+        let may_publish = self.caller.grant.as_ref().is_some_and(|it| it.is_admin || !it.publish.is_empty());
+        if self.is_admitted || !may_publish || input.len() < size.min(HEAD_BYTES_MAX) {
+            return 0;
+        }
+        let delay_ns = edge.throttle.delay_ns(&mut self.publisher, size, now_ns);
+        self.is_admitted = delay_ns == 0;
+        delay_ns
+    }
+
     /// Serves the first request and removes it from `input`, unless it has to wait.
     fn serve(
         &mut self,
@@ -248,7 +270,13 @@ impl Connection {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Result<Option<Step>, String> {
-        let Some((key, request)) = self.frame(input)? else { return Ok(Some(Step::More)) };
+        let frame = self.frame(input)?;
+        if edge.throttle.is_active() {
+            if let delay_ns @ 1.. = self.throttle_delay_ns(edge, input, now_ns) {
+                return Ok(Some(Step::Pause(delay_ns)));
+            }
+        }
+        let Some((key, request)) = frame else { return Ok(Some(Step::More)) };
         if self.held_bytes > if key == PRODUCE { WRITE_BUFFER_BYTES_MAX } else { 0 } {
             return Ok(Some(Step::Blocked));
         }
@@ -257,6 +285,12 @@ impl Connection {
             if let Err(Denial::RequestRate(wait_ns) | Denial::PublishRate(wait_ns)) = charged {
                 return Ok(Some(Step::Pause(wait_ns)));
             }
+        }
+        let is_exempt = key == PRODUCE || request.len() <= SMALL_BODY_BYTES;
+        if !is_exempt && !self.active_request.try_add(&mut edge.active_kafka_requests, request.len()) {
+            return Ok(Some(Step::Close(
+                "requests in progress would exceed active_request_bytes_max".into(),
+            )));
         }
         let mut fields = Decoder::new(&request[2..]);
         let (version, correlation_id) = (fields.i16()?, fields.i32()?);
@@ -280,7 +314,7 @@ impl Connection {
             }
         };
         if !matches!(step, Some(Step::Pause(_) | Step::Verify(_))) {
-            self.started_ns = None;
+            (self.started_ns, self.is_admitted) = (None, false);
             *input = &input[4 + request.len()..];
         }
         Ok(step)

@@ -2,14 +2,14 @@
 //!
 //! The client sees one response head, each message of a topic once, and no partial event or frame.
 
-use super::retry::{is_pull, resume_request};
+use super::retry::resume_request;
 use super::sse::EventProxy;
 use super::stream_position::StreamPosition;
 use super::websocket::WebSocketProxy;
 use crate::cursor;
 use crate::edge::read::query_params::Fetch;
 use crate::edge::read::reader::is_pattern;
-use crate::edge::request::route::{route, FastRoute};
+use crate::edge::request::route::{is_pull, route, FastRoute};
 use crate::http::head;
 use crate::http::response_parser::{header_value, read_head, ParseStatus, ResponseParser};
 use crate::limits::LEADER_PAUSE_NS;

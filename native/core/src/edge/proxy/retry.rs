@@ -7,7 +7,7 @@ use super::request::begin_request;
 use crate::edge::read::encode::Form;
 use crate::edge::read::query_params::Fetch;
 use crate::edge::read::reader::Reader;
-use crate::edge::request::route::{route, wanted_form, FastRoute};
+use crate::edge::request::route::{is_pull, route, wanted_form, FastRoute};
 use crate::http::head;
 use crate::http::response;
 use crate::http::{Head, Known, Method};
@@ -15,11 +15,6 @@ use crate::json::strip_bom;
 use crate::limits::LEADER_PAUSE_NS;
 use crate::time_format::Clock;
 use serde_json::Value;
-
-/// Returns true for a subscription pull.
-pub fn is_pull(head: &Head<'_>) -> bool {
-    head.path.ends_with(":pull")
-}
 
 /// Returns true for a `from=latest` read without a resume cursor.
 pub fn begins_at_end(head: &Head<'_>) -> bool {
@@ -90,10 +85,20 @@ pub fn repeat(request: &[u8], requested_ns: i64, now_ns: i64, cursor: &str) -> V
     }
     let Ok(Value::Object(mut document)) = serde_json::from_slice(strip_bom(body)) else { return unchanged() };
     document.insert("wait_s".into(), left_s.into());
-    let mut out = begin_request(&head, head.query);
-    close_after(&head, &mut out);
+    with_json_body(&head, &Value::Object(document))
+}
+
+/// Rebuilds an HTTP/1.1 request without the whitespace and repeated fields of its JSON body.
+pub fn minify(head: &Head<'_>, body: &[u8]) -> Option<Vec<u8>> {
+    let document = serde_json::from_slice(strip_bom(body)).ok().filter(|_| head.minor_version == 1)?;
+    Some(with_json_body(head, &document)).filter(|request| request.len() < body.len())
+}
+
+fn with_json_body(head: &Head<'_>, document: &Value) -> Vec<u8> {
+    let mut out = begin_request(head, head.query);
+    close_after(head, &mut out);
     let mark = response::begin_body(&mut out);
-    out.extend_from_slice(Value::Object(document).to_string().as_bytes());
+    out.extend_from_slice(document.to_string().as_bytes());
     response::end_body(&mut out, mark);
     out
 }

@@ -34,6 +34,22 @@ pub(crate) fn is_transaction(head: &Head<'_>) -> bool {
     head.method == Method::Post && head.path == "/v1/transactions"
 }
 
+/// Returns the path without its suffix `:verb`, if it has one. The colon may be percent-encoded.
+pub(crate) fn strip_verb<'a>(path: &'a str, verb: &str) -> Option<&'a str> {
+    let rest = path.strip_suffix(verb)?;
+    [":", "%3A", "%3a"].into_iter().find_map(|colon| rest.strip_suffix(colon))
+}
+
+/// Returns true for a subscription pull.
+pub(crate) fn is_pull(head: &Head<'_>) -> bool {
+    strip_verb(head.path, "pull").is_some_and(|path| path.starts_with("/v1/subscriptions/"))
+}
+
+/// Returns true for the long polls that have a body: a pull, and a wait for a reply.
+pub(crate) fn is_long_poll(head: &Head<'_>) -> bool {
+    is_pull(head) || strip_verb(head.path, "receive").is_some_and(|path| path.ends_with("/replies"))
+}
+
 /// Returns the first supported format in an `Accept` header, or JSON if there is none.
 pub(crate) fn wanted_form(accept: &[u8]) -> Form {
     for part in accept.split(|b| *b == b',') {

@@ -6,7 +6,7 @@ use crate::edge::connection::Connection;
 use crate::edge::proxy::split::{BodyFormat, RoutedMessage};
 use crate::edge::proxy::upstream::Upstream;
 use crate::edge::read::query_params::{partition_of, Fetch};
-use crate::edge::request::route::FastRoute;
+use crate::edge::request::route::{is_pull, strip_verb, FastRoute};
 use crate::edge::state::Edge;
 use crate::envelope::COORDINATOR_SLOT;
 use crate::http::{Head, Known, Method};
@@ -61,7 +61,12 @@ impl Edge {
             "messages" => one()
                 .and_then(|one| ids::MessageId::parse(without_verb(&one).as_bytes()).ok())
                 .map(|id| self.slot_of_message(&id)),
-            "cluster:rebalance" | "cluster:upgrade" => None,
+            _ if ["rebalance", "upgrade"]
+                .into_iter()
+                .any(|verb| strip_verb(list, verb) == Some("cluster")) =>
+            {
+                None
+            }
             "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
             _ => return None,
         };
@@ -145,7 +150,7 @@ impl Edge {
     pub(crate) fn is_write(&self, head: &Head<'_>, body: &[u8]) -> bool {
         let has_acks = || memchr::memmem::find(body, b"ack_ids").is_some();
         !matches!(head.method, Method::Get | Method::Head | Method::Options)
-            && (!head.path.ends_with(":pull") || has_acks())
+            && (!is_pull(head) || has_acks())
             && (self.slot_of_path(head).is_some() || slot_of_delivery(head, &[]).is_some())
     }
 
@@ -314,7 +319,7 @@ impl Edge {
                 .is_ok_and(|fetch| fetch.is_ahead(&self.log, topic))
     }
 
-    fn handles_of(&self, topic: Option<u32>) -> &[u32] {
+    pub(super) fn handles_of(&self, topic: Option<u32>) -> &[u32] {
         topic.map_or(&[], |topic| self.log.topics().get(topic).handles.as_slice())
     }
 }

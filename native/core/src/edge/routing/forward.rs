@@ -13,7 +13,7 @@ use crate::edge::proxy::upstream::Upstream;
 use crate::edge::rate_limits::Address;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::PublishOptions;
-use crate::edge::request::route::{route, FastRoute, NDJSON};
+use crate::edge::request::route::{is_long_poll, is_pull, route, FastRoute, NDJSON};
 use crate::edge::state::Edge;
 use crate::http::chunked::Decoder;
 use crate::http::head;
@@ -28,6 +28,9 @@ use crate::problem::{Code, Outcome, Problem};
 
 /// How long a request waits for topic metadata, which normally lags by milliseconds.
 const TOPIC_WAIT_NS: i64 = 500_000_000;
+
+/// A long poll above this size is minified, and may use only half of the forwarding budget.
+const SMALL_POLL_BYTES: usize = 16 * 1024;
 
 fn forward_budget_exceeded() -> Problem {
     let detail = format!(
@@ -143,6 +146,13 @@ impl Edge {
         if leaves && !body.is_empty() && self.forwarded.is_used_up() {
             place = Err(forward_budget_exceeded());
         }
+        let mut minified = None;
+        if leaves && body.len() > SMALL_POLL_BYTES && is_long_poll(head) {
+            match self.admit_large_poll(head, body) {
+                Ok(request) => minified = request,
+                Err(problem) => place = Err(problem),
+            }
+        }
         if let Some(served) = self.join_pipeline(connection, head, fast_route, body, consumed, &place, now_ns)
         {
             return Some(served);
@@ -167,9 +177,7 @@ impl Edge {
             if is_stranded {
                 leader_wait_ns = leader_wait_ns.min(LEADER_WAIT_NS);
             }
-            if self.is_replaceable
-                && (matches!(head.method, Method::Get | Method::Head) || retry::is_pull(head))
-            {
+            if self.is_replaceable && (matches!(head.method, Method::Get | Method::Head) || is_pull(head)) {
                 // Do not fail a read because an election is slightly slow.
                 leader_wait_ns = leader_wait_ns.max(LEADER_WAIT_NS);
             }
@@ -200,15 +208,46 @@ impl Edge {
         if !self.may_send(connection, member) {
             return Some(Served::Incomplete);
         }
+        self.queue_request(connection, member, head, body, minified.as_deref(), now_ns)?;
+        Some(Served::Next(consumed))
+    }
+
+    /// Keeps long polls from exhausting the forwarding budget, which they use until their wait ends.
+    /// Returns the minified request, if that is smaller.
+    fn admit_large_poll(&self, head: &Head<'_>, body: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        let minified = retry::minify(head, body);
+        let (bytes, bytes_max) = (minified.as_ref().map_or(body.len(), Vec::len), FORWARDED_BYTES_MAX / 2);
+        if bytes <= SMALL_POLL_BYTES || self.forwarded.used() + bytes as u64 <= bytes_max as u64 {
+            return Ok(minified);
+        }
+        let detail = format!(
+            "a long poll of {bytes} bytes would exceed half of forwarded_bytes_max {FORWARDED_BYTES_MAX}; retry, or send its ack_ids in a separate request"
+        );
+        Err(Problem::of_bytes("bodies", bytes_max, detail))
+    }
+
+    /// Queues a complete request, or its `minified` form, for the connection's upstream.
+    fn queue_request(
+        &mut self,
+        connection: &mut Connection,
+        member: u16,
+        head: &Head<'_>,
+        body: &[u8],
+        minified: Option<&[u8]>,
+        now_ns: i64,
+    ) -> Option<()> {
         self.stats.forwarded_requests += 1;
         connection.requests += 1;
         let upstream = connection.upstream.as_mut()?;
         let from = upstream.outgoing.len();
-        upstream.outgoing.extend_from_slice(head.bytes());
-        if head.framing == Framing::Chunked {
+        if let Some(request) = minified {
+            upstream.outgoing.extend_from_slice(request);
+        } else if head.framing == Framing::Chunked {
+            upstream.outgoing.extend_from_slice(head.bytes());
             response::chunk(&mut upstream.outgoing, body);
             response::end_chunks(&mut upstream.outgoing);
         } else {
+            upstream.outgoing.extend_from_slice(head.bytes());
             upstream.outgoing.extend_from_slice(body);
         }
         let request = &upstream.outgoing[from..];
@@ -219,7 +258,7 @@ impl Edge {
         upstream.sent_bytes += length;
         upstream.open_bytes += length;
         // A pull is safe to retry: messages leased by the failed node are redelivered.
-        let is_read = matches!(head.method, Method::Get | Method::Head) || retry::is_pull(head);
+        let is_read = matches!(head.method, Method::Get | Method::Head) || is_pull(head);
         let retry = is_read.then(|| request.into());
         let id = &self.log.leadership().slots().members()[usize::from(member)];
         let in_flight =
@@ -238,7 +277,7 @@ impl Edge {
         } else if !head.keep_alive {
             connection.state = State::Closed;
         }
-        Some(Served::Next(consumed))
+        Some(())
     }
 
     /// Adds a publish to a pipeline that is sent to several nodes in parallel. A pipeline starts

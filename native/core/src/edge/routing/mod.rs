@@ -2,6 +2,7 @@
 
 pub(super) mod destination;
 pub(super) mod forward;
+mod leadership_check;
 pub(super) mod publish;
 pub(super) mod read_barrier;
 pub(super) mod subscription;

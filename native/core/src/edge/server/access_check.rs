@@ -7,7 +7,7 @@
 use crate::access::{Denial, Grant};
 use crate::edge::auth_state::{Credential, Denied, Session, Verdict};
 use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
-use crate::edge::request::route::{is_transaction, FastRoute};
+use crate::edge::request::route::{is_pull, is_transaction, FastRoute};
 use crate::edge::request::slow_path::Request;
 use crate::http::chunked::Decoder;
 use crate::http::{Framing, Head, Known, Method};
@@ -90,9 +90,7 @@ fn credential<'a>(head: &Head<'a>, fast_route: Option<&FastRoute<'_>>) -> (bool,
     if let Some(header) = head.get(Known::Authorization) {
         return (false, header);
     }
-    let takes_ticket = head.method == Method::Get
-        && (fast_route.is_some()
-            || (head.path.starts_with("/v1/subscriptions/") && head.path.ends_with(":pull")));
+    let takes_ticket = head.method == Method::Get && (fast_route.is_some() || is_pull(head));
     let ticket = head.query.split('&').find_map(|pair| pair.strip_prefix("ticket=")).filter(|_| takes_ticket);
     (ticket.is_some(), ticket.unwrap_or_default().as_bytes())
 }

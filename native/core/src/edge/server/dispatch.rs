@@ -6,18 +6,18 @@ use crate::edge::handlers::ndjson::{check_lines_count, streams_lines};
 use crate::edge::proxy::retry;
 use crate::edge::read::encode::write_event_id;
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::route::{check_origin, is_media_type, is_transaction, route, FastRoute, NDJSON};
+use crate::edge::request::route::{
+    check_origin, is_long_poll, is_media_type, is_transaction, route, FastRoute, NDJSON,
+};
 use crate::edge::request::slow_path::Request;
+use crate::edge::reservation::SMALL_BODY_BYTES;
 use crate::edge::state::Edge;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
 use crate::http::{Framing, Head, HttpError, Known};
-use crate::limits::{BODY_BYTES_MAX, BUFFERED_BYTES_MAX, COLD_BODY_BYTES_MAX};
+use crate::limits::{ACTIVE_REQUEST_BYTES_MAX, BODY_BYTES_MAX, BUFFERED_BYTES_MAX, COLD_BODY_BYTES_MAX};
 use crate::problem::Problem;
-
-/// Incomplete requests up to this size are buffered even when the shared budget is exhausted.
-pub(crate) const SMALL_BODY_BYTES: usize = 65_536;
 
 impl Edge {
     /// Serves the request at the start of `input`.
@@ -151,34 +151,43 @@ impl Edge {
             is_legacy,
         };
         if self.request_awaits_keys(&exchange, fast_route.as_ref(), body) {
-            return connection.await_key_lookup();
+            return connection.await_retry();
         }
-        (connection.requests, connection.is_legacy) = (exchange.number, is_legacy);
         let step = match fast_route {
             // The driver decides which paths accept a WebSocket.
             Some(FastRoute::Fetch(_)) | None if head.upgrade_websocket => {
                 Step::Upgrade(Box::new(Request::new(head, body)))
             }
-            Some(FastRoute::Fetch(topic)) => self.get_messages(&exchange, &topic, out),
+            Some(FastRoute::Fetch(topic)) => match self.get_messages(&exchange, &topic, out) {
+                Ok(step) => step,
+                Err(problem) => return self.fail_request(connection, &exchange, problem, consumed, out),
+            },
             Some(fast_route) => {
-                match (check_origin(head, &self.cors_origins), fast_route) {
-                    (Err(problem), _) => self.reject(&exchange, &problem, out),
-                    (Ok(()), FastRoute::Publish(topic)) => self.post_messages(&exchange, &topic, body, out),
-                    (Ok(()), _) => self.post_legacy(&exchange, body, out),
+                if self.throttle.delay_ns(&mut connection.publisher, body.len(), now_ns) > 0 {
+                    return connection.await_retry();
                 }
-                Step::More
-            }
-            None if self.no_quorum.is_some() && self.is_write(head, body) => {
-                if let Err(problem) = self.check_quorum() {
-                    self.reject(&exchange, &problem, out);
+                if let Err(problem) = check_origin(head, &self.cors_origins) {
+                    return self.fail_request(connection, &exchange, problem, consumed, out);
                 }
+                let done = match fast_route {
+                    FastRoute::Publish(topic) => self.post_messages(&exchange, &topic, body, out),
+                    _ => self.post_legacy(&exchange, body, out),
+                };
+                if let Err(problem) = done {
+                    return self.fail_request(connection, &exchange, problem, consumed, out);
+                }
+                self.stats.publish_requests += 1;
                 Step::More
             }
             None => {
+                if let Err(problem) = self.admit_to_slow_path(connection, head, body) {
+                    return self.fail_request(connection, &exchange, problem, consumed, out);
+                }
                 self.stats.cold_requests += 1;
                 Step::Cold(Box::new(Request::new(head, body)))
             }
         };
+        (connection.requests, connection.is_legacy) = (exchange.number, is_legacy);
         if let Step::Wait(waiting, _) = &step {
             if connection.hops > 0 && retry::begins_at_end(head) {
                 // Send the cursor to the proxy, or a retry would skip messages published in
@@ -195,6 +204,53 @@ impl Edge {
             Step::More if head.keep_alive => Served::Next(consumed),
             Step::More => Served::Step(consumed, Step::Close),
             step => Served::Step(consumed, step),
+        }
+    }
+
+    /// Checks the quorum for a write, and reserves the memory of a large body until its response.
+    fn admit_to_slow_path(
+        &mut self,
+        connection: &mut Connection,
+        head: &Head<'_>,
+        body: &[u8],
+    ) -> Result<(), Problem> {
+        if self.no_quorum.is_some() && self.is_write(head, body) {
+            self.check_quorum()?;
+        }
+        // Transactions have their own budget, and long polls release their bodies before they wait.
+        let is_exempt = body.len() <= SMALL_BODY_BYTES || is_transaction(head) || is_long_poll(head);
+        if is_exempt || connection.active_request.try_add(&mut self.active_http_requests, body.len()) {
+            return Ok(());
+        }
+        let detail =
+            format!("requests in progress would exceed active_request_bytes_max {ACTIVE_REQUEST_BYTES_MAX}");
+        Err(Problem::of_bytes("bodies", ACTIVE_REQUEST_BYTES_MAX, detail))
+    }
+
+    /// Rejects a complete request that has had no effect, or blocks it for a leadership check.
+    #[cold]
+    fn fail_request(
+        &mut self,
+        connection: &mut Connection,
+        exchange: &Exchange<'_>,
+        problem: Problem,
+        consumed: usize,
+        out: &mut Vec<u8>,
+    ) -> Served {
+        let Some(problem) = self.confirm_error(connection, exchange, problem) else {
+            return connection.await_retry();
+        };
+        match route(exchange.head) {
+            Some(FastRoute::Fetch(_)) => self.stats.fetch_requests += 1,
+            Some(_) => self.stats.publish_requests += 1,
+            None => {}
+        }
+        (connection.requests, connection.is_legacy) = (exchange.number, exchange.is_legacy);
+        self.reject(exchange, &problem, out);
+        if exchange.head.keep_alive {
+            Served::Next(consumed)
+        } else {
+            Served::Step(consumed, Step::Close)
         }
     }
 
@@ -226,7 +282,7 @@ impl Edge {
         }
         let served = self.dispatch(connection, &head, fast_route, &body, progress.consumed, now_ns, out);
         if connection.awaits_leader() {
-            // It waits for a key lookup. The last input is not consumed, and is decoded again.
+            // The request waits. The last input is not consumed, and is decoded again.
             body.truncate(length_before);
             connection.state = State::Chunked { head: head_bytes, decoder: decoder_before, body, bound };
         }

@@ -1,9 +1,10 @@
 //! Entry points for the driver: input from a client, release of held responses, and timeouts.
 
 use super::access_check;
-use super::dispatch::{body_budget_exceeded, SMALL_BODY_BYTES};
+use super::dispatch::body_budget_exceeded;
 use crate::edge::connection::{Connection, Served, State, Step};
 use crate::edge::proxy::upstream::Upstream;
+use crate::edge::reservation::SMALL_BODY_BYTES;
 use crate::edge::state::Edge;
 use crate::edge::stats::Publishes;
 use crate::http::response::{self, ErrorContext};
@@ -38,10 +39,13 @@ impl Edge {
                 step = next;
             }
         }
-        self.bodies.spend(connection.held() as u64);
-        self.bodies.give_back(before as u64);
-        if self.bodies.left() < 0 && connection.held() > before.max(SMALL_BODY_BYTES) {
-            step = self.close_over_budget(connection, now_ns, out).unwrap_or(step);
+        let after = connection.held();
+        if after != before {
+            self.bodies.spend(after as u64);
+            self.bodies.give_back(before as u64);
+            if self.bodies.left() < 0 && after > before.max(SMALL_BODY_BYTES) {
+                step = self.close_over_budget(connection, now_ns, out).unwrap_or(step);
+            }
         }
         if let Step::Split(split) = &step {
             connection.split_bytes = split.length();
@@ -83,7 +87,10 @@ impl Edge {
         self.held_responses.give_back(bytes as u64);
         if connection.held.is_empty() {
             connection.held = Vec::new();
-            if !connection.closes && (connection.is_blocked || connection.is_full) {
+            if !connection.closes
+                && (connection.is_blocked || connection.is_full)
+                && !(connection.awaits_leader && self.throttle.is_delaying(&connection.publisher, now_ns))
+            {
                 connection.is_blocked = false;
                 connection.is_full = false;
                 return self.receive(connection, &[], now_ns, out);
@@ -128,6 +135,7 @@ impl Edge {
         }
         connection.is_full = false;
         connection.split_bytes = 0;
+        connection.active_request.release(&mut self.active_http_requests);
         self.count_forwarded(connection);
         self.receive(connection, &[], now_ns, out)
     }
@@ -176,6 +184,9 @@ impl Edge {
             data
         } else {
             taken.extend_from_slice(data);
+            if taken.len() >= connection.needed {
+                connection.preallocated.release(&mut self.preallocated);
+            }
             &taken
         };
         if input.len() < connection.needed {
@@ -262,8 +273,9 @@ impl Edge {
             if at == 0 && !taken.is_empty() {
                 connection.buffer = taken;
             } else {
-                connection.buffer = Vec::with_capacity(connection.needed.max(input.len() - at));
-                connection.buffer.extend_from_slice(&input[at..]);
+                let missing = connection.needed.saturating_sub(input.len() - at);
+                connection.buffer =
+                    connection.preallocated.new_buffer(&mut self.preallocated, &input[at..], missing);
             }
         }
         step
