@@ -1418,6 +1418,14 @@ class Engine:
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Return whether offset ``end`` is past the start offset of a known partition."""
 
+    def erasable_records(
+        self, value: _Buffer, ttl_index: TtlIndex, start: int
+    ) -> tuple[list[tuple[int, int, list[tuple[int, int]]]], int | None]:
+        """List an index value's retained batches that have removed records, and the next ``start``.
+
+        Each is (its number in the value, the log start offset, its expired offset ranges).
+        """
+
     def may_have_compacted(self, topic_id: int) -> bool:
         """Return whether compaction may have removed records from a topic."""
 
@@ -2999,11 +3007,38 @@ class KafkaOffsetSearch:
     def feed(self, page: Page) -> None:
         """Supply that page."""
 
-def batch_ranges(values: Sequence[_Buffer], slots: bytes, length_max: int) -> list[tuple[int, int]]:
+def erase_entry(
+    entry: bytes, start_offset: int, expired: Sequence[tuple[int, int]]
+) -> bytes | None:
+    """Erase a log entry's records below ``start_offset`` and in the ``expired`` offset ranges.
+
+    Return None if it has none. A compressed entry may grow. Raises LogDamaged.
+    """
+
+@final
+class StartOffsets:
+    """A copy of each partition's first readable offset."""
+
+    def __new__(cls, engine: Engine) -> StartOffsets: ...
+    def get(self, topic_id: int, partition: int) -> int | None:
+        """Return a partition's start offset, or None if the partition did not exist."""
+
+    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
+        """Return whether the record before offset ``end`` is retained."""
+
+    def omits_records(self, value: _Buffer) -> bool:
+        """Return whether a value of a partition index lists records below a start offset."""
+
+    def trim(self, entries: bytes) -> bytes | None:
+        """Remove the records below a start offset from log entries. Return None if there are none."""
+
+def batch_ranges(
+    values: Sequence[_Buffer], slots: bytes, length_max: int, starts: StartOffsets | None = None
+) -> list[tuple[int, int]]:
     """List the runs of client batches of the ``slots`` bitmap in a window's partition index.
 
     Each is (window-relative LSN, bytes), in log order. Only a single entry exceeds ``length_max``.
-    Raises LogDamaged.
+    Batches below ``starts`` are omitted. Raises LogDamaged.
     """
 
 def are_entries_intact(data: _Buffer) -> bool:

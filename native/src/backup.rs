@@ -7,19 +7,51 @@ use sprawl_core::backup;
 use sprawl_core::disk::SlotBits;
 
 use crate::codec::released;
+use crate::engine::Engine;
 use crate::errors::to_py;
 use crate::slice::View;
 
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct StartOffsets {
+    inner: backup::StartOffsets,
+}
+
+#[pymethods]
+impl StartOffsets {
+    #[new]
+    fn new(engine: &Engine) -> Self {
+        Self { inner: engine.lock().edge.log.start_offsets() }
+    }
+
+    fn get(&self, topic_id: u64, partition: u16) -> Option<u64> {
+        self.inner.get(topic_id, partition)
+    }
+
+    fn is_needed(&self, topic_id: u64, partition: u16, end: u64) -> bool {
+        self.inner.is_needed(topic_id, partition, end)
+    }
+
+    fn omits_records(&self, value: View) -> PyResult<bool> {
+        self.inner.omits_records(&value).map_err(to_py)
+    }
+
+    fn trim(&self, py: Python<'_>, entries: &[u8]) -> PyResult<Option<Vec<u8>>> {
+        released(py, entries.len(), || self.inner.trim(entries)).map_err(to_py)
+    }
+}
+
 #[pyfunction]
+#[pyo3(signature = (values, slots, length_max, starts = None))]
 #[allow(clippy::large_types_passed_by_value)] // PyO3 extracts arrays only by value.
 pub fn batch_ranges(
     py: Python<'_>,
     values: Vec<View>,
     slots: SlotBits,
     length_max: u32,
+    starts: Option<&StartOffsets>,
 ) -> PyResult<Vec<(u32, u32)>> {
     let values: Vec<&[u8]> = values.iter().map(|value| &**value).collect();
-    py.detach(|| backup::batch_ranges(&values, &slots, length_max)).map_err(to_py)
+    py.detach(|| backup::batch_ranges(&values, &slots, length_max, starts.map(|it| &it.inner))).map_err(to_py)
 }
 
 #[pyfunction]

@@ -1,4 +1,4 @@
-//! Bindings of the key index for compaction.
+//! Bindings of key compaction and erasure.
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use sprawl_core::compaction::{self, ScanSummary};
@@ -59,4 +59,15 @@ impl KeyIndex {
                 .collect()
         })
     }
+}
+
+#[pyfunction]
+pub fn erase_entry(
+    py: Python<'_>,
+    entry: &[u8],
+    start_offset: u64,
+    expired: Vec<(u64, u64)>,
+) -> PyResult<Option<Vec<u8>>> {
+    let expired: Vec<_> = expired.into_iter().map(|(start, end)| start..end).collect();
+    py.detach(|| compaction::erase_entry(entry, start_offset, &expired)).map_err(to_py)
 }

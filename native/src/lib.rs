@@ -45,11 +45,11 @@ mod _native {
     #[pymodule_export]
     use super::access::{pattern_covers, Grant, QuotaUsage};
     #[pymodule_export]
-    use super::backup::{are_entries_intact, batch_ranges, has_extended_batch, EntryMerger};
+    use super::backup::{are_entries_intact, batch_ranges, has_extended_batch, EntryMerger, StartOffsets};
     #[pymodule_export]
     use super::commits::CommitSignal;
     #[pymodule_export]
-    use super::compaction::KeyIndex;
+    use super::compaction::{erase_entry, KeyIndex};
     #[pymodule_export]
     use super::connection::{Connection, Request, Split};
     #[pymodule_export]

@@ -202,7 +202,8 @@ class LeaderSession:
                 for batch, position, _ in reversed(found.unreadable):
                     if batch.lsn in copies:
                         page.entries.insert(position, copies[batch.lsn])
-        return BatchPage(page.entries, page.missing, export.take_raised_watermarks())
+        entries = await disk.pool.run(partial(export.trim, page.entries))
+        return BatchPage(entries, page.missing, export.take_raised_watermarks())
 
     def _known_losses(self) -> list[Batch]:
         """List a standalone log's corrupt offsets. Recovery leaves those it finds out of the index."""

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final
 
-from sprawl._native import Engine, SlotSnapshots, slot_of
+from sprawl._native import Engine, SlotSnapshots, StartOffsets, slot_of
 from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
@@ -43,7 +43,7 @@ from sprawl.log.compaction.horizons import horizon_changes, load_horizons
 from sprawl.log.export.batches import Batches, BatchReader
 from sprawl.log.export.ranges import RangeReader
 from sprawl.log.index.floors import load_floors
-from sprawl.log.index.windows import INTERNAL_ID_MAX, Window
+from sprawl.log.index.windows import Window, reporting_index_corruption
 from sprawl.log.tier import DiskTier
 from sprawl.model import slot_bits, slots_of
 
@@ -64,6 +64,11 @@ class SlotExport:
     or those of a transaction that was open at ``freeze``.
     """
 
+    # Set by ``freeze``.
+    _starts: StartOffsets
+    _range_reader: RangeReader
+    _batch_reader: BatchReader
+
     def __init__(self, disk: DiskTier, engine: Engine, slots: Sequence[int]) -> None:
         self._store: Final = disk.store
         self._windows: Final = disk.windows
@@ -73,10 +78,6 @@ class SlotExport:
         self._locator: Final = PartitionLocator(engine, None)
         self._slots: Final = frozenset(slots)
         self._slot_bits: Final = slot_bits(slots_of(slots))
-        self._range_reader: Final = RangeReader(disk.store, disk.windows, self._slot_bits)
-        self._batch_reader: Final = BatchReader(
-            disk.store, disk.windows, lambda topic_id, _partition, _end: topic_id > INTERNAL_ID_MAX
-        )
         self._dedup_since_ns: Final = engine.remembered_since(disk.now_ns())
         self._floors: Final = self._load_floors()
         self._progress: Final = self._load_progress()
@@ -99,6 +100,10 @@ class SlotExport:
     def freeze(self) -> dict[int, int]:
         """Limit the export to the sealed log. Return the upload watermarks. Raises Unavailable."""
         self._frozen_windows = self._windows.all
+        # Records below these offsets are omitted, so the exported offsets must not be lower.
+        starts = self._starts = StartOffsets(self._engine)
+        self._range_reader = RangeReader(self._store, self._windows, self._slot_bits, starts)
+        self._batch_reader = BatchReader(self._store, self._windows, starts.is_needed)
         if any(w.cleaned_bytes for w in self._frozen_windows if w.end_lsn > self._checkpointed_lsn):
             # Compaction may have removed markers that the transaction checkpoint lacks.
             raise _log_changed_error()
@@ -163,6 +168,10 @@ class SlotExport:
             page = self._batch_reader.read(current, self._slot_bits, self._next_lsn)
         self._next_lsn = page.next_lsn
         return page
+
+    def trim(self, entries: Iterable[bytes]) -> list[bytes]:
+        """Remove the records below a log start offset from the batches that span it."""
+        return [self._starts.trim(data) or data for data in entries]
 
     def take_raised_watermarks(self) -> dict[int, int]:
         """Return the watermarks raised since the last call. They replace all earlier pages."""
@@ -269,7 +278,8 @@ class SlotExport:
             if slot_of(name, 0) in self._slots:
                 yield from topic_states({topic_id.to_bytes(8, "big"): record}).items()
             ours = [(topic_id, n) for n in range(len(offsets)) if slot_of(name, n) in self._slots]
-            for _, number, start_offset, resumed in self._snapshots.partition_offsets(ours):
+            for _, number, applied, resumed in self._snapshots.partition_offsets(ours):
+                start_offset = max(applied, self._starts.get(topic_id, number) or 0)
                 if start_offset:
                     yield from start_offset_states([(topic_id, number, start_offset)]).items()
                 if resumed > start_offset:
@@ -299,7 +309,7 @@ class SlotExport:
 
     def _key_indexes(self) -> Iterator[_State]:
         """Yield the idempotency keys and producer state of batches that the export may omit."""
-        for name, value in chain(self._saved_key_indexes(), self._uploaded_key_indexes()):
+        for name, value in chain(self._saved_key_indexes(), self._window_key_indexes()):
             if (ours := self._snapshots.filter_dedup(value, self._slot_bits)) is not None:
                 yield name, ours
 
@@ -312,10 +322,18 @@ class SlotExport:
                 if is_imported or first_lsn < max(self._end_lsn, 1):
                     yield name, value
 
-    def _uploaded_key_indexes(self) -> Iterator[_State]:
-        for window in self._frozen_windows if self._watermarks else ():
-            pages: Iterable[dict[bytes, bytes]] = publisher_id_states(self._store.index, window)
-            if window.newest_ns >= self._dedup_since_ns:
+    def _omits_records(self, window: Window) -> bool:
+        with reporting_index_corruption(window):
+            return any(map(self._starts.omits_records, self._windows.partition_values(window)))
+
+    def _window_key_indexes(self) -> Iterator[_State]:
+        for window in self._frozen_windows:
+            pages: Iterable[dict[bytes, bytes]] = (
+                publisher_id_states(self._store.index, window) if self._watermarks else ()
+            )
+            if window.newest_ns >= self._dedup_since_ns and (
+                self._watermarks or self._omits_records(window)
+            ):
                 pages = chain(pages, dedup_states(self._store, window))
             for states in pages:
                 yield from states.items()

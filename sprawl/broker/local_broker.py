@@ -34,6 +34,7 @@ from sprawl.broker.peers import Peers
 from sprawl.broker.replies import ReplyStore
 from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.broker.schedules.publisher import SchedulePublisher
+from sprawl.broker.storage.compaction import Compactions
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
@@ -100,6 +101,7 @@ class LocalBroker:
         self.disk_tier = tiers.disk
         self.cloud: Final = tiers.cloud
         self.backups: Final = tiers.backups
+        self.compactions: Final = Compactions(view, tiers, peers, spawn)
         self.peers = peers
         self.partitions: Final = partitions
         self.predictor: Final = predictor
@@ -210,6 +212,7 @@ class LocalBroker:
     def stop(self) -> None:
         """Cancel the background tasks and save the open leases."""
         self.transactions.stop()
+        self.compactions.stop()
         self.dead_letter_writer.stop()
         for task in self._tasks:
             task.cancel()

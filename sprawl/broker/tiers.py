@@ -5,6 +5,7 @@ from typing import Final, NamedTuple, Protocol
 
 from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
+from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.pressure.throttle import PublishThrottle
 from sprawl.cloud.stats import CloudStats
 from sprawl.log.stats import DiskStats
@@ -28,6 +29,23 @@ class Disk(Protocol):
 
     async def compact(self, timeout_s: float) -> bool:
         """Apply retention and reclaim space. Return False if still running after ``timeout_s``."""
+
+
+class LogCompaction(Protocol):
+    """This node's part of a full compaction; see ``sprawl.log.full_compaction``."""
+
+    @property
+    def errors(self) -> list[str]: ...
+    @property
+    def warnings(self) -> list[str]: ...
+    @property
+    def remaining_bytes(self) -> int: ...
+
+    async def apply_retention(self) -> None:
+        """Commit the log start offsets of the led partitions. Raises Unavailable to be repeated."""
+
+    async def erase(self) -> None:
+        """Erase the removed messages from the disk. Raises Unavailable to be repeated."""
 
 
 class Cloud(Protocol):
@@ -62,6 +80,8 @@ class Tiers(NamedTuple):
     backups: BackupServer | None = None
     blocking_transactions: BlockingTransactions | None = None
     find_checkpointed_key: FindCheckpointedKey | None = None
+    new_compaction: Callable[[], LogCompaction] | None = None
+    compact_bucket: Callable[[str], Awaitable[PassProgress]] | None = None
 
 
 NO_TIERS: Final = Tiers()

@@ -370,6 +370,12 @@ class CloudTier:
             last = next((one for one in windows if one.end_lsn >= until_lsn), windows[-1])
             self.early_uploader.request(last.end_lsn)
 
+    def release_windows(self, end_lsn: int) -> str:
+        """Upload and drop the windows below ``end_lsn`` now. Return why uploads fail, or ""."""
+        self._window_tracker.reclaim(end_lsn)
+        self.early_uploader.request(end_lsn)
+        return self.fault()[1]
+
     async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Read the local log entry at an offset for a peer. Empty if it is deleted or corrupt."""
         return await self._disk.read_entry(topic_id, partition, offset)

@@ -6,6 +6,7 @@ imports only from those below it:
 | Layer | Subject |
 |---|---|
 | ``startup``, ``snapshot``, ``tiering_source`` | Opening a log; its adapters for replication and the cloud tier |
+| ``full_compaction`` | Erasing all removed messages on request |
 | ``tier``, ``export`` | Wiring, start and stop; reading whole slots for snapshots and backups |
 | ``slot_drop``, ``stats`` | Removing a slot that has moved away; statistics |
 | ``compaction`` | Key compaction |

@@ -3,17 +3,69 @@
 //! A leader finds the log ranges of its client batches with [`batch_ranges`], and `sprawlctl`
 //! combines the ranges of all leaders with an [`EntryMerger`].
 use crate::batch;
+use crate::compaction::erase_entry;
 use crate::disk::{has_slot, PartitionEntries, SlotBits};
+use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::limits::SLOTS_COUNT;
 use crate::log::INTERNAL_ID_MAX;
 use crate::problem::{Code, Problem};
+use hashbrown::HashMap;
+
+/// The log start offsets of a backup, by topic id and partition.
+pub struct StartOffsets(pub(crate) HashMap<(u64, u16), u64>);
+
+impl StartOffsets {
+    /// Returns a partition's start offset, or `None` if its topic did not exist.
+    #[must_use]
+    pub fn get(&self, topic_id: u64, partition: u16) -> Option<u64> {
+        self.0.get(&(topic_id, partition)).copied()
+    }
+
+    /// Returns whether the backup has the record before offset `end`.
+    #[must_use]
+    pub fn is_needed(&self, topic_id: u64, partition: u16, end: u64) -> bool {
+        self.get(topic_id, partition).is_some_and(|start_offset| start_offset < end)
+    }
+
+    /// Returns whether a value of a partition index lists records below a start offset.
+    pub fn omits_records(&self, value: &[u8]) -> Result<bool, Problem> {
+        let entries = PartitionEntries::open(value)?;
+        Ok((0..entries.len())
+            .map(|at| entries.get(at))
+            .any(|one| self.get(one.topic_id, one.partition).is_some_and(|start| one.base < start)))
+    }
+
+    /// Returns verified log entries without their records below a start offset, or `None` if they
+    /// have none.
+    pub fn trim(&self, entries: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        let (mut out, mut copied, mut at) = (Vec::new(), 0, 0);
+        while let Ok(Some((envelope, length))) = Envelope::parse(&entries[at..]) {
+            let Some(entry) = entries.get(at..at + length) else { break };
+            let start = self.get(envelope.topic_id, envelope.partition).unwrap_or_default();
+            if entry_offsets(&envelope, &entry[ENVELOPE_LEN..]).is_some_and(|it| it.start < start) {
+                if let Some(trimmed) = erase_entry(entry, start, &[])? {
+                    out.extend_from_slice(&entries[copied..at]);
+                    out.extend_from_slice(&trimmed);
+                    copied = at + length;
+                }
+            }
+            at += length;
+        }
+        Ok((copied > 0).then(|| [&out, &entries[copied..]].concat()))
+    }
+}
 
 /// Returns the window-relative LSN and the length of each run of adjacent client batches of
-/// `slots`, in log order. `values` is the window's partition index.
+/// `slots` that end above `starts`, in log order. `values` is the window's partition index.
 ///
 /// A range is longer than `length_max` only if it is a single entry.
-pub fn batch_ranges(values: &[&[u8]], slots: &SlotBits, length_max: u32) -> Result<Vec<(u32, u32)>, Problem> {
+pub fn batch_ranges(
+    values: &[&[u8]],
+    slots: &SlotBits,
+    length_max: u32,
+    starts: Option<&StartOffsets>,
+) -> Result<Vec<(u32, u32)>, Problem> {
     let mut batches = Vec::new();
     for value in values {
         let entries = PartitionEntries::open(value)?;
@@ -21,6 +73,7 @@ pub fn batch_ranges(values: &[&[u8]], slots: &SlotBits, length_max: u32) -> Resu
             (0..entries.len())
                 .map(|at| entries.get(at))
                 .filter(|one| one.topic_id > INTERNAL_ID_MAX && has_slot(slots, one.slot))
+                .filter(|one| starts.is_none_or(|it| it.is_needed(one.topic_id, one.partition, one.end())))
                 .map(|one| (one.lsn_rel, one.length)),
         );
     }

@@ -11,6 +11,9 @@ use sprawl_core::log::{Storage, StoredBatch};
 /// Index in its value, (topic id, partition, end), position in the window, length.
 type PyNeeded = (usize, (u64, u16, u64), u32, u32);
 
+/// Index in its value, log start offset, expired offset ranges.
+type PyErasable = (usize, u64, Vec<(u64, u64)>);
+
 #[pymethods]
 impl Engine {
     fn move_to_cloud(
@@ -129,6 +132,21 @@ impl Engine {
             }
         });
         Ok(next.map(|_| start + batches.len()))
+    }
+
+    fn erasable_records(
+        &self,
+        value: View,
+        ttl_index: &TtlIndex,
+        start: usize,
+    ) -> PyResult<(Vec<PyErasable>, Option<usize>)> {
+        let (batches, next) = step(&value, ttl_index, start)?;
+        let log = &self.lock().edge.log;
+        let found = batches.iter().zip(start..).filter_map(|(batch, at)| {
+            let (start_offset, expired) = log.erasable_records(batch, &ttl_index.inner)?;
+            Some((at, start_offset, expired.into_iter().map(|it| (it.start, it.end)).collect()))
+        });
+        Ok((found.collect(), next.map(|_| start + batches.len())))
     }
 
     fn may_have_compacted(&self, topic_id: u64) -> bool {

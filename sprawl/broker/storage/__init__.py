@@ -1,1 +1,4 @@
-"""Report storage usage (``usage``), and move or compact data on request (``maintenance``)."""
+"""Report storage usage (``usage``), and move data or reclaim space on request (``maintenance``).
+
+``compaction`` drives a full compaction of the cluster, and ``compaction_worker`` runs a node's part.
+"""

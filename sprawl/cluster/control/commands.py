@@ -55,6 +55,8 @@ FEATURE_EXTRA_HEADERS: Final = 9
 FEATURE_ENVELOPE_FLAGS: Final = 9
 # Progress pages, and the subscription options that 0.3.0 would drop.
 FEATURE_QUEUES: Final = 10
+# The peer requests of `sprawlctl tier compact`.
+FEATURE_FULL_COMPACTION: Final = 10
 # The `pause` step of a backup.
 FEATURE_CONSISTENT_BACKUPS: Final = 10
 # HTTP transactions that share one transaction, and their key claims and receipts.

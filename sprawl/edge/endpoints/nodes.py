@@ -7,6 +7,7 @@ from msgspec import Meta
 
 from sprawl.backup.protocol import BackupRequest
 from sprawl.broker.operations.requests import ActivityScope
+from sprawl.broker.storage.compaction import Compaction
 from sprawl.edge.endpoints import openapi
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.schemas import responses
@@ -252,6 +253,28 @@ def endpoints() -> Iterator[Endpoint]:
         errors=("invalid_parameter", "not_available", "unavailable"),
         guard="local",
         since="0.2.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/compactions",
+        name="start_compaction",
+        summary="Start erasing removed messages from all nodes and the bucket.",
+        permission="admin",
+        handler=v1_tiers.start_compaction,
+        responses={202: Compaction},
+        errors=("older_version", "not_available", "unavailable"),
+        since="0.4.0",
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/compactions/{compaction}",
+        name="get_compaction",
+        summary="Show the progress of a full compaction.",
+        permission="admin",
+        handler=v1_tiers.get_compaction,
+        responses={200: Compaction},
+        errors=("not_found",),
+        since="0.4.0",
     )
     yield Endpoint(
         method="GET",

@@ -1,5 +1,6 @@
-"""Handlers for ``/v1/tiers``."""
+"""Handlers for ``/v1/tiers`` and ``/v1/compactions``."""
 
+from msgspec import to_builtins
 from starlette.responses import Response
 
 from sprawl._native import topic_id_text
@@ -71,6 +72,16 @@ async def fork(call: Call) -> Response:
         raise NotAvailable("the cloud tier is off")
     await cloud.fork()
     return json_response({"state": cloud.stats().state})
+
+
+def start_compaction(call: Call) -> Response:
+    """Start erasing removed messages from all nodes and the bucket."""
+    return json_response(to_builtins(call.broker.compactions.start()), 202)
+
+
+async def get_compaction(call: Call) -> Response:
+    """Return the progress of a full compaction."""
+    return json_response(to_builtins(await call.broker.compactions.get(call.path["compaction"])))
 
 
 def _tier(tier: TierReport) -> dict[str, object]:

@@ -5,6 +5,7 @@ before anything is removed. Removed ranges get explicit markers, so an unmarked 
 corruption.
 """
 
+import asyncio
 import contextlib
 import logging
 import sys
@@ -28,6 +29,7 @@ from sprawl.limits import (
     DISK_REJECT_PERCENT,
     LOG_READ_BYTES_MAX,
     LOG_SCAN_BYTES,
+    RETIRE_BATCHES_MAX,
 )
 from sprawl.log.checkpoint.records import cleaned_state, internal_offset_states, slot_states
 from sprawl.log.cleanup.disk_limit import DiskLimit
@@ -45,6 +47,7 @@ from sprawl.log.store.index_store import IndexStore, Section, section_key
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import LogBytes, PayloadStore, Range
 from sprawl.model import ALL_SLOTS
+from sprawl.native_types import ResizedBatch
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -55,7 +58,7 @@ class Reclaimable(Struct, frozen=True):
     window: Window
     kept: Sequence[Range]
     replaced: Mapping[int, bytes] = {}
-    """Entries outside ``kept`` that key compaction has shortened or emptied, by position."""
+    """Entries outside ``kept`` that compaction has shortened or emptied, by position."""
 
 
 class WindowCleaner:
@@ -127,17 +130,27 @@ class WindowCleaner:
             await self._pruning.refill(window, ALL_SLOTS)
             yield
 
-    async def rewrite(self, reclaimable: Reclaimable) -> bool:
-        """Clean a window inside ``LogMaintenance.exclusive``, for key compaction.
+    async def rewrite(self, reclaimable: Reclaimable, resized: Sequence[ResizedBatch]) -> None:
+        """Clean an evicted window inside ``LogMaintenance.exclusive``, and update the totals.
 
-        Return False to retry later. Raises LogDamaged.
+        Raises LogDamaged, or Unavailable to retry later.
         """
         log, window = self._log, reclaimable.window
+        before = await log.pool.run(partial(self._windows.ttls, window))
         await log.checkpointer.save_start_offsets()
         async with self._windows.rewriting:
-            if self._disk_limit.are_windows_frozen() or window not in self._windows.all:
-                return False
-            return await self._write_cleaned_window(reclaimable)
+            if (
+                self._disk_limit.are_windows_frozen()
+                or window not in self._windows.all
+                or not await self._write_cleaned_window(reclaimable)
+            ):
+                raise Unavailable(
+                    "a window is being copied or changed, or the disk is full", retry_after_s=1
+                )
+        after = await log.pool.run(partial(self._windows.ttls, window))
+        for at in range(0, len(resized), RETIRE_BATCHES_MAX):
+            log.engine.recount_stored(resized[at : at + RETIRE_BATCHES_MAX], before, after)
+            await asyncio.sleep(0)
 
     async def _clean_unless_changed(self, reclaimable: Reclaimable) -> bool:
         """Remove a window's obsolete batches, unless it has changed since it was scanned.
@@ -258,11 +271,7 @@ class _ReclaimableScan:
                 live_bytes += size
                 if live_bytes * CLEANED_SHARE > window.end_lsn - window.first_lsn:
                     return False
-        self._windows.verify_window_index(window)
-        for value in values:
-            start = 0
-            while start is not None:
-                start = self._engine.skip_expired_batches(value, ttls, start)
+        skip_expired_batches(self._windows, self._engine, window)
         return True
 
     def _ranges_to_keep(self, window: Window) -> tuple[list[Range] | None, int]:
@@ -290,6 +299,16 @@ class _ReclaimableScan:
             and stored_bytes - live_bytes >= CLEANED_BYTES_MIN
         )
         return runs if is_reclaimable else None, count
+
+
+def skip_expired_batches(windows: Windows, engine: Engine, window: Window) -> None:
+    """Advance log start offsets past a window's leading expired batches. Raises IndexCorrupted."""
+    windows.verify_window_index(window)
+    ttls = windows.ttls(window)
+    for value in windows.partition_values(window):
+        start: int | None = 0
+        while start is not None:
+            start = engine.skip_expired_batches(value, ttls, start)
 
 
 def stage_cleaning(store: LogStore, reclaimable: Reclaimable) -> tuple[CleaningWrites, Window]:

@@ -84,6 +84,11 @@ class Compactor:
         """List the partitions of all topics that have, or once had, a compacting policy."""
         return self._engine.compacted_partitions(self._now_ns())
 
+    def clean_offset(self, partition: CompactedPartition) -> int:
+        """Return the offset up to which the last scan found no value of a deleted key."""
+        last = self._last_scan_by_partition.get(partition.id)
+        return max(partition.start_offset, last.clean_offset if last else 0)
+
     def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
         """Return this replica's clean offset for each partition that a peer asks about.
 
@@ -98,8 +103,7 @@ class Compactor:
                 # The leader compacts the bucket, so only local windows can differ.
                 offsets.append(max(partition.start_offset, partition.cloud_end))
             else:
-                last = self._last_scan_by_partition.get(partition.id)
-                offsets.append(max(partition.start_offset, last.clean_offset if last else 0))
+                offsets.append(self.clean_offset(partition))
                 self._awaited_offsets[partition.id] = offset
         return offsets
 

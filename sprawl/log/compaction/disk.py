@@ -4,7 +4,6 @@ A compacted entry keeps its position and is followed by a cleaned range. Each re
 itself, so a compacted entry is never replicated, pruned or fetched from a peer.
 """
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
@@ -12,8 +11,8 @@ from typing import Final
 
 from sprawl._native import all_entries
 from sprawl.clock import SECOND_NS
-from sprawl.errors import LogDamaged, Unavailable
-from sprawl.limits import COMPACTION_REPLICA_AGE_S, DISK_PAGE_BYTES, RETIRE_BATCHES_MAX
+from sprawl.errors import LogDamaged
+from sprawl.limits import COMPACTION_REPLICA_AGE_S, DISK_PAGE_BYTES
 from sprawl.log.cleanup.cleaning import Reclaimable, merge_adjacent
 from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.compaction.plan import Plan
@@ -31,6 +30,8 @@ class WindowRewriter:
 
     def __init__(self, log: OpenLog, maintenance: LogMaintenance) -> None:
         self.unpruned_slots: Callable[[], Awaitable[Slots]] | None = None
+        self.forced_lsn = 0
+        """A requested pass compacts the windows below this position even if a follower lacks them."""
         self._store: Final = log.store
         self._windows: Final = log.windows
         self._engine: Final = log.engine
@@ -56,7 +57,8 @@ class WindowRewriter:
             if self._maintenance.limit.state == "ok":
                 end_lsn = urgent_end_lsn = min(end_lsn, old_lsn)
                 if is_requested or any(map(_is_urgent, partitions)):
-                    urgent_end_lsn = min(self._end_lsn, max(old_lsn, self._engine.shared_lsn()))
+                    allowed_lsn = max(old_lsn, self._engine.shared_lsn(), self.forced_lsn)
+                    urgent_end_lsn = min(self._end_lsn, allowed_lsn)
         self._end_lsn = urgent_end_lsn
         allowed = [
             (one, urgent_end_lsn if is_requested or _is_urgent(one) else end_lsn)
@@ -94,16 +96,8 @@ class WindowRewriter:
             layout = await self._run_in_pool(
                 partial(self._merge_with_live_batches, window, replaced)
             )
-            before = await self._run_in_pool(partial(self._windows.ttls, window))
             plan.require_current()
-            if not await self._maintenance.cleaner.rewrite(layout):
-                raise Unavailable(
-                    "a window is being copied or changed, or the disk is full", retry_after_s=1
-                )
-            after = await self._run_in_pool(partial(self._windows.ttls, window))
-            for at in range(0, len(resized), RETIRE_BATCHES_MAX):
-                self._engine.recount_stored(resized[at : at + RETIRE_BATCHES_MAX], before, after)
-                await asyncio.sleep(0)
+            await self._maintenance.cleaner.rewrite(layout, resized)
 
     def _compact_entries(
         self, window: Window, plan: Plan

@@ -7,7 +7,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Final
 
-from sprawl._native import are_entries_intact, batch_ranges
+from sprawl._native import StartOffsets, are_entries_intact, batch_ranges
 from sprawl.errors import LogDamaged
 from sprawl.limits import SNAPSHOT_PAGE_BYTES
 from sprawl.log.export.batches import Batches
@@ -20,9 +20,12 @@ _PAGE_WINDOWS_MAX: Final = 256
 
 
 class RangeReader:
-    """Reads the client batches of the slots in the bitmap ``slots``, in log order."""
+    """Reads the client batches of the slots in the bitmap ``slots`` that end above ``starts``."""
 
-    def __init__(self, store: LogStore, windows: Windows, slots: bytes) -> None:
+    def __init__(
+        self, store: LogStore, windows: Windows, slots: bytes, starts: StartOffsets
+    ) -> None:
+        self._starts: Final = starts
         self._store: Final = store
         self._windows: Final = windows
         self._slots: Final = slots
@@ -65,7 +68,7 @@ class RangeReader:
             self._windows.verify_window_index(window)
             values = list(self._store.index.values(window.first_lsn, Section.PARTITIONS))
             try:
-                self._ranges = batch_ranges(values, self._slots, SNAPSHOT_PAGE_BYTES)
+                self._ranges = batch_ranges(values, self._slots, SNAPSHOT_PAGE_BYTES, self._starts)
             except LogDamaged as error:
                 raise IndexCorrupted(window, error.detail) from error
             self._window = window

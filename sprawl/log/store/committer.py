@@ -86,6 +86,9 @@ class LogWriter(Protocol):
     def flush_journal(self) -> None:
         """Move all previously written data from the journal into a log file."""
 
+    def erase_journal(self) -> None:
+        """Flush the journal, and overwrite its records."""
+
 
 @dataclass(slots=True)
 class CommitStats:
@@ -217,6 +220,10 @@ class Committer:
     async def flush_journal(self) -> None:
         """Move the journal's commits to the store."""
         await self.execute(self._store_journal)
+
+    async def erase_journal(self) -> bool:
+        """Flush the journal and overwrite its records. Return False if the disk is full."""
+        return await self._run_unless_full(partial(_single_step, self._log_writer.erase_journal))
 
     async def drop_window(self, first_lsn: int, end_lsn: int) -> None:
         """Delete the oldest windows, at positions ``[first_lsn, end_lsn)``."""

@@ -154,6 +154,18 @@ class LogStore:
         self.files.space.reclaim()
         return self.files.space.reclaimable_bytes() < before_bytes
 
+    def erase_unused_space(self) -> list[str]:
+        """Return or overwrite all released space. Describe the files for which that failed."""
+        return self.files.space.erase_unused()
+
+    def stage_start_trim(self) -> Rewrite | None:
+        """Stage the removal of deleted windows' bytes from an extent that outlives them."""
+        first_lsn, end_lsn = self.payloads.bounds()
+        deleted = first_lsn, min(end_lsn, self.start_lsn())
+        return (
+            self.payloads.stage_cleaning(deleted, [deleted], {}) if first_lsn < deleted[1] else None
+        )
+
     # --- Transactions that span several parts (one thread at a time) ---
 
     def put_index(

@@ -29,6 +29,7 @@ class JournaledWriter:
 
     def __init__(self, store: LogStore, journal: Journal) -> None:
         self._store: Final = store
+        self._journal: Final = journal
         self._native: Final = journal.commit_writer(store.files.space.writer)
         with translating_errors(f"opening the log under {store.path}"):
             for path in (journal.path, store.path / DATA_NAME):
@@ -42,6 +43,12 @@ class JournaledWriter:
     def flush_journal(self) -> None:
         """Move the journal's pending bytes to a log file. The next transaction stores the extent."""
         self._store.files.write_with_file(self._native.flush)
+
+    def erase_journal(self) -> None:
+        """Move the journal's commits to the store, and overwrite its records."""
+        self.flush_journal()
+        self._store.files.store_appended()
+        self._journal.erase()
 
     def write_engine_commits(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float

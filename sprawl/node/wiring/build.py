@@ -21,7 +21,10 @@ from sprawl.node.wiring.storage import open_storage
 from sprawl.settings import Settings
 
 if TYPE_CHECKING:
+    from sprawl.broker.tiers import LogCompaction
+    from sprawl.cloud.tier import CloudTier
     from sprawl.edge.transport.interfaces import Listener as Listening
+    from sprawl.log.tier import DiskTier
     from sprawl.node.store_check import StoreCheck
 
 _LOADED: Final = (
@@ -165,6 +168,7 @@ def _wire_components(
             backups,
             blocking,
             find_checkpointed_key,
+            partial(_new_compaction, disk, cloud) if disk and settings.has_disk else None,
         ),
         peers=cluster,
         partitions=partitions,
@@ -173,6 +177,7 @@ def _wire_components(
     )
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
+    cluster.serve_compaction = broker.compactions.serve
     edge = EdgeServer(
         broker,
         spawn=tasks.start,
@@ -199,3 +204,9 @@ def _wire_components(
         cluster.is_alone,
         authentication,
     )
+
+
+def _new_compaction(disk: "DiskTier", cloud: "CloudTier | None") -> "LogCompaction":
+    from sprawl.log.full_compaction import FullCompaction
+
+    return FullCompaction(disk, None if cloud is None else cloud.release_windows)

@@ -67,6 +67,7 @@ class LazyCluster:
         settings, view, directory = context.settings, context.view, context.directory
         self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
+        self.serve_compaction: Callable[[bytes], bytes] | None = None
         self._partitions = partitions
         self._storage = storage
         self._cloud = cloud
@@ -164,6 +165,7 @@ class LazyCluster:
             ),
             self._listener,
         )
+        self._cluster.admin.serve_compaction = self.serve_compaction
         self._operations.rpc = OperationRpc(self._cluster.links, self._operations.serve)
         if self._storage is not None:
             reads = ReadService(
@@ -315,6 +317,10 @@ class LazyCluster:
         """Ask all peers to evict their memory tiers."""
         if self._cluster is not None:
             await self._cluster.admin.evict_peers()
+
+    async def poll_compaction(self, node_id: str, body: bytes) -> bytes:
+        """Send a member an encoded request of a full compaction."""
+        return await self._require_cluster(node_id).admin.poll_compaction(node_id, body)
 
     async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
         """Start moving all replicas off a member, or cancel that."""

@@ -4,6 +4,7 @@ use crate::batch::{self, RecordRef};
 use crate::disk::verify_all;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::problem::{Code, Problem};
+use std::ops::Range;
 
 /// Verifies a log entry and returns it without its obsolete records. The result is empty if no
 /// record is left, and `None` if the entry stays as it is.
@@ -19,6 +20,25 @@ pub(crate) fn compact_entry(
         if !batch.is_empty() {
             envelope.write_into(&batch, &mut out);
         }
+        out
+    }))
+}
+
+/// Verifies a log entry and applies [`batch::erase_records`] to it.
+///
+/// # Errors
+/// `log_damaged`.
+pub fn erase_entry(
+    entry: &[u8],
+    start_offset: u64,
+    expired: &[Range<u64>],
+) -> Result<Option<Vec<u8>>, Problem> {
+    let (envelope, length) = verify_all(entry)?;
+    let batch = batch::erase_records(&entry[ENVELOPE_LEN..length], start_offset, expired)
+        .map_err(|error| Problem::new(Code::LogDamaged, error.to_string()))?;
+    Ok(batch.map(|batch| {
+        let mut out = Vec::new();
+        envelope.write_into(&batch, &mut out);
         out
     }))
 }

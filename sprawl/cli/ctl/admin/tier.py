@@ -10,6 +10,7 @@ from typing import Any, Final
 import click
 
 from sprawl.cli.ctl.admin.bucket_options import print_start_command, source_options, target_options
+from sprawl.cli.ctl.admin.tier_compact import compact
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import (
@@ -101,25 +102,7 @@ async def _first_topic(client: Client) -> str:
     return str(names[0]["name"])
 
 
-@tier.command("compact")
-@nodes_option
-@output_option
-def compact(nodes: tuple[str, ...], output: str) -> None:
-    """Apply retention and key compaction to all topics now, on each of the given nodes."""
-
-    async def work() -> int:
-        rows = []
-        for url in nodes:
-            async with Client(url) as client:
-                response = await client.post("/store/compact", {})
-            if not isinstance(response, dict):
-                raise BadAnswer("the response from /store/compact is not a JSON object")
-            rows.append({"node": url, "status": response.get("status")})
-        out.rows(rows, output)
-        out.print_hint("note: this applies to all topics on these nodes")
-        return exits.OK
-
-    run(work())
+tier.add_command(compact)
 
 
 @tier.command("fork")

@@ -1,7 +1,7 @@
 """Cluster-wide operations of the admin API, and the peer requests that they use."""
 
 import asyncio
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -32,9 +32,11 @@ from sprawl.errors import (
 _TOPICS_REQUEST: Final = b""
 _DRAIN_REQUEST: Final = b"drain"
 _EVICT_REQUEST: Final = b"let go"
+_COMPACTION_PREFIX: Final = b"compaction"
 
 _TOPICS_TIMEOUT_S: Final = 2.0
 _EVICT_TIMEOUT_S: Final = 30.0
+_COMPACTION_TIMEOUT_S: Final = 5.0
 
 
 class _TopicList(msgspec.Struct, array_like=True):
@@ -67,9 +69,11 @@ class Admin:
         self._balancing: Final = balancing
         self._list_topics: Final = data.list_topics
         self.remover: Final = remover
+        self.serve_compaction: Callable[[bytes], bytes] | None = None
+        """Handles the body of a peer's ``poll_compaction``. The node sets it."""
 
     def handle(self, _: str, request: bytes) -> bytes | Awaitable[bytes]:
-        """Serve a peer's request for history, load, topics, a drain or a memory-tier eviction."""
+        """Serve a peer's request for history, load, topics, a drain, an eviction or a compaction."""
         if is_copies_request(request):
             return self._copies.handle(request)
         if is_recovery_request(request):
@@ -78,6 +82,8 @@ class Admin:
             return self._handle_drain()
         if request == _EVICT_REQUEST:
             return self._handle_evict()
+        if request.startswith(_COMPACTION_PREFIX) and self.serve_compaction is not None:
+            return self.serve_compaction(request.removeprefix(_COMPACTION_PREFIX))
         if request == LOAD_REQUEST:
             return encode_load(self._monitor.local_load())
         if request == _TOPICS_REQUEST:
@@ -126,6 +132,11 @@ class Admin:
                 raise error
             detail = f"another node did not move its copy: {error.detail}"
             raise Unavailable(detail, retry_after_s=1) from error
+
+    async def poll_compaction(self, node_id: str, body: bytes) -> bytes:
+        """Send a member an encoded request of a full compaction. Fails as ``Links.call`` does."""
+        request = _COMPACTION_PREFIX + body
+        return await self._links.call(node_id, Channel.TABLE, request, _COMPACTION_TIMEOUT_S)
 
     async def drain(self, node_id: str) -> None:
         """Transfer all leadership away from a member, which stays draining until it restarts.

@@ -163,9 +163,11 @@ class FileRecovery:
             for number in missing:
                 _log.error("corrupt log: %s is missing", space.path(number))
             if missing or has_losses or self._has_losses:
+                space.has_untracked_space = True
                 return
             unused = [number for number in numbers if not space.is_used(number)]
             unknown = [number for number in unused if not self._is_obsolete(number)]
+            space.has_untracked_space = bool(unknown)
             for number in unused:
                 if number in unknown:
                     _log.warning("keeping %s, which the log does not refer to", space.path(number))

@@ -26,6 +26,7 @@ from sprawl.limits import (
     LOG_OPEN_FILES_MAX,
     LOG_RECLAIM_DELAY_S,
     LOG_SPARE_FILES_MAX,
+    MIB,
 )
 from sprawl.log.store.files.active_list import read_active_list, write_active_list
 from sprawl.log.store.files.extent_map import add_file_range
@@ -66,6 +67,7 @@ class _File:
         is_open: Whether it may still get extents, and so must be kept even without any.
         unwritten: The allocated offsets after the last stored extent of an open file.
         dead: The offsets of released extents.
+        unpunched: The dead pages that could not be punched out, and still have their data.
         reclaimable_since_ns: When the oldest of ``dead`` and ``unwritten`` arose.
     """
 
@@ -74,6 +76,7 @@ class _File:
     is_open: bool = False
     unwritten: Range = (0, 0)
     dead: list[Range] = field(default_factory=list)
+    unpunched: list[Range] = field(default_factory=list)
     reclaimable_since_ns: int = 0
 
     @property
@@ -111,6 +114,8 @@ class FileSpace:
         """Increases after extents have left LMDB, and before their space is reused."""
         self.used_bytes = sum(live_bytes.values())
         """The space that cannot be returned to the file system."""
+        self.has_untracked_space = False
+        """Whether recovery kept unreferenced files or pages, which may hold missing data."""
         self.open_files: Final = OpenFiles()
         expected = {*live_bytes, *(n for n in read_active_list(folder.parent) if n >= number_min)}
         existing = self.numbers()
@@ -409,6 +414,32 @@ class FileSpace:
                 if is_due(file.reclaimable_since_ns):
                     self._shrink(number, file)
 
+    def erase_unused(self) -> list[str]:
+        """Reclaim all space, and overwrite the pages that stay allocated. Describe any failures."""
+        failures = []
+        if self.has_untracked_space:
+            failures.append(
+                f"startup found missing data or unknown files, and kept the unused space in {self.folder}"
+            )
+        with self._io_lock:
+            self.reclaim()
+            with self._lock:
+                files = [(number, file) for number, file in self._files.items() if file.unpunched]
+            for number, file in files:
+                try:
+                    if self._may_modify(number):
+                        _write_zeros(self.path(number), file.unpunched)
+                        file.unpunched = []
+                    else:
+                        failures.append(
+                            f"{self.path(number)} has another hard link, or was replaced"
+                        )
+                except OSError as error:
+                    failures.append(
+                        f"cannot overwrite {self.path(number)}: {error.strerror or error}"
+                    )
+        return failures
+
     def _shrink(self, number: int, file: _File) -> None:
         """Punch out a file's dead pages, and truncate it if it is being written."""
         with self._lock:
@@ -424,7 +455,10 @@ class FileSpace:
             if start < end and self.writer.trim(number) is not None:
                 with self._lock:
                     file.unwritten = file.unwritten[0], 0
-            if not pages or self._punch_holes(number, pages):
+            if not pages:
+                return
+            if self._may_modify(number):
+                self.descriptors.punch_holes(number, pages)
                 return
         except OSError as error:
             _log.debug("cannot shrink %s: %s", self.path(number), error)
@@ -432,17 +466,24 @@ class FileSpace:
             if number in self._files and number != ADOPTED_FILE_NUMBER:
                 # The pages stay allocated until the whole file is released.
                 size = sum(high - low for low, high in pages)
+                file.unpunched += pages
                 file.live_bytes += size
                 self.used_bytes += size
 
-    def _punch_holes(self, number: int, pages: list[Range]) -> bool:
+    def _may_modify(self, number: int) -> bool:
         """Return False if the file has another name, or its header shows that it is another file."""
         path = self.path(number)
         header = read_file_header(path)
-        if path.stat().st_nlink > 1 or (header and header[1:3] != (self._log_id, number)):
-            return False
-        self.descriptors.punch_holes(number, pages)
-        return True
+        return path.stat().st_nlink <= 1 and (not header or header[1:3] == (self._log_id, number))
+
+
+def _write_zeros(path: Path, ranges: Iterable[Range]) -> None:
+    with path.open("r+b") as file:
+        for start, end in ranges:
+            file.seek(start)
+            file.writelines(bytes(min(MIB, end - at)) for at in range(start, end, MIB))
+        file.flush()
+        portable.fdatasync(file.fileno())
 
 
 def _preallocate_if_space_allows(handle: int, size_bytes: int) -> None:

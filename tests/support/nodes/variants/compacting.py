@@ -1,7 +1,7 @@
 """A node with a tiny key index, which can kill itself during a key compaction.
 
 If the file ``<data directory>.crash`` holds the number N, the node deletes it and dies before the Nth
-write of its next compaction.
+write of its next compaction. With ``CRASH_IN_ERASURE``, that is the next full compaction.
 """
 
 import os
@@ -16,20 +16,28 @@ from sprawl.cloud.plan import planner
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload import window_tracker
 from sprawl.log.compaction import compactor, disk
+from sprawl.log.full_compaction import FullCompaction
 from sprawl.log.store.environment import Environment
+from sprawl.log.store.journal import Journal
+from sprawl.log.store.log_store import LogStore
 from tests.support.storage.payloads import use_small_rewrites
 
 
 def _install_crash(trigger):
     writes_left = []
-    compact = compactor.Compactor.compact
+    target = (
+        (FullCompaction, "erase")
+        if "CRASH_IN_ERASURE" in os.environ
+        else (compactor.Compactor, "compact")
+    )
+    compact = getattr(*target)
 
-    async def armed(self, *, is_requested):
+    async def armed(self, **named):
         if trigger.exists():
             writes_left[:] = [int(trigger.read_text())]
             trigger.unlink()
         try:
-            await compact(self, is_requested=is_requested)
+            await compact(self, **named)
         finally:
             writes_left.clear()
 
@@ -42,9 +50,11 @@ def _install_crash(trigger):
 
         return wrapper
 
-    compactor.Compactor.compact = armed
+    setattr(*target, armed)
     for owner, name in [
         (Environment, "writing"),
+        (Journal, "erase"),
+        (LogStore, "erase_unused_space"),
         (Prefix, "put"),
         (Prefix, "delete"),
         (ManifestLog, "commit"),

@@ -48,7 +48,7 @@ impl Partitions {
     }
 
     /// Returns the expiry time of a TTL run, or `i64::MAX` for never.
-    fn run_expiry_ns(&self, handle: u32, run: &ExpiryEntry, topics: &Topics) -> i64 {
+    pub(super) fn run_expiry_ns(&self, handle: u32, run: &ExpiryEntry, topics: &Topics) -> i64 {
         let topic_ttl_s = topics.ttl_s(self[handle].topic, run.append_ns);
         match expiry_ns(Some(run.ttl_s), topic_ttl_s, run.append_ns) {
             0 => i64::MAX,

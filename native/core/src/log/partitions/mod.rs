@@ -8,6 +8,7 @@ pub(super) mod cloud_range;
 pub(super) mod cloud_totals;
 pub(super) mod counters;
 pub(super) mod disk_totals;
+mod erasure;
 pub(super) mod expiry;
 pub(super) mod expiry_schedule;
 pub(super) mod oldest_record;

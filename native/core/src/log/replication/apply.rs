@@ -166,7 +166,7 @@ impl Log {
             self.storage.partitions.track_transactional(handle, entry);
         }
         if let Some(producer) = Producer::of(&header).filter(|_| !envelope.is_control()) {
-            self.storage.record_producer(handle, producer, header.records_count, base, append_ms);
+            self.storage.record_producer(handle, producer, envelope.records_count as i32, base, append_ms);
         }
         // Visible offsets must never change, so even `memory` topics hide records that a failover
         // could lose.

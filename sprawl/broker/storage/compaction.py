@@ -1,0 +1,197 @@
+"""Drive a full compaction through all members and the bucket. See docs/design/erasure.md."""
+
+import asyncio
+import secrets
+import time
+from contextlib import suppress
+from typing import Final, Literal
+
+import msgspec
+
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.peers import Peers
+from sprawl.broker.storage.compaction_worker import (
+    CompactionWorker,
+    Phase,
+    PhaseProgress,
+    PhaseRequest,
+)
+from sprawl.broker.tiers import Tiers
+from sprawl.cluster.control.commands import FEATURE_FULL_COMPACTION
+from sprawl.cluster.view import MemberView
+from sprawl.delivery.push.endpoint import Spawn
+from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
+
+_COMPACTIONS_MAX: Final = 8
+_POLL_S: Final = 0.2
+# A member that has not responded for this long no longer delays the others.
+_UNREACHABLE_AFTER_S: Final = 5.0
+
+State = Literal["running", "completed", "incomplete"]
+
+
+class NodeCompaction(msgspec.Struct):
+    """A storage node's part of a full compaction. ``detail`` says why it waits or is incomplete."""
+
+    node_id: str
+    address: str
+    http_port: int
+    state: Literal["running", "completed", "incomplete", "unreachable"]
+    remaining_bytes: int
+    detail: str
+    warnings: list[str]
+
+
+class BucketCompaction(msgspec.Struct):
+    """The bucket's part of a full compaction, which starts after those of the nodes."""
+
+    state: State
+    rewritten_segments: int = 0
+    remaining_segments: int = 0
+    reclaimed_bytes: int = 0
+    detail: str = ""
+
+
+class Compaction(msgspec.Struct):
+    """The progress of a full compaction. Removed messages may remain unless it is ``completed``."""
+
+    id: str
+    state: State
+    nodes: list[NodeCompaction]
+    bucket: BucketCompaction | None
+
+
+class _StatusRequest(msgspec.Struct, tag=2, array_like=True, frozen=True):
+    compaction_id: str
+
+
+class Compactions:
+    """The latest full compactions that were started on this node. They are not persisted."""
+
+    def __init__(self, view: NodeView, tiers: Tiers, peers: Peers | None, spawn: Spawn) -> None:
+        self._worker: Final = CompactionWorker(tiers.new_compaction, peers)
+        self._view: Final = view
+        self._tiers: Final = tiers
+        self._peers: Final = peers
+        self._spawn: Final = spawn
+        self._started: Final[dict[str, tuple[Compaction, asyncio.Task[None]]]] = {}
+        self._failing_since_s: Final[dict[str, float]] = {}
+
+    def start(self) -> Compaction:
+        """Start a full compaction. Raises NotAvailable, Unavailable or Conflict."""
+        cluster = self._view.cluster
+        if self._tiers.new_compaction is None:
+            raise NotAvailable("storage compaction needs the disk tier, which is off")
+        if cluster.table is None and cluster.leader_id is None:
+            raise Unavailable("this node has not joined its cluster yet", retry_after_s=1)
+        if older := cluster.members_below(FEATURE_FULL_COMPACTION):
+            detail = f"node {older[0]} cannot erase removed messages: upgrade it first"
+            raise Conflict(detail, code="older_version")
+        if len(self._started) >= _COMPACTIONS_MAX:
+            evicted = min(self._started, key=lambda key: self._started[key][0].state == "running")
+            self._started.pop(evicted)[1].cancel()
+        compaction = Compaction(secrets.token_hex(8), "running", [], None)
+        task = self._spawn("broker.compaction", self._run(compaction))
+        self._started[compaction.id] = compaction, task
+        return compaction
+
+    async def get(self, compaction_id: str) -> Compaction:
+        """Return the progress of a compaction that any member drives. Raises NotFound."""
+        request = _StatusRequest(compaction_id)
+        others = set(self._view.cluster.node_ids) - {self._view.node_id}
+        others.difference_update(self._view.cluster.members_below(FEATURE_FULL_COMPACTION))
+        for node_id in (self._view.node_id, *others):
+            with suppress(SprawlError, ValueError):
+                response = await self._send(node_id, request)
+                found: Compaction | None = msgspec.msgpack.decode(response, type=Compaction | None)
+                if found is not None:
+                    return found
+        raise NotFound(
+            f"compaction {compaction_id[:64]!r} was not found; the node that started it may have "
+            "stopped, so start another one"
+        )
+
+    def serve(self, body: bytes) -> bytes:
+        """Handle a member's encoded request."""
+        try:
+            request = msgspec.msgpack.decode(body, type=PhaseRequest | _StatusRequest)
+        except ValueError as error:
+            raise InvalidRequest(f"invalid compaction request: {error}") from error
+        if isinstance(request, PhaseRequest):
+            return msgspec.msgpack.encode(self._worker.advance(request))
+        started = self._started.get(request.compaction_id)
+        return msgspec.msgpack.encode(started and started[0])
+
+    def stop(self) -> None:
+        """Cancel all compactions on this node."""
+        self._worker.stop()
+        for _, task in self._started.values():
+            task.cancel()
+
+    async def _send(self, node_id: str, request: PhaseRequest | _StatusRequest) -> bytes:
+        body = msgspec.msgpack.encode(request)
+        if self._peers is None or node_id == self._view.node_id:
+            return self.serve(body)
+        return await self._peers.poll_compaction(node_id, body)
+
+    async def _run(self, compaction: Compaction) -> None:
+        for phase in Phase:
+            while not await self._poll_members(compaction, phase):  # noqa: ASYNC110 # polls peers
+                await asyncio.sleep(_POLL_S)
+        while not await self._poll_bucket(compaction):  # noqa: ASYNC110 # polls the coordinator
+            await asyncio.sleep(_POLL_S)
+        is_complete = all(node.state == "completed" for node in compaction.nodes) and (
+            compaction.bucket is None or compaction.bucket.state == "completed"
+        )
+        compaction.state = "completed" if is_complete else "incomplete"
+
+    async def _poll_members(self, compaction: Compaction, phase: Phase) -> bool:
+        """Return True once every reachable member has completed ``phase``."""
+        request = PhaseRequest(compaction.id, phase)
+        polls = (self._poll_member(member, request) for member in self._view.cluster.members)
+        results = list(filter(None, await asyncio.gather(*polls)))
+        compaction.nodes = [node for node, _ in results]
+        return all(is_done for _, is_done in results)
+
+    async def _poll_member(
+        self, member: MemberView, request: PhaseRequest
+    ) -> tuple[NodeCompaction, bool] | None:
+        """Return a member's progress and whether to continue without it. None means no disk tier."""
+        node_id = member.node_id
+        node = NodeCompaction(node_id, member.host, member.http_port, "running", 0, "", [])
+        try:
+            response = await self._send(node_id, request)
+            progress = msgspec.msgpack.decode(response, type=PhaseProgress | None)
+        except (SprawlError, ValueError) as error:
+            node.detail = error.detail if isinstance(error, SprawlError) else str(error)
+            since_s = self._failing_since_s.setdefault(node_id, time.monotonic())
+            if time.monotonic() - since_s >= _UNREACHABLE_AFTER_S:
+                node.state = "unreachable"
+            return node, node.state == "unreachable"
+        self._failing_since_s.pop(node_id, None)
+        if progress is None:
+            return None
+        node.remaining_bytes, node.warnings = progress.remaining_bytes, progress.warnings
+        node.detail = progress.detail or "; ".join(progress.errors)
+        if progress.is_done and request.phase == Phase.ERASURE:
+            node.state = "incomplete" if progress.errors else "completed"
+        return node, progress.is_done
+
+    async def _poll_bucket(self, compaction: Compaction) -> bool:
+        """Return True once the bucket's segments are rewritten, or if there is no bucket."""
+        if (request_pass := self._tiers.compact_bucket) is None:
+            return True
+        try:
+            progress = await request_pass(compaction.id)
+        except SprawlError as error:
+            compaction.bucket = BucketCompaction("running", detail=error.detail)
+            return False
+        outcome: State = "incomplete" if progress.error else "completed"
+        compaction.bucket = BucketCompaction(
+            outcome if progress.is_done else "running",
+            progress.rewritten_segments,
+            progress.remaining_segments,
+            progress.reclaimed_bytes,
+            progress.error,
+        )
+        return progress.is_done

@@ -1,0 +1,203 @@
+"""One node's part of a full compaction, which erases all removed messages from its disk.
+
+Both phases are idempotent, and raise Unavailable if they have to be repeated later. See
+docs/design/erasure.md.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from sprawl._native import topic_id_text
+from sprawl.clock import SECOND_NS
+from sprawl.errors import LogDamaged, Unavailable
+from sprawl.log.cleanup.erasure import WindowEraser
+from sprawl.log.cleanup.reclaim import stage_rewrite
+from sprawl.log.index.windows import IndexCorrupted, Window
+from sprawl.log.recovery.staged_log import QUARANTINE_NAME
+from sprawl.log.tier import DiskTier
+
+_log: Final = logging.getLogger("sprawl.log")
+# A follower that still lacks an entry after this time needs a snapshot if the entry is removed.
+_FOLLOWER_WAIT_S: Final = 5.0
+
+ReleaseWindows = Callable[[int], str]
+"""Starts to upload and delete the windows below an LSN. Returns why uploads fail, or ""."""
+
+
+class FullCompaction:
+    """Erases what was removed before ``apply_retention``. With a cloud tier, pass ``release``."""
+
+    def __init__(self, disk: DiskTier, release: ReleaseWindows | None) -> None:
+        self.errors: Final[list[str]] = []
+        """The places that may still hold removed messages."""
+        self.warnings: list[str] = []
+        """The topics in which key compaction may have had to keep older values."""
+        self._disk: Final = disk
+        self._release: Final = release
+        self._eraser: Final = WindowEraser(disk, disk.maintenance)
+        # The windows in this range have yet to be erased.
+        self._next_lsn = self._end_lsn = 0
+        self._release_lsn: int | None = None
+        self._are_keys_compacted = False
+        self._followers_deadline_s: float | None = None
+
+    @property
+    def remaining_bytes(self) -> int:
+        """The size of the windows that have yet to be processed."""
+        return sum(w.end_lsn - w.first_lsn - w.cleaned_bytes for w in self._remaining_windows())
+
+    async def apply_retention(self) -> None:
+        """Apply the retention limits of the led partitions, and commit their start offsets."""
+        disk = self._disk
+        # Expiry times on disk are rounded up to whole seconds.
+        await asyncio.sleep(-disk.now_ns() % SECOND_NS / SECOND_NS)
+        has_more = True
+        while has_more:
+            has_more = disk.engine.sweep(disk.now_ns())
+            await asyncio.sleep(0)
+        await self._update_start_offsets()
+        await disk.sealer.seal_until_now()
+
+    async def erase(self) -> None:
+        """Erase the log. All leaders should have completed ``apply_retention``."""
+        disk = self._disk
+        if self._followers_deadline_s is None:
+            await self._update_start_offsets()
+            self._followers_deadline_s = asyncio.get_running_loop().time() + _FOLLOWER_WAIT_S
+        if (
+            disk.engine.shared_lsn() < self._end_lsn
+            and asyncio.get_running_loop().time() < self._followers_deadline_s
+        ):
+            raise _waiting_for("the followers to catch up")
+        if await disk.pool.run(partial(disk.store.payloads.first_adopted_range, 1)):
+            raise _waiting_for("the import of an earlier release's log")
+        if self._release is None:
+            await self._compact_keys()
+            await self._rewrite_windows()
+        else:
+            await self._release_windows(self._release)
+        await self._erase_unused_space()
+        await self._report_remaining_data()
+
+    def _remaining_windows(self) -> tuple[Window, ...]:
+        end_lsn = self._end_lsn if self._release_lsn is None else self._release_lsn
+        return self._disk.windows.overlapping(self._next_lsn, end_lsn)
+
+    async def _update_start_offsets(self) -> None:
+        """Move all current messages to evicted windows, and apply retention to them."""
+        disk = self._disk
+        if not disk.engine.is_caught_up:
+            raise _waiting_for("this replica to catch up with the leaders of all slots")
+        self._end_lsn = await disk.sealer.seal_until_now()
+        await disk.evict_memory()
+        if disk.engine.tail_lsn() < self._end_lsn:
+            raise _waiting_for("the eviction of the memory tier")
+        async with disk.maintenance.suspended():
+            await disk.maintenance.retention.run_round(is_full=True)
+
+    def _require_unpinned(self) -> None:
+        pins = self._disk.pins
+        if pins.is_pinned():
+            raise _waiting_for("a backup" if pins.is_backup_running() else "a snapshot transfer")
+
+    async def _compact_keys(self) -> None:
+        disk, compactor = self._disk, self._disk.compactor
+        if self._are_keys_compacted:
+            return
+        self._require_unpinned()
+        # Deleting a window is cheaper than rewriting it.
+        await disk.maintenance.step()
+        disk.window_rewriter.forced_lsn = self._end_lsn
+        await compactor.compact(is_requested=True)
+        if await disk.index_repair.run(self._list_uncompacted_topics):
+            # Only another scan shows whether the deleted values are gone.
+            await compactor.compact(is_requested=True)
+        self.warnings = [
+            f"topic {name} may keep older values, for example because of min_compaction_lag_s, "
+            "a retention hold, an open transaction or a delayed message"
+            for name in await disk.index_repair.run(self._list_uncompacted_topics)
+        ]
+        self._are_keys_compacted = True
+
+    def _list_uncompacted_topics(self) -> list[str]:
+        """List the compacted topics with unscanned records, or with values of deleted keys."""
+        disk, topic_ids = self._disk, set()
+        for partition in disk.compactor.partitions():
+            offset = disk.compactor.clean_offset(partition)
+            batch = next(disk.windows.batches(*partition.id, offset, 1), None)
+            if batch is not None and batch.lsn < self._end_lsn:
+                topic_ids.add(partition.id[0])
+        return sorted(
+            name
+            for topic_id, name, _ in disk.engine.topics_for_segment(list(topic_ids))
+            if name
+            and (topic := disk.engine.topic_get(name))
+            and topic["topic_id"] == topic_id_text(topic_id)
+            and topic["config"].get("compaction")
+        )
+
+    async def _rewrite_windows(self) -> None:
+        while windows := self._remaining_windows():
+            self._require_unpinned()
+            try:
+                await self._eraser.erase(windows[0])
+            except LogDamaged as error:
+                if isinstance(error, IndexCorrupted):
+                    await self._disk.index_repair.rebuild(error.window)
+                    if error.window not in self._disk.windows.all:
+                        raise _waiting_for("the rebuild of a corrupt index") from error
+                self.errors.append(f"cannot rewrite window {windows[0].first_lsn}: {error.detail}")
+            self._next_lsn = windows[0].end_lsn
+
+    async def _release_windows(self, release: ReleaseWindows) -> None:
+        """Move the log to the bucket, up to the last window that has removed records."""
+        if self._release_lsn is None:
+            self._release_lsn = await self._disk.pool.run(self._find_release_lsn)
+        if self._remaining_windows():
+            self._require_unpinned()
+            reason = release(self._release_lsn)
+            raise _waiting_for(f"uploads: {reason}" if reason else "uploads to the bucket")
+
+    def _find_release_lsn(self) -> int:
+        for window in reversed(self._remaining_windows()):
+            try:
+                if self._eraser.may_have_removed_records(window):
+                    return window.end_lsn
+            except IndexCorrupted:
+                # The window has just been deleted, or its upload will rebuild the index.
+                return window.end_lsn
+        return 0
+
+    async def _erase_unused_space(self) -> None:
+        disk = self._disk
+        async with disk.windows.rewriting:
+            rewrite = await stage_rewrite(disk, disk.store.stage_start_trim)
+            if rewrite is not None and not await disk.committer.rewrite(rewrite, {}):
+                raise _waiting_for("disk space")
+        # This truncates the recycled files that are open. The next transaction releases the rest of
+        # any file that the writer has already left.
+        await disk.pool.run(disk.store.return_reclaimable_space)
+        if not await disk.committer.erase_journal():
+            raise _waiting_for("disk space")
+        self.errors.extend(await disk.pool.run(disk.store.erase_unused_space))
+
+    async def _report_remaining_data(self) -> None:
+        disk, directory = self._disk, self._disk.store.path.parent
+        for path in await disk.pool.run(lambda: sorted(directory.glob(f"{QUARANTINE_NAME}*"))):
+            self.errors.append(f"{path} holds a quarantined log")
+        if disk.corruption.count:
+            self.errors.append("the log has corrupt ranges; GET /v1/tiers lists them")
+        for topic_id, partition, base, records, *_ in sorted(self._eraser.skipped):
+            self.errors.append(
+                f"a compressed batch of topic id {topic_id_text(topic_id)} does not shrink without "
+                f"its removed messages; purge partition {partition} below offset {base + records}"
+            )
+        if self.errors:
+            _log.warning("full compaction is incomplete: %s", self.errors[0])
+
+
+def _waiting_for(what: str) -> Unavailable:
+    return Unavailable(f"waiting for {what}", retry_after_s=1)
