@@ -1275,6 +1275,12 @@ class Engine:
     ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
         """Return topic metadata for ``build_segments``. Unknown or purged topics have no name."""
 
+    def segment_retention(self, topic_id: int) -> tuple[int, list[int]] | None:
+        """Return a topic's retention class, and the offset below which each partition is removed.
+
+        Topics with similar retention have the same class. Return None for an unknown topic.
+        """
+
     @property
     def snapshots(self) -> SlotSnapshots:
         """The slot snapshot operations of the log."""
@@ -2729,6 +2735,8 @@ def build_segments(
     epoch: int = 0,
     slots: Sequence[int] | None = None,
     aborted: Sequence[tuple[int, int, int, int]] = ...,
+    start_offsets: Sequence[tuple[int, int, int]] = ...,
+    classes: Sequence[tuple[int, int]] = ...,
 ) -> tuple[list[_Cover], list[tuple[bytes, Slice]]]:
     """Convert a window to Parquet and return its coverage and (manifest, file) pairs.
 
@@ -2737,7 +2745,9 @@ def build_segments(
     slot, up to which data is omitted. Coverage is (slot, highest epoch, first sequence, last
     sequence), inclusive, and applies once all segments are durable. With ``slots``, the entries of
     other slots are verified and omitted. Markers get no rows, nor do the transactional batches in
-    ``aborted``, which comes from ``Engine.aborted_batches``.
+    ``aborted``, which comes from ``Engine.aborted_batches``, nor the records below
+    ``start_offsets`` (topic id, partition, offset). ``classes`` has (topic id, retention class); a
+    class with at least 1 MiB gets its own files.
 
     The output is deterministic, and keys depend on the leader ``epoch`` (0 if there was no earlier
     leader). Releases the GIL from 64 KiB. Raises LogDamaged for a corrupt envelope, an unlisted
@@ -2776,10 +2786,21 @@ class SegmentManifest:
         topics: Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]],
         obsolete: Sequence[tuple[tuple[int, int], bytes]],
         key: str,
+        removals: Sequence[tuple[int, int, int, int]] = ...,
     ) -> tuple[bytes, bytes]:
         """Return the manifest and file of the segment ``data`` without its ``obsolete`` rows.
 
-        ``obsolete`` has results of ``KeyIndex.obsolete_offsets`` by partition. Raises LogDamaged.
+        ``obsolete`` has results of ``KeyIndex.obsolete_offsets`` by partition. Pass either that or
+        ``removals`` (see ``usage``). ``data`` is not read if no row is live. Raises LogDamaged.
+        """
+
+    def usage(
+        self, removals: Sequence[tuple[int, int, int, int]]
+    ) -> tuple[list[tuple[int, int, int, int]], list[tuple[int, int, int, int]]]:
+        """Return the usage of each row group, and those ``removals`` that select a row.
+
+        A removal is (topic id, partition, start offset, time by which removed rows have expired).
+        A usage is (ordinal, size in the file, log bytes of live rows, log bytes of removed rows).
         """
 
     def spans(self, topic_id: int, partition: int) -> list[CloudSpan]:

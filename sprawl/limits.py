@@ -1002,6 +1002,8 @@ JANITOR_OBJECT_AGE_S: Final = 86_400
 JANITOR_DELETES_MAX: Final = 16
 # Time after a leader change in which the previous leader may still complete an upload.
 JANITOR_LATE_S: Final = 300
+# Interval between the passes that rewrite segments without their removed messages.
+CLOUD_RECLAIM_INTERVAL_S: Final = 60
 # Time that a replica keeps uploaded data for lagging peers.
 COVERED_KEPT_S: Final = 600
 # Interval between scans for unfinished uploads, and the age at which one is aborted. Their sum is

@@ -5,7 +5,8 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 use sprawl_core::segment::{
-    self, Bounds, Cover, Manifest, PartitionRange, Seek, SegmentError, Topic, UploadContext,
+    self, Bounds, Cover, Manifest, PartitionRange, Removal, Removals, Seek, SegmentError, Topic,
+    UploadContext,
 };
 
 use crate::codec::released;
@@ -59,6 +60,17 @@ pub fn from_range(range: CloudSpan) -> PartitionRange {
 type PyParts<'py> = Vec<Bound<'py, PyBytes>>;
 type PyTopic = (u64, Option<String>, Vec<(i64, u64)>);
 type PySegments<'py> = (Vec<PyCover>, Vec<(Bound<'py, PyBytes>, Slice)>);
+type PyRemoval = (u64, u16, u64, i64);
+type PyUsage = (Vec<(u32, u64, u64, u64)>, Vec<PyRemoval>);
+
+fn to_removals(removals: &[PyRemoval]) -> Removals {
+    removals
+        .iter()
+        .map(|&(id, partition, start_offset, expired_ns)| {
+            ((id, partition), Removal { start_offset, expired_ns })
+        })
+        .collect()
+}
 
 fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
     topics
@@ -68,7 +80,11 @@ fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
 }
 
 #[pyfunction]
-#[pyo3(signature = (parts, topics, covered = Vec::new(), epoch = 0, slots = None, aborted = Vec::new()))]
+#[pyo3(signature = (
+    parts, topics, covered = Vec::new(), epoch = 0, slots = None, aborted = Vec::new(),
+    start_offsets = Vec::new(), classes = Vec::new(),
+))]
+#[allow(clippy::too_many_arguments, reason = "a single call from Python")]
 fn build_segments(
     py: Python<'_>,
     parts: Vec<View>,
@@ -77,16 +93,26 @@ fn build_segments(
     epoch: u64,
     mut slots: Option<Vec<u16>>,
     mut aborted: Vec<(u64, u16, u64, u64)>,
+    start_offsets: Vec<(u64, u16, u64)>,
+    mut classes: Vec<(u64, u8)>,
 ) -> PyResult<PySegments<'_>> {
     let slices: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
     let total = slices.iter().map(|slice| slice.len()).sum();
     let topics = to_topics(&topics);
     covered.sort_unstable();
     aborted.sort_unstable();
+    classes.sort_unstable();
     if let Some(slots) = &mut slots {
         slots.sort_unstable();
     }
-    let under = UploadContext { epoch, covered: &covered, slots: slots.as_deref(), aborted: &aborted };
+    let under = UploadContext {
+        epoch,
+        covered: &covered,
+        slots: slots.as_deref(),
+        aborted: &aborted,
+        start_offsets: &start_offsets,
+        classes: &classes,
+    };
     let build = || segment::build_replicated(&slices, &topics, &under, &Bounds::default());
     let built = released(py, total, build).map_err(to_py_error)?;
     let segments = built.segments.into_iter();
@@ -185,6 +211,14 @@ impl SegmentManifest {
         self.inner.empty_part(slot)
     }
 
+    fn usage(&self, mut removals: Vec<PyRemoval>) -> PyUsage {
+        let (usage, affected) = self.inner.usage(&to_removals(&removals));
+        removals.retain(|(id, partition, ..)| affected.binary_search(&(*id, *partition)).is_ok());
+        let groups = self.inner.groups.iter().zip(usage);
+        (groups.map(|(group, it)| (group.ordinal, group.length, it.live, it.removed)).collect(), removals)
+    }
+
+    #[pyo3(signature = (data, topics, obsolete, key, removals = Vec::new()))]
     fn rewrite(
         &self,
         py: Python<'_>,
@@ -192,6 +226,7 @@ impl SegmentManifest {
         topics: Vec<PyTopic>,
         obsolete: Vec<((u64, u16), PyBackedBytes)>,
         key: String,
+        removals: Vec<PyRemoval>,
     ) -> PyResult<(Vec<u8>, Vec<u8>)> {
         let rewritten = py.detach(|| {
             let mut offsets = segment::ObsoleteOffsets::new();
@@ -199,7 +234,7 @@ impl SegmentManifest {
                 let unpacked = packed.chunks_exact(8).flat_map(TryInto::try_into).map(u64::from_le_bytes);
                 offsets.entry(*partition).or_default().extend(unpacked);
             }
-            segment::rewrite(&self.inner, data, &to_topics(&topics), &offsets, key)
+            segment::rewrite(&self.inner, data, &to_topics(&topics), &offsets, &to_removals(&removals), key)
         });
         rewritten.map(|segment| (segment.manifest.encode(), segment.data)).map_err(to_py_error)
     }

@@ -46,6 +46,9 @@ class Cloud(Protocol):
     def track_markers(self, count: Callable[[], int]) -> None:
         """Set the function that counts the transaction markers that this node has appended."""
 
+    async def reclaimable_bytes(self) -> int:
+        """Estimate the bytes of removed messages in the segments of this node's slots."""
+
     async def fork(self) -> None:
         """Start moving the cloud tier to a new bucket prefix after it was fenced from its own."""
 

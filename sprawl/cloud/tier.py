@@ -23,7 +23,10 @@ from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.cleanup.compaction import SegmentRewriter
 from sprawl.cloud.cleanup.janitor import Janitor
+from sprawl.cloud.cleanup.preparation import Preparation
+from sprawl.cloud.cleanup.reclaimer import Reclaimer
 from sprawl.cloud.cleanup.revisions import Revisions
+from sprawl.cloud.cleanup.usage_meter import UsageMeter
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.metadata import METADATA_KEY
 from sprawl.cloud.commit.metadata_writer import MetadataWriter
@@ -82,6 +85,8 @@ class Membership:
     """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
     is_upgrading: Callable[[], bool] = lambda: False
     """Returns whether a member runs an older release."""
+    can_reclaim: Callable[[], bool] = lambda: True
+    """Returns whether all members support the passes of ``Reclaimer``."""
     can_flush_metadata: Callable[[], bool] = lambda: False
     """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
 
@@ -104,6 +109,7 @@ class CloudTier:
         local_bytes_max: int,
         run: RunInPool,
         locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
+        compact_keys: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         engine, disk, catalogue, peers = log.engine, log.disk, log.catalogue, membership.peers
         self.place: Final[StoreLocation] = remote.place
@@ -211,9 +217,7 @@ class CloudTier:
         self._upload_steps: Final = UploadSteps(
             log, session=self.session, builder=self._builder, coordinator=self._coordinator_client
         )
-        self.revisions: Final = Revisions(
-            self.recorder, engine, owner_epoch=self._epoch_if_may_write, now_ns=log.now_ns
-        )
+        self.revisions: Final = Revisions(log, self.recorder, owner_epoch=self._epoch_if_may_write)
         self.janitor: Final = Janitor(
             log, self.recorder, on_stray_revision=self.revisions.invalidate
         )
@@ -254,6 +258,20 @@ class CloudTier:
         self.rewriter: Final = SegmentRewriter(
             engine, catalogue, self.revisions, run, peers=peers, is_writable=self._owns_bucket
         )
+        self.reclaimer: Final = Reclaimer(
+            self.recorder,
+            self.revisions,
+            Preparation(
+                log,
+                self._planner,
+                flush=self.flush,
+                compact_keys=compact_keys,
+                is_writable=self._owns_bucket,
+            ),
+            peers=peers,
+            is_supported=membership.can_reclaim,
+        )
+        self._usage_meter: Final = UsageMeter(log)
 
     async def open(self) -> None:
         """Connect to the bucket. Raises StoreRefused or StartError if the node must not start."""
@@ -261,7 +279,9 @@ class CloudTier:
 
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
-        await asyncio.gather(self._run_after_bucket_agreed(), self.outage.run())
+        await asyncio.gather(
+            self._run_after_bucket_agreed(), self.outage.run(), self.reclaimer.run()
+        )
 
     async def prepare_shutdown(self) -> None:
         """On a replica, wait a few seconds at most until the metadata object is up to date.
@@ -296,6 +316,7 @@ class CloudTier:
         """Stop the metadata writer, pending reads and the worker process."""
         await self._metadata_writer.stop()
         self.slots.stop()
+        self._usage_meter.stop()
         await self.reads.stop()
         await self._worker.stop()
 
@@ -411,6 +432,10 @@ class CloudTier:
             corrupt_count=self.reads.corrupt_count,
         )
 
+    async def reclaimable_bytes(self) -> int:
+        """Estimate the bytes of removed messages in the segments of this node's slots."""
+        return await self._usage_meter.reclaimable_bytes()
+
     def fault(self) -> tuple[str, str]:
         """Return ``fenced``, ``unreachable`` or ``failing`` and the error, or two empty strings."""
         if reason := self._ownership.fence_reason:
@@ -486,7 +511,7 @@ class CloudTier:
 
         A replica applies a replacement only when it seals a window.
         """
-        if not self._disk.is_replica or not self._engine.compacted_partitions(self._now_ns()):
+        if not self._disk.is_replica:
             return
         try:
             await asyncio.wait_for(self._disk.seal_until_now(), CLOUD_MANIFEST_APPLY_S)

@@ -107,6 +107,10 @@ class Cloud(Protocol):
     def revisions(self) -> Handler:
         """On the coordinator, compacts segments for slot leaders."""
 
+    @property
+    def reclaimer(self) -> Handler:
+        """Runs full passes over the bucket, or prepares this node's slots for one."""
+
     async def flush(self) -> None:
         """Schedule everything in the local log for immediate upload."""
 
@@ -187,6 +191,10 @@ class _FlushMetadata(msgspec.Struct, array_like=True, tag=12):
     pass
 
 
+class _Reclaim(msgspec.Struct, array_like=True, tag=13):
+    body: bytes
+
+
 _Request = (
     _CallLeader
     | _GetWatermarks
@@ -200,6 +208,7 @@ _Request = (
     | _Revise
     | _Flush
     | _FlushMetadata
+    | _Reclaim
 )
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
@@ -352,6 +361,10 @@ class TieringRpc:
         """Send the coordinator an encoded request to compact a segment."""
         await self._call_coordinator(_Revise(body))
 
+    async def reclaim(self, node_id: str, body: bytes) -> bytes:
+        """Send a peer an encoded request about a full pass over the bucket."""
+        return _decode_response(await self._call(node_id, _Reclaim(body)), bytes)
+
     async def flush(self, node_id: str) -> None:
         """Ask a peer to upload everything that it has now."""
         await self._call(node_id, _Flush())
@@ -435,6 +448,12 @@ class TieringRpc:
         return [_unknown_status(why)] if self._has_disk else []
 
 
+def _handler_of(cloud: Cloud, request: _CallLeader | _Revise | _Reclaim) -> Handler:
+    if isinstance(request, _CallLeader):
+        return cloud.slots
+    return cloud.revisions if isinstance(request, _Revise) else cloud.reclaimer
+
+
 def _dispatch(cloud: Cloud, node_id: str, request: _Request) -> Awaitable[object]:
     """Pass a request to the component of the local cloud tier that serves it."""
     result: Awaitable[object]
@@ -451,10 +470,8 @@ def _dispatch(cloud: Cloud, node_id: str, request: _Request) -> Awaitable[object
             result = cloud.early_uploader.handle_request(lasts)
         case _SyncOwnership(body):
             result = cloud.fencing.handle_sync(body)
-        case _CallLeader(body):
-            result = cloud.slots.handle(body)
-        case _Revise(body):
-            result = cloud.revisions.handle(body)
+        case _CallLeader() | _Revise() | _Reclaim():
+            result = _handler_of(cloud, request).handle(request.body)
         case _Flush():
             result = cloud.flush()
         case _FlushMetadata():

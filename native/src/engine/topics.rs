@@ -131,6 +131,11 @@ impl Engine {
         ids.into_iter().map(described).collect()
     }
 
+    fn segment_retention(&self, topic_id: u64) -> Option<(u8, Vec<u64>)> {
+        let log = &self.lock().edge.log;
+        log.topics().find_id(topic_id).map(|topic| (log.retention_class(topic), log.removed_below(topic)))
+    }
+
     fn topic_states<'py>(&self, py: Python<'py>, ids: Vec<u64>) -> Vec<PyState<'py>> {
         let inner = self.lock();
         let states = ids.into_iter().filter_map(|id| inner.edge.log.topics().topic_state(id));

@@ -1,4 +1,4 @@
 """Delete and rewrite objects after retention or key compaction.
 
-Start with ``janitor``.
+Start with ``janitor``, which deletes them, and ``reclaimer``, which has them rewritten.
 """

@@ -7,22 +7,25 @@ coordinator cannot remove one that is needed.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from sprawl._native import Engine, SegmentManifest
+from sprawl._native import SegmentManifest
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import (
     Append,
     CountParts,
     ListSegments,
+    LocateUpload,
+    Removal,
     Slot,
     decode_message,
 )
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import manifest_key, object_name
-from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, Unavailable
+from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, SprawlError, Unavailable
 from sprawl.limits import (
     CLOUD_BUILD_TIMEOUT_S,
     CLOUD_OBJECT_BYTES_PER_S,
@@ -47,6 +50,19 @@ class _ReplaceRequest(msgspec.Struct, array_like=True):
     obsolete: Obsolete
 
 
+class _Change(NamedTuple):
+    """The rows to remove from the revision ``key``, and the uncommitted revisions to supersede."""
+
+    key: str
+    obsolete: Obsolete | tuple[()] = ()
+    removals: Sequence[Removal] = ()
+    orphans: Sequence[str] = ()
+
+
+class _Postponed(Unavailable):
+    """A segment is intact, but cannot be rewritten yet."""
+
+
 class _UnfinishedReplacement(NamedTuple):
     """A segment's committed revision, and the objects of lower and of uncommitted revisions."""
 
@@ -59,23 +75,32 @@ class Revisions:
     """Writes segment revisions. ``owner_epoch`` is None unless this node may write to the bucket."""
 
     def __init__(
-        self,
-        recorder: Recorder,
-        engine: Engine,
-        *,
-        owner_epoch: Callable[[], int | None],
-        now_ns: Callable[[], int],
+        self, log: LocalLog, recorder: Recorder, *, owner_epoch: Callable[[], int | None]
     ) -> None:
         self.is_backup_running: Callable[[], bool] = lambda: False
         self._recorder: Final = recorder
         self._prefix: Final = recorder.prefix
-        self._engine: Final = engine
+        self._engine: Final = log.engine
+        self._disk: Final = log.disk
         self._owner_epoch: Final = owner_epoch
-        self._now_ns: Final = now_ns
+        self._now_ns: Final = log.now_ns
         # The coordinator epoch, while no replacement is unfinished.
         self._recovered_epoch: int | None = None
         self.has_stray_revisions = False
         """Whether cleanup has found the leftovers of a replacement."""
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether this node is the coordinator and may replace segments."""
+        return self._owner_epoch() is not None
+
+    def require_recovered(self) -> None:
+        """Raise Unavailable unless this node may replace segments, and none is partly replaced."""
+        if not self.is_writable:
+            reason = self._recorder.ownership.fence_reason or "ownership is not confirmed yet"
+            raise Unavailable(f"cannot write to the bucket: {reason}", retry_after_s=1)
+        if self._recovered_epoch != self._owner_epoch():
+            raise Unavailable("a segment is being replaced", retry_after_s=1)
 
     def invalidate(self) -> None:
         """Make the next ``recover`` list the bucket."""
@@ -98,12 +123,13 @@ class Revisions:
             _find_unfinished_replacements, report.segments, objects
         ):
             try:
-                await self._install_revision(
-                    SegmentManifest(await self._download_manifest(key)), stale, epoch
-                )
+                manifest = SegmentManifest(await self._download_manifest(key))
+                await self._install_revisions([(manifest, stale)], epoch)
                 if orphans:
                     # Their manifests may still arrive, so only a higher revision makes them stale.
-                    await self._write_revision(key, [], orphans, epoch)
+                    _raise_failure(
+                        await self._write_revisions([_Change(key, orphans=orphans)], epoch)
+                    )
             except (LogDamaged, ObjectNotFound) as error:
                 _log.warning("ignoring segment revision %s: %s", key, error.detail)
         self._recovered_epoch, self.has_stray_revisions = epoch, False
@@ -116,6 +142,21 @@ class Revisions:
 
     async def replace(self, key: str, obsolete: Obsolete, confirm: Callable[[], None]) -> None:
         """Remove rows from the newest revision of a segment, unless ``confirm`` raises first."""
+        _raise_failure(await self._replace_newest([_Change(key, obsolete)], confirm))
+
+    async def remove_rows(
+        self, removals: Mapping[str, Sequence[Removal]]
+    ) -> dict[str, int | SprawlError]:
+        """Replace several segments at once, given by key. Raises Unavailable during a backup.
+
+        Return each one's new size, or why it was left alone. Deleted segments are omitted.
+        """
+        changes = [_Change(key, removals=rows) for key, rows in removals.items()]
+        return await self._replace_newest(changes, lambda: None)
+
+    async def _replace_newest(
+        self, changes: Sequence[_Change], confirm: Callable[[], None]
+    ) -> dict[str, int | SprawlError]:
         epoch = self._owner_epoch()
         await self._recorder.require_all_leaders(epoch)
         async with self._recorder.exclusive(epoch):
@@ -123,62 +164,116 @@ class Revisions:
                 # The backup may lack the newer records that made these rows obsolete.
                 raise Unavailable("a backup is copying the log", retry_after_s=1)
             await self._recover(epoch)
-            if newest := (await self._recorder.segments(epoch)).get(original_key(key)):
-                confirm()
-                self._recovered_epoch = None
-                await self._write_revision(newest, obsolete, [], epoch)
-                self._recovered_epoch = epoch
+            segments = await self._recorder.segments(epoch)
+            current = {
+                change.key: change._replace(key=newest)
+                for change in changes
+                if (newest := segments.get(original_key(change.key)))
+            }
+            confirm()
+            self._recovered_epoch = None
+            results = await self._write_revisions([*current.values()], epoch)
+            self._recovered_epoch = epoch
+        return {key: results[change.key] for key, change in current.items()}
 
-    async def _write_revision(
-        self, key: str, obsolete: Obsolete, orphans: Sequence[str], epoch: int | None
-    ) -> None:
-        recorder = self._recorder
-        encoded = await self._download_manifest(key)
+    async def _write_revisions(
+        self, changes: Sequence[_Change], epoch: int | None
+    ) -> dict[str, int | SprawlError]:
+        """Commit a revision for each change. Return its size or its error, by the old key."""
+        recorder, now_ns = self._recorder, self._now_ns()
+        new_keys = {c.key: next_revision_key(max([c.key, *c.orphans]), now_ns) for c in changes}
+        results: dict[str, int | SprawlError] = {}
+        committed: list[tuple[SegmentManifest, Sequence[str]]] = []
+
+        async def write(change: _Change) -> None:
+            key = change.key
+            try:
+                encoded = await self._upload_segment(change, new_keys[key], epoch)
+            except (LogDamaged, ObjectNotFound, _Postponed) as error:
+                results[key] = error
+                return
+            manifest = await self._upload_manifest(encoded, epoch)
+            results[key] = manifest.size
+            committed.append((manifest, [key, manifest_key(key), *change.orphans]))
+
+        # If a segment is deleted before a recovery, cleanup removes what is left of both revisions.
+        await recorder.ownership.acquire(
+            mark=set(map(object_name, [*new_keys, *new_keys.values()]))
+        )
+        await _run_all(map(write, changes))
+        if committed:
+            await self._install_revisions(committed, epoch)
+        return results
+
+    async def _upload_segment(self, change: _Change, new_key: str, epoch: int | None) -> bytes:
+        """Upload a revision's Parquet file, and return its manifest."""
+        encoded = await self._download_manifest(change.key)
         old = SegmentManifest(encoded)
+        if not self._disk.is_replica:
+            lasts = {slot: last for slot, _, _, last in old.covers}
+            if (await self._recorder.leaders.require(LocateUpload(lasts), epoch, lasts)).pending:
+                raise _Postponed("its upload was interrupted and will be repeated", retry_after_s=1)
         ids = sorted({topic_id for topic_id, *_ in old.partitions})
         body = await asyncio.to_thread(
             lambda: msgspec.msgpack.encode(
-                (encoded, self._engine.topics_for_segment(ids), obsolete)
+                (encoded, self._engine.topics_for_segment(ids), change.obsolete, change.removals)
             )
         )
-        new_key = next_revision_key(max([key, *orphans]), self._now_ns())
-        # If the segment is deleted before a recovery, cleanup removes what is left of both.
-        await recorder.ownership.acquire(mark={object_name(key), object_name(new_key)})
         response = await self._prefix.remote.call(
             "segments.revise",
             {"prefix": self._prefix.path, "key": new_key},
             body,
             timeout_s=CLOUD_BUILD_TIMEOUT_S + 3 * old.size / CLOUD_OBJECT_BYTES_PER_S,
         )
-        if not (manifest := bytes(response.body)):
-            _log.info("postponed the compaction of %s until more of it is obsolete", key)
-            return
-        await recorder.ownership.acquire()
-        recorder.require_leading(epoch)
-        await self._prefix.put(manifest_key(new_key), manifest)
-        if await self._download_manifest(new_key) != manifest:
-            raise ObjectDamaged(f"the manifest of {new_key} differs from what was uploaded")
-        await self._install_revision(
-            SegmentManifest(manifest), [key, manifest_key(key), *orphans], epoch
-        )
+        if not response.body:
+            raise _Postponed(str(response.members["reason"]), retry_after_s=1)
+        return bytes(response.body)
+
+    async def _upload_manifest(self, encoded: bytes, epoch: int | None) -> SegmentManifest:
+        manifest = SegmentManifest(encoded)
+        await self._recorder.ownership.acquire()
+        self._recorder.require_leading(epoch)
+        await self._prefix.put(manifest_key(manifest.key), encoded)
+        if await self._download_manifest(manifest.key) != encoded:
+            raise ObjectDamaged(f"the manifest of {manifest.key} differs from what was uploaded")
+        return manifest
 
     async def _download_manifest(self, key: str) -> bytes:
         return bytes(await self._prefix.remote.get(self._prefix.path + manifest_key(key)))
 
-    async def _install_revision(
-        self, manifest: SegmentManifest, stale: Sequence[str], epoch: int | None
+    async def _install_revisions(
+        self, revisions: Sequence[tuple[SegmentManifest, Sequence[str]]], epoch: int | None
     ) -> None:
-        """Point every slot to a revision, then move the ``stale`` objects to the trash."""
+        """Point every slot to each revision, then move the objects listed with it to the trash."""
         recorder = self._recorder
         await recorder.ownership.acquire()
-        lasts = {slot: last for slot, _, _, last in manifest.covers}
-        report = await recorder.leaders.require(CountParts(lasts, manifest.part[0]), epoch, lasts)
-        for batch in await asyncio.to_thread(_record_batches, manifest, report.part_counts):
-            await recorder.leaders.require(Append(batch), epoch, batch)
+        for manifest, _ in revisions:
+            lasts = {slot: last for slot, _, _, last in manifest.covers}
+            report = await recorder.leaders.require(
+                CountParts(lasts, manifest.part[0]), epoch, lasts
+            )
+            for batch in await asyncio.to_thread(_record_batches, manifest, report.part_counts):
+                await recorder.leaders.require(Append(batch), epoch, batch)
         await recorder.segments(epoch)
-        await recorder.register_committed_segments([manifest.key])
-        await recorder.discard(stale, ())
-        await recorder.ownership.acquire(unmark=set(map(object_name, stale)))
+        await recorder.register_committed_segments([manifest.key for manifest, _ in revisions])
+        await _run_all(recorder.discard(stale, ()) for _, stale in revisions)
+        names = {object_name(key) for _, stale in revisions for key in stale}
+        await recorder.ownership.acquire(unmark=names)
+
+
+async def _run_all(steps: Iterable[Awaitable[None]]) -> None:
+    """Run steps concurrently. Raise the first failure only after all of them have finished."""
+    for result in await asyncio.gather(*steps, return_exceptions=True):
+        if result is not None:
+            raise result
+
+
+def _raise_failure(results: Mapping[str, int | SprawlError]) -> None:
+    for key, result in results.items():
+        if isinstance(result, _Postponed):
+            _log.info("postponed the compaction of %s: %s", key, result.detail)
+        elif isinstance(result, SprawlError):
+            raise result
 
 
 def _record_batches(

@@ -53,7 +53,7 @@ async def segments_due_for_deletion(
 
 async def move_to_trash(prefix: Prefix, key: str) -> None:
     """Move an object out of sight of queries and restores, if it exists."""
-    if await prefix.remote.copy(prefix.path + key, prefix.path + trash_key(key)):
+    if await prefix.remote.copy(prefix.path + key, prefix.path + trash_key(key), may_clone=True):
         await prefix.delete(key)
 
 

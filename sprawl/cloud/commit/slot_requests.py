@@ -11,6 +11,9 @@ from sprawl.limits import SLOTS_COUNT
 Slot = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
 _Number = Annotated[int, Meta(ge=0)]
 
+Removal = tuple[_Number, Slot, _Number, _Number]
+"""Topic id, partition, start offset, and the time by which removed rows have expired."""
+
 T = TypeVar("T")
 
 
@@ -64,7 +67,21 @@ class Seal(_Message, tag=8):
     """Seal the log, which checkpoints the subscription records that ``GetState`` reports."""
 
 
-Operation = Append | GetCovers | ListSegments | Expire | LocateUpload | CountParts | GetState | Seal
+class GetUsage(_Message, tag=9):
+    """Report ``usages``. Needs feature level 10."""
+
+
+Operation = (
+    Append
+    | GetCovers
+    | ListSegments
+    | Expire
+    | LocateUpload
+    | CountParts
+    | GetState
+    | Seal
+    | GetUsage
+)
 
 
 class SlotRequest(_Message):
@@ -72,6 +89,27 @@ class SlotRequest(_Message):
 
     epochs: dict[Slot, _Number]
     operation: Operation
+
+
+class SegmentUsage(_Message):
+    """The live and the removed rows that some slots have in a segment."""
+
+    key: str
+    size_bytes: Annotated[int, Meta(gt=0)]
+    groups: dict[int, tuple[_Number, _Number, _Number]]
+    """By ordinal, a row group's size and the log bytes of its live and of its removed rows."""
+    removals: list[Removal]
+
+    @property
+    def reclaimable_bytes(self) -> int:
+        """An estimate of the space that a rewrite would free."""
+        groups = self.groups.values()
+        return sum(size * removed // (live + removed) for size, live, removed in groups if removed)
+
+    @property
+    def has_live_rows(self) -> bool:
+        """Whether a rewrite would keep any row."""
+        return any(live for _, live, _ in self.groups.values())
 
 
 class SlotReport(Struct, omit_defaults=True):
@@ -84,6 +122,7 @@ class SlotReport(Struct, omit_defaults=True):
     """Keys of the segments that the slots reference."""
     readable: list[str] = []
     """Those of them in which the slots have readable records."""
+    usages: list[SegmentUsage] = []
     ahead: bool = False
     """Whether the upload reaches past the end of the log."""
     pending: bool = False
@@ -103,6 +142,7 @@ class SlotReport(Struct, omit_defaults=True):
         self.covers |= other.covers
         self.segments = list(dict.fromkeys(self.segments + other.segments))
         self.readable = list(dict.fromkeys(self.readable + other.readable))
+        self.usages += other.usages
         self.ahead |= other.ahead
         self.pending |= other.pending
         self.part_counts |= other.part_counts

@@ -9,6 +9,7 @@ import msgspec
 from sprawl.cloud.commit import slot_requests as requests
 from sprawl.cloud.commit import slot_scans as scans
 from sprawl.cloud.commit.manifest_log import ManifestLog
+from sprawl.cloud.commit.segment_usage import scan_usage
 from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
 from sprawl.cloud.commit.transaction_scans import TransactionScanner
 from sprawl.cloud.plan.interfaces import LocalLog
@@ -38,6 +39,7 @@ class SlotService:
         self.log: Final = manifests
         self._has_metadata: Final = has_metadata
         self._transactions: Final = transactions
+        self._local_log: Final = log
         self._engine: Final = log.engine
         self._disk: Final = log.disk
         self._log_store: Final = log.store
@@ -52,7 +54,8 @@ class SlotService:
 
     async def serve(self, request: SlotRequest) -> SlotReport:
         """Serve a request. Raises Unavailable if it times out; it may still take effect then."""
-        if isinstance(request.operation, requests.Expire) and not self._has_metadata():
+        removes_data = isinstance(request.operation, requests.Expire | requests.GetUsage)
+        if removes_data and not self._has_metadata():
             # The data of an unknown topic counts as unreadable.
             raise Unavailable("a leader's topic metadata is not current", retry_after_s=1)
         if not self._disk.is_replica:
@@ -105,6 +108,8 @@ class SlotService:
                 report.segments = sorted({part.key for part in parts.values()})
             case requests.Expire(release):
                 report = await self._expire_segments(slots, set(release))
+            case requests.GetUsage():
+                report = await self._scan_usage(slots)
             case requests.LocateUpload(lasts):
                 ours = {slot: lasts.get(slot, -1) for slot in slots}
                 end_lsn = await self._window_queries.query(
@@ -144,6 +149,12 @@ class SlotService:
         changed = [one for one in recorded.items() if any(key in new for key, _ in one[1])]
         if changed:
             await self.log.commit(changed, states)
+
+    async def _scan_usage(self, slots: list[int]) -> SlotReport:
+        report = await asyncio.to_thread(scan_usage, self._local_log, slots)
+        # A restart must not bring back a topic or offsets whose rows are gone.
+        await self._disk.save_start_offsets()
+        return report
 
     async def _expire_segments(self, slots: list[int], release: Collection[str]) -> SlotReport:
         slots, parts = await asyncio.to_thread(

@@ -150,6 +150,9 @@ class Peers(Protocol):
     async def revise(self, body: bytes) -> None:
         """Call ``Revisions.handle`` on the coordinator."""
 
+    async def reclaim(self, node_id: str, body: bytes) -> bytes:
+        """Call ``Reclaimer.handle`` on a peer."""
+
     async def flush(self, node_id: str) -> None:
         """Ask a peer to upload everything that it has now."""
 

@@ -76,15 +76,19 @@ class RemoteStore:
         response = await self._call("get", members, urgency=URGENT if is_urgent else BACKGROUND)
         return response.body
 
-    async def copy(self, key: str, target: str) -> bool:
-        """Copy an object and verify the copy. Return False if the source does not exist."""
+    async def copy(self, key: str, target: str, *, may_clone: bool = False) -> bool:
+        """Copy an object and verify the copy. Return False if the source does not exist.
+
+        With ``may_clone``, the store copies it if it can, and nothing is downloaded.
+        """
         try:
             size_bytes = (await self.head(key)).size_bytes
         except ObjectNotFound:
             return False
         # Three transfers: download, upload and read back.
         timeout_s = self._timeout_s + 3 * size_bytes / CLOUD_OBJECT_BYTES_PER_S
-        await self.call("objects.copy", {"key": key, "target": target}, timeout_s=timeout_s)
+        fields = {"key": key, "target": target, "may_clone": may_clone}
+        await self.call("objects.copy", fields, timeout_s=timeout_s)
         return True
 
     async def head(self, key: str) -> ObjectInfo:

@@ -116,6 +116,19 @@ class FolderStore:
         with self._translating_os_errors(f"get {key}", key), path.open("rb", buffering=0) as file:
             return is_concatenation(read_chunks(file), data)
 
+    def clone(self, key: str, target: str, deadline: Deadline) -> None:
+        """Copy an object by creating a hard link."""
+        require_key(key)
+        require_key(target)
+        self._check_deadline(deadline)
+        source, path = self._root / key, self._root / target
+        with self._translating_os_errors(f"copy {key}", key):
+            os.utime(source)
+            _make_folders(path.parent, below=self._root)
+            path.unlink(missing_ok=True)
+            os.link(source, path)
+            sync_folder(path.parent)
+
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         """Return True: ``put`` creates a file with a hard link, which is atomic."""
         del key, deadline

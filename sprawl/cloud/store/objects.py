@@ -99,7 +99,7 @@ class ObjectStore(Protocol):
 
 
 class BulkTransfers(Protocol):
-    """Uploads of large objects that the caller verifies separately."""
+    """Transfers of large objects, which are verified separately."""
 
     def put_unverified(
         self, key: str, data: Bytes, deadline: Deadline, *, sha256: bytes | None = None
@@ -108,6 +108,9 @@ class BulkTransfers(Protocol):
 
     def has_content(self, key: str, data: Bytes, deadline: Deadline) -> bool:
         """Download an object in chunks, and return whether it equals ``data``."""
+
+    def clone(self, key: str, target: str, deadline: Deadline) -> None:
+        """Copy an object inside the store. This may also update the source's modification time."""
 
 
 class UnfinishedUploads(Protocol):

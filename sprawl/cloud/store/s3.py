@@ -25,6 +25,7 @@ from functools import partial
 from http import HTTPStatus
 from itertools import islice
 from typing import Any, Final, TypeVar, cast
+from urllib.parse import quote
 from xml.etree.ElementTree import ParseError
 
 import urllib3
@@ -205,6 +206,13 @@ class _Client(Minio):
             headers[_SHA256_HEADER] = sha256.hex()
         self._put_object(bucket, key, cast("bytes", data), headers)
 
+    def copy_key(self, bucket: str, key: str, target: str) -> None:
+        """Copy an object on the server, in one request."""
+        headers: Any = {"x-amz-copy-source": quote(f"/{bucket}/{key}")}
+        # A copy can fail after the status 200 has been sent.
+        if b"CopyObjectResult" not in self._execute("PUT", bucket, target, headers=headers).data:
+            raise StoreRefused(f"the object store did not confirm the copy of {key}")
+
     def _build_headers(
         self, host: str, headers: Any = None, body: bytes | None = None, creds: Any = None
     ) -> Any:
@@ -351,6 +359,14 @@ class S3Store:
                 return is_concatenation(_read_chunks(response, deadline, OBJECT_BYTES_MAX), data)
 
         return self._call(f"get {key}", deadline, compare)
+
+    def clone(self, key: str, target: str, deadline: Deadline) -> None:
+        """Copy an object on the server."""
+        require_key(key)
+        require_key(target)
+        self._call(
+            f"copy {key}", deadline, partial(self._client.copy_key, self._bucket, key, target)
+        )
 
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         """Return whether the server rejects a conditional put of an existing object."""

@@ -8,6 +8,7 @@ import random
 import secrets
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -16,7 +17,7 @@ from sprawl.clock import Clock, SystemClock
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, Store, Upload
-from sprawl.errors import Closed, ObjectDamaged
+from sprawl.errors import Closed, ObjectDamaged, StoreRefused
 from sprawl.worker.work import Call, Handler, Response
 
 # The fraction of the caller's timeout that the store may use.
@@ -112,8 +113,13 @@ class ObjectHandlers:
         return Response(body=data)
 
     def copy(self, call: Call) -> Response:
-        """Copy ``key`` to ``target`` and read the copy back."""
+        """Copy ``key`` to ``target`` and read the copy back, unless ``may_clone`` avoids that."""
         target, deadline = msgspec.convert(call.members["target"], str), self._deadline(call)
+        if call.members.get("may_clone"):
+            # Not every server implements CopyObject.
+            with suppress(StoreRefused):
+                self.store.clone(_key(call), target, deadline)
+                return Response()
         data = self.store.get(_key(call), deadline)
         self.store.put(target, data, deadline)
         if self.store.get(target, deadline) != data:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import itemgetter
 from typing import Final
@@ -53,6 +53,7 @@ class WindowBuild:
     records: list[tuple[int, list[Record]]]
     """Manifest records by slot. Empty if the window holds only internal topics."""
     objects: tuple[BuiltObject, ...]
+    manifests: Sequence[SegmentManifest] = ()
 
     @property
     def name(self) -> str:
@@ -141,6 +142,15 @@ class SegmentBuilder:
                 for start, end in corrupt
             ]
             return await self._request_build(epoch, window, ids, patches, permit, keep)
+
+    def has_removed_rows(self, build: WindowBuild) -> bool:
+        """Return whether a purge or retention has removed rows of a build since it was made. Blocks."""
+        for manifest in build.manifests:
+            ids = {span.topic_id for span in manifest.partitions}
+            removals = [(*start, 0) for start in self._retention(ids)[0]]
+            if manifest.usage(removals)[1] or not all(map(self._engine.is_known, ids)):
+                return True
+        return False
 
     async def put(self, window: LocalWindow, built: BuiltObject) -> None:
         """Upload one object of a window's build. Raises BuildLost."""
@@ -293,14 +303,31 @@ class SegmentBuilder:
             aborted += self._engine.aborted_batches(value)
         return msgspec.msgpack.encode(aborted)
 
+    def _retention(
+        self, ids: Iterable[int]
+    ) -> tuple[list[tuple[int, int, int]], list[tuple[int, int]]]:
+        """Return the ``start_offsets`` and ``classes`` of topics, for ``build_segments``."""
+        starts: list[tuple[int, int, int]] = []
+        classes = []
+        for topic_id in ids:
+            number, offsets = self._engine.segment_retention(topic_id) or (0, [])
+            starts += ((topic_id, at, offset) for at, offset in enumerate(offsets) if offset)
+            classes.append((topic_id, number))
+        # Version 0.2.0 cannot read a manifest with hidden offsets.
+        return [] if self._is_upgrading() else starts, classes
+
     def _topic_sections(self, ids: list[int]) -> dict[str, bytes]:
-        """Encode the names and states of topics, by the request field that has their size."""
+        """Encode the retention, names and states of topics, by the request field that has their size."""
         names, states = [], []
         for at in range(0, len(ids), _TOPICS_PER_LOCK):
             page = ids[at : at + _TOPICS_PER_LOCK]
             names += self._engine.topics_for_segment(page)
             states += self._engine.topic_states(page)
-        return {"topics_bytes": msgspec.json.encode(names), "states_bytes": pack_states(states)}
+        return {
+            "retention_bytes": msgspec.msgpack.encode(self._retention(ids)),
+            "topics_bytes": msgspec.json.encode(names),
+            "states_bytes": pack_states(states),
+        }
 
     def _read_window(self, window: LocalWindow, patches: _Patches) -> Iterator[Body]:
         """Yield a window's entries. An unreadable range without a patch raises LogDamaged."""
@@ -327,4 +354,4 @@ def _decode_build(
         manifests.append(SegmentManifest(bytes(body[at : at + length])))
         at += length
     objects = tuple(BuiltObject(key, size) for key, size in response.objects)
-    return WindowBuild(epoch, window, slot_records(response.covers, manifests), objects)
+    return WindowBuild(epoch, window, slot_records(response.covers, manifests), objects, manifests)

@@ -11,8 +11,8 @@ from sprawl.cloud.plan import pipeline
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.pipeline import BuiltObject, LocalWindow
-from sprawl.cloud.store.layout import DATA_PREFIX
-from sprawl.cloud.upload.builder import SegmentBuilder, WindowBuild
+from sprawl.cloud.store.layout import DATA_PREFIX, object_name
+from sprawl.cloud.upload.builder import BuildLost, SegmentBuilder, WindowBuild
 from sprawl.cloud.upload.coordinator_client import (
     Assignment,
     CoordinatorClient,
@@ -20,6 +20,7 @@ from sprawl.cloud.upload.coordinator_client import (
     PermitRevoked,
     leader_changed,
 )
+from sprawl.cloud.upload.earlier_attempt import delete_surplus_parts, discard_surplus_objects
 from sprawl.errors import SprawlError, Unavailable
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -36,6 +37,7 @@ class UploadSteps:
         builder: SegmentBuilder,
         coordinator: CoordinatorClient,
     ) -> None:
+        self._local_log: Final = log
         self._disk: Final = log.disk
         self._log_store: Final = log.store
         self._session: Final = session
@@ -45,6 +47,8 @@ class UploadSteps:
         self._builds: dict[LocalWindow, WindowBuild] = {}
         # The windows of ``_builds`` whose manifest records a standalone node has committed.
         self._committed: Final[set[LocalWindow]] = set()
+        # The windows whose builds have waited for the retry of a failed step.
+        self._delayed: set[LocalWindow] = set()
         self._permit: HeldPermit | None = None
         # Each window's part of the permit, or None if this node has nothing to upload there.
         self._window_permits: dict[LocalWindow, HeldPermit | None] = {}
@@ -60,7 +64,7 @@ class UploadSteps:
         try:
             return await self._perform(step)
         except SprawlError:
-            self._is_bucket_responding = False
+            self._is_bucket_responding, self._delayed = False, set(self._builds)
             raise
 
     async def _perform(self, step: pipeline.UploadStep) -> plan.Result:
@@ -145,6 +149,7 @@ class UploadSteps:
             self._coordinator.require_valid(self._permit)
             build = await self._builder.build(window, permit, keep)
         builds[window] = build
+        self._delayed.discard(window)
         return build
 
     def _builds_of(self, windows: Sequence[LocalWindow]) -> list[WindowBuild]:
@@ -161,6 +166,7 @@ class UploadSteps:
             raise Unavailable(reason, retry_after_s=1)
         if self._coordinator.assignment is None:
             await self._recorder.begin_upload(keys)
+            await self._remove_earlier_attempts(self._builds_of(windows))
             return
         assert self._permit is not None, "a replica builds objects only under a permit"
         self._coordinator.require_valid(self._permit)
@@ -171,8 +177,23 @@ class UploadSteps:
                 raise leader_changed()
             self._announced_keys = announced
 
+    async def _remove_earlier_attempts(self, builds: Sequence[WindowBuild]) -> None:
+        recorder, keys = self._recorder, _keys_of(builds)
+        names = set(map(object_name, keys))
+        others = recorder.ownership.disposable.keys() - names
+        has_surplus = any(name.partition("-")[0] in names for name in others)
+        for build in builds:
+            if await delete_surplus_parts(self._local_log, build.records):
+                recorder.invalidate_segments()
+                has_surplus = True
+        if has_surplus:
+            await discard_surplus_objects(recorder, keys)
+
     async def _put(self, window: LocalWindow, built: BuiltObject) -> None:
-        self._builds_of([window])
+        (build,) = self._builds_of([window])
+        is_delayed = window in self._delayed and built.key.startswith(DATA_PREFIX)
+        if is_delayed and await asyncio.to_thread(self._builder.has_removed_rows, build):
+            raise BuildLost("messages were removed while the upload was delayed", retry_after_s=1)
         self._coordinator.require_valid(self._permit)
         self._uncommitted_keys.add(built.key)
         await self._builder.put(window, built)

@@ -34,7 +34,9 @@ Topics = list[tuple[int, str | None, list[tuple[int, int]]]]
 """Per topic: id, name (None if purged), and TTL history as (effective from in ns, seconds)."""
 
 _AbortedRanges = list[tuple[int, int, int, int]]
-_RevisionRequest = tuple[bytes, Topics, list[tuple[tuple[int, int], bytes]]]
+_Retention = tuple[list[tuple[int, int, int]], list[tuple[int, int]]]
+_Removals = list[tuple[int, int, int, int]]
+_RevisionRequest = tuple[bytes, Topics, list[tuple[tuple[int, int], bytes]], _Removals]
 
 
 def handlers() -> Mapping[str, Handler]:
@@ -65,6 +67,7 @@ class _BuildRequest(msgspec.Struct):
     keep: list[int]
     topics_bytes: int
     states_bytes: int
+    retention_bytes: int = 0
     aborted_bytes: int = 0
     transactions_bytes: int | None = None
     recovery_point_ns: int = 0
@@ -110,8 +113,9 @@ class SegmentBuildHandlers:
     def build(self, call: Call) -> Response:
         """Convert one sealed log window to Parquet segments, and discard the builds not in ``keep``.
 
-        The request body is the topics as JSON, their states, the aborted ranges, the entries for the
-        transaction index, and the log entries or, with ``has_file_ranges``, their ``StoredRanges``.
+        The request body is the start offsets and retention classes, the topics as JSON, their states,
+        the aborted ranges, the entries for the transaction index, and the log entries or, with
+        ``has_file_ranges``, their ``StoredRanges``.
         Ranges are MessagePack. The response has ``covers``, ``objects`` (key and size, in upload
         order) and ``manifests`` (their sizes). Its body is the concatenated manifests.
         """
@@ -119,6 +123,8 @@ class SegmentBuildHandlers:
         for window in set(self._builds).difference(request.keep):
             self._builds.pop(window, None)
         body = memoryview(call.body).toreadonly()
+        packed, body = body[: request.retention_bytes], body[request.retention_bytes :]
+        retention = msgspec.msgpack.decode(packed, type=_Retention) if packed else ([], [])
         states_end = request.topics_bytes + request.states_bytes
         topics = msgspec.json.decode(body[: request.topics_bytes], type=Topics)
         aborted_end = states_end + request.aborted_bytes
@@ -132,7 +138,7 @@ class SegmentBuildHandlers:
         def encode() -> tuple[Sequence[object], list[tuple[bytes, Slice]]]:
             entries = read_stored_ranges(stored) if stored else [rest]
             return build_segments(
-                entries, topics, request.covered, request.epoch, request.slots, aborted
+                entries, topics, request.covered, request.epoch, request.slots, aborted, *retention
             )
 
         size = sum(length for _, length in stored.ranges) if stored else len(rest)
@@ -183,25 +189,35 @@ class SegmentBuildHandlers:
         return Response({"is_equal": is_equal})
 
     def revise(self, call: Call) -> Response:
-        """Copy a segment to ``key`` without its obsolete rows, verify it and return its manifest.
+        """Copy a segment to ``key`` without some rows, verify it and return its manifest.
 
-        The body has the old manifest, its topics and the obsolete offsets. Nothing is uploaded or
-        returned if none of them can be removed, or if a slot's manifest would not fit one log entry.
+        The body has the old manifest, its topics, the obsolete offsets and the removals. If nothing
+        is uploaded, the response has only a ``reason``.
         """
-        encoded, topics, obsolete = msgspec.msgpack.decode(call.body, type=_RevisionRequest)
+        encoded, topics, obsolete, removals = msgspec.msgpack.decode(
+            call.body, type=_RevisionRequest
+        )
         prefix, key = (msgspec.convert(call.members[name], str) for name in ("prefix", "key"))
         old, store, deadline = (
             SegmentManifest(encoded),
             self._object_handlers.store,
             deadline_of(call, self._clock),
         )
-        manifest, data = old.rewrite(store.get(prefix + old.key, deadline), topics, obsolete, key)
+        has_live_rows = any(live for _, _, live, _ in old.usage(removals)[0])
+        data = store.get(prefix + old.key, deadline) if has_live_rows else b""
+        manifest, data = self._run_with_cpu_share(
+            SOME, len(data), partial(old.rewrite, data, topics, obsolete, key, removals)
+        )
         new = SegmentManifest(manifest)
         slot_bytes = max(sum(map(len, parts)) for _, parts in new.slots(MANIFEST_PART_BYTES))
-        if (obsolete and new.records == old.records) or slot_bytes > REVISION_SLOT_BYTES_MAX:
-            return Response()
+        if obsolete and new.records == old.records:
+            return Response({"reason": "its obsolete rows are already gone"})
+        if slot_bytes > REVISION_SLOT_BYTES_MAX:
+            return Response(
+                {"reason": f"a slot's manifest would exceed {REVISION_SLOT_BYTES_MAX} bytes"}
+            )
         store.put(prefix + key, data, deadline)
-        if store.get(prefix + key, deadline) != data:
+        if not store.has_content(prefix + key, data, deadline):
             raise ObjectDamaged(f"{key} differs from what was uploaded")
         return Response(body=manifest)
 

@@ -61,6 +61,8 @@ FEATURE_CONSISTENT_BACKUPS: Final = 10
 FEATURE_SHARED_TRANSACTIONS: Final = 10
 # A node that shuts down has the coordinator upload the metadata object.
 FEATURE_METADATA_FLUSH: Final = 10
+# Leaders report the removed rows of segments, and prepare for a full pass over the bucket.
+FEATURE_BUCKET_RECLAIM: Final = 10
 # The level that this version advertises. Version 0.2.0 advertises 8, and 0.3.0 advertises 9.
 SUPPORTED_FEATURE_LEVEL: Final = 10
 

@@ -403,6 +403,8 @@ class Tier(TypedDict):
     stored_bytes: Count
     capacity_bytes: Count
     limit_bytes: NotRequired[Count]
+    live_bytes: NotRequired[Count]
+    reclaimable_bytes: NotRequired[Count]
     oldest: Time | None
     newest: Time | None
     age_s: NotRequired[Count]

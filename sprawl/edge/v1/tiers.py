@@ -12,9 +12,10 @@ from sprawl.log.stats import DiskStats
 from sprawl.metrics.registry import gauge
 
 
-def get(call: Call) -> Response:
+async def get(call: Call) -> Response:
     """Return the usage, state and corrupt ranges of each enabled tier."""
     disk, cloud, view = call.broker.disk_tier, call.broker.cloud, call.view
+    reclaimable_bytes = 0 if cloud is None else await cloud.reclaimable_bytes()
     report = store_report(call.engine, disk, cloud, disk_bytes_max=view.disk_bytes_max)
     tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
     if disk is not None and report.disk is not None:
@@ -37,6 +38,7 @@ def get(call: Call) -> Response:
         )
     if cloud is not None and report.cloud is not None:
         cloud_stats = cloud.stats()
+        live_bytes = max(0, cloud_stats.stored_bytes - reclaimable_bytes)
         tiers.append(
             {"tier": "cloud"}
             | _tier(report.cloud)
@@ -50,6 +52,8 @@ def get(call: Call) -> Response:
                 "warning": NON_ATOMIC_FENCING if cloud_stats.is_fencing_atomic is False else None,
                 "last_error": cloud_stats.error or None,
                 "segments": cloud_stats.segments_count,
+                "live_bytes": live_bytes,
+                "reclaimable_bytes": cloud_stats.stored_bytes - live_bytes,
                 "waiting_windows": cloud_stats.waiting_windows,
                 "lag_s": round(cloud_stats.lag_s, 3),
                 "moved_windows": cloud_stats.moved_windows,

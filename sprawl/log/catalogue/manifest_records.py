@@ -1,7 +1,7 @@
 """Encode ``$sys.manifest`` records, and convert them to state records.
 
 A manifest part is the share of a segment's manifest that belongs to one slot. A build is the upload
-of one window, and a revision is the copy of a segment that key compaction writes.
+of one window, and a revision is a copy of a segment with fewer rows.
 
 | state | key | value |
 |---|---|---|

@@ -32,7 +32,7 @@ def build_cloud_tier(
     from sprawl.cloud.pressure.monitor import DiskPressure
     from sprawl.cloud.store.client import RemoteStore
     from sprawl.cloud.tier import CloudTier, Membership
-    from sprawl.cluster.control.commands import FEATURE_METADATA_FLUSH
+    from sprawl.cluster.control.commands import FEATURE_BUCKET_RECLAIM, FEATURE_METADATA_FLUSH
     from sprawl.log.tiering_source import TieringSource
 
     settings, view, directory = context.settings, context.view, context.directory
@@ -67,6 +67,7 @@ def build_cloud_tier(
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
             is_upgrading=lambda: view.cluster.is_upgrading,
+            can_reclaim=lambda: not view.cluster.members_below(FEATURE_BUCKET_RECLAIM),
             can_flush_metadata=lambda: (
                 has_quorum() and not view.cluster.members_below(FEATURE_METADATA_FLUSH)
             ),
@@ -76,6 +77,7 @@ def build_cloud_tier(
         local_bytes_max=settings.disk_max_size,
         run=disk.pool.run,
         locate=disk.reader.read_unverified,
+        compact_keys=partial(disk.compactor.compact, is_requested=True),
     )
     pressure = DiskPressure(cloud, engine, disk.maintenance.limit)
     disk.use_cloud(cloud.reads.read, pressure.make_room)

@@ -43,7 +43,7 @@ def read(node, topic, partition=0):
         page = ask(node, f"/v1/topics/{topic}/messages?partition={partition}&from={position}")
         assert not [gap for gap in page.get("gaps", ()) if gap["to"] - gap["from"] < 1 << 24]
         records += [
-            (m["offset"], m["key"], None if m.get("tombstone") else m["payload"])
+            (m["offset"], m.get("key"), None if m.get("tombstone") else m["payload"])
             for m in page["messages"]
         ]
         if page["up_to_date"]:

@@ -28,6 +28,17 @@ def test_empty_object_round_trip(store: Store) -> None:
     assert store.head(KEY, soon()).size_bytes == 0
 
 
+def test_a_clone_replaces_its_target_and_outlives_its_source(store: Store) -> None:
+    target = "cluster/_sprawl/trash/day=2026-01-02/part-0000"
+    for data in (b"one", b"other"):
+        store.put(KEY, data, soon())
+        store.clone(KEY, target, soon())
+    store.delete(KEY, soon())
+    with pytest.raises(ObjectNotFound):
+        store.clone(KEY, target, soon())
+    assert store.get(target, soon()) == b"other"
+
+
 def test_put_overwrites(store: Store) -> None:
     first = store.put(KEY, b"one", soon())
     second = store.put(KEY, b"other", soon())

@@ -9,7 +9,7 @@ use crate::batch::varint::{Reader, Small, VARINT_LEN_MAX};
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// The most offsets in a run, whose count is encoded as a 32-bit varint.
-const WIDTH_MAX: u64 = i32::MAX as u64;
+pub(super) const WIDTH_MAX: u64 = i32::MAX as u64;
 
 /// Records with consecutive offsets that expire in the same second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(super) struct Run {
     pub first: u64,
     /// Number of records in the run.
     pub records: u32,
-    /// Number of its offsets that are transaction markers or aborted records.
+    /// Number of its offsets that are transaction markers, or aborted or removed records.
     pub hidden: u32,
     /// Total log size of the batches whose last-expiring record is in this run.
     pub log_bytes: u64,
@@ -31,7 +31,7 @@ impl Run {
         self.first.saturating_add(self.width())
     }
 
-    fn width(&self) -> u64 {
+    pub fn width(&self) -> u64 {
         u64::from(self.records) + u64::from(self.hidden)
     }
 

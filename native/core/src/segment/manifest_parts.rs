@@ -65,7 +65,7 @@ impl RowRange {
     }
 }
 
-fn run_of(span: &PartitionRange) -> Run {
+pub(super) fn run_of(span: &PartitionRange) -> Run {
     let PartitionRange { first, count: records, log_bytes, last_expiry_ns: over_ns, .. } = *span;
     Run { first, records, hidden: span.omitted_count() as u32, log_bytes, over_ns }
 }

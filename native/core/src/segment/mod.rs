@@ -11,6 +11,7 @@ mod expiry_runs;
 mod manifest;
 mod manifest_parts;
 mod read;
+mod removal;
 mod schema;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ mod writer_properties;
 pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use manifest_parts::SlotParts;
 pub use read::{page, ColdPage};
+pub use removal::{GroupUsage, Removal, Removals};
 pub use write::rewrite::{rewrite, ObsoleteOffsets};
 pub use write::{build, build_replicated, Bounds, Segment, Segments, Topic, UploadContext};
 

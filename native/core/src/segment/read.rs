@@ -97,12 +97,13 @@ pub fn page(
     Ok(Some(ColdPage { records: encoder.records, envelopes: encoder.out, end }))
 }
 
-/// Returns the ranges from `offset` on in which every offset without a row is hidden.
-fn hidden_spans(manifest: &Manifest, range: &PartitionRange, offset: u64) -> Vec<Range<u64>> {
+/// Returns the ranges from `offset` on in which every offset without a row is hidden, and whether
+/// those were removed records.
+fn hidden_spans(manifest: &Manifest, range: &PartitionRange, offset: u64) -> Vec<(Range<u64>, bool)> {
     let index = manifest.find(range.topic_id, range.partition).filter(|_| range.omitted_count() > 0);
     let spans = index.into_iter().flat_map(|index| manifest.spans(index));
     let spans = spans.filter(|span| span.omitted_count() > 0 && span.last >= offset);
-    spans.map(|span| span.first..span.last + 1).collect()
+    spans.map(|span| (span.first..span.last + 1, span.count == 0 && span.log_bytes > 0)).collect()
 }
 
 fn parse_footer(manifest: &Manifest, footer: &[u8]) -> Result<ParquetMetaData, SegmentError> {
@@ -358,7 +359,7 @@ struct Encoder {
     records_max: usize,
     bytes_max: usize,
     /// The result of [`hidden_spans`].
-    hidden_spans: Vec<Range<u64>>,
+    hidden_spans: Vec<(Range<u64>, bool)>,
     /// The offset after the last row, or `None` before the first row of a seek by time.
     next: Option<u64>,
 }
@@ -383,10 +384,15 @@ impl Encoder {
     /// Writes placeholders for the hidden offsets between the last row and `end`.
     fn write_hidden_below(&mut self, end: u64) {
         let Some(next) = self.next.filter(|next| *next < end) else { return };
-        let spans = &self.hidden_spans[self.hidden_spans.partition_point(|span| span.end <= next)..];
-        for span in spans.iter().take_while(|span| span.start < end) {
+        let spans = &self.hidden_spans[self.hidden_spans.partition_point(|(span, _)| span.end <= next)..];
+        for (span, is_removed) in spans.iter().take_while(|(span, _)| span.start < end) {
             let offsets = span.start.max(next)..span.end.min(end);
-            write_placeholders((self.range.topic_id, self.range.partition), offsets, &mut self.out);
+            write_placeholders(
+                (self.range.topic_id, self.range.partition),
+                offsets,
+                *is_removed,
+                &mut self.out,
+            );
         }
     }
 

@@ -712,7 +712,7 @@ proptest! {
         let parts = Segments { covers: Vec::new(), segments: parts.collect() };
         let unchanged = |segment: &Segment| {
             let Segment { data, manifest } = segment;
-            rewrite(manifest, data.clone(), &topics(), &ObsoleteOffsets::new(), manifest.key.clone()).unwrap()
+            rewrite(manifest, data.clone(), &topics(), &ObsoleteOffsets::new(), &Removals::new(), manifest.key.clone()).unwrap()
         };
         let rewritten = Segments { covers: Vec::new(), segments: built.segments.iter().map(unchanged).collect() };
         let mut committed = records_of(&committed);

@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::{xxh3_64, Xxh3};
 use super::columns::{Rows, Shared};
 use super::expiry_runs::{self, Run};
 use super::manifest::{Cover, Group, Manifest, PartitionRange};
+use super::removal::{Removal, Removals};
 use super::schema::schema;
 use super::writer_properties::properties;
 use super::{SegmentError, VERSION};
@@ -32,6 +33,8 @@ use crate::log::{expiry_ns, given_ttl_s};
 
 const DAY_NS: i64 = 86_400 * 1_000_000_000;
 const FOOTER_TAIL_LEN: usize = 8;
+/// A retention class with fewer log bytes in a window is not worth its own object.
+const CLASS_BYTES_MIN: usize = 1024 * 1024;
 
 /// Metadata of a topic that has batches in the window.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +55,7 @@ impl Topic<'_> {
     }
 }
 
-/// The leader epoch, upload progress and aborted transactions for building a window.
+/// The leader epoch, upload progress, aborted transactions and retention for building a window.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UploadContext<'a> {
     /// The leader epoch, which makes object keys unique per leader. 0 if there was no earlier
@@ -65,9 +68,22 @@ pub struct UploadContext<'a> {
     /// Sorted and disjoint (topic id, partition, start, end) ranges. Transactional batches that end in
     /// them get no rows. All other transactional batches must be committed.
     pub aborted: &'a [(u64, u16, u64, u64)],
+    /// Each is (topic id, partition, start offset). Lower offsets get no rows.
+    pub start_offsets: &'a [(u64, u16, u64)],
+    /// Sorted (topic id, retention class). Each class gets its own files. The default class is 0.
+    pub classes: &'a [(u64, u8)],
 }
 
 impl UploadContext<'_> {
+    fn class_of(&self, topic_id: u64) -> u8 {
+        self.classes.binary_search_by_key(&topic_id, |(id, _)| *id).map_or(0, |at| self.classes[at].1)
+    }
+
+    fn removals(&self) -> Removals {
+        let removal = |start_offset| Removal { start_offset, expired_ns: 0 };
+        self.start_offsets.iter().map(|&(id, partition, offset)| ((id, partition), removal(offset))).collect()
+    }
+
     fn includes(&self, slot: u16) -> bool {
         self.slots.is_none_or(|slots| slots.binary_search(&slot).is_ok())
     }
@@ -124,15 +140,22 @@ pub struct Segment {
 pub struct Segments {
     /// Sequences of each slot that the input held, internal batches and left-out topics included.
     pub covers: Vec<Cover>,
-    /// In order of day, topic name, topic id, partition, offset; none when the input held no
-    /// client batch. A segment has no rows if all of its offsets are hidden.
+    /// In order of day, retention class, topic name, topic id, partition, offset; none when the input
+    /// held no client batch. A segment has no rows if all of its offsets are hidden.
     pub segments: Vec<Segment>,
 }
 
-/// One input batch: its sort key, followed by its byte range in the input.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Source {
+/// What all batches of a file have in common.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct FileKey {
     day: i64,
+    class: u8,
+}
+
+/// One input batch: its sort key, followed by its byte range in the input.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    file: FileKey,
     topic: u32,
     partition: u16,
     base: i64,
@@ -172,11 +195,13 @@ pub fn build_replicated(
     };
     let texts: Vec<_> = topics.iter().map(texts).collect();
     let capacity = sources.iter().map(|source| source.length).sum::<usize>().min(bounds.file_bytes);
-    let mut files = Files { texts: &texts, topics: &topics, bounds, capacity, done: Vec::new(), open: None };
+    let removals = &under.removals();
+    let mut files =
+        Files { texts: &texts, topics: &topics, removals, bounds, capacity, done: Vec::new(), open: None };
     let mut scratch = Vec::new();
     let mut rows = Rows::default();
     for source in &sources {
-        files.put(source, &log[source.at..source.at + source.length], &mut rows, &mut scratch)?;
+        files.put(source, &log[source.at..source.at + source.length], |_| true, &mut rows, &mut scratch)?;
     }
     files.finish(&mut rows)?;
     let count = files.done.len();
@@ -256,7 +281,8 @@ fn sources(
                     let day = envelope.append_ns.div_euclid(DAY_NS);
                     let (partition, base) = (envelope.partition, header.base_offset);
                     let is_hidden = under.is_hidden(&envelope, base as u64);
-                    sources.push(Source { day, topic, partition, base, at, length, is_hidden });
+                    let file = FileKey { day, class: under.class_of(envelope.topic_id) };
+                    sources.push(Source { file, topic, partition, base, at, length, is_hidden });
                 }
             }
             KIND_TOPICS | KIND_MANIFEST | KIND_SUBSCRIPTIONS => {}
@@ -264,8 +290,20 @@ fn sources(
         }
         at += length;
     }
+    merge_small_classes(&mut sources);
     sources.sort_unstable();
     Ok((sources, covers.into_values().collect()))
+}
+
+/// Moves the batches of small retention classes to class 0.
+fn merge_small_classes(sources: &mut [Source]) {
+    let mut sizes = [0; 1 << u8::BITS];
+    for source in &*sources {
+        sizes[usize::from(source.file.class)] += source.length;
+    }
+    for source in sources.iter_mut().filter(|it| sizes[usize::from(it.file.class)] < CLASS_BYTES_MIN) {
+        source.file.class = 0;
+    }
 }
 
 /// Returns the file name stem: an XXH3-128 of the covered sequences and the leader epoch.
@@ -300,8 +338,9 @@ fn day_text(ns: i64) -> String {
 
 struct Open {
     writer: SerializedFileWriter<Vec<u8>>,
-    day: i64,
+    key: FileKey,
     groups: Vec<Group>,
+    /// Until the file is closed, ranges and runs count removed records as rows.
     partitions: Vec<PartitionRange>,
     /// Expiry runs for each entry of `partitions`.
     expiry_runs: Vec<Vec<Run>>,
@@ -317,6 +356,8 @@ struct Open {
 struct Files<'a> {
     texts: &'a [(ByteArray, ByteArray)],
     topics: &'a [&'a Topic<'a>],
+    /// Only the start offsets apply.
+    removals: &'a Removals,
     bounds: &'a Bounds,
     /// The expected size of a file.
     capacity: usize,
@@ -325,10 +366,12 @@ struct Files<'a> {
 }
 
 impl Files<'_> {
+    /// Adds a batch. The offsets that `includes` rejects are missing from the file.
     fn put(
         &mut self,
         source: &Source,
         bytes: &[u8],
+        includes: impl Fn(u64) -> bool,
         rows: &mut Rows,
         scratch: &mut Vec<u8>,
     ) -> Result<(), SegmentError> {
@@ -340,7 +383,7 @@ impl Files<'_> {
         if source.is_hidden {
             let offsets = source.base as u64..source.base as u64 + u64::from(envelope.records_count);
             let expiry_ns = expiry_ns(None, topic.ttl_s(envelope.append_ns), envelope.append_ns);
-            let open = self.file_for(source.day, &envelope, rows)?;
+            let open = self.file_for(source.file, &envelope, rows)?;
             return open.take_hidden(&envelope, offsets, expiry_ns).map_err(|last| {
                 fault(format!("offset {} of partition {} follows {last}", source.base, envelope.partition))
             });
@@ -351,16 +394,26 @@ impl Files<'_> {
         let topic_ttl_s = given_ttl_s(&envelope, &bytes[ENVELOPE_LEN..], || topic.ttl_s(envelope.append_ns));
         let shared = Shared { topic: source.topic, envelope: &envelope, header: &header, topic_ttl_s };
         let (bounds, texts) = (self.bounds, self.texts);
-        let open = self.file_for(source.day, &envelope, rows)?;
-        for (index, record) in records.enumerate() {
+        let removal = self.removals.get(&(envelope.topic_id, envelope.partition));
+        let start_offset = removal.map_or(0, |removal| removal.start_offset);
+        let open = self.file_for(source.file, &envelope, rows)?;
+        let mut batch_bytes = bytes.len() as u64;
+        for record in records {
             let record = record.map_err(|error| fault(error.to_string()))?;
             let offset =
                 u64::try_from(record.offset).map_err(|_| fault(format!("offset {}", record.offset)))?;
-            let log_bytes = if index == 0 { bytes.len() as u64 } else { 0 };
+            if !includes(offset) {
+                continue;
+            }
+            let log_bytes = std::mem::take(&mut batch_bytes);
             let expiry_ns = expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
             open.take(&envelope, offset, log_bytes, expiry_ns).map_err(|last| {
                 fault(format!("offset {offset} of partition {} follows {last}", envelope.partition))
             })?;
+            if offset < start_offset {
+                continue;
+            }
+            open.row += 1;
             if rows.len() == 0 {
                 (open.first, open.newest_ns) = (offset, envelope.append_ns);
             }
@@ -377,22 +430,22 @@ impl Files<'_> {
         Ok(())
     }
 
-    /// Returns the file for a batch, after ending one that is of another day or has no room for its partition.
+    /// Returns the file for a batch, after ending one that has another key or no room for its partition.
     fn file_for(
         &mut self,
-        day: i64,
+        key: FileKey,
         envelope: &Envelope,
         rows: &mut Rows,
     ) -> Result<&mut Open, SegmentError> {
         let must_end = |open: &Open| {
             let is_new = open.last_range_of(envelope.topic_id, envelope.partition).is_none();
-            open.day != day || (is_new && open.partitions.len() >= self.bounds.partitions)
+            open.key != key || (is_new && open.partitions.len() >= self.bounds.partitions)
         };
         if self.open.as_ref().is_some_and(must_end) {
             self.finish(rows)?;
         }
         if self.open.is_none() {
-            self.open = Some(Open::new(day, self.capacity)?);
+            self.open = Some(Open::new(key, self.capacity)?);
         }
         Ok(self.open.as_mut().expect("opened above"))
     }
@@ -403,20 +456,21 @@ impl Files<'_> {
         if rows.len() > 0 {
             open.flush(rows, self.texts)?;
         }
+        open.hide_removed(self.removals);
         self.done.push(open.close()?);
         Ok(())
     }
 }
 
 impl Open {
-    fn new(day: i64, capacity: usize) -> Result<Self, SegmentError> {
+    fn new(key: FileKey, capacity: usize) -> Result<Self, SegmentError> {
         // Leave room for the footer, since growing the buffer can copy it.
         let data = Vec::with_capacity(capacity + capacity / 16);
         let writer = SerializedFileWriter::new(data, schema(), properties())?;
         let (groups, partitions, expiry_runs) = (Vec::new(), Vec::new(), Vec::new());
         Ok(Self {
             writer,
-            day,
+            key,
             groups,
             partitions,
             expiry_runs,
@@ -480,7 +534,7 @@ impl Open {
         Ok(())
     }
 
-    /// Adds a row to its partition's range. Fails like [`Open::extend_range`].
+    /// Adds a record to its partition's range. Fails like [`Open::extend_range`].
     fn take(&mut self, envelope: &Envelope, offset: u64, log_bytes: u64, expiry_ns: i64) -> Result<(), u64> {
         let range = self.extend_range(envelope, offset..offset + 1, expiry_ns)?;
         range.count += 1;
@@ -493,7 +547,6 @@ impl Open {
         // second.
         let over_ns = if expiry_ns == 0 { 0 } else { whole_second(expiry_ns.max(envelope.expiry_ns)) };
         self.record_expiry(Run { first: offset, records: 1, hidden: 0, log_bytes, over_ns });
-        self.row += 1;
         Ok(())
     }
 
@@ -525,6 +578,18 @@ impl Open {
             newest_ns: self.newest_ns,
         });
         Ok(())
+    }
+
+    /// Turns the records that got no row into hidden offsets.
+    fn hide_removed(&mut self, removals: &Removals) {
+        let mut end_row = self.row;
+        for (range, runs) in self.partitions.iter_mut().zip(&mut self.expiry_runs).rev() {
+            range.count = (end_row - range.row) as u32;
+            end_row = range.row;
+            if let Some(removal) = removals.get(&(range.topic_id, range.partition)) {
+                *runs = removal.apply(runs, range.count);
+            }
+        }
     }
 
     fn close(self) -> Result<Segment, SegmentError> {

@@ -59,7 +59,7 @@ def _table_rows(rows: Sequence[out.Row]) -> list[out.Row]:
     """Select the columns for the table format."""
     names = (
         "node", "tier", "state", "messages", "bytes", "stored_messages", "stored_bytes",
-        "oldest", "newest", "detail",
+        "live_bytes", "reclaimable_bytes", "oldest", "newest", "detail",
     )  # fmt: skip
     kept = [name for name in names if any(name in row for row in rows)]
     return [{name: row.get(name) for name in kept} for row in rows]

@@ -37,6 +37,8 @@ PROGRAMS: Final = {
     "spread-fast-step-down": _with_timers("fast-step-down", _SPREAD),
     # Compacts keys in small steps, and can crash between them.
     "compacting": ["-m", "tests.support.nodes.variants.compacting"],
+    # Empties the trash at once, and rewrites the bucket on request.
+    "reclaiming": ["-m", "tests.support.nodes.variants.reclaiming"],
     # The wall clock is a day ahead.
     "ahead": _patched(
         "import time; from sprawl.clock import SystemClock; "

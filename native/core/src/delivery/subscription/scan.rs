@@ -168,8 +168,18 @@ impl Scan<'_> {
         self.unwritten = self.unwritten.max(Unwritten::Delivered);
     }
 
-    /// Skips a page's offsets without records up to `to`. Hidden ones are not lost.
+    /// Skips a page's offsets without records up to `to`. Rows that were removed from a segment had expired.
     fn pass_in_page(&mut self, page: &Page, to: u64) {
+        for removed in page.removed().after(self.source.progress.next()).iter().take_while(|it| it.start < to)
+        {
+            self.pass_hidden_and_missing(page, removed.start.max(self.source.progress.next()));
+            self.pass_removed(removed.end.min(to));
+        }
+        self.pass_hidden_and_missing(page, to);
+    }
+
+    /// Skips a page's offsets up to `to`. Hidden ones are not lost.
+    fn pass_hidden_and_missing(&mut self, page: &Page, to: u64) {
         for missing in page.hidden().subtract_from(self.source.progress.next()..to) {
             self.source.progress.pass(missing.start);
             self.pass(missing.end, false);

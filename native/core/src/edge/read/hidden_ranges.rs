@@ -1,14 +1,20 @@
-//! The hidden offsets of a page: transaction markers and aborted records.
+//! The hidden offsets of a page: transaction markers, aborted records, and rows removed from a segment.
 //!
 //! A page from the bucket or from another node has a *placeholder* entry for each hidden range: an
 //! envelope with the control flag whose record count is the range's width, followed by only a base
 //! offset. A stored marker starts the same way. Placeholders are never written to the log.
+//! Those of removed rows have an expiry time.
 
 use crate::envelope::{Envelope, FLAG_CONTROL, FLAG_TRANSACTIONAL, KIND_BATCH};
 use std::ops::Range;
 
 /// Appends the placeholder entries for a range of a partition's offsets.
-pub fn write_placeholders((topic_id, partition): (u64, u16), mut offsets: Range<u64>, out: &mut Vec<u8>) {
+pub fn write_placeholders(
+    (topic_id, partition): (u64, u16),
+    mut offsets: Range<u64>,
+    is_removed: bool,
+    out: &mut Vec<u8>,
+) {
     while !offsets.is_empty() {
         let records_count = u32::try_from(offsets.end - offsets.start).unwrap_or(u32::MAX);
         let envelope = Envelope {
@@ -20,7 +26,7 @@ pub fn write_placeholders((topic_id, partition): (u64, u16), mut offsets: Range<
             sequence: 0,
             topic_id,
             append_ns: 0,
-            expiry_ns: 0,
+            expiry_ns: is_removed.into(),
             records_count,
         };
         envelope.write_into(&offsets.start.to_be_bytes(), out);

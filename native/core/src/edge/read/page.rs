@@ -58,6 +58,7 @@ pub struct Page {
     /// Offset ranges that are unreadable because of corruption.
     gaps: Vec<(u64, u64)>,
     hidden: HiddenRanges,
+    removed: HiddenRanges,
     /// Whether `stored` has a marker, as opposed to only placeholders.
     has_markers: bool,
     /// Whether [`Page::committed`] has filtered `entries`, which then differ from `stored`.
@@ -90,7 +91,7 @@ impl Page {
         mut gaps: Vec<(u64, u64)>,
     ) -> Result<Self, String> {
         let (mut entries, mut hidden, mut has_markers) = (Vec::new(), Vec::new(), false);
-        let mut inflated = Vec::new();
+        let (mut inflated, mut removed) = (Vec::new(), Vec::new());
         let (mut at, mut expanded_bytes) = (0, 0);
         while at < bytes.len() {
             let found = Envelope::check(&bytes[at..]).map_err(|error| error.to_string())?;
@@ -103,7 +104,11 @@ impl Page {
             }
             let stored = &bytes[at + ENVELOPE_LEN..at + length];
             if envelope.is_control() {
-                hidden.push(entry_offsets(&envelope, stored).ok_or("a marker without an offset")?);
+                let offsets = entry_offsets(&envelope, stored).ok_or("a marker without an offset")?;
+                if stored.len() < batch::HEADER_LEN && envelope.expiry_ns != 0 {
+                    removed.push(offsets.clone());
+                }
+                hidden.push(offsets);
                 has_markers |= stored.len() >= batch::HEADER_LEN;
                 at += length;
                 continue;
@@ -158,6 +163,7 @@ impl Page {
             entries,
             gaps,
             hidden: hidden.into(),
+            removed: removed.into(),
             has_markers,
             is_filtered: false,
             lsns: Arc::default(),
@@ -215,6 +221,7 @@ impl Page {
             hidden,
             is_filtered: true,
             lsns: self.lsns.clone(),
+            removed: self.removed.clone(),
             ..*self
         })
     }
@@ -228,7 +235,7 @@ impl Page {
         let mut out = Vec::with_capacity(self.stored.len());
         // The receiver may drop the last batches of a page, so the placeholders come first.
         for offsets in self.hidden.after(self.first) {
-            write_placeholders(self.partition_id(), offsets.clone(), &mut out);
+            write_placeholders(self.partition_id(), offsets.clone(), false, &mut out);
         }
         for entry in &self.entries {
             entry.envelope.write_into(&entry.bytes, &mut out);
@@ -246,6 +253,12 @@ impl Page {
     #[must_use]
     pub fn hidden(&self) -> &HiddenRanges {
         &self.hidden
+    }
+
+    /// Returns the hidden offsets that were readable until their rows were removed from a segment.
+    #[must_use]
+    pub fn removed(&self) -> &HiddenRanges {
+        &self.removed
     }
 
     /// Returns whether the page was read from stored entries that include a marker.

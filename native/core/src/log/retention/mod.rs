@@ -9,6 +9,7 @@ pub(super) mod compaction;
 pub(super) mod holds;
 pub(super) mod limits;
 pub(super) mod plan;
+mod segments;
 
 use super::partitions::cloud_range::CloudRange;
 use super::partitions::expiry_schedule::Expiring;

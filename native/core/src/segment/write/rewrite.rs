@@ -1,4 +1,4 @@
-//! Rewrites a segment without the rows that key compaction found obsolete.
+//! Rewrites a segment without its removed rows, or those that key compaction found obsolete.
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -6,37 +6,44 @@ use bytes::Bytes;
 use parquet::data_type::ByteArray;
 use sha2::{Digest, Sha256};
 
-use super::{expiry_runs, Bounds, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic};
-use crate::compaction::compact_entry;
+use super::{
+    expiry_runs, Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic,
+};
 use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::ids::topic_id_text;
 use crate::limits::SEGMENT_GROUP_BYTES;
-use crate::segment::{page, PartitionRange, Seek};
+use crate::segment::{page, PartitionRange, Removals, Seek};
 
 /// Ascending offsets by topic id and partition.
 pub type ObsoleteOffsets = HashMap<(u64, u16), Vec<u64>>;
 
-/// Returns the segment `data` under a new `key`, without the `obsolete` rows and those of purged
-/// topics. The result may have no rows.
+/// Returns the segment `data` under a new `key`, without the `obsolete` rows, the `removals` and the
+/// rows of purged topics. The result may have no rows. `data` is not read if `removals` selects every row.
 ///
 /// # Errors
-/// The file does not match its manifest `old`, or `topics` lacks one of its topics.
+/// The file does not match its manifest `old`, `topics` lacks one of its topics, or
+/// both `obsolete` and `removals` are given.
 pub fn rewrite(
     old: &Manifest,
     data: impl AsRef<[u8]> + Send + 'static,
     topics: &[Topic<'_>],
     obsolete: &ObsoleteOffsets,
+    removals: &Removals,
     key: String,
 ) -> Result<Segment, SegmentError> {
     let data = Bytes::from_owner(data);
-    if <[u8; 32]>::from(Sha256::digest(&data)) != old.sha256 {
+    if !obsolete.is_empty() && !removals.is_empty() {
+        return Err(SegmentError::new(format!("{} cannot lose obsolete and removed rows at once", old.key)));
+    }
+    let has_live_rows = old.usage(removals).0.iter().any(|group| group.live > 0);
+    if has_live_rows && <[u8; 32]>::from(Sha256::digest(&data)) != old.sha256 {
         return Err(SegmentError::new(format!("{} does not match the SHA-256 in its manifest", old.key)));
     }
     let mut topics: Vec<&Topic<'_>> = topics.iter().collect();
     topics.sort_by_key(|topic| (topic.name, topic.id));
     let ranks: HashMap<u64, u32> = topics.iter().map(|topic| topic.id).zip(0..).collect();
-    let ranked = old.partitions.iter().map(|range| Some((*ranks.get(&range.topic_id)?, range)));
+    let ranked = old.partitions.iter().zip(0..).map(|(range, at)| Some((*ranks.get(&range.topic_id)?, at)));
     let mut ranges = ranked
         .collect::<Option<Vec<_>>>()
         .ok_or_else(|| SegmentError::new(format!("a topic of {} is not named", old.key)))?;
@@ -51,36 +58,42 @@ pub fn rewrite(
     let mut files = Files {
         texts: &texts,
         topics: &topics,
+        removals: &Removals::new(),
         bounds: &bounds,
         capacity: data.len(),
         done: Vec::new(),
-        open: Some(Open::new(0, data.len())?),
+        open: Some(Open::new(FileKey::default(), data.len())?),
     };
     let (mut rows, mut scratch) = (Rows::default(), Vec::new());
-    for (topic, range) in ranges {
-        let source =
-            Source { day: 0, topic, partition: range.partition, base: 0, at: 0, length: 0, is_hidden: false };
-        let offsets = obsolete.get(&(range.topic_id, range.partition)).map_or(&[][..], Vec::as_slice);
-        let hidden_tail = for_each_entry(old, &data, range, |entry| {
-            let compacted =
-                compact_entry(entry, |_, record| offsets.binary_search(&(record.offset as u64)).is_ok());
-            match compacted.map_err(|problem| SegmentError::new(problem.detail))?.as_deref() {
-                Some([]) => Ok(()),
-                compacted => files.put(&source, compacted.unwrap_or(entry), &mut rows, &mut scratch),
-            }
-        })?;
-        // Compaction explains any hole, but the last offset may define the partition's end. That is not the
-        // case if all rows were superseded.
+    for (topic, index) in ranges {
+        let range: &PartitionRange = &old.partitions[index];
+        let (id, source) = ((range.topic_id, range.partition), Source { topic, ..Source::default() });
+        let offsets = obsolete.get(&id).map_or(&[][..], Vec::as_slice);
+        let removal = removals.get(&id).copied().unwrap_or_default();
+        let runs = old.runs(index).into_iter().filter(|run| run.records > 0);
+        let live: Vec<_> = runs.map(|run| removal.live_offsets(&run)).filter(|it| !it.is_empty()).collect();
+        let includes = |offset: u64| {
+            live.get(live.partition_point(|it| it.end <= offset)).is_some_and(|it| it.start <= offset)
+                && offsets.binary_search(&offset).is_err()
+        };
+        let put = |entry: &[u8]| files.put(&source, entry, includes, &mut rows, &mut scratch);
+        let hidden_tail = if live.is_empty() { None } else { for_each_entry(old, &data, range, put)? };
         let open = files.open.as_mut().expect("the file has no size limit");
-        let is_needed = range.count == 0 || open.last_range_of(range.topic_id, range.partition).is_some();
-        if let Some((envelope, offsets)) = hidden_tail.filter(|_| is_needed) {
+        if open.last_range_of(range.topic_id, range.partition).is_none() {
+            // A partition keeps its offset range, unless all of its rows were superseded.
+            if offsets.is_empty() || range.count == 0 {
+                open.partitions.push(PartitionRange { row: open.row, count: 0, ..*range });
+                open.expiry_runs.push(Vec::new());
+            }
+        } else if let Some((envelope, offsets)) = hidden_tail {
+            // Compaction explains any hole, but the last offset may define the partition's end.
             let envelope = Envelope { slot: range.slot, append_ns: range.newest_ns, ..envelope };
             open.take_hidden(&envelope, offsets, range.last_expiry_ns).expect("they follow the last row");
         }
     }
     files.finish(&mut rows)?;
     let Segment { data, mut manifest } = files.done.pop().expect("one file was open");
-    keep_log_sizes(old, &mut manifest);
+    keep_log_sizes(old, removals, &mut manifest);
     let Manifest { oldest_ns, newest_ns, part, parts, .. } = *old;
     Ok(Segment {
         data,
@@ -124,17 +137,24 @@ fn for_each_entry(
 }
 
 /// Carries over the log sizes, on which retention depends. Decoded batches are uncompressed, so
-/// their own sizes would be too high.
-fn keep_log_sizes(old: &Manifest, new: &mut Manifest) {
+/// their own sizes would be too high. Unless compaction has changed a partition, it also keeps its hidden
+/// offsets.
+fn keep_log_sizes(old: &Manifest, removals: &Removals, new: &mut Manifest) {
     for (range, encoded) in new.partitions.iter_mut().zip(&mut new.expiry_runs) {
         let at = old.find(range.topic_id, range.partition).expect("no partition was added");
         let before = old.partitions[at];
+        if let Some(removal) = removals.get(&(range.topic_id, range.partition)) {
+            *range = PartitionRange { row: range.row, count: range.count, ..before };
+            *encoded = expiry_runs::encode(&removal.apply(&old.runs(at), range.count));
+            continue;
+        }
         if before.count == range.count {
             *range = PartitionRange { row: range.row, ..before };
             encoded.clone_from(&old.expiry_runs[at]);
             continue;
         }
-        let record_bytes = (before.log_bytes / u64::from(before.count)).max(1);
+        let log_bytes: u64 = old.runs(at).iter().filter(|run| run.records > 0).map(|run| run.log_bytes).sum();
+        let record_bytes = (log_bytes / u64::from(before.count)).max(1);
         let mut runs = expiry_runs::decode(encoded, range.first).expect("the runs were just encoded");
         for run in &mut runs {
             run.log_bytes = record_bytes * u64::from(run.records);

@@ -1,0 +1,83 @@
+"""Prepare a leader's slots for a full pass: finish its running uploads, and compact its keys."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from sprawl.cloud.cleanup.progress import PassProgress
+from sprawl.cloud.plan.interfaces import LocalLog
+from sprawl.cloud.plan.planner import UploadPlanner
+from sprawl.errors import SprawlError, Unavailable
+
+_POLL_S: Final = 0.25
+_RETRY_S: Final = 1.0
+
+
+class Preparation:
+    """Runs on every leader. ``flush`` schedules the whole local log for upload."""
+
+    def __init__(
+        self,
+        log: LocalLog,
+        planner: UploadPlanner,
+        *,
+        flush: Callable[[], Awaitable[None]],
+        compact_keys: Callable[[], Awaitable[None]] | None,
+        is_writable: Callable[[], bool],
+    ) -> None:
+        self._local_log: Final = log
+        self._planner: Final = planner
+        self._flush: Final = flush
+        self._compact_keys: Final = compact_keys
+        self._is_writable: Final = is_writable
+        self._requested: Final = asyncio.Event()
+        self._requested_id = self._prepared_id = self._error = ""
+
+    def request(self, pass_id: str) -> PassProgress:
+        """Start preparing for a pass unless that has begun, and return the progress."""
+        if pass_id != self._requested_id:
+            self._requested_id = pass_id
+            self._requested.set()
+        return PassProgress(is_done=pass_id == self._prepared_id, error=self._error)
+
+    async def run(self) -> None:
+        """Serve requests until cancelled."""
+        while True:
+            await self._requested.wait()
+            self._requested.clear()
+            pass_id = self._requested_id
+            try:
+                await self._prepare()
+            except SprawlError as error:
+                self._error = error.detail
+                await asyncio.sleep(_RETRY_S)
+                self._requested.set()
+            else:
+                self._prepared_id, self._error = pass_id, ""
+
+    async def _prepare(self) -> None:
+        engine, windows, planner = self._local_log.engine, self._local_log.windows, self._planner
+        # A build from before the request may have rows that were removed since.
+        evicted_lsn = engine.tail_lsn()
+        while planner.is_uploading and planner.covered_lsn < evicted_lsn:
+            await self._wait("waiting for running uploads")
+        if self._compact_keys is None or not self._leads_compacted_partition():
+            return
+        # A record is removed only once its successor is in the bucket and has left the disk.
+        end_lsn = engine.head_lsn()
+        await self._flush()
+        while any(one.records and one.first_lsn < end_lsn for one in windows.all):
+            await self._wait("waiting for the log to move to the bucket before key compaction")
+        if self._local_log.catalogue.segments_count and not self._is_writable():
+            raise Unavailable("a leader may not write to the bucket yet", retry_after_s=1)
+        await self._compact_keys()
+
+    def _leads_compacted_partition(self) -> bool:
+        engine = self._local_log.engine
+        slots = {one.slots[0] for one in engine.compacted_partitions(self._local_log.now_ns())}
+        return not slots.isdisjoint(engine.led_slots())
+
+    async def _wait(self, reason: str) -> None:
+        self._error = self._planner.error or reason
+        await asyncio.sleep(_POLL_S)
+        self._error = ""
