@@ -16,6 +16,7 @@ from sprawl.backup.client import BackupClient
 from sprawl.backup.download import SlotDownload
 from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import Started
+from sprawl.backup.segment_trim import SegmentTrimmer
 from sprawl.clock import Clock, rfc3339
 from sprawl.cloud.store.layout import (
     build_name,
@@ -133,6 +134,9 @@ class _Backup:
         for key, expected in log.segments.items():
             if files.get(OBJECTS_PREFIX + key) != expected:
                 self._report_corruption(f"cloud object {key} is missing or corrupt")
+        # The release that wrote the data must be able to restore it, and older ones cannot pause.
+        if log.segments and started.can_pause:
+            files |= self._trim_segments(log.segments, files)
         return Manifest(
             format=log.format,
             origin=started.origin,
@@ -183,6 +187,22 @@ class _Backup:
                 files.append(OBJECTS_PREFIX + key)
                 archive.write_file(self._folder / files[-1], self._download_object(key))
         return files
+
+    def _trim_segments(
+        self, segments: dict[str, archive.Digest], files: dict[str, archive.Digest]
+    ) -> dict[str, archive.Digest]:
+        """Remove purged rows from the intact segments. Return the digests of the changed files."""
+        total_bytes = sum(digest.size_bytes for digest in segments.values())
+        self._progress.start("Removing purged messages", total_bytes)
+        trimmer, changed = SegmentTrimmer(self._folder), []
+        for key, digest in segments.items():
+            try:
+                if files.get(OBJECTS_PREFIX + key) == digest:
+                    changed += trimmer.trim(key)
+            except (FileNotFoundError, LogDamaged):
+                self._report_corruption(f"cloud object {manifest_key(key)} is missing or corrupt")
+            self._progress.advance(digest.size_bytes)
+        return self._compute_file_digests([*changed, *trimmer.finish()]) if changed else {}
 
     def _download_object(self, key: str) -> Iterator[bytes]:
         for chunk in self._client.read_object(key):

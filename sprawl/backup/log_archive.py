@@ -50,7 +50,7 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
 
     Return False if the backup may contain only a part of a committed transaction.
     """
-    states = _read_states(backup / STATES_FILE)
+    states = read_states(backup / STATES_FILE)
     while page := dict(islice(states, STATES_PUT_MAX)):
         store.environment.grow_map_if_needed()
         store.state.put(page)
@@ -75,7 +75,8 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
     return is_consistent or not any(store.state.names(TRANSACTION_STATE))
 
 
-def _read_states(file: Path) -> Iterator[tuple[bytes, bytes]]:
+def read_states(file: Path) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the state records in a file. Raises ObjectDamaged."""
     remaining_bytes = file.stat().st_size
     with file.open("rb") as stream:
         while remaining_bytes:

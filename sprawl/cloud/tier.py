@@ -264,7 +264,7 @@ class CloudTier:
             Preparation(
                 log,
                 self._planner,
-                flush=self.flush,
+                flush=self._release_log,
                 compact_keys=compact_keys,
                 is_writable=self._owns_bucket,
             ),
@@ -467,6 +467,12 @@ class CloudTier:
             self.fencing.run(),
             self._probe_bucket(),
         )
+
+    async def _release_log(self) -> None:
+        """Schedule the local log for upload and deletion, even if a replica that is down lacks it."""
+        await self.flush()
+        for newest in self._windows.all[-1:]:
+            self.release_windows(newest.end_lsn)
 
     async def _probe_bucket(self) -> None:
         """Detect an outage even while there is nothing to upload or read."""

@@ -8,6 +8,8 @@ from pathlib import Path
 import httpx
 import pytest
 
+from sprawl.cloud.tools.verify import verify
+from tests.cluster.backup_workload import bucket_options
 from tests.support.api.backups import (
     create_backup,
     create_backup_with_hook,
@@ -17,7 +19,18 @@ from tests.support.api.backups import (
 )
 from tests.support.api.calls import ask, call, payloads, store
 from tests.support.api.compaction import start, write
-from tests.support.api.erasure import PURGED, REMOVED, Removals, labels_in, marker, tier_compact
+from tests.support.api.erasure import (
+    MARKER,
+    PURGED,
+    REMOVED,
+    Removals,
+    labels_in,
+    marker,
+    messages,
+    tier_compact,
+)
+from tests.support.cloud.compacted_topic import upload
+from tests.support.cloud.payloads import open_bucket, stored_payloads
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.polling import until
@@ -200,11 +213,49 @@ def test_backup_omits_purged_messages(nodes, tmp_path, size):
     workload.check(restored)
 
 
-@pytest.mark.no_failover
-@pytest.mark.parametrize("size", SIZES)
-def test_removed_messages_leave_the_disks_and_the_bucket(nodes, tmp_path, size):
-    cluster = start_cluster(nodes, size, **settings_of(tmp_path / "objects"))
+def labels_in_bucket(settings):
+    found = stored_payloads(open_bucket(settings), "data/")
+    return {label.decode() for label in MARKER.findall(b"".join(found))}
+
+
+@pytest.mark.long
+@pytest.mark.needs("duckdb")
+@pytest.mark.parametrize(("size", "down_count"), [(1, 0), (4, 0), (4, 1)])
+def test_removed_messages_leave_the_disks_and_the_bucket(nodes, tmp_path, size, down_count):
+    settings = settings_of(tmp_path / "objects")
+    cluster = start_cluster(nodes, size, **settings)
     workload = Removals(cluster[0])
+    upload(*cluster)
+    assert labels_in_bucket(settings) > PURGED
+    if down_count:
+        cluster.pop().stop()
+    store(cluster[0], "other", marker("live"))
+    store(cluster[0], "purged", marker("purged"))
     workload.remove(cluster[0])
-    tier_compact(cluster[-1])
+    assert "purged" in labels_on(*cluster)
+    assert (
+        tier_compact(cluster[-1], status=down_count)["bucket"]["status"] == "compaction_completed"
+    )
     assert labels_on(*cluster) <= {"live"}
+    assert labels_in_bucket(settings) == {"live"}
+    workload.check(cluster[0])
+
+
+@pytest.mark.long
+@pytest.mark.needs("duckdb")
+@pytest.mark.no_failover
+@pytest.mark.parametrize("size", [1, 4])
+def test_backup_omits_purged_rows_of_segments(nodes, tmp_path, size):
+    source, target = settings_of(tmp_path / "objects"), settings_of(tmp_path / "restored-objects")
+    cluster = start_cluster(nodes, size, **source)
+    workload = Removals(cluster[0])
+    upload(*cluster)
+    workload.remove(cluster[0])
+    create_backup(cluster[0], tmp_path / "backup")
+    restored = nodes.make("restored", **target)
+    restore_and_start(restored, tmp_path / "backup", *bucket_options(tmp_path / "restored-objects"))
+    assert labels_in_bucket(target) & (PURGED | {"live"}) == {"live"}
+    verify(open_bucket(target), lambda key, why: pytest.fail(f"{key}: {why}"))
+    assert messages(restored, "prefix", 0) == workload.live["prefix", 0]
+    tier_compact(restored)
+    workload.check(restored)

@@ -37,7 +37,7 @@ from sprawl.log.store.state_store import (
 from sprawl.model import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 
 TOPIC_STATE: Final = b"topic:"
-_START_OFFSET_STATE: Final = b"low:"
+START_OFFSET_STATE: Final = b"low:"
 _SLOT_SEQUENCE_STATE: Final = b"slot:"
 SUBSCRIPTION_STATE: Final = b"sub:"
 _METADATA_VERSION: Final = b"sub:w"
@@ -76,8 +76,8 @@ def restore_metadata(engine: Engine, store: StateStore) -> None:
 
 def restore_offsets_and_sequences(engine: Engine, store: StateStore) -> None:
     """Load log start offsets and slot sequences. Call after all topics are restored."""
-    for name, value in store.items(_START_OFFSET_STATE):
-        topic_id, partition = _PARTITION_KEY.unpack(name[len(_START_OFFSET_STATE) :])
+    for name, value in store.items(START_OFFSET_STATE):
+        topic_id, partition = _PARTITION_KEY.unpack(name[len(START_OFFSET_STATE) :])
         engine.recovery.restore_start_offset(topic_id, partition, decode_counter(name, value))
     for last in last_deleted_sequences(store):
         engine.recovery.restore_sequence(*last)
@@ -209,7 +209,7 @@ def without_largest_pages(records: Mapping[bytes, bytes], bytes_max: int) -> dic
 def start_offset_states(offsets: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
     """Encode (topic id, partition, log start offset) tuples as state records."""
     return {
-        _START_OFFSET_STATE + _PARTITION_KEY.pack(topic_id, partition): encode_counter(offset)
+        START_OFFSET_STATE + _PARTITION_KEY.pack(topic_id, partition): encode_counter(offset)
         for topic_id, partition, offset in offsets
         if topic_id
     }
@@ -315,7 +315,7 @@ def imported_dedup_states(values: Iterable[bytes], now_ns: int) -> dict[bytes, b
 def states_of_topic(store: StateStore, topic_id: int) -> list[bytes]:
     """Return the state keys to delete when a topic is purged."""
     key = _U64_KEY_STRUCT.pack(topic_id)
-    return [TOPIC_STATE + key, *(name for name, _ in store.items(_START_OFFSET_STATE + key))]
+    return [TOPIC_STATE + key, *(name for name, _ in store.items(START_OFFSET_STATE + key))]
 
 
 def states_of_windows(
@@ -353,12 +353,12 @@ def internal_offset_states(store: LogStore, window: Window) -> dict[bytes, bytes
     Higher stored offsets are kept: a later window may have been cleaned before this one is deleted.
     """
     # Ids are big-endian, so internal topic ids differ only in their last byte.
-    prefix = _START_OFFSET_STATE + bytes(_U64_KEY_STRUCT.size - 1)
+    prefix = START_OFFSET_STATE + bytes(_U64_KEY_STRUCT.size - 1)
     newest = {name: decode_counter(name, value) for name, value in store.state.items(prefix)}
     states: dict[bytes, bytes] = {}
     for value in store.index.values(window.first_lsn, Section.PARTITIONS):
         for last in last_entries(value):
-            name = _START_OFFSET_STATE + _PARTITION_KEY.pack(*last.partition_id)
+            name = START_OFFSET_STATE + _PARTITION_KEY.pack(*last.partition_id)
             if last.topic_id <= INTERNAL_ID_MAX and last.end > newest.get(name, 0):
                 newest[name] = last.end
                 states[name] = encode_counter(last.end)

@@ -169,6 +169,7 @@ def _wire_components(
             blocking,
             find_checkpointed_key,
             partial(_new_compaction, disk, cloud) if disk and settings.has_disk else None,
+            None if cloud is None else cloud.reclaimer.request_full_pass,
         ),
         peers=cluster,
         partitions=partitions,
