@@ -1281,6 +1281,12 @@ class Engine:
     ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
         """Return topic metadata for ``build_segments``. Unknown or purged topics have no name."""
 
+    def segment_retention(self, topic_id: int) -> tuple[int, list[int]] | None:
+        """Return a topic's retention class, and the offset below which each partition is removed.
+
+        Topics with similar retention have the same class. Return None for an unknown topic.
+        """
+
     @property
     def snapshots(self) -> SlotSnapshots:
         """The slot snapshot operations of the log."""
@@ -1423,6 +1429,14 @@ class Engine:
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Return whether offset ``end`` is past the start offset of a known partition."""
+
+    def erasable_records(
+        self, value: _Buffer, ttl_index: TtlIndex, start: int
+    ) -> tuple[list[tuple[int, int, list[tuple[int, int]]]], int | None]:
+        """List an index value's retained batches that have removed records, and the next ``start``.
+
+        Each is (its number in the value, the log start offset, its expired offset ranges).
+        """
 
     def may_have_compacted(self, topic_id: int) -> bool:
         """Return whether compaction may have removed records from a topic."""
@@ -2756,6 +2770,8 @@ def build_segments(
     epoch: int = 0,
     slots: Sequence[int] | None = None,
     aborted: Sequence[tuple[int, int, int, int]] = ...,
+    start_offsets: Sequence[tuple[int, int, int]] = ...,
+    classes: Sequence[tuple[int, int]] = ...,
 ) -> tuple[list[_Cover], list[tuple[bytes, Slice]]]:
     """Convert a window to Parquet and return its coverage and (manifest, file) pairs.
 
@@ -2764,7 +2780,9 @@ def build_segments(
     slot, up to which data is omitted. Coverage is (slot, highest epoch, first sequence, last
     sequence), inclusive, and applies once all segments are durable. With ``slots``, the entries of
     other slots are verified and omitted. Markers get no rows, nor do the transactional batches in
-    ``aborted``, which comes from ``Engine.aborted_batches``.
+    ``aborted``, which comes from ``Engine.aborted_batches``, nor the records below
+    ``start_offsets`` (topic id, partition, offset). ``classes`` has (topic id, retention class); a
+    class with at least 1 MiB gets its own files.
 
     The output is deterministic, and keys depend on the leader ``epoch`` (0 if there was no earlier
     leader). Releases the GIL from 64 KiB. Raises LogDamaged for a corrupt envelope, an unlisted
@@ -2803,10 +2821,21 @@ class SegmentManifest:
         topics: Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]],
         obsolete: Sequence[tuple[tuple[int, int], bytes]],
         key: str,
+        removals: Sequence[tuple[int, int, int, int]] = ...,
     ) -> tuple[bytes, bytes]:
         """Return the manifest and file of the segment ``data`` without its ``obsolete`` rows.
 
-        ``obsolete`` has results of ``KeyIndex.obsolete_offsets`` by partition. Raises LogDamaged.
+        ``obsolete`` has results of ``KeyIndex.obsolete_offsets`` by partition. Pass either that or
+        ``removals`` (see ``usage``). ``data`` is not read if no row is live. Raises LogDamaged.
+        """
+
+    def usage(
+        self, removals: Sequence[tuple[int, int, int, int]]
+    ) -> tuple[list[tuple[int, int, int, int]], list[tuple[int, int, int, int]]]:
+        """Return the usage of each row group, and those ``removals`` that select a row.
+
+        A removal is (topic id, partition, start offset, time by which removed rows have expired).
+        A usage is (ordinal, size in the file, log bytes of live rows, log bytes of removed rows).
         """
 
     def spans(self, topic_id: int, partition: int) -> list[CloudSpan]:
@@ -3026,11 +3055,38 @@ class KafkaOffsetSearch:
     def feed(self, page: Page) -> None:
         """Supply that page."""
 
-def batch_ranges(values: Sequence[_Buffer], slots: bytes, length_max: int) -> list[tuple[int, int]]:
+def erase_entry(
+    entry: bytes, start_offset: int, expired: Sequence[tuple[int, int]]
+) -> bytes | None:
+    """Erase a log entry's records below ``start_offset`` and in the ``expired`` offset ranges.
+
+    Return None if it has none. A compressed entry may grow. Raises LogDamaged.
+    """
+
+@final
+class StartOffsets:
+    """A copy of each partition's first readable offset."""
+
+    def __new__(cls, engine: Engine) -> StartOffsets: ...
+    def get(self, topic_id: int, partition: int) -> int | None:
+        """Return a partition's start offset, or None if the partition did not exist."""
+
+    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
+        """Return whether the record before offset ``end`` is retained."""
+
+    def omits_records(self, value: _Buffer) -> bool:
+        """Return whether a value of a partition index lists records below a start offset."""
+
+    def trim(self, entries: bytes) -> bytes | None:
+        """Remove the records below a start offset from log entries. Return None if there are none."""
+
+def batch_ranges(
+    values: Sequence[_Buffer], slots: bytes, length_max: int, starts: StartOffsets | None = None
+) -> list[tuple[int, int]]:
     """List the runs of client batches of the ``slots`` bitmap in a window's partition index.
 
     Each is (window-relative LSN, bytes), in log order. Only a single entry exceeds ``length_max``.
-    Raises LogDamaged.
+    Batches below ``starts`` are omitted. Raises LogDamaged.
     """
 
 def are_entries_intact(data: _Buffer) -> bool:

@@ -23,7 +23,10 @@ from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.cleanup.compaction import SegmentRewriter
 from sprawl.cloud.cleanup.janitor import Janitor
+from sprawl.cloud.cleanup.preparation import Preparation
+from sprawl.cloud.cleanup.reclaimer import Reclaimer
 from sprawl.cloud.cleanup.revisions import Revisions
+from sprawl.cloud.cleanup.usage_meter import UsageMeter
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.metadata import METADATA_KEY
 from sprawl.cloud.commit.metadata_writer import MetadataWriter
@@ -85,6 +88,8 @@ class Membership:
     """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
     is_upgrading: Callable[[], bool] = lambda: False
     """Returns whether a member runs an older release."""
+    can_reclaim: Callable[[], bool] = lambda: True
+    """Returns whether all members support the passes of ``Reclaimer``."""
     can_flush_metadata: Callable[[], bool] = lambda: False
     """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
 
@@ -107,6 +112,7 @@ class CloudTier:
         local_bytes_max: int,
         run: RunInPool,
         locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
+        compact_keys: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         engine, disk, catalogue, peers = log.engine, log.disk, log.catalogue, membership.peers
         self.place: Final[StoreLocation] = remote.place
@@ -230,9 +236,7 @@ class CloudTier:
             deferred=self._deferred_slots,
             coordinator=self._coordinator_client,
         )
-        self.revisions: Final = Revisions(
-            self.recorder, engine, owner_epoch=self._epoch_if_may_write, now_ns=log.now_ns
-        )
+        self.revisions: Final = Revisions(log, self.recorder, owner_epoch=self._epoch_if_may_write)
         self.janitor: Final = Janitor(
             log, self.recorder, on_stray_revision=self.revisions.invalidate
         )
@@ -274,6 +278,20 @@ class CloudTier:
         self.rewriter: Final = SegmentRewriter(
             engine, catalogue, self.revisions, run, peers=peers, is_writable=self._owns_bucket
         )
+        self.reclaimer: Final = Reclaimer(
+            self.recorder,
+            self.revisions,
+            Preparation(
+                log,
+                self._planner,
+                flush=self._release_log,
+                compact_keys=compact_keys,
+                is_writable=self._owns_bucket,
+            ),
+            peers=peers,
+            is_supported=membership.can_reclaim,
+        )
+        self._usage_meter: Final = UsageMeter(log)
 
     async def open(self) -> None:
         """Connect to the bucket. Raises StoreRefused or StartError if the node must not start."""
@@ -281,7 +299,9 @@ class CloudTier:
 
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
-        await asyncio.gather(self._run_after_bucket_agreed(), self.outage.run())
+        await asyncio.gather(
+            self._run_after_bucket_agreed(), self.outage.run(), self.reclaimer.run()
+        )
 
     async def prepare_shutdown(self) -> None:
         """On a replica, wait a few seconds at most until the metadata object is up to date.
@@ -316,6 +336,7 @@ class CloudTier:
         """Stop the metadata writer, pending reads and the worker process."""
         await self._metadata_writer.stop()
         self.slots.stop()
+        self._usage_meter.stop()
         await self.reads.stop()
         await self._worker.stop()
 
@@ -390,6 +411,12 @@ class CloudTier:
             last = next((one for one in windows if one.end_lsn >= until_lsn), windows[-1])
             self.early_uploader.request(last.end_lsn)
 
+    def release_windows(self, end_lsn: int) -> str:
+        """Upload and drop the windows below ``end_lsn`` now. Return why uploads fail, or ""."""
+        self._window_tracker.reclaim(end_lsn)
+        self.early_uploader.request(end_lsn)
+        return self.fault()[1]
+
     async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Read the local log entry at an offset for a peer. Empty if it is deleted or corrupt."""
         return await self._disk.read_entry(topic_id, partition, offset)
@@ -432,6 +459,10 @@ class CloudTier:
             corrupt_count=self.reads.corrupt_count,
         )
 
+    async def reclaimable_bytes(self) -> int:
+        """Estimate the bytes of removed messages in the segments of this node's slots."""
+        return await self._usage_meter.reclaimable_bytes()
+
     def fault(self) -> tuple[str, str]:
         """Return ``fenced``, ``unreachable``, ``failing`` or ``blocked`` and the cause, or empty strings."""
         if reason := self._ownership.fence_reason:
@@ -463,6 +494,12 @@ class CloudTier:
             self.fencing.run(),
             self._probe_bucket(),
         )
+
+    async def _release_log(self) -> None:
+        """Schedule the local log for upload and deletion, even if a replica that is down lacks it."""
+        await self.flush()
+        for newest in self._windows.all[-1:]:
+            self.release_windows(newest.end_lsn)
 
     async def _probe_bucket(self) -> None:
         """Detect an outage even while there is nothing to upload or read."""
@@ -522,7 +559,7 @@ class CloudTier:
 
         A replica applies a replacement only when it seals a window.
         """
-        if not self._disk.is_replica or not self._engine.compacted_partitions(self._now_ns()):
+        if not self._disk.is_replica:
             return
         try:
             await asyncio.wait_for(self._disk.seal_until_now(), CLOUD_MANIFEST_APPLY_S)

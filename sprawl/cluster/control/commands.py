@@ -55,6 +55,8 @@ FEATURE_EXTRA_HEADERS: Final = 9
 FEATURE_ENVELOPE_FLAGS: Final = 9
 # Progress pages, and the subscription options that 0.3.0 would drop.
 FEATURE_QUEUES: Final = 10
+# The peer requests of `sprawlctl tier compact`.
+FEATURE_FULL_COMPACTION: Final = 10
 # The `pause` step of a backup.
 FEATURE_CONSISTENT_BACKUPS: Final = 10
 # HTTP transactions that share one transaction, and their key claims and receipts.
@@ -65,6 +67,8 @@ FEATURE_METADATA_FLUSH: Final = 10
 FEATURE_TRANSACTION_WRITERS: Final = 10
 # Transactions store the group offsets that they replace.
 FEATURE_OFFSET_HISTORY: Final = 10
+# Leaders report the removed rows of segments, and prepare for a full pass over the bucket.
+FEATURE_BUCKET_RECLAIM: Final = 10
 # The level that this version advertises. Version 0.2.0 advertises 8, and 0.3.0 advertises 9.
 SUPPORTED_FEATURE_LEVEL: Final = 10
 

@@ -1,5 +1,6 @@
-"""Handlers for ``/v1/tiers``."""
+"""Handlers for ``/v1/tiers`` and ``/v1/compactions``."""
 
+from msgspec import to_builtins
 from starlette.responses import Response
 
 from sprawl._native import topic_id_text
@@ -12,9 +13,10 @@ from sprawl.log.stats import DiskStats
 from sprawl.metrics.registry import gauge
 
 
-def get(call: Call) -> Response:
+async def get(call: Call) -> Response:
     """Return the usage, state and corrupt ranges of each enabled tier."""
     disk, cloud, view = call.broker.disk_tier, call.broker.cloud, call.view
+    reclaimable_bytes = 0 if cloud is None else await cloud.reclaimable_bytes()
     report = store_report(call.engine, disk, cloud, disk_bytes_max=view.disk_bytes_max)
     tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
     if disk is not None and report.disk is not None:
@@ -37,6 +39,7 @@ def get(call: Call) -> Response:
         )
     if cloud is not None and report.cloud is not None:
         cloud_stats = cloud.stats()
+        live_bytes = max(0, cloud_stats.stored_bytes - reclaimable_bytes)
         tiers.append(
             {"tier": "cloud"}
             | _tier(report.cloud)
@@ -51,6 +54,8 @@ def get(call: Call) -> Response:
                 "warning": NON_ATOMIC_FENCING if cloud_stats.is_fencing_atomic is False else None,
                 "last_error": cloud_stats.error or None,
                 "segments": cloud_stats.segments_count,
+                "live_bytes": live_bytes,
+                "reclaimable_bytes": cloud_stats.stored_bytes - live_bytes,
                 "waiting_windows": cloud_stats.waiting_windows,
                 "lag_s": round(cloud_stats.lag_s, 3),
                 "moved_windows": cloud_stats.moved_windows,
@@ -72,6 +77,16 @@ async def fork(call: Call) -> Response:
         raise NotAvailable("the cloud tier is off")
     await cloud.fork()
     return json_response({"state": cloud.stats().state})
+
+
+def start_compaction(call: Call) -> Response:
+    """Start erasing removed messages from all nodes and the bucket."""
+    return json_response(to_builtins(call.broker.compactions.start()), 202)
+
+
+async def get_compaction(call: Call) -> Response:
+    """Return the progress of a full compaction."""
+    return json_response(to_builtins(await call.broker.compactions.get(call.path["compaction"])))
 
 
 def _tier(tier: TierReport) -> dict[str, object]:

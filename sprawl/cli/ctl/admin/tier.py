@@ -10,6 +10,7 @@ from typing import Any, Final
 import click
 
 from sprawl.cli.ctl.admin.bucket_options import print_start_command, source_options, target_options
+from sprawl.cli.ctl.admin.tier_compact import compact
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import (
@@ -71,7 +72,7 @@ def _table_rows(rows: Sequence[out.Row]) -> list[out.Row]:
     """Select the columns for the table format."""
     names = (
         "node", "tier", "state", "messages", "bytes", "stored_messages", "stored_bytes",
-        "oldest", "newest", "detail",
+        "live_bytes", "reclaimable_bytes", "oldest", "newest", "detail",
     )  # fmt: skip
     kept = [name for name in names if any(name in row for row in rows)]
     return [{name: row.get(name) for name in kept} for row in rows]
@@ -119,25 +120,7 @@ async def _first_topic(client: Client) -> str:
     return str(names[0]["name"])
 
 
-@tier.command("compact")
-@nodes_option
-@output_option
-def compact(nodes: tuple[str, ...], output: str) -> None:
-    """Apply retention and key compaction to all topics now, on each of the given nodes."""
-
-    async def work() -> int:
-        rows = []
-        for url in nodes:
-            async with Client(url) as client:
-                response = await client.post("/store/compact", {})
-            if not isinstance(response, dict):
-                raise BadAnswer("the response from /store/compact is not a JSON object")
-            rows.append({"node": url, "status": response.get("status")})
-        out.rows(rows, output)
-        out.print_hint("note: this applies to all topics on these nodes")
-        return exits.OK
-
-    run(work())
+tier.add_command(compact)
 
 
 @tier.command("fork")
