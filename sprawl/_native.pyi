@@ -1627,6 +1627,18 @@ class Engine:
         In partitions with transactions, this includes all batches below the log start offset.
         """
 
+    def release_key(self, position: tuple[int, int, int], append_ns: int, now_ns: int) -> None:
+        """Let the next publish with a message's idempotency key store a new message.
+
+        ``position`` is its topic id, partition and offset. Raises Unavailable on a follower.
+        """
+
+    def uploaded_ranges(self, until_ns: int) -> list[tuple[str, tuple[int, int], int, int]]:
+        """List the led partitions that have messages from ``until_ns`` or earlier in the cloud tier.
+
+        Each has its topic's name, its topic id and number, and its first and end offset in that tier.
+        """
+
     def message_by_key(self, key: str) -> tuple[str, int, int] | None:
         """Return the (topic id, partition, offset) of an unexpired idempotency key, or None."""
 
@@ -2316,11 +2328,12 @@ class Subscription:
 
     def serve(
         self, slots: SlotSet, states: Sequence[tuple[tuple[int, int], bytes, bytes | None]]
-    ) -> None:
+    ) -> list[tuple[int, int]]:
         """Restrict a shard to the partitions in ``slots``, dropping unwritten state of others.
 
         New partitions resume from ``states``: (topic id, partition), progress, and leases if they
-        remain valid. Raises ValueError for invalid progress or an unsharded subscription.
+        remain valid. Returns the partitions whose progress is invalid; see ``restore``. Raises
+        ValueError for an unsharded subscription.
         """
 
     def serves(self, partition_id: tuple[int, int]) -> bool:
@@ -2380,17 +2393,18 @@ class Subscription:
     def states(self) -> list[tuple[int, int, bytes]]:
         """Return (topic id, partition, progress) for every partition, as input for ``restore``."""
 
-    def restore(self, topic_id: int, partition: int, state: bytes) -> None:
+    def restore(self, topic_id: int, partition: int, state: bytes) -> bool:
         """Restore a partition's persisted progress, even if its topic is not known here yet.
 
-        Unsubscribed partitions are ignored. Raises ValueError for invalid progress.
+        Unsubscribed partitions are ignored. Returns False if the progress is invalid. The partition
+        then delivers nothing and writes no progress until a seek.
         """
 
-    def inherit(self, topic_id: int, partition: int, state: bytes, leases: bytes) -> None:
+    def inherit(self, topic_id: int, partition: int, state: bytes, leases: bytes) -> bool:
         """Like ``restore``, but keep leases valid. ``leases`` is the lease record, or empty."""
 
-    def follow(self, topic_id: int, partition: int, state: bytes) -> None:
-        """Apply a partition's committed progress and move the retention hold to it."""
+    def follow(self, topic_id: int, partition: int, state: bytes) -> bool:
+        """Move the retention hold to committed progress. If that is invalid, hold all and return False."""
 
     def mark_all_dirty(self) -> None:
         """Make the next ``write_progress`` write every partition."""
@@ -2497,8 +2511,8 @@ class Subscription:
 
         Its name is ``unread``, ``full`` (unread, and the partition is at its limit), ``ready``,
         ``leased``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
-        ``cancelled``, ``retry_limit`` (unread, behind too many retries), or with fair delivery
-        ``turn`` or ``key_limit``.
+        ``cancelled``, ``retry_limit`` (unread, behind too many retries), ``invalid_progress``, or
+        with fair delivery ``turn`` or ``key_limit``.
         """
 
     def count_unread_delayed(self, now_ns: int) -> int:
@@ -2627,6 +2641,13 @@ class Page:
     @property
     def first_record(self) -> int:
         """The first offset that has a record or is corrupt, or ``end``."""
+
+    @property
+    def newest_ns(self) -> int:
+        """The append time of its last batch, or 0."""
+
+    def find_key(self, key: str) -> list[int]:
+        """Return the ascending offsets of the records with an idempotency key. Releases the GIL."""
 
     def export(self) -> tuple[bytes, int, list[tuple[int, int]]]:
         """Return the envelopes, end and gaps from which a peer can build the same page."""

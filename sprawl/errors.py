@@ -86,6 +86,8 @@ _RECORDS: Final = (
     Record("not_acceptable", 406, False, "Not acceptable"),
     Record("topic_conflict", 409, False, "Topic configuration conflict"),
     Record("subscription_conflict", 409, False, "Subscription configuration conflict"),
+    Record("ambiguous_message_id", 409, False, "Id matches several messages"),
+    Record("search_limit_exceeded", 409, False, "Search took too long"),
     Record("last_replica", 409, False, "Last replica"),
     Record("cannot_force", 409, False, "Removal cannot be forced"),
     Record("older_version", 409, False, "Older version"),

@@ -458,6 +458,10 @@ SCHEDULE_DEDUP_WINDOW_S_MIN: Final = 60
 EXPLAIN_SUBSCRIPTIONS_MAX: Final = 100
 # Time that an explanation may spend searching a dead-letter topic.
 EXPLAIN_SEARCH_S: Final = 5
+# Messages with the same idempotency key that a cancellation considers, per partition.
+KEY_MATCHES_MAX: Final = 16
+# Time that a search for an idempotency key may spend reading the cloud tier.
+KEY_SCAN_S_MAX: Final = 10
 # Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
 # WebSocket commands processed and fsynced as one group.

@@ -346,6 +346,15 @@ impl Page {
     }
 
     #[getter]
+    fn newest_ns(&self) -> i64 {
+        self.inner.all().last().map_or(0, |batch| batch.envelope.append_ns)
+    }
+
+    fn find_key(&self, py: Python<'_>, key: &str) -> Vec<u64> {
+        py.detach(|| self.inner.find_key(key.as_bytes()))
+    }
+
+    #[getter]
     fn end(&self) -> u64 {
         self.inner.end()
     }

@@ -146,15 +146,10 @@ impl Subscription {
     }
 }
 
-fn decode(state: &[u8]) -> PyResult<Progress> {
-    Progress::decode(state).ok_or_else(|| unreadable(state))
-}
-
-fn unreadable(state: &[u8]) -> PyErr {
-    let length = state.len();
-    PyValueError::new_err(format!(
-        "progress record of {length} bytes is corrupt or has an unsupported version"
-    ))
+/// Decodes stored progress. With a lease record, its leases stay valid.
+fn decode(state: &[u8], leases: Option<&[u8]>) -> Progress {
+    let decoded = leases.map_or_else(|| Progress::decode(state), |leases| Progress::inherit(state, leases));
+    decoded.unwrap_or_else(|| Progress::invalid(state))
 }
 
 fn form(name: &str) -> PyResult<Form> {
@@ -241,20 +236,21 @@ impl Subscription {
         self.lock().subscription.seek_in(&mut inner.edge.log, &offsets).map_err(to_py)
     }
 
-    fn serve(&self, slots: &SlotSet, states: Vec<(PartitionId, Vec<u8>, Option<Vec<u8>>)>) -> PyResult<()> {
+    fn serve(
+        &self,
+        slots: &SlotSet,
+        states: Vec<(PartitionId, Vec<u8>, Option<Vec<u8>>)>,
+    ) -> PyResult<Vec<PartitionId>> {
         if self.revision == 0 {
             return Err(PyValueError::new_err("this subscription is not sharded"));
         }
-        let progress = |(partition_id, state, leases): (PartitionId, Vec<u8>, Option<Vec<u8>>)| match leases {
-            Some(leases) => {
-                Ok((partition_id, Progress::inherit(&state, &leases).ok_or_else(|| unreadable(&state))?))
-            }
-            None => Ok((partition_id, decode(&state)?)),
-        };
-        let states = states.into_iter().map(progress).collect::<PyResult<_>>()?;
+        let states: Vec<_> =
+            states.into_iter().map(|(id, state, leases)| (id, decode(&state, leases.as_deref()))).collect();
+        let invalid =
+            states.iter().filter(|(_, progress)| progress.is_invalid()).map(|(id, _)| *id).collect();
         let inner = self.engine.get().lock();
         self.lock().subscription.serve(&inner.edge.log, Arc::clone(&slots.bits), states);
-        Ok(())
+        Ok(invalid)
     }
 
     fn serves(&self, partition_id: PartitionId) -> bool {
@@ -362,25 +358,28 @@ impl Subscription {
         self.lock().subscription.cursor(&inner.edge.log, topic, partition)
     }
 
-    fn restore(&self, topic_id: u64, partition: u16, state: &[u8]) -> PyResult<()> {
-        let progress = decode(state)?;
+    fn restore(&self, topic_id: u64, partition: u16, state: &[u8]) -> bool {
+        let progress = decode(state, None);
+        let is_valid = !progress.is_invalid();
         let inner = self.engine.get().lock();
         self.lock().subscription.restore(&inner.edge.log, topic_id, partition, progress);
-        Ok(())
+        is_valid
     }
 
-    fn inherit(&self, topic_id: u64, partition: u16, state: &[u8], leases: &[u8]) -> PyResult<()> {
-        let progress = Progress::inherit(state, leases).ok_or_else(|| unreadable(state))?;
+    fn inherit(&self, topic_id: u64, partition: u16, state: &[u8], leases: &[u8]) -> bool {
+        let progress = decode(state, Some(leases));
+        let is_valid = !progress.is_invalid();
         let inner = self.engine.get().lock();
         self.lock().subscription.restore(&inner.edge.log, topic_id, partition, progress);
-        Ok(())
+        is_valid
     }
 
-    fn follow(&self, topic_id: u64, partition: u16, state: &[u8]) -> PyResult<()> {
-        let progress = decode(state)?;
+    fn follow(&self, topic_id: u64, partition: u16, state: &[u8]) -> bool {
+        let progress = decode(state, None);
+        let is_valid = !progress.is_invalid();
         let mut inner = self.engine.get().lock();
         self.lock().subscription.follow(&mut inner.edge.log, topic_id, partition, progress);
-        Ok(())
+        is_valid
     }
 
     fn mark_all_dirty(&self) {

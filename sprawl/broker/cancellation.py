@@ -19,8 +19,8 @@ from sprawl.broker.explain.message_state import (
     ordering_key,
     state_of,
 )
-from sprawl.broker.messages.lookup import parse_message_id
-from sprawl.broker.operations.requests import CancelDelivery, CancelResult
+from sprawl.broker.messages.lookup import message_not_found, parse_message_id
+from sprawl.broker.operations.requests import CancelDelivery, CancelResult, ExplainDelivery
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.delivery.rpc.messages import Cancel, MessageState
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -29,6 +29,7 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, Expired, NotFound, SprawlError, Timeout
 
 _REQUESTS_AT_ONCE: Final = 16
+_UNSETTLED_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased"})
 _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
     "cancelled": "cancelled",
     "leased": "leased",
@@ -71,11 +72,25 @@ class Cancellation(Struct, frozen=True):
             raise Timeout(f"{detail}; retry the request", code="leader_lost")
         raise errors[0]
 
+    async def is_unsettled(self, message_id: str, names: Sequence[str]) -> bool:
+        """Return True if one of the named subscriptions has yet to settle the message."""
+        for name in names:
+            try:
+                found = await self.router.run(ExplainDelivery(name, message_id))
+            except Expired:
+                return False
+            except NotFound as error:
+                # The subscription has just changed, or has not added a new topic yet.
+                raise not_leader_error() from error
+            if found.state in _UNSETTLED_STATES and not found.redriven:
+                return True
+        return False
+
     async def cancel_as_owner(self, operation: CancelDelivery) -> CancelResult:
         """Cancel a message in a subscription that this node owns."""
         live, message_id = self.delivery.table.get(operation.subscription), operation.message_id
         if (position := parse_message_id(message_id)) is None:
-            raise NotFound(f"message {message_id[:64]!r} was not found", code="message_not_found")
+            raise message_not_found(message_id)
         request = Cancel(*position)
         cancel = partial(self.cancel_as_leader, live, request)
         state = await at_partition_leader(self.engine, live, request, cancel)
@@ -85,6 +100,12 @@ class Cancellation(Struct, frozen=True):
             raise Conflict(
                 f"subscription {live.name} is at its limit of cancelled messages after its oldest "
                 "unsettled one in this partition; settle or cancel that message first",
+                code="subscription_conflict",
+            )
+        if state.name == "invalid_progress":
+            raise Conflict(
+                f"the stored progress of subscription {live.name} in this partition is invalid; "
+                "seek the subscription first",
                 code="subscription_conflict",
             )
         if state.name == "missing":
@@ -99,7 +120,7 @@ class Cancellation(Struct, frozen=True):
         if isinstance(found, MessageState):
             return found
         state = await state_of(self.engine, self.disk, live, request, found)
-        if state.name in {"missing", "filtered", "settled"}:
+        if state.name in {"missing", "filtered", "settled", "invalid_progress"}:
             return state
         if live.is_closed:
             raise not_leader_error()
@@ -109,6 +130,9 @@ class Cancellation(Struct, frozen=True):
             live.failure_reasons.discard((*place, request.offset))
             live.mark_busy()
             live.wake_unblocked_consumers()
+            # The release goes first, so that no failure leaves a cancelled message with its key.
+            append_ns = found.stored["append_ns"]
+            self.engine.release_key((*place, request.offset), append_ns, live.now_ns())
             await self.delivery.writer.wait_until_appended(live)
             await self.disk.synced(self.engine.mark())
         return MessageState(name or "missing")

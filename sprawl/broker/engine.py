@@ -276,6 +276,18 @@ class Engine(Protocol):
         with ``page``. Returns ``hidden`` for a transaction marker or a removed aborted record.
         """
 
+    def release_key(self, position: tuple[int, int, int], append_ns: int, now_ns: int) -> None:
+        """Let the next publish with a message's idempotency key store a new message.
+
+        ``position`` is its topic id, partition and offset. Raises Unavailable on a follower.
+        """
+
+    def uploaded_ranges(self, until_ns: int) -> list[tuple[str, tuple[int, int], int, int]]:
+        """List the led partitions that have messages from ``until_ns`` or earlier in the cloud tier.
+
+        Each has its topic's name, its topic id and number, and its first and end offset in that tier.
+        """
+
     def message_by_key(self, key: str) -> tuple[str, int, int] | None:
         """Return the topic id, partition and offset of the message with this idempotency key.
 

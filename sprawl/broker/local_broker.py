@@ -3,7 +3,6 @@
 import asyncio
 import uuid
 from collections.abc import Sequence
-from functools import partial
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -22,7 +21,6 @@ from sprawl.broker.explain.message_state import inspect_message
 from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
-from sprawl.broker.messages.key_search import serve_search
 from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
 from sprawl.broker.node_view import NodeView
@@ -34,6 +32,8 @@ from sprawl.broker.peers import Peers
 from sprawl.broker.replies import ReplyStore
 from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.broker.schedules.publisher import SchedulePublisher
+from sprawl.broker.search.cloud_scan import CloudKeyScan
+from sprawl.broker.search.key_search import MessageSearch
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
@@ -120,6 +120,10 @@ class LocalBroker:
         self.dead_letter_depth: Final = DeadLetterDepth(
             engine, router, partitions, self.redrives, spawn
         )
+        cloud_scan = CloudKeyScan(
+            engine, self.disk_waits, self.delivery, tiers.keys_indexed_since_ns
+        )
+        self.search: Final = MessageSearch(engine, self.disk_waits, view, partitions, cloud_scan)
         self.cancellation: Final = Cancellation(engine, self.disk_waits, self.delivery, router)
         self.schedules: Final = ScheduleAdmin(
             engine, view, router, self.delivery, self.wait_durable
@@ -169,7 +173,7 @@ class LocalBroker:
         self._spawn: Final = spawn
         self._tasks: list[asyncio.Task[None]] = []
         if partitions is not None:
-            partitions.search_local = partial(serve_search, engine, self.disk_waits)
+            partitions.search_local = self.search.serve
 
     def start(self, notifications: Notifications) -> None:
         """Start delivering, and run the background tasks."""

@@ -62,6 +62,7 @@ class Tiers(NamedTuple):
     backups: BackupServer | None = None
     blocking_transactions: BlockingTransactions | None = None
     find_checkpointed_key: FindCheckpointedKey | None = None
+    keys_indexed_since_ns: Callable[[], Awaitable[int]] | None = None
 
 
 NO_TIERS: Final = Tiers()

@@ -28,8 +28,11 @@ class Cancellation(msgspec.Struct, frozen=True):
         return self.cancelled
 
 
-async def cancel_message(caller: Caller, message_id: str, subscription: str | None) -> Cancellation:
+async def cancel_message(
+    caller: Caller, message_id: str, subscription: str | None, topic: str | None = None
+) -> Cancellation:
     """Withdraw a message from one subscription, or with None from all."""
     target = f"/v1/messages/{path_segment(message_id, 'message id')}:cancel"
-    body = None if subscription is None else {"subscription": subscription}
+    given = {"subscription": subscription, "topic": topic}
+    body = {name: value for name, value in given.items() if value is not None} or None
     return await caller.call_json("POST", target, body, Cancellation)

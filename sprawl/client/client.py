@@ -513,12 +513,15 @@ class Client:
         """Return the API that lists, redrives and purges a subscription's dead letters."""
         return DeadLetters(self._caller, subscription)
 
-    async def explain(self, message_id: str, *, subscription: str | None = None) -> Explanation:
+    async def explain(
+        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+    ) -> Explanation:
         """Find out where a message is stored and what each subscription has done with it.
 
         Args:
             message_id: The id from its receipt, or its idempotency key.
             subscription: Explain only this subscription.
+            topic: Match the id only in this topic.
 
         Returns:
             The message's tier, replicas, expiry and delivery states.
@@ -527,23 +530,27 @@ class Client:
             NotFound: The message or the subscription does not exist.
             Expired: The message is no longer stored.
         """
-        return await explain_message(self._caller, message_id, subscription)
+        return await explain_message(self._caller, message_id, subscription, topic)
 
-    async def cancel(self, message_id: str, *, subscription: str | None = None) -> Cancellation:
+    async def cancel(
+        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+    ) -> Cancellation:
         """Withdraw a delayed or waiting message from its subscriptions.
 
         Args:
-            message_id: The id from its receipt.
+            message_id: The id from its receipt, or its idempotency key, which can then be reused.
             subscription: Withdraw it only from this subscription.
+            topic: Match the id only in this topic.
 
         Returns:
             The result in each subscription. It is false if it was too late for any of them.
 
         Raises:
+            Conflict: The idempotency key matches several messages, so none was cancelled.
             NotFound: The message or the subscription does not exist.
             Expired: The message is no longer stored.
         """
-        return await cancel_message(self._caller, message_id, subscription)
+        return await cancel_message(self._caller, message_id, subscription, topic)
 
     def schedules(self) -> Schedules:
         """Return the schedule administration API."""

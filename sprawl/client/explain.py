@@ -65,8 +65,11 @@ class Explanation(msgspec.Struct, frozen=True):
     hidden_by: str | None = None
 
 
-async def explain_message(caller: Caller, message_id: str, subscription: str | None) -> Explanation:
+async def explain_message(
+    caller: Caller, message_id: str, subscription: str | None, topic: str | None = None
+) -> Explanation:
     """Request and decode the explanation of a message."""
-    query = "" if subscription is None else f"?{urlencode({'subscription': subscription})}"
-    target = f"/v1/messages/{path_segment(message_id, 'message id')}:explain{query}"
-    return await caller.call_json("GET", target, None, Explanation)
+    given = {"subscription": subscription, "topic": topic}
+    query = urlencode({name: value for name, value in given.items() if value is not None})
+    path = f"/v1/messages/{path_segment(message_id, 'message id')}:explain"
+    return await caller.call_json("GET", f"{path}?{query}" if query else path, None, Explanation)

@@ -421,12 +421,15 @@ class Client:
         """Return the API that lists, redrives and purges a subscription's dead letters."""
         return DeadLetters(self._loop, self._client.dead_letters(subscription))
 
-    def explain(self, message_id: str, *, subscription: str | None = None) -> Explanation:
+    def explain(
+        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+    ) -> Explanation:
         """Find out where a message is stored and what each subscription has done with it.
 
         Args:
             message_id: The id from its receipt, or its idempotency key.
             subscription: Explain only this subscription.
+            topic: Match the id only in this topic.
 
         Returns:
             The message's tier, replicas, expiry and delivery states.
@@ -435,11 +438,17 @@ class Client:
             NotFound: The message or the subscription does not exist.
             Expired: The message is no longer stored.
         """
-        return self._loop.call(self._client.explain(message_id, subscription=subscription))
+        return self._loop.call(
+            self._client.explain(message_id, subscription=subscription, topic=topic)
+        )
 
-    def cancel(self, message_id: str, *, subscription: str | None = None) -> Cancellation:
+    def cancel(
+        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+    ) -> Cancellation:
         """Withdraw a delayed or waiting message. See ``sprawl.client.Client.cancel``."""
-        return self._loop.call(self._client.cancel(message_id, subscription=subscription))
+        return self._loop.call(
+            self._client.cancel(message_id, subscription=subscription, topic=topic)
+        )
 
     def schedules(self) -> Schedules:
         """Return the schedule administration API."""

@@ -13,18 +13,21 @@ from sprawl.delivery.groups.offsets import is_group, read_group
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.state.ack_keys import AckKeys
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.inactive_shards import SavedProgress
+from sprawl.delivery.state.keyring import read_ack_keys
 from sprawl.delivery.state.reader import RecordReader
 from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
     SlotRecords,
+    check_key,
     config_subscription_id,
-    decode_config_record,
     is_config,
     progress_of,
     progress_prefixes,
     slot_of_subscription,
     split_key,
+    try_decode_config,
 )
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
@@ -34,8 +37,8 @@ _POLL_S: Final = 0.02
 # Long-running work yields to the event loop at this interval.
 _TIME_SLICE_S: Final = 0.005
 _RECORDS_PER_STEP: Final = 64
-# Key type of the log start offset records.
-_START_OFFSET_KEY_PREFIX: Final = b"t"
+# Key types of the log start offsets and the released idempotency keys.
+_ENGINE_KEY_PREFIXES: Final = (b"t", b"r")
 
 CommittedRecords = Iterable[tuple[bytes, bytes | None]]
 """Committed keys and values in log order. None is a tombstone."""
@@ -151,10 +154,12 @@ class RecordFeed:
     def _apply(self, committed: CommittedRecords) -> None:
         for whole_key, value in committed:
             slot, key = split_key(whole_key)
+            if not check_key(key):
+                continue
             if slot is None:
                 self._apply_unprefixed(key, value)
-            # The engine writes start offsets, also to slots that have not been migrated yet.
-            elif not key.startswith(_START_OFFSET_KEY_PREFIX):
+            # The engine writes these, also to slots that have not been migrated yet.
+            elif not key.startswith(_ENGINE_KEY_PREFIXES):
                 if slot not in self.used_slots:
                     self.used_slots.add(slot)
                     for superseded in self._migration.supersede(slot):
@@ -163,7 +168,7 @@ class RecordFeed:
 
     def _apply_unprefixed(self, key: bytes, value: bytes | None) -> None:
         if key == ACK_KEYS_KEY:
-            self.ack_keys = None if value is None else AckKeys.decode(value)
+            self.ack_keys = read_ack_keys(value)
             if COORDINATOR_SLOT not in self._delivery.table.slots:
                 self._delivery.keyring.use_keys(self.ack_keys)
         elif key == SHARDED_MARKER_KEY:
@@ -186,15 +191,20 @@ class RecordFeed:
                     SavedProgress(found[0], of.slot if slot is None else slot, *found[1:])
                 )
         elif is_config(key):
-            self._register_config(config_subscription_id(key), value)
+            self._register_config(key, value, slot)
         elif is_group(key):
-            registry.put_group(key, None if value is None else read_group(value))
+            group = None if value is None else decode_or_log("group", key, value, read_group)
+            registry.put_group(key, group)
 
-    def _register_config(self, number: int, value: bytes | None) -> None:
-        registry = self._delivery.registry
+    def _register_config(self, key: bytes, value: bytes | None, slot: int | None) -> None:
+        registry, number = self._delivery.registry, config_subscription_id(key)
         before, listed = registry.get(number), None
-        if value is not None:
-            of = decode_config_record(value)
+        of = None if value is None else try_decode_config(value)
+        self._delivery.table.invalid.remove(number)
+        if of is None and value is not None:
+            assert slot is not None, "the migration skips invalid records"
+            self._delivery.table.invalid.load(slot, {key: value})
+        elif of is not None:
             listed = SubscriptionInfo(
                 of.name, of.config, slot_of_subscription(of.name), of.revision
             )

@@ -14,6 +14,7 @@ from sprawl.delivery.groups.offsets import (
     is_group,
     read_group,
 )
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.reader import RecordReader
 from sprawl.delivery.state.records import (
     Records,
@@ -72,12 +73,7 @@ class UnprefixedRecords:
             return slot is not None
         if not is_config(key) and not is_group(key):
             return False
-        name = (
-            decode_config_record(value).name
-            if is_config(key)
-            else group_subscription_name(read_group(value).name)
-        )
-        if (slot := slot_of_subscription(name)) in self._superseded_slots:
+        if (slot := _owner_slot(key, value)) is None or slot in self._superseded_slots:
             return False
         self._slot_by_key[key] = slot
         self._keys_by_slot.setdefault(slot, set()).add(key)
@@ -112,12 +108,12 @@ class UnprefixedRecords:
 def by_owner_slot(unprefixed: Mapping[bytes, bytes]) -> dict[int, SlotRecords]:
     """Group unprefixed records by the slot that should store them.
 
-    Progress without a subscription is dropped. Raises LogDamaged for an unsupported version.
+    Invalid records, and progress without a subscription, are left out.
     """
     slots = group_slots(unprefixed)
     for key, value in unprefixed.items():
-        if is_config(key):
-            slots[key] = slot_of_subscription(decode_config_record(value).name)
+        if is_config(key) and (slot := _owner_slot(key, value)) is not None:
+            slots[key] = slot
     found: dict[int, SlotRecords] = {}
     for key, value in unprefixed.items():
         place = parse_unsharded_progress_key(key)
@@ -125,6 +121,15 @@ def by_owner_slot(unprefixed: Mapping[bytes, bytes]) -> dict[int, SlotRecords]:
         if slot is not None:
             found.setdefault(slot, {})[key] = value
     return found
+
+
+def _owner_slot(key: bytes, value: bytes) -> int | None:
+    """Return the slot of a configuration or group record, or None if the record is invalid."""
+    if is_config(key):
+        stored = decode_or_log("subscription", key, value, decode_config_record)
+        return None if stored is None else slot_of_subscription(stored.name)
+    group = decode_or_log("group", key, value, read_group)
+    return None if group is None else slot_of_subscription(group_subscription_name(group.name))
 
 
 def _copy_once(

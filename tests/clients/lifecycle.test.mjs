@@ -210,3 +210,15 @@ test("a throttled batch that may be stored keeps its sequence", async (context) 
   await topic.produce(1);
   assert.deepEqual(topic.requests, ["json"]);
 });
+
+test("cancel takes the topic of an id that several topics have", async (context) => {
+  const client = connect(context);
+  const ids = {};
+  for (const topic of ["ship", "remind"]) {
+    await client.call("PUT", `/v1/subscriptions/${topic}`, { topics: [topic] });
+    ids[topic] = (await client.publish(topic, { data: "job", idempotencyKey: "order-1" })).id;
+  }
+  await assert.rejects(client.cancel("order-1"), { code: "ambiguous_message_id" });
+  const { id, cancelled } = await client.cancel("order-1", { topic: "ship" });
+  assert.deepEqual([id, cancelled], [ids.ship, true]);
+});

@@ -125,8 +125,11 @@ export class Client {
     }
   }
 
-  /** Withdraws a delayed or waiting message from its subscriptions, or from the given one. */
-  async cancel(id: string, options: { subscription?: string } = {}): Promise<Cancellation> {
+  /**
+   * Withdraws a delayed or waiting message from its subscriptions, or from the given one. If `id` is
+   * an idempotency key that several topics have, name the `topic` or the `subscription`.
+   */
+  async cancel(id: string, options: { subscription?: string; topic?: string } = {}): Promise<Cancellation> {
     return this.call("POST", `/v1/messages/${segment(id, "message id")}:cancel`, options);
   }
 

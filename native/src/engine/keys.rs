@@ -69,6 +69,10 @@ impl Engine {
         log.storage.dedup.request_lookups(topic_id, [batch::key_hash(key.as_bytes())], now_ns)
     }
 
+    fn release_key(&self, position: (u64, u16, u64), append_ns: i64, now_ns: i64) -> PyResult<()> {
+        self.lock().edge.log.release_key(position, append_ns, now_ns).map_err(to_py)
+    }
+
     fn has_key_lookups(&self) -> bool {
         self.lock().edge.log.storage.dedup.lookups.is_pending()
     }

@@ -30,6 +30,12 @@ impl Engine {
         stored(py, &mut inner.edge, handle, offset, page)
     }
 
+    fn uploaded_ranges(&self, until_ns: i64) -> Vec<(String, (u64, u16), u64, u64)> {
+        let inner = self.lock();
+        let ranges = inner.edge.log.uploaded_ranges(until_ns);
+        ranges.map(|(name, id, offsets)| (name.to_owned(), id, offsets.start, offsets.end)).collect()
+    }
+
     fn message_by_key(&self, key: &str) -> Option<(String, u16, u64)> {
         let inner = self.lock();
         let log = &inner.edge.log;

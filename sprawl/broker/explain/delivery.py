@@ -54,6 +54,10 @@ _STATE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     "retry": ("delayed", "it was nacked and waits for its next attempt"),
     "held": ("blocked", "earlier message {blocker} has the same key and is not settled"),
     "fenced": ("blocked", "partitions were added, and its key may be unsettled in another one"),
+    "invalid_progress": (
+        "blocked",
+        "the stored progress of its partition is invalid; seek to resume",
+    ),
     "leased": ("leased", "a consumer has it and has not acknowledged it yet"),
     "dead": ("dead_lettered", "its dead letter is not stored yet"),
     "filtered": ("filtered", "it lacks a header that the filter requires"),

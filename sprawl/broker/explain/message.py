@@ -37,6 +37,11 @@ def expiry_of(
     return None, "acknowledgement" if retention.get("acknowledged") else None
 
 
+def find_subscription(delivery: Subscriptions, name: str) -> SubscriptionInfo | None:
+    """Return the subscription with this name, whichever node owns it."""
+    return next((one for one in delivery.page(name, 1, "")[0] if one.name == name), None)
+
+
 async def subscribers_of(delivery: Subscriptions, topic: str) -> list[SubscriptionInfo]:
     """Return all subscriptions that read a topic, in name order."""
     if is_redrive_topic(topic):

@@ -1,6 +1,5 @@
 """Publish, read and look up messages from Python.
 
 Clients' publishes and topic reads are served in Rust and never reach this package. ``publish`` and
-``read`` are for the node's own use, such as dead letters. ``lookup`` finds one message by id, and
-``key_search`` by idempotency key.
+``read`` are for the node's own use, such as dead letters. ``lookup`` finds one local message by id.
 """

@@ -1,14 +1,13 @@
 """Look up a message in any tier, by its broker-assigned id or its publisher's id.
 
 A publisher's id is an idempotency key of at most 255 bytes, and may look like a broker id. It is
-searched in the deduplication index, then in memory and on disk, newest first, and last in the
-deduplication checkpoints. It cannot be found once the message is only in the cloud tier and the
-deduplication window has passed.
+searched in memory and on disk, newest first, then in the saved indexes of uploaded windows, and last
+in the deduplication state.
 """
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Final, Literal
@@ -52,13 +51,54 @@ class FoundMessage(Struct, frozen=True):
     tier: Literal["memory", "disk", "cloud"]
     stored: StoredMessage
 
+    @property
+    def is_committed(self) -> bool:
+        """Whether the message is not part of an open or aborted transaction."""
+        return self.stored.get("hidden_by") not in _UNCOMMITTED_REASONS
 
+
+Position = tuple[int, int, int]
+"""A topic id, a partition and an offset."""
+
+_Scan = Callable[[], Awaitable[list[Position]]]
 TopicFilter = Callable[[str], bool]
 KeySearch = Callable[[str, TopicFilter], Awaitable[FoundMessage | None]]
 """Finds the newest message with an idempotency key in the topics that the filter accepts."""
 
 
-def parse_message_id(message_id: str) -> tuple[int, int, int] | None:
+class SearchScope(Struct, frozen=True):
+    """Where a request looks for a message.
+
+    A message must be in ``topic``, if one is named. A publisher's id matches only in the topics that
+    ``includes`` accepts, all of which match one of ``patterns``.
+    """
+
+    topic: str | None
+    patterns: tuple[str, ...]
+    includes: TopicFilter
+
+
+def format_message_id(position: Position) -> str:
+    """Return the broker-assigned id of the message at a position."""
+    return f"{topic_id_text(position[0])}-{position[1]}-{position[2]}"
+
+
+def is_valid_key(message_id: str) -> bool:
+    """Return True if a publisher could have used the id as an idempotency key."""
+    return 0 < len(message_id.encode("utf-8", "replace")) <= IDEMPOTENCY_KEY_BYTES_MAX
+
+
+def message_not_found(message_id: str) -> NotFound:
+    """Return the error for an id without a match."""
+    return NotFound(f"message {message_id[:64]!r} was not found", code="message_not_found")
+
+
+def topic_name(engine: Engine, topic_id: int) -> str | None:
+    """Return the name of the topic with this id, or None if it is unknown."""
+    return engine.topics_for_segment([topic_id])[0][1]
+
+
+def parse_message_id(message_id: str) -> Position | None:
     """Return the topic id, partition and offset in a broker-assigned id, or None."""
     parsed = _MESSAGE_ID_PATTERN.fullmatch(message_id)
     if parsed is None or (topic_id := topic_id_parse(parsed[1])) is None:
@@ -78,6 +118,7 @@ async def await_message(
     message_id: str,
     principal: Principal | None = None,
     search: KeySearch | None = None,
+    scope: SearchScope | None = None,
     *,
     includes_uncommitted: bool = False,
 ) -> FoundMessage:
@@ -89,6 +130,7 @@ async def await_message(
         message_id,
         principal,
         search,
+        scope,
         includes_uncommitted=includes_uncommitted,
     )
     for wait_s in _RETRY_DELAYS_S:
@@ -110,6 +152,7 @@ async def find_message(
     message_id: str,
     principal: Principal | None = None,
     search: KeySearch | None = None,
+    scope: SearchScope | None = None,
     *,
     includes_uncommitted: bool = False,
 ) -> FoundMessage:
@@ -132,19 +175,19 @@ async def find_message(
             raise NotFound(detail, code="message_not_found") from None
         if found is not None and not rights.may_read(principal, found.stored["topic"]):
             raise rights.forbidden(principal, f"read message {message_id!r}")
-    if (
-        found is None
-        and 0 < len(message_id.encode("utf-8", "replace")) <= IDEMPOTENCY_KEY_BYTES_MAX
-    ):
+        if found is not None and scope and scope.topic not in {None, found.stored["topic"]}:
+            found = None
+    if found is None and is_valid_key(message_id):
         search = search or partial(find_by_key, engine, disk)
+        is_wanted = scope.includes if scope else partial(rights.may_read, principal)
         try:
-            found = await search(message_id, partial(rights.may_read, principal))
+            found = await search(message_id, is_wanted)
         except Expired:
             # The topic of an expired match is unknown, so it may be a forbidden one.
             if rights.may_read(principal, ">"):
                 raise
     if found is None:
-        raise NotFound(f"message {message_id[:64]!r} was not found", code="message_not_found")
+        raise message_not_found(message_id)
     reason = _UNCOMMITTED_REASONS.get(found.stored.get("hidden_by", ""))
     if reason is not None and not includes_uncommitted:
         raise NotFound(f"message {found.message_id} {reason}", code="message_not_found")
@@ -152,50 +195,67 @@ async def find_message(
 
 
 async def find_by_key(
-    engine: Engine, disk: DiskWaits, key: str, may_read: TopicFilter
+    engine: Engine, disk: DiskWaits, key: str, is_wanted: TopicFilter, scan: _Scan | None = None
 ) -> FoundMessage | None:
-    """Return the newest readable local message with the idempotency key ``key``, or None.
+    """Return the newest local message with the idempotency key ``key`` in a wanted topic, or None.
 
-    Raises Expired if all matches have expired.
+    ``scan`` runs if the indexes have no such message. Raises Expired if all matches have expired.
     """
     expired = None
-    async with aclosing(_positions_of_key(engine, disk, key)) as positions:
-        async for position in positions:
-            try:
-                found = await read_at(engine, disk, key, position)
-                if found is not None and may_read(found.stored["topic"]):
-                    return found
-            except Expired as error:
-                expired = expired or error
-            except Unavailable as error:
-                # The slot has left this node, and its leader is searched too.
-                if error.code != "no_leader":
-                    raise
+    async with aclosing(positions_of_key(engine, disk, key, scan)) as groups:
+        async for group in groups:
+            newest: dict[tuple[int, int], FoundMessage] = {}
+            for position in sorted(group, reverse=True):
+                if position[:2] in newest:
+                    continue
+                try:
+                    if found := await read_match(engine, disk, key, position, is_wanted):
+                        newest[position[:2]] = found
+                except Expired as error:
+                    expired = expired or error
+            if newest:
+                return max(newest.values(), key=lambda one: one.stored["append_ns"])
     if expired is not None:
         raise expired
     return None
 
 
-async def _positions_of_key(
-    engine: Engine, disk: DiskWaits, key: str
-) -> AsyncGenerator[tuple[str, int, int]]:
-    if (known := engine.message_by_key(key)) is not None:
-        yield known
+async def positions_of_key(
+    engine: Engine, disk: DiskWaits, key: str, scan: _Scan | None = None
+) -> AsyncGenerator[Sequence[Position]]:
+    """Yield the local matches of a key in unordered groups, newest group first, with repeats."""
     below_lsn = _LSN_MAX
     while (unindexed := engine.unindexed(below_lsn)) is not None:
         below_lsn, parts, keyed = unindexed
-        positions = await asyncio.to_thread(find_key, parts, keyed, key)
-        for topic_id, partition, offset in reversed(positions):
-            yield topic_id_text(topic_id), partition, offset
+        yield await asyncio.to_thread(find_key, parts, keyed, key)
     # Start from the top again, to cover batches that were indexed during the scan above.
     below_lsn = _LSN_MAX
     while (found := await disk.find_key(key, below_lsn)) is not None:
-        newest, below_lsn = found
-        for topic_id, partition, offset in newest:
-            yield topic_id_text(topic_id), partition, offset
-    # A checkpoint is complete before its window loses a key, so search the checkpoints last.
-    for topic_id, partition, offset in await disk.find_checkpointed_key(key):
-        yield topic_id_text(topic_id), partition, offset
+        positions, below_lsn = found
+        yield positions
+    # A checkpoint is complete before its window loses a key, so search it after the windows.
+    yield await disk.find_checkpointed_key(key)
+    # Without a disk tier, only this table has the keys of evicted messages.
+    if (known := engine.message_by_key(key)) is not None:
+        yield [(topic_id_parse(known[0]) or 0, known[1], known[2])]
+    if scan is not None:
+        yield await scan()
+
+
+async def read_match(
+    engine: Engine, disk: DiskWaits, key: str, position: Position, is_wanted: TopicFilter
+) -> FoundMessage | None:
+    """Return the match of a key if it is stored here in a wanted topic. Raises Expired."""
+    topic_id, partition, offset = position
+    if (topic := topic_name(engine, topic_id)) is None or not is_wanted(topic):
+        return None
+    try:
+        return await read_at(engine, disk, key, (topic_id_text(topic_id), partition, offset))
+    except Unavailable as error:
+        # The slot has left this node, and its leader is searched too.
+        if error.code != "no_leader":
+            raise
+        return None
 
 
 async def read_at(

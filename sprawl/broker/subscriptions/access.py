@@ -45,6 +45,9 @@ def require_manage(principal: Principal | None, delivery: Subscriptions, name: s
     """Raise NotAllowed unless the caller may seek, pause or reconfigure the subscription."""
     require_consume(principal, delivery, name)
     live = delivery.table.by_name.get(name)
+    if not rights.is_admin(principal) and delivery.table.invalid.find(name) is not None:
+        action = "manage a subscription whose stored record is invalid; that needs the admin right"
+        raise rights.forbidden(principal, action)
     if principal is None or live is None:
         return
     _require_admin_for_push_or_hold(principal, live.config)

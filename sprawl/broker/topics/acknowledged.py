@@ -6,18 +6,15 @@ message. A subscription whose progress is not loaded here keeps the whole partit
 """
 
 import asyncio
-from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from sprawl._native import pattern_matches
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
-from sprawl.broker.topics.names import reads_topic, subscribed_names
+from sprawl.broker.topics.subscribers import SubscriberIndex
 from sprawl.clock import until_next_tick
-from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -34,29 +31,6 @@ class _SettledPrefix(NamedTuple):
     partition: Partition
     end: int
     subscriptions: list[LiveSubscription]
-
-
-class _SubscriberIndex:
-    """Finds the ids of the subscriptions that read a topic, in the whole cluster."""
-
-    def __init__(self, delivery: Subscriptions) -> None:
-        self._by_pattern: Final = defaultdict[str, list[tuple[int, SubscriptionConfig]]](list)
-        # An uncommitted edit of an owned subscription may fail, so both configurations count.
-        committed = ((number, one.config) for number, one in delivery.registry.items())
-        for number, config in (*committed, *((live.number, live.config) for live in delivery)):
-            for pattern in config.topics:
-                self._by_pattern[pattern].append((number, config))
-        self._wildcards: Final = [one for one in self._by_pattern if "*" in one or ">" in one]
-
-    def find(self, topic: str) -> set[int]:
-        names = subscribed_names(topic)
-        patterns = {one for one in self._wildcards for name in names if pattern_matches(one, name)}
-        return {
-            number
-            for pattern in names | patterns
-            for number, config in self._by_pattern.get(pattern, ())
-            if pattern in names or reads_topic(config, names)
-        }
 
 
 class AcknowledgedRetention:
@@ -97,7 +71,7 @@ class AcknowledgedRetention:
         """Yield the partitions that have messages to remove."""
         if not (topics := self._engine.acknowledged_partitions()):
             return
-        index = _SubscriberIndex(self._delivery)
+        index = SubscriberIndex(self._delivery)
         async for topic_id, name, starts in paced(topics):
             numbers = index.find(name)
             async for partition, start in paced(starts if numbers else ()):

@@ -73,10 +73,16 @@ class Describe(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Search(Struct, frozen=True, array_like=True, tag=3):
-    """Requests the newest message with an idempotency key, outside the ``excluded`` topics."""
+    """Requests the newest message with an idempotency key, outside the ``excluded`` topics.
+
+    ``patterns`` limits the topics, and adds a scan of the cloud tier. ``lists_matches`` requests the
+    ids of all matches. A peer below feature level 10 ignores both.
+    """
 
     idempotency_key: str
     excluded: frozenset[str]
+    patterns: tuple[str, ...] | None = None
+    lists_matches: bool = False
 
 
 class CountCommitted(Struct, frozen=True, array_like=True, tag=4):

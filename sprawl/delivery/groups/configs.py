@@ -6,6 +6,7 @@ from typing import Final
 import xxhash
 from msgspec import Struct, json
 
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.errors import InvalidRequest
 from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_HEARTBEAT_S
 
@@ -72,9 +73,15 @@ class GroupConfigs:
             self._write(name, [(key, json.encode((name, config)))])
             self._configs[name] = config
 
-    def load(self, found: Mapping[bytes, bytes]) -> None:
-        """Load the configs among the records of newly acquired slots."""
-        self._configs.update(read_group_config(found[key]) for key in found if is_group_config(key))
+    def load(self, found: Mapping[bytes, bytes]) -> Collection[str]:
+        """Load the configs among the records of newly acquired slots, and return their groups."""
+        keys = filter(is_group_config, found)
+        decoded = (
+            decode_or_log("group config", key, found[key], read_group_config) for key in keys
+        )
+        loaded = dict(filter(None, decoded))
+        self._configs.update(loaded)
+        return loaded.keys()
 
     def unload(self, name: str) -> None:
         """Drop a group's config from memory."""

@@ -172,7 +172,7 @@ class Memberships:
         for chunks in by_group.values():
             try:
                 stored = msgpack.decode(zlib.decompress(b"".join(chunks)), type=Membership)
-            except (zlib.error, DecodeError) as error:
+            except (zlib.error, DecodeError, UnicodeDecodeError) as error:
                 _log.warning("Ignoring a corrupt group snapshot; members will rejoin: %s", error)
                 continue
             self._stored_by_group[stored.name], self._chunk_counts[stored.name] = (

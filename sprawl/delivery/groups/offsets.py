@@ -16,8 +16,9 @@ from collections.abc import Callable, Collection, Container, Iterator, Mapping, 
 from dataclasses import dataclass, replace
 from itertools import islice
 from operator import gt
-from typing import Any, Final, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar
 
+import msgspec
 import orjson
 import xxhash
 from msgspec import Struct
@@ -27,11 +28,10 @@ from sprawl.delivery.groups.configs import (
     DEFAULT_CONFIG,
     GroupConfig,
     GroupConfigs,
-    is_group_config,
-    read_group_config,
 )
 from sprawl.delivery.groups.memberships import Memberships, is_membership, slot_of_membership
 from sprawl.delivery.groups.pending_offsets import PendingOffset, PendingOffsets
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import Records, slot_of_subscription
 from sprawl.delivery.transactions.records import Producer
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
@@ -66,6 +66,11 @@ _NO_TOPIC_ID_VALUE: Final = _TOPIC_ID_VALUE_FORMAT.pack(0, -1)
 _EPOCH_VALUE_FORMAT: Final = struct.Struct(">iq")
 _NO_EPOCH_VALUE: Final = _EPOCH_VALUE_FORMAT.pack(-1, -1)
 _OFFSETS_CHECKED_PER_CLEANUP: Final = 8
+_decode_counts: Final = msgspec.json.Decoder(tuple[int, ...]).decode
+_decode_offset: Final = msgspec.json.Decoder(tuple[str, str, int, int, int]).decode
+_decode_metadata: Final = msgspec.json.Decoder(tuple[int, str]).decode
+
+_T = TypeVar("_T")
 
 Place = tuple[str, str, int]
 """Group, topic, partition."""
@@ -203,25 +208,26 @@ class Groups:
         now_ns = self._now_ns()
         for key, value in found.items():
             if is_group(key):
-                group = read_group(value)
+                if (group := decode_or_log("group", key, value, read_group)) is None:
+                    continue
                 self._groups[group.name] = group
                 self._slots_with_groups.add(slot_of_group(group.name))
-                counts = tuple(orjson.loads(found.get(_COUNTS_KEY_PREFIX + key[1:], b"[]")))
+                counts = _read_optional(found, _COUNTS_KEY_PREFIX + key[1:], _decode_counts, b"[]")
                 if len(counts) == len(group.topics):
                     self._partition_counts[group.name] = counts
             elif key[:1] in (_OFFSET_KEY_PREFIX, _NEGATIVE_OFFSET_KEY_PREFIX):
                 # Both exist if an older version committed last.
-                place, committed = _read_offset(found, key[1:])
+                if (offset := _read_offset(found, key[1:])) is None:
+                    continue
+                place, committed = offset
                 self._cache_offset(place, committed)
                 slot = slot_of_group(place[0])
                 self._slots_with_groups.add(slot)
                 self._loaded_at_ns_by_slot[slot] = now_ns
             elif is_membership(key):
                 self._slots_with_groups.add(slot_of_membership(key))
-            elif is_group_config(key):
-                self._slots_with_groups.add(slot_of_group(read_group_config(value)[0]))
         self._slots_with_groups.update(map(slot_of_group, self.pending.load(found)))
-        self.configs.load(found)
+        self._slots_with_groups.update(map(slot_of_group, self.configs.load(found)))
         self.memberships.load(found)
 
     def give_up(self, slots: Collection[int]) -> None:
@@ -687,9 +693,7 @@ def is_group(key: bytes) -> bool:
 
 def read_group(value: bytes) -> Group:
     """Decode a group record."""
-    members = orjson.loads(value)
-    topics, named = tuple(members.pop("topics")), tuple(members.pop("members"))
-    return Group(topics=topics, members=named, **members)
+    return msgspec.convert(orjson.loads(value), Group)
 
 
 def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
@@ -697,9 +701,12 @@ def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
     slots: dict[bytes, int] = {}
     for key, value in records.items():
         if is_group(key):
-            slots[key] = slots[_COUNTS_KEY_PREFIX + key[1:]] = slot_of_group(read_group(value).name)
+            if (group := decode_or_log("group", key, value, read_group)) is not None:
+                slots[key] = slots[_COUNTS_KEY_PREFIX + key[1:]] = slot_of_group(group.name)
         elif key[:1] in (_OFFSET_KEY_PREFIX, _NEGATIVE_OFFSET_KEY_PREFIX):
-            slot = slot_of_group(orjson.loads(value)[0])
+            if (offset := decode_or_log("offset", key, value, _decode_offset)) is None:
+                continue
+            slot = slot_of_group(offset[0])
             slots |= {kind + key[1:]: slot for kind in _COMMIT_KEY_PREFIXES}
         elif is_membership(key):
             slots[key] = slot_of_membership(key)
@@ -733,15 +740,27 @@ def _offset_values(place: Place, committed: Committed) -> dict[bytes, bytes]:
     return values | {kind: orjson.dumps([*place, committed.offset, at_ns])}
 
 
-def _read_offset(found: Mapping[bytes, bytes], digest: bytes) -> tuple[Place, Committed]:
-    value = found.get(_OFFSET_KEY_PREFIX + digest) or found[_NEGATIVE_OFFSET_KEY_PREFIX + digest]
-    name, topic, partition, offset, at_ns = orjson.loads(value)
-    topic_id, topic_ns = _TOPIC_ID_VALUE_FORMAT.unpack(
-        found.get(_TOPIC_ID_KEY_PREFIX + digest, _NO_TOPIC_ID_VALUE)
+def _read_optional(
+    found: Mapping[bytes, bytes], key: bytes, decode: Callable[[bytes], _T], default: bytes
+) -> _T:
+    """Decode a record that adds to another one, or ``default`` if it is absent or invalid."""
+    return decode_or_log("group", key, found.get(key, default), decode) or decode(default)
+
+
+def _read_offset(found: Mapping[bytes, bytes], digest: bytes) -> tuple[Place, Committed] | None:
+    if (key := _OFFSET_KEY_PREFIX + digest) not in found:
+        key = _NEGATIVE_OFFSET_KEY_PREFIX + digest
+    if (fields := decode_or_log("offset", key, found[key], _decode_offset)) is None:
+        return None
+    name, topic, partition, offset, at_ns = fields
+    topic_id, topic_ns = _read_optional(
+        found, _TOPIC_ID_KEY_PREFIX + digest, _TOPIC_ID_VALUE_FORMAT.unpack, _NO_TOPIC_ID_VALUE
     )
-    metadata_ns, metadata = orjson.loads(found.get(_METADATA_KEY_PREFIX + digest, b'[-1,""]'))
-    leader_epoch, epoch_ns = _EPOCH_VALUE_FORMAT.unpack(
-        found.get(_LEADER_EPOCH_KEY_PREFIX + digest, _NO_EPOCH_VALUE)
+    metadata_ns, metadata = _read_optional(
+        found, _METADATA_KEY_PREFIX + digest, _decode_metadata, b'[-1,""]'
+    )
+    leader_epoch, epoch_ns = _read_optional(
+        found, _LEADER_EPOCH_KEY_PREFIX + digest, _EPOCH_VALUE_FORMAT.unpack, _NO_EPOCH_VALUE
     )
     # Older versions rewrite only some of the records, so the others may be stale.
     return (name, topic, partition), Committed(

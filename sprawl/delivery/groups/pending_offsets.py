@@ -6,6 +6,7 @@ from typing import Final
 import xxhash
 from msgspec import Struct, msgpack
 
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.errors import RateLimited
 from sprawl.limits import TRANSACTION_PENDING_OFFSETS_MAX, TRANSACTIONS_STATE_BYTES_MAX
 
@@ -48,7 +49,11 @@ class PendingOffsets:
 
     def load(self, found: Mapping[bytes, bytes]) -> set[str]:
         """Load the pending offsets among the records of new slots, and return their groups."""
-        loaded = [_decoder.decode(found[key]) for key in found if is_pending_offset(key)]
+        keys = filter(is_pending_offset, found)
+        decoded = (
+            decode_or_log("pending offset", key, found[key], _decoder.decode) for key in keys
+        )
+        loaded = [one for one in decoded if one is not None]
         for one in loaded:
             self._cache(one)
         return {one.group for one in loaded}

@@ -5,18 +5,18 @@ separate records, so that an occurrence does not rewrite the payload. Callers mu
 be durable before they rely on a change.
 """
 
-import logging
 import secrets
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 import xxhash
-from msgspec import DecodeError, Struct, json
+from msgspec import Struct, json
 from msgspec.structs import replace
 
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.schedules.recurrence import occurrence_after
+from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
 from sprawl.delivery.state.records import Records, slot_of_subscription
 from sprawl.limits import SCHEDULES_MAX
 from sprawl.metrics.limit_usage import Usage
@@ -24,8 +24,6 @@ from sprawl.security.fair_share import FairShare, Owner, owner_of
 
 _DEFINITION_KEY_PREFIX: Final = b"j"
 _PROGRESS_KEY_PREFIX: Final = b"h"
-
-_log: Final = logging.getLogger("sprawl.delivery")
 
 
 class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
@@ -78,8 +76,8 @@ class ScheduleTable:
             try:
                 definition = json.decode(value, type=ScheduleDefinition)
                 progress = json.decode(stored_progress, type=ScheduleProgress)
-            except (DecodeError, UnicodeDecodeError) as error:
-                _log.error("ignoring the invalid schedule record %s: %s", key.hex(), error)
+            except DECODE_ERRORS as error:
+                log_invalid_record("schedule", key, str(error))
             else:
                 self._add(definition, progress)
 

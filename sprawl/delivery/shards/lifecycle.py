@@ -244,6 +244,8 @@ class ShardLifecycle:
 
         ``number`` is its id, and ``name_slot`` the slot that its name hashes to.
         """
+        if number in self._delivery.table.invalid.by_id:
+            return
         found = self._delivery.loader.inactive.take(number)
         if name_slot in self._delivery.table.slots:
             found += await self._read_progress([name_slot], progress_prefixes(number))
@@ -256,6 +258,8 @@ class ShardLifecycle:
         """
         delivery = self._delivery
         for number in delivery.loader.inactive:
+            if number in delivery.table.invalid.by_id:
+                continue
             is_gone = delivery.registry.get(number) is None and delivery.table.find(number) is None
             inactive = delivery.loader.inactive
             self._write_tombstones(

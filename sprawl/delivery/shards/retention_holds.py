@@ -62,8 +62,9 @@ class RetentionHolds:
             return
         rank, known = saved.rank(held.listed.slot), held.ranks.get(saved.partition)
         if known is None or rank > known or (rank == known and not is_late):
-            self._apply_saved_progress(held.native, saved)
-            if rank != (0, False) or held.listed.revision:
+            # The revision of an invalid record must not outrank the record that replaces it.
+            is_valid = self._apply_saved_progress(held.native, saved)
+            if is_valid and (rank != (0, False) or held.listed.revision):
                 held.ranks[saved.partition] = rank
 
     def tick(self) -> None:
@@ -78,13 +79,14 @@ class RetentionHolds:
             if (held := self._by_subscription_id.get(number)) is not None and held.native is native:
                 native.follow(*partition, progress)
 
-    def _apply_saved_progress(self, native: Subscription, saved: SavedProgress) -> None:
-        native.follow(*saved.partition, saved.progress)
+    def _apply_saved_progress(self, native: Subscription, saved: SavedProgress) -> bool:
+        is_valid = native.follow(*saved.partition, saved.progress)
         place = saved.number, saved.partition
         self._pending_progress.pop(place, None)
         self._previous_tick_pending_progress.pop(place, None)
         if not native.serves(saved.partition) and self._engine.is_known(saved.partition[0]):
             self._pending_progress[place] = native, saved.progress
+        return is_valid
 
     def slots(self, number: int) -> Sequence[int]:
         """Return the slots that may store progress for a subscription that holds retention."""

@@ -16,6 +16,7 @@ AckKey = tuple[int, bytes]
 
 _KEY_BYTES: Final = 16
 _KEY_ID_COUNT: Final = 256
+_KEYS_MAX: Final = 3
 _VERSION: Final = 1
 _HEADER_FORMAT: Final = struct.Struct("<Bq")
 _KEY_FORMAT: Final = struct.Struct(f"<B{_KEY_BYTES}s")
@@ -41,7 +42,10 @@ class AckKeys(NamedTuple):
         if len(value) == _KEY_BYTES:
             return cls(0, ((0, value),))
         _, since_ns = _HEADER_FORMAT.unpack_from(value)
-        return cls(since_ns, tuple(_KEY_FORMAT.iter_unpack(value[_HEADER_FORMAT.size :])))
+        keys = tuple(_KEY_FORMAT.iter_unpack(value[_HEADER_FORMAT.size :]))
+        if not 1 <= len(keys) <= _KEYS_MAX:
+            raise ValueError(f"it has {len(keys)} keys instead of 1 to {_KEYS_MAX}")
+        return cls(since_ns, keys)
 
     def encode(self) -> bytes:
         """Serialize the keys as a log record value."""

@@ -6,7 +6,7 @@ Equal configurations describe the same subscription. ``read_config`` accepts the
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Any, Final, Literal, cast
 
 from sprawl._native import valid_pattern
@@ -115,7 +115,6 @@ class SubscriptionConfig:
 
 
 _NAME_REGEX: Final = re.compile(r"[A-Za-z0-9_~-]+(?:\.[A-Za-z0-9_~-]+)*", re.ASCII)
-_CONFIG_FIELD_NAMES: Final = {field.name for field in fields(SubscriptionConfig)}
 
 
 def check_name(name: str, noun: str = "subscription") -> None:
@@ -163,9 +162,6 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
             location="/max_rate",
         )
     given.setdefault("dead_letter", name + DEAD_LETTER_SUFFIX)
-    assert given.keys() <= _CONFIG_FIELD_NAMES, (
-        f"unchecked members {given.keys() - _CONFIG_FIELD_NAMES}"
-    )
     config = SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]
     _check_fair_delivery(config)
     return config

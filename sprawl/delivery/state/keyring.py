@@ -5,10 +5,17 @@ from typing import Final
 
 from sprawl._native import AckSeal
 from sprawl.delivery.state.ack_keys import AckKeys
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import (
+    ACK_KEYS_KEY,
     Records,
 )
 from sprawl.model import COORDINATOR_SLOT
+
+
+def read_ack_keys(value: bytes | None) -> AckKeys | None:
+    """Decode the key record. Return None if it is absent or invalid, so that new keys are written."""
+    return None if value is None else decode_or_log("ack key", ACK_KEYS_KEY, value, AckKeys.decode)
 
 
 class Keyring:
@@ -27,7 +34,7 @@ class Keyring:
         self._records: Final = records
         self._served_slots: Final = slots
         self._now_ns: Final = now_ns
-        self._keys = AckKeys.first() if stored is None else AckKeys.decode(stored)
+        self._keys = read_ack_keys(stored) or AckKeys.first()
         self.seal: Final = AckSeal(self._keys.with_signing_key_last())
 
     def use_keys(self, keys: AckKeys | None) -> None:

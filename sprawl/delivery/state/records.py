@@ -26,6 +26,7 @@ identifies the record type. Keys differ in length from those of the other system
 | ``l``, same fields | lease expiry times, encoded by native code |
 | ``P``, same fields, page u64 | a progress page, always in the partition's slot |
 | ``t``, 0 u64, topic u64, partition u16 | the log start offset, encoded by native code |
+| ``r``, offset u64, topic u64, partition u16 | a released idempotency key, encoded by native code |
 | ``m``, 0 u16 | marker: unprefixed records have been copied into this slot |
 | ``k``, 0 u16 | ack signing keys; see ``ack_keys`` |
 | ``u``, 0 u16 | layout marker: later records are stored in their own slots |
@@ -35,13 +36,15 @@ identifies the record type. Keys differ in length from those of the other system
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Annotated, Any, Final, NamedTuple, Protocol
 
 import orjson
+from msgspec import Meta, Struct, convert, json, to_builtins
 
 from sprawl._native import bundle_progress, slot_of
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
+from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
 from sprawl.errors import InvalidRequest, LogDamaged
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
@@ -54,6 +57,14 @@ _CONFIG_KEY_FORMAT: Final = struct.Struct(">cQ")
 _PROGRESS_KEY_FORMAT: Final = struct.Struct(">cQQH")
 _PAGE_KEY_FORMAT: Final = struct.Struct(">cQQHQ")
 _REVISION_FORMAT: Final = struct.Struct("<I")
+_REVISION_MAX: Final = (1 << 32) - 1
+# The sizes of the keys that are parsed, by type.
+_KEY_BYTES: Final = {
+    b"s": _CONFIG_KEY_FORMAT.size,
+    b"P": _PAGE_KEY_FORMAT.size,
+    **dict.fromkeys((b"p", b"q", b"l"), _PROGRESS_KEY_FORMAT.size),
+    **dict.fromkeys((b"e", b"K", b"I", b"R"), 17),
+}
 _VERSION: Final = 1
 # Sharded subscriptions have their own version, because an older reader would miss their progress.
 _VERSION_SHARDED: Final = 2
@@ -155,6 +166,35 @@ class StoredSubscription:
     leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
 
+class _ConfigRecord(Struct):
+    """The value of a configuration record."""
+
+    version: int
+    name: Annotated[str, Meta(min_length=1)]
+    paused: bool
+    config: dict[str, Any]
+    revision: Annotated[int, Meta(ge=0, le=_REVISION_MAX)] = 0
+    positioned: LastSeek | None = None
+    creator: str = ""
+    former_dead_letters: tuple[str, ...] = ()
+    push_concurrency: int | None = None
+
+
+_Seconds = Annotated[float, Meta(ge=0, le=1 << 32)]
+
+
+class _ConfigRanges(Struct):
+    """The values that the engine can run with. The limits of the API are narrower."""
+
+    lease_s: _Seconds
+    idle_expiry_s: _Seconds
+    retry: tuple[_Seconds, ...]
+    max_in_flight: Annotated[int, Meta(ge=1, lt=1 << 32)]
+    max_in_flight_per_key: Annotated[int, Meta(ge=0, lt=1 << 16)]
+    max_attempts: Annotated[int, Meta(ge=0, lt=1 << 16)]
+    max_rate: Annotated[float, Meta(ge=0)]
+
+
 def slot_of_subscription(name: str) -> int:
     """Return a subscription's owner slot, which is that of partition 0 of a topic with its name."""
     return slot_of(name, 0)
@@ -172,17 +212,30 @@ def split_key(key: bytes) -> tuple[int | None, bytes]:
     return _SLOT_PREFIX_FORMAT.unpack_from(key)[1], key[_SLOT_PREFIX_FORMAT.size :]
 
 
+def _has_valid_size(key: bytes) -> bool:
+    return len(key) == _KEY_BYTES.get(key[:1], len(key))
+
+
+def check_key(key: bytes) -> bool:
+    """Return True if a key without its slot prefix has the size of its type, and log it if not."""
+    if _has_valid_size(key):
+        return True
+    log_invalid_record("state", key, f"its key must have {_KEY_BYTES[key[:1]]} bytes")
+    return False
+
+
 def by_slot(found: Mapping[bytes, bytes | None]) -> tuple[dict[int, SlotRecords], SlotRecords]:
     """Split subscription records into those with a slot prefix, by slot, and those without.
 
-    Prefixes are stripped and tombstones are dropped.
+    Prefixes are stripped. Tombstones and malformed keys are dropped.
     """
     own: dict[int, SlotRecords] = {}
     unslotted: SlotRecords = {}
     for whole_key, value in found.items():
         if value is not None:
             slot, key = split_key(whole_key)
-            (unslotted if slot is None else own.setdefault(slot, {}))[key] = value
+            if _has_valid_size(key):
+                (unslotted if slot is None else own.setdefault(slot, {}))[key] = value
     return own, unslotted
 
 
@@ -262,6 +315,9 @@ def progress_of(key: bytes, value: bytes) -> tuple[int, Partition, int, bytes] |
     kind, subscription_id, topic_id, partition = _PROGRESS_KEY_FORMAT.unpack(key)
     if kind == b"p":
         return subscription_id, (topic_id, partition), 0, value
+    if len(value) < _REVISION_FORMAT.size:
+        # This progress is invalid, and an older record must not take effect in its place.
+        return subscription_id, (topic_id, partition), _REVISION_MAX, b""
     (revision,) = _REVISION_FORMAT.unpack_from(value)
     return subscription_id, (topic_id, partition), revision, value[_REVISION_FORMAT.size :]
 
@@ -294,11 +350,11 @@ def progress_prefixes(subscription_id: int) -> list[bytes]:
 
 
 def read_records(records: Mapping[bytes, bytes]) -> dict[int, StoredSubscription]:
-    """Decode subscriptions and their unsharded progress, by id. Raises LogDamaged."""
+    """Decode the valid subscriptions and their unsharded progress, by id."""
     stored = {
-        config_subscription_id(key): decode_config_record(value)
+        config_subscription_id(key): decoded
         for key, value in records.items()
-        if is_config(key)
+        if is_config(key) and (decoded := try_decode_config(value)) is not None
     }
     for key, value in records.items():
         if key[:1] in {b"p", b"l"}:
@@ -312,18 +368,34 @@ def read_records(records: Mapping[bytes, bytes]) -> dict[int, StoredSubscription
     return stored
 
 
+def try_decode_config(value: bytes) -> StoredSubscription | None:
+    """Decode a configuration record, or return None. ``InvalidSubscriptions`` reports that case."""
+    try:
+        return decode_config_record(value)
+    except DECODE_ERRORS:
+        return None
+
+
 def decode_config_record(value: bytes) -> StoredSubscription:
-    """Decode a configuration record. Raises LogDamaged for an unsupported version."""
-    record = orjson.loads(value)
-    if record["version"] not in {_VERSION, _VERSION_SHARDED}:
+    """Decode and validate a configuration record. Raises one of ``DECODE_ERRORS``."""
+    record = json.decode(value, type=_ConfigRecord)
+    if record.version not in {_VERSION, _VERSION_SHARDED}:
         raise LogDamaged(
-            f"subscription record has unsupported version {record['version']}, this node reads {_VERSION} and {_VERSION_SHARDED}"
+            f"subscription record has unsupported version {record.version}, this node reads {_VERSION} and {_VERSION_SHARDED}"
         )
-    name = record["name"]
-    if "push_concurrency" in record:
-        record["config"]["push"]["concurrency"] = record["push_concurrency"]
-    config = read_config(name, record["config"])
-    positioned = LastSeek(*record["positioned"]) if "positioned" in record else None
-    revision, creator = record.get("revision", 0), record.get("creator", "")
-    former = tuple(record.get("former_dead_letters", ()))
-    return StoredSubscription(name, config, record["paused"], revision, positioned, creator, former)
+    if record.push_concurrency is not None:
+        record.config["push"]["concurrency"] = record.push_concurrency
+    convert(record.config.get("topics"), list[str])
+    config = read_config(record.name, record.config)
+    fields = to_builtins(config)
+    convert(fields, SubscriptionConfig)
+    convert(fields, _ConfigRanges)
+    return StoredSubscription(
+        record.name,
+        config,
+        record.paused,
+        record.revision,
+        record.positioned,
+        record.creator,
+        record.former_dead_letters,
+    )

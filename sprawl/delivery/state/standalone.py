@@ -12,17 +12,22 @@ from sprawl.delivery.state.records import (
     Records,
     SlotRecords,
     by_slot,
+    check_key,
     config_record,
     config_subscription_id,
-    decode_config_record,
     is_config,
     progress_keys,
+    progress_prefixes,
+    split_key,
+    try_decode_config,
 )
 from sprawl.model import SHARDED_MARKER_KEY
 
 
 def load_standalone(found: Mapping[bytes, bytes], records: Records) -> SlotRecords:
     """Return the subscription, group and ack key records in ``found``, without slot prefixes."""
+    for key in found:
+        check_key(split_key(key)[1])
     own, unprefixed = by_slot(found)
     records.has_markers |= SHARDED_MARKER_KEY in unprefixed
     _move_progress_to_owner_slots(own, records)
@@ -44,9 +49,13 @@ def _move_progress_to_owner_slots(own: dict[int, SlotRecords], records: Records)
     for slot, of_slot in own.items():
         for one in progress_in_slot(slot, of_slot):
             saved.setdefault(one.number, []).append(one)
+    # The key prefixes of the progress of invalid subscriptions.
+    kept: list[bytes] = []
     for slot, key in configs:
-        number, of = config_subscription_id(key), decode_config_record(own[slot][key])
-        if of.revision:
+        number, of = config_subscription_id(key), try_decode_config(own[slot][key])
+        if of is None:
+            kept += progress_prefixes(number)
+        elif of.revision:
             joined = [
                 (progress_keys(number, one.partition)[0], one.progress)
                 for one in effective_progress(saved.get(number, ()), slot)
@@ -66,4 +75,5 @@ def _move_progress_to_owner_slots(own: dict[int, SlotRecords], records: Records)
             own[slot].update(joined)
     # Delete shard progress last, so that a crash cannot lose it.
     for slot, keys in shards.items():
-        records.write_all(slot, [(key, None) for key in keys])
+        if moved := [key for key in keys if not key.startswith(tuple(kept))]:
+            records.write_all(slot, [(key, None) for key in moved])

@@ -5,7 +5,13 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from sprawl._native import SlotSet, progress_lacks_pages, progress_page_numbers, write_progress
+from sprawl._native import (
+    SlotSet,
+    progress_lacks_pages,
+    progress_page_numbers,
+    topic_id_text,
+    write_progress,
+)
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress, progress_in_slot
@@ -71,7 +77,7 @@ class SubscriptionLoader:
         """Start serving ``slots`` from the records ``found``, and return the subscription names.
 
         ``keeps_leases`` preserves the leases of consumers that ack explicitly. A pattern that
-        matches many topics takes milliseconds to load. Raises LogDamaged.
+        matches many topics takes milliseconds to load.
         """
         stored = sorted(read_records(found).items(), key=lambda item: item[1].name)
         for number, of in stored:
@@ -107,9 +113,11 @@ class SubscriptionLoader:
         inherits = keeps_leases and of.config.consumers_settle
         for place, state in () if of.revision else of.progress.items():
             if inherits:
-                live.native.inherit(*place, state, of.leases.get(place, b""))
+                is_valid = live.native.inherit(*place, state, of.leases.get(place, b""))
             else:
-                live.native.restore(*place, state)
+                is_valid = live.native.restore(*place, state)
+            if not is_valid:
+                _report_invalid_progress(live, place)
         self._prolong_leases(live)
         self._table.add(live)
         return live
@@ -199,7 +207,8 @@ class SubscriptionLoader:
         count = live.native.partitions_count
         if any(progress_lacks_pages(progress) for _, progress, _ in states):
             _report_missing_pages(live)
-        live.native.serve(scope, states)
+        for partition in live.native.serve(scope, states):
+            _report_invalid_progress(live, partition)
         live.scope = slots
         if states:
             self._prolong_leases(live)
@@ -250,4 +259,14 @@ def _report_missing_pages(live: LiveSubscription) -> None:
         "Progress pages of subscription %s are missing. It redelivers the affected partitions from "
         "their oldest unsettled message",
         live.name,
+    )
+
+
+def _report_invalid_progress(live: LiveSubscription, partition: Partition) -> None:
+    _log.error(
+        "The progress record of subscription %s in partition %d of topic id %s is invalid. That "
+        "partition delivers nothing until a seek sets its position",
+        live.name,
+        partition[1],
+        topic_id_text(partition[0]),
     )

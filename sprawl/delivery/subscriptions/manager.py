@@ -41,6 +41,7 @@ from sprawl.delivery.subscriptions.acks import AckHandler
 from sprawl.delivery.subscriptions.consumer import PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
 from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
+from sprawl.delivery.subscriptions.invalid import InvalidSubscriptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from sprawl.delivery.subscriptions.loss_forecast import LossMonitor
@@ -102,7 +103,7 @@ class Subscriptions:
         slots: Iterable[int] = range(SLOTS_COUNT),
         is_graceful_restart: bool = False,
     ) -> None:
-        """Serve ``slots`` from the records ``found`` at startup. Raises LogDamaged.
+        """Serve ``slots`` from the records ``found`` at startup.
 
         The leases in those records stay valid if ``is_graceful_restart`` is set.
         """
@@ -115,7 +116,9 @@ class Subscriptions:
         self.registry: Final = Registry()
         self.metrics: Final = DeliveryMetrics(now_ns)
         self.scheduler: Final = Scheduler(engine, self.metrics, now_ns)
-        self.table: Final = SubscriptionTable(self.scheduler, self.metrics, self._idle_expiry)
+        self.table: Final = SubscriptionTable(
+            self.scheduler, self.metrics, self._idle_expiry, InvalidSubscriptions(engine)
+        )
         self.writer: Final = ProgressWriter(self.table.find, now_ns)
         self.acks: Final = AckHandler(
             self.table, self.writer, self.scheduler, records.has_disk, now_ns
@@ -248,6 +251,8 @@ class Subscriptions:
         """
         self.require_local_slot(name)
         known = self.table.by_name.get(name)
+        if known is None:
+            self.table.invalid.require_valid(name)
         if known is not None and known.config == config:
             return "same"
         if known is not None and not replaces:
@@ -343,6 +348,9 @@ class Subscriptions:
 
     def delete(self, name: str) -> None:
         """Delete a subscription and drop its leases. Raises NotFound."""
+        if name not in self and (number := self.table.invalid.find(name)) is not None:
+            self._delete_invalid(name, number)
+            return
         live = self.table.get(name)
         if live.revision:
             # Its progress is in other slots and must stay until the deletion is committed.
@@ -353,7 +361,20 @@ class Subscriptions:
         self._records.write(live.slot, config_key(live.number), None)
         if not live.revision:
             live.native.forget(self.now_ns())
-        for topic in redrive_topics(live.slot, live.number):
+        self._delete_redrive_topics(live.slot, live.number)
+
+    def _delete_invalid(self, name: str, number: int) -> None:
+        """Delete an invalid configuration record. Its progress is removed later, as an orphan."""
+        self.require_local_slot(name)
+        slot = slot_of_subscription(name)
+        self._records.write(slot, config_key(number), None)
+        # In a replicated log, the retention hold stays until the deletion is committed.
+        if not self._records.is_replicated:
+            self.table.invalid.remove(number)
+        self._delete_redrive_topics(slot, number)
+
+    def _delete_redrive_topics(self, slot: int, number: int) -> None:
+        for topic in redrive_topics(slot, number):
             if self._engine.topic_get(topic) is not None:
                 self._engine.topic_delete(topic, self.now_ns())
 

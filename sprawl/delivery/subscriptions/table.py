@@ -10,6 +10,7 @@ from sprawl.delivery.state.records import (
 )
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
+from sprawl.delivery.subscriptions.invalid import InvalidSubscriptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
 from sprawl.delivery.subscriptions.rate_limiter import RateLimiter
@@ -27,7 +28,14 @@ from sprawl.security.fair_share import FairShare, owner_of
 class SubscriptionTable:
     """Looks subscriptions up by id or name, and registers them for maintenance while loaded."""
 
-    def __init__(self, scheduler: Scheduler, metrics: DeliveryMetrics, idle: IdleExpiry) -> None:
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        metrics: DeliveryMetrics,
+        idle: IdleExpiry,
+        invalid: InvalidSubscriptions,
+    ) -> None:
+        self.invalid: Final = invalid
         self._scheduler: Final = scheduler
         self._metrics: Final = metrics
         self._idle_expiry: Final = idle
@@ -79,11 +87,15 @@ class SubscriptionTable:
         self._served_slots_bitset = None
 
     def get(self, name: str) -> LiveSubscription:
-        """Return a subscription by name. Raises NotFound, or Unavailable if its slot is remote."""
+        """Return a subscription by name.
+
+        Raises NotFound, Conflict if its record is invalid, or Unavailable if its slot is remote.
+        """
         live = self.by_name.get(name)
         if live is None:
             if slot_of_subscription(name) not in self.slots:
                 raise not_leader_error()
+            self.invalid.require_valid(name)
             raise NotFound(
                 f"subscription {name[:64]!r} does not exist", code="subscription_not_found"
             )
@@ -157,6 +169,7 @@ class SubscriptionTable:
     def attach(self, watcher: Watcher) -> None:
         """Register all current and future subscriptions for new-record notifications."""
         self._watcher = watcher
+        self.invalid.attach(watcher)
         for live in self.loaded_subscriptions:
             live.attach(watcher)
 

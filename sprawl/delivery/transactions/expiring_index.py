@@ -14,7 +14,9 @@ from typing import Final, NamedTuple
 from msgspec import msgpack
 
 from sprawl.clock import SECOND_NS
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import Records
+from sprawl.limits import SLOTS_COUNT
 from sprawl.log.checkpoint.transaction_keys import CHUNK_KEY, IndexChunk, decode_chunk
 
 ENTRY_BYTES: Final = 16
@@ -78,7 +80,8 @@ class ExpiringIndex:
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
         """Load the chunks among the records of newly acquired slots."""
         for key in sorted(key for key in found if key[:1] == self._kind):
-            chunk = decode_chunk(found[key])
+            if (chunk := decode_or_log("transaction index", key, found[key], _read_chunk)) is None:
+                continue
             self._list_of(Scope(chunk.slot, chunk.owner, chunk.retention_s)).add_chunk(
                 CHUNK_KEY.unpack(key)[1], chunk.updated_ns, chunk.entries
             )
@@ -172,3 +175,12 @@ class ExpiringIndex:
         self.usage[owner] -= self._weigh(entries)
         if not self.usage[owner]:
             del self.usage[owner]
+
+
+def _read_chunk(value: bytes) -> IndexChunk:
+    chunk = decode_chunk(value)
+    if len(chunk.entries) % ENTRY_BYTES:
+        raise ValueError(f"{len(chunk.entries)} bytes are not a whole number of entries")
+    if not (0 <= chunk.slot < SLOTS_COUNT and 0 <= chunk.updated_ns < 1 << 63):
+        raise ValueError(f"slot {chunk.slot} or time {chunk.updated_ns} is out of range")
+    return chunk

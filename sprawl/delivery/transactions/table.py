@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.transactions.key_index import KeyIndex
 from sprawl.delivery.transactions.receipt_store import ReceiptStore
@@ -51,11 +52,13 @@ class TransactionTable:
         self._counts_by_owner: Final = Counter[tuple[bool, str]]()
         self._bytes_by_owner: Final = Counter[tuple[bool, str]]()
         self._unload_counts: Final = Counter[int]()
+        # By key prefix, the size that covers all chunks of an invalid record.
+        self._invalid_sizes: Final[dict[bytes, int]] = {}
         self.take_over(found)
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
         """Load the transactional ids among the records of newly acquired slots."""
-        for record, size_bytes in decode_records(found):
+        for record, size_bytes in decode_records(found, self._invalid_sizes):
             self._add(record, size_bytes)
         self.keys.take_over(found)
         self.receipts.take_over(found)
@@ -132,7 +135,8 @@ class TransactionTable:
 
     def _write(self, record: TransactionRecord, data: bytes) -> None:
         name = record.transactional_id
-        chunks = _split_into_chunks(name, data, self._sizes.get(name, 0))
+        invalid_bytes = self._invalid_sizes.get(_key_prefix(name), 0) if self._invalid_sizes else 0
+        chunks = _split_into_chunks(name, data, max(self._sizes.get(name, 0), invalid_bytes))
         self._records.write_all(_slot_of(record), chunks)
 
     def _add(self, record: TransactionRecord, size_bytes: int) -> None:
@@ -165,13 +169,22 @@ class TransactionTable:
             del self._counts_by_owner[key], self._bytes_by_owner[key]
 
 
-def decode_records(found: Mapping[bytes, bytes]) -> Iterator[tuple[TransactionRecord, int]]:
-    """Yield the transactional ids among a slot's log records, each with its size in bytes."""
-    chunks: dict[bytes, list[bytes]] = {}
+def decode_records(
+    found: Mapping[bytes, bytes], invalid_sizes: dict[bytes, int] | None = None
+) -> Iterator[tuple[TransactionRecord, int]]:
+    """Yield the transactional ids among a slot's log records, each with its size in bytes.
+
+    An invalid one is added to ``invalid_sizes``, so that its next write can replace all its chunks.
+    """
+    chunk_keys: dict[bytes, list[bytes]] = {}
     for key in sorted(key for key in found if key[:1] == _KEY_PREFIX):
-        chunks.setdefault(key[:-1], []).append(found[key])
-    for data in map(b"".join, chunks.values()):
-        yield _decoder.decode(data), len(data)
+        chunk_keys.setdefault(key[:-1], []).append(key)
+    for prefix, keys in chunk_keys.items():
+        data = b"".join(found[key] for key in keys)
+        if (record := decode_or_log("transaction", keys[0], data, _decoder.decode)) is not None:
+            yield record, len(data)
+        elif invalid_sizes is not None:
+            invalid_sizes[prefix] = (keys[-1][-1] + 1) * TOPIC_STATE_BYTES_MAX
 
 
 def encode_record(record: TransactionRecord, old_bytes: int) -> list[tuple[bytes, bytes | None]]:
@@ -179,9 +192,13 @@ def encode_record(record: TransactionRecord, old_bytes: int) -> list[tuple[bytes
     return _split_into_chunks(record.transactional_id, msgpack.encode(record), old_bytes)
 
 
-def _split_into_chunks(name: str, data: bytes, old_bytes: int) -> list[tuple[bytes, bytes | None]]:
+def _key_prefix(name: str) -> bytes:
     # Clients choose the ids, so the hash must resist collisions.
-    prefix = _KEY_PREFIX + blake2b(name.encode(), digest_size=_HASH_BYTES).digest()
+    return _KEY_PREFIX + blake2b(name.encode(), digest_size=_HASH_BYTES).digest()
+
+
+def _split_into_chunks(name: str, data: bytes, old_bytes: int) -> list[tuple[bytes, bytes | None]]:
+    prefix = _key_prefix(name)
     starts = range(0, max(len(data), old_bytes), TOPIC_STATE_BYTES_MAX)
     return [
         (prefix + bytes([number]), data[start : start + TOPIC_STATE_BYTES_MAX] or None)

@@ -33,9 +33,12 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Show a message's tier, replicas, expiry and state in each subscription.",
         permission="read",
         handler=messages.explain_message,
-        parameters=(Parameter("subscription", str, "Explain only this subscription."),),
+        parameters=(
+            Parameter("subscription", str, "Explain only this subscription."),
+            Parameter("topic", str, "Match the id only in this topic."),
+        ),
         responses={200: Explanation},
-        errors=(*_LOOKUP_ERRORS, "invalid_parameter"),
+        errors=(*_LOOKUP_ERRORS, "invalid_parameter", "invalid_topic", "search_limit_exceeded"),
     )
     yield Endpoint(
         method="POST",
@@ -52,6 +55,9 @@ def endpoints() -> Iterator[Endpoint]:
             "invalid_member",
             "invalid_parameter",
             "not_available",
+            "ambiguous_message_id",
+            "invalid_topic",
+            "search_limit_exceeded",
             "subscription_conflict",
         ),
         since="0.3.0",

@@ -305,7 +305,8 @@ def endpoints() -> Iterator[Endpoint]:
                 Literal["text", "base64", "json"],
                 "Encoding of the payload.",
             ),
+            Parameter("topic", str, "Match the id only in this topic."),
         ),
         responses={200: responses.Message},
-        errors=("message_not_found", "message_expired"),
+        errors=("message_not_found", "message_expired", "invalid_topic", "search_limit_exceeded"),
     )

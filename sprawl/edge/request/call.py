@@ -10,8 +10,7 @@ from starlette.responses import Response
 
 from sprawl.broker.engine import Engine, Stats
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.broker.messages.key_search import search_cluster
-from sprawl.broker.messages.lookup import FoundMessage, await_message
+from sprawl.broker.messages.lookup import FoundMessage, SearchScope, await_message
 from sprawl.broker.node_view import NodeView
 from sprawl.edge.transport.interfaces import Body, Guard
 from sprawl.edge.transport.loopback import Connect
@@ -129,18 +128,21 @@ class Call(Struct, kw_only=True):
         return body
 
     async def find_message(
-        self, message_id: str, *, includes_uncommitted: bool = False
+        self,
+        message_id: str,
+        scope: SearchScope | None = None,
+        *,
+        includes_uncommitted: bool = False,
     ) -> FoundMessage:
         """Find a message that the caller may read. Raises as ``await_message`` does."""
-        search, partitions = None, self.broker.partitions
-        if partitions is not None and not self.engine.leads_all:
-            search = partial(search_cluster, partitions, self.view.cluster)
+        search = partial(self.broker.search.find_newest, patterns=scope.patterns if scope else None)
         return await await_message(
             self.engine,
             self.broker.disk_waits,
             message_id,
             self.principal,
             search,
+            scope,
             includes_uncommitted=includes_uncommitted,
         )
 

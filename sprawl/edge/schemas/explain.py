@@ -50,9 +50,10 @@ class Explanation(TypedDict):
 
 
 class CancelRequest(Struct, forbid_unknown_fields=True):
-    """The subscription in which to cancel the message. By default, it is cancelled in all."""
+    """The message's topic, and the subscription in which to cancel it instead of in all."""
 
     subscription: Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)] | UnsetType = UNSET
+    topic: Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)] | UnsetType = UNSET
 
 
 class SubscriptionCancellation(TypedDict):

@@ -13,6 +13,13 @@ _ERROR_CODES: Final = [error.code for error in REGISTRY.values() if error.status
 AckResult = Literal["ok", "stale", "forged", "foreign"]
 
 
+class MessageMatch(TypedDict):
+    """One of the messages that an ambiguous id matches."""
+
+    id: str
+    topic: str
+
+
 class Problem(TypedDict):
     """An error response (RFC 9457). `outcome` is `unknown` if the request may have taken effect."""
 
@@ -26,6 +33,7 @@ class Problem(TypedDict):
     instance: NotRequired[str]
     location: NotRequired[str]
     cursor: NotRequired[str]
+    matches: NotRequired[list[MessageMatch]]
     request_id: NotRequired[str]
 
 

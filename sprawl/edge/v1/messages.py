@@ -18,7 +18,6 @@ from sprawl.broker.topics.lookup import find_topic
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
 from sprawl.client.timestamps import format_timestamp
 from sprawl.delivery.registry import SubscriptionInfo
-from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
 from sprawl.edge.request.json_body import decode
@@ -29,7 +28,13 @@ from sprawl.edge.schemas.explain import (
     DeliveryExplanation,
     Explanation,
 )
-from sprawl.errors import NotFound, SprawlError
+from sprawl.edge.v1.message_ids import (
+    choose_unsettled,
+    find_candidates,
+    search_scope,
+    subscription_not_found,
+)
+from sprawl.errors import SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
 from sprawl.security import rights
 
@@ -39,7 +44,8 @@ _REQUESTS_AT_ONCE: Final = 16
 async def get(call: Call) -> Response:
     """Return one message by id, in the same format as a topic read."""
     form = choice(call.query, "value", "text", ("text", "base64", "json"))
-    found = await call.find_message(call.path["id"])
+    scope = search_scope(call, call.query["topic"]) if "topic" in call.query else None
+    found = await call.find_message(call.path["id"], scope)
     return json_response(_describe(found, form))
 
 
@@ -102,11 +108,13 @@ def _value(payload: bytes, form: str) -> dict[str, object]:
 
 async def explain_message(call: Call) -> Response:
     """Return a message's location, expiry and state in each subscription."""
-    found = await call.find_message(call.path["id"], includes_uncommitted=True)
+    wanted = call.query.get("subscription")
+    scope = search_scope(call, call.query.get("topic"), wanted)
+    found = await call.find_message(call.path["id"], scope, includes_uncommitted=True)
     topic = find_topic(call.engine, found.stored["topic"])
     (slot,) = call.view.cluster.slots([topic["partitions"][found.partition]["slot"]])
     expires_ns, expires_by = expiry_of(call.engine, topic, found.stored)
-    subscribers = await _subscriptions(call, topic["name"], call.query.get("subscription"))
+    subscribers = await _subscriptions(call, topic["name"], wanted)
     names = [one.name for one in subscribers if _is_visible(call, one)]
     schedule = dict(found.stored["headers"]).get(NAME_HEADER)
     document: Explanation = {
@@ -146,18 +154,20 @@ async def explain_delivery(call: Call) -> Response:
 async def cancel(call: Call) -> Response:
     """Cancel a message in all of its subscriptions or in one, and report where it was too late."""
     request = decode(call.body, CancelRequest)
-    found = await call.find_message(call.path["id"])
+    topic = None if request.topic is UNSET else request.topic
     wanted = None if request.subscription is UNSET else request.subscription
-    subscribers = await _subscriptions(call, found.stored["topic"], wanted)
+    candidates = await find_candidates(call, search_scope(call, topic, wanted))
+    subscribers = await _subscriptions(call, candidates[0].topic, wanted)
     if not all(_may_cancel(call, one) for one in subscribers):
         action = "cancel the message in that subscription"
         if wanted is None:
             action = "cancel the message in all of its subscriptions; name one in `subscription`"
         raise rights.forbidden(call.principal, action)
     names = [one.name for one in subscribers]
-    results = await call.broker.cancellation.cancel(found.message_id, names)
+    message_id = await choose_unsettled(call, candidates, names)
+    results = await call.broker.cancellation.cancel(message_id, names)
     document: Cancellation = {
-        "id": found.message_id,
+        "id": message_id,
         "cancelled": set(results.values()) == {"cancelled"},
         "subscriptions": [{"name": name, "result": result} for name, result in results.items()],
     }
@@ -181,10 +191,8 @@ async def _subscriptions(call: Call, topic: str, wanted: str | None) -> list[Sub
     found = await subscribers_of(call.broker.delivery, topic)
     if wanted is None:
         return found
-    check_name(wanted)
     if not (found := [one for one in found if one.name == wanted and _is_visible(call, one)]):
-        detail = f"subscription {wanted} does not exist or does not read this message's topic"
-        raise NotFound(detail, code="subscription_not_found")
+        raise subscription_not_found(wanted)
     return found
 
 

@@ -93,6 +93,14 @@ def _find_imported(store: StateStore, hashed: bytes) -> KeyMatches | None:
     return (matches[::-1], _END_OF_SEARCH) if matches else None
 
 
+def publisher_ids_since_ns(store: StateStore) -> int | None:
+    """Return the append time after which no saved index was evicted, or None if none is saved."""
+    prefixes = PUBLISHER_ID_STATE, PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)
+    with store.view() as states:
+        oldest = [states.seek_ge(prefix, prefix) for prefix in prefixes]
+        return max((_newest_ns(one[0]) for one in oldest if one is not None), default=None)
+
+
 def _newest_ns(name: bytes) -> int:
     return int(_WINDOW_KEY.unpack_from(name, len(PUBLISHER_ID_STATE))[1])
 

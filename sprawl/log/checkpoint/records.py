@@ -58,8 +58,8 @@ _CONFIG_KEY: Final = struct.Struct(">cQ")
 _PROGRESS_KEY: Final = struct.Struct(">cQQH")
 # A progress page is in its partition's slot, and its key ends with a page number.
 _PAGE_RECORD_TYPE: Final = b"P"
-# Shard progress and log start offsets are in their partition's slot, without a config beside them.
-_PER_PARTITION_RECORD_TYPES: Final = (b"q", b"t")
+# Shard progress, released keys and log start offsets are in their partition's slot, without a config.
+_PER_PARTITION_RECORD_TYPES: Final = (b"q", b"r", b"t")
 
 
 def restore_topics(engine: Engine, store: StateStore) -> None:
@@ -172,7 +172,7 @@ def stale_progress(
     configs = {key[-_CONFIG_KEY.size :] for key in records}
     for key in records:
         at = _SLOT_PREFIX_BYTES if key.startswith(_SLOT_KEY_MARKER) else 0
-        if key.startswith(_PAGE_RECORD_TYPE, at):
+        if key.startswith(_PAGE_RECORD_TYPE, at) and len(key) > at + _PROGRESS_KEY.size:
             _, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
             if _CONFIG_KEY.pack(b"s", subscription_id) not in configs or not is_known(topic_id):
                 stale[key] = SUBSCRIPTION_STATE + key

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from sprawl._native import find_key_entries, key_hash
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
-from sprawl.log.checkpoint.publisher_ids import find_publisher_id
+from sprawl.log.checkpoint.publisher_ids import find_publisher_id, publisher_ids_since_ns
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
 from sprawl.log.index.windows import KeyMatches
@@ -95,6 +95,11 @@ class LogLookups:
         return found or await self._run_in_pool(
             partial(find_publisher_id, self._store.state, key, below_lsn)
         )
+
+    async def keys_indexed_since_ns(self) -> int:
+        """Return the append time after which ``find_key`` covers all uploaded messages."""
+        since_ns = await self._run_in_pool(partial(publisher_ids_since_ns, self._store.state))
+        return _END_OF_TIME_NS if since_ns is None else since_ns
 
     async def find_checkpointed_key(self, key: str) -> list[tuple[int, int, int]]:
         """Search the checkpoints of deleted and cleaned windows for an unexpired idempotency key.

@@ -165,6 +165,7 @@ def _wire_components(
             backups,
             blocking,
             find_checkpointed_key,
+            None if disk is None or cloud is None else disk.lookups.keys_indexed_since_ns,
         ),
         peers=cluster,
         partitions=partitions,

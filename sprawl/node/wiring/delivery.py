@@ -31,7 +31,7 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
     from sprawl.delivery.groups.offsets import Groups
     from sprawl.delivery.push.connector import Connector
     from sprawl.delivery.push.manager import PushManager
-    from sprawl.delivery.state.records import Records
+    from sprawl.delivery.state.records import Records, by_slot
     from sprawl.delivery.state.standalone import load_standalone
     from sprawl.delivery.subscriptions.manager import Subscriptions
     from sprawl.upgrade.subscription_records import UnprefixedRecords, migrate_standalone
@@ -52,6 +52,9 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
         slots=range(0 if is_replica else limits.SLOTS_COUNT),
         is_graceful_restart=storage.was_clean_shutdown,
     )
+    if disk is not None and not is_replica:
+        for slot, stored in by_slot(disk.subscriptions)[0].items():
+            subscriptions.table.invalid.load(slot, stored)
     groups = Groups(found, records, engine, now_ns=now_ns)
     push = PushManager(
         subscriptions,

@@ -27,6 +27,21 @@ def test_cancel_needs_the_right_to_consume_every_subscription(secured):
     assert (states["team-c"], states["secret-c"]) == ("cancelled", "waiting")
 
 
+def test_an_id_matches_only_in_the_topics_that_the_caller_may_read(secured):
+    assert secured.subscribe("owner", "team-ids", "orders.ids").is_success
+    headers, path = {"Idempotency-Key": "shared-id"}, "/v1/messages/shared-id"
+    own, _ = (secured.publish(one, headers=headers)["id"] for one in ("orders.ids", "secret.ids"))
+    assert secured.call("admin", "POST", f"{path}:cancel").status_code == 409
+    for topic in ("secret.ids", "secret.absent"):
+        assert secured.call("owner", "GET", f"{path}?topic={topic}").status_code == 403
+        assert (
+            secured.call("owner", "POST", f"{path}:cancel", json={"topic": topic}).status_code
+            == 403
+        )
+    assert secured.ok("owner", "GET", f"{path}:explain")["id"] == own
+    assert secured.ok("owner", "POST", f"{path}:cancel")["id"] == own
+
+
 def test_a_schedule_belongs_to_its_author(secured):
     path, body = "/v1/schedules/own", {"topic": "orders.own", "json": "HIDDEN", "cron": "@yearly"}
     forbidden = body | {"topic": "secret.pay"}

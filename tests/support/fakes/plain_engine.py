@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 from urllib.parse import parse_qs
 
-from sprawl._native import Page
+from sprawl._native import Page, topic_id_parse, topic_id_text
 from sprawl.broker.engine import (
     PartitionInfo,
     Stats,
@@ -158,7 +158,7 @@ class PlainEngine:
     ) -> Literal["created", "updated", "same"]:
         held = self.topics.get(name)
         if held is None:
-            topic_id = f"{'a' * 12}{'abcdefghijklmnopqrstuvwxyz234567'[len(self.topics) % 32]}"
+            topic_id = topic_id_text(len(self.topics))
             self.topics[name] = PlainTopic(name, topic_id, {**DEFAULTS, **config}, self.now_ns)
             return "created"
         asked = config.get("partitions")
@@ -277,6 +277,10 @@ class PlainEngine:
             return None
         held, offset = self.keys[key]
         return held.topic_id, 0, offset
+
+    def topics_for_segment(self, topic_ids: list[int]) -> list[tuple[int, str | None, list]]:
+        names = {topic_id_parse(held.topic_id): name for name, held in self.topics.items()}
+        return [(topic_id, names.get(topic_id), []) for topic_id in topic_ids]
 
     def unindexed(self, below_lsn: int) -> None:
         """Do nothing: this fake never evicts idempotency keys."""

@@ -24,6 +24,7 @@ mod cross_partition_waits;
 mod delayed;
 mod encoding;
 mod inspect;
+mod invalid;
 mod invariants;
 mod key_order;
 mod key_queues;
@@ -131,6 +132,10 @@ pub struct Progress {
     cancelled: BTreeSet<u64>,
     /// An offset and the number of cancellations from there on, once they have been counted.
     cancelled_ahead: Cell<Option<(u64, u64)>>,
+    /// The start and end of the last run of cancelled offsets that was measured.
+    cancelled_run: Cell<(u64, u64)>,
+    /// The stored progress, if it could not be decoded.
+    invalid: Option<Box<[u8]>>,
     resumed: Resumed,
     /// Target of a seek by time in Unix nanoseconds, until it is resolved to an offset; otherwise
     /// 0.
@@ -193,6 +198,8 @@ impl Progress {
             out_of_order: BTreeMap::new(),
             cancelled: BTreeSet::new(),
             cancelled_ahead: Cell::new(None),
+            cancelled_run: Cell::new((0, 0)),
+            invalid: None,
             resumed: Resumed::default(),
             since_ns: 0,
             seeks: 0,

@@ -1,6 +1,7 @@
 """``sprawlctl message``: fetch, explain or cancel a message in any storage tier."""
 
-from typing import Any
+from typing import Final
+from urllib.parse import urlencode
 
 import click
 import msgspec
@@ -10,7 +11,6 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import nodes_option, output_option
-from sprawl.cli.ctl.common.responses import list_field, read
 from sprawl.cli.ctl.common.runner import run, run_with
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.cli.ctl.messages.sub import show
@@ -20,6 +20,8 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
 from sprawl.errors import BadAnswer
 
+_topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID only in this topic.")
+
 
 @click.group()
 def message() -> None:
@@ -28,16 +30,19 @@ def message() -> None:
 
 @message.command("get")
 @click.argument("name", metavar="ID")
+@_topic_option
 @nodes_option
 @decrypt_options
 @output_option
-def get(name: str, nodes: tuple[str, ...], encryption: Encryption | None, output: str) -> None:
+def get(
+    name: str, topic: str | None, nodes: tuple[str, ...], encryption: Encryption | None, output: str
+) -> None:
     """Show the message with the given ID."""
 
     async def work() -> int:
         decoder = MessageDecoder(encryption)
         async with Client(nodes) as client:
-            found = decoder.decode(await fetch_message(client, name))
+            found = decoder.decode(await fetch_message(client, name, topic))
         if not isinstance(found, Message):
             return decoder.status
         if output == "raw":
@@ -51,14 +56,17 @@ def get(name: str, nodes: tuple[str, ...], encryption: Encryption | None, output
 
 @message.command("explain")
 @click.argument("name", metavar="ID")
+@_topic_option
 @click.option("--subscription", metavar="NAME", help="Explain only this subscription.")
 @nodes_option
 @output_option
-def explain(name: str, subscription: str | None, nodes: tuple[str, ...], output: str) -> None:
+def explain(
+    name: str, topic: str | None, subscription: str | None, nodes: tuple[str, ...], output: str
+) -> None:
     """Show where a message is stored and its state in each subscription."""
 
     async def work(client: Client) -> None:
-        found = await client.explain(name, subscription=subscription)
+        found = await client.explain(name, subscription=subscription, topic=topic)
         row = msgspec.to_builtins(found)
         if output != "table":
             out.record(row, output)
@@ -75,36 +83,36 @@ def explain(name: str, subscription: str | None, nodes: tuple[str, ...], output:
 
 @message.command("cancel")
 @click.argument("name", metavar="ID")
+@_topic_option
 @click.option("--subscription", metavar="NAME", help="Cancel it only in this subscription.")
 @nodes_option
 @output_option
-def cancel(name: str, subscription: str | None, nodes: tuple[str, ...], output: str) -> None:
+def cancel(
+    name: str, topic: str | None, subscription: str | None, nodes: tuple[str, ...], output: str
+) -> None:
     """Withdraw a delayed or waiting message from its subscriptions.
 
     Exits with status 1 if a consumer has it or has already settled it.
     """
 
     async def work() -> int:
-        path = f"/v1/messages/{path_segment(name, 'message id')}:cancel"
         async with Client(nodes) as client:
-            body = None if subscription is None else {"subscription": subscription}
-            response = read(await client.post(path, body), dict[str, Any])
-        results = list_field(response, "subscriptions")
-        out.rows(
-            [{"subscription": one["name"], "result": one["result"]} for one in results], output
-        )
-        if response["cancelled"]:
+            response = await client.cancel(name, subscription=subscription, topic=topic)
+        results = response.subscriptions
+        out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
+        if response.cancelled:
             return exits.OK
         reason = "it is too late in some subscriptions" if results else "it has no subscription"
-        out.print_stderr(f"sprawlctl: message {response['id']} is not fully cancelled: {reason}")
+        out.print_stderr(f"sprawlctl: message {response.id} is not fully cancelled: {reason}")
         return exits.FAILED
 
     run(work())
 
 
-async def fetch_message(client: Client, name: str) -> Message:
+async def fetch_message(client: Client, name: str, topic: str | None = None) -> Message:
     """Fetch a message by id. Raise NotFound or Expired if it is unavailable."""
-    response = await client.get(f"/v1/messages/{path_segment(name, 'message id')}")
+    query = "" if topic is None else f"?{urlencode({'topic': topic})}"
+    response = await client.get(f"/v1/messages/{path_segment(name, 'message id')}{query}")
     try:
         return Message(**wire.members_of(msgspec.convert(response, wire.Wire)))
     except (msgspec.ValidationError, ValueError) as error:

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl._native import key_hash_range
+from sprawl._native import key_hash_range, topic_id_parse
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import find_message
 from sprawl.broker.messages.publish import Record, publish_local, publish_records_local
@@ -16,7 +16,7 @@ from sprawl.broker.operations.requests import PublishRecord, PublishRecords
 from sprawl.errors import DiskFull, Expired, NotFound
 from sprawl.log.checkpoint import checkpointer, key_search
 from sprawl.log.checkpoint import publisher_ids as publisher_ids_module
-from sprawl.log.checkpoint.records import dedup_states, imported_dedup_states
+from sprawl.log.checkpoint.records import dedup_states, imported_dedup_states, load_subscriptions
 from sprawl.log.index import windows as windows_module
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore
@@ -524,4 +524,20 @@ async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
     found = [await storage.tier.lookups.find_key(f"k{number}", 1 << 62) for number in range(6)]
     are_found = [bool(one and one[0]) for one in found]
     assert are_found == [number >= 6 - len(sizes) for number in range(6)]
+    assert await storage.tier.stop()
+
+
+async def test_a_released_key_has_a_record_only_until_it_expires(directory: Path) -> None:
+    storage = opened(directory, 1)
+    await put(storage, "a", "k")
+    topic_id, partition, offset = storage.engine.message_by_key("k")
+    position = topic_id_parse(topic_id), partition, offset
+    storage.engine.release_key(position, storage.now_ns, storage.now_ns)
+    for expected in ([b"r"], []):
+        storage.now_ns += WINDOW
+        storage.engine.sweep(storage.now_ns)
+        await put(storage, "a", f"other-{len(expected)}")
+        await storage.tier.evict_memory()
+        storage = await crashed(storage)
+        assert [key[3:4] for key in load_subscriptions(storage.tier.store.state)] == expected
     assert await storage.tier.stop()

@@ -91,6 +91,19 @@ impl Progress {
         !self.cancelled.is_empty() && self.cancelled.contains(&offset)
     }
 
+    /// Returns the first offset at or above `from` that is not cancelled.
+    pub(crate) fn cancelled_until(&self, from: u64) -> u64 {
+        if !self.is_cancelled(from) {
+            return from;
+        }
+        let (start, end) = self.cancelled_run.get();
+        let known = if (start..end).contains(&from) { end } else { from };
+        let run = self.cancelled.range(known..).zip(known..).take_while(|(offset, next)| *offset == next);
+        let end = known + run.count() as u64;
+        self.cancelled_run.set((from, end));
+        end
+    }
+
     /// Counts the cancelled records in `from..end`.
     pub(super) fn cancelled_count(&self, from: u64, end: u64) -> u64 {
         let count = |range: Range<u64>| self.cancelled.range(range).count() as u64;

@@ -60,12 +60,18 @@ impl Progress {
     /// Serializes the whole state for [`Progress::decode`].
     #[must_use]
     pub fn encode(&self, policy: &Policy) -> Vec<u8> {
+        if let Some(bytes) = &self.invalid {
+            return bytes.to_vec();
+        }
         self.bundle_paged_state(&self.encode_record(policy, false).0)
     }
 
     /// Serializes the whole state and, if needed, the lease record for [`Progress::inherit`].
     #[must_use]
     pub fn encode_with_leases(&self, policy: &Policy) -> (Vec<u8>, Option<Vec<u8>>) {
+        if let Some(bytes) = &self.invalid {
+            return (bytes.to_vec(), None);
+        }
         let (record, leases) = self.encode_record(policy, true);
         (self.bundle_paged_state(&record), leases)
     }

@@ -58,6 +58,9 @@ impl Progress {
     /// published with a delay.
     #[must_use]
     pub fn state_of(&self, policy: &Policy, offset: u64, key: Option<u64>) -> RecordState {
+        if self.is_invalid() {
+            return RecordState::named("invalid_progress");
+        }
         if self.is_cancelled(offset) {
             return RecordState::named("cancelled");
         }

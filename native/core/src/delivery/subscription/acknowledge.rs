@@ -1,6 +1,6 @@
 //! Ends delivery attempts: acks, nacks, lease timeouts and dead letters.
 
-use super::local_partition::Unwritten;
+use super::local_partition::{UnreadScan, Unwritten};
 use super::requests_and_stats::{AckAction, AckError, Dead, MS_NS};
 use super::{PartitionId, Subscription};
 use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
@@ -86,8 +86,10 @@ impl Subscription {
         let key = key.map_or(0, |key| xxh3_64(key).max(1));
         let outcome = self.sources[at as usize].progress.cancel(&self.policy, offset, key, due_ns, now_ns);
         if outcome == CancelOutcome::Cancelled {
-            // The last dry run may have stopped at this record.
-            self.sources[at as usize].checked.unread = None;
+            // The last dry run and the last measurement of the lag may have stopped at this record.
+            let source = &mut self.sources[at as usize];
+            source.checked.unread = None;
+            source.unread = UnreadScan::new(source.unread.from);
             self.has_freed = true;
             self.forget_ended_trial();
             self.changed(at, Unwritten::Settled);

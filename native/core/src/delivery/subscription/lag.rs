@@ -4,6 +4,7 @@
 
 use super::local_partition::{Source, UnreadScan};
 use super::Subscription;
+use crate::delivery::progress::Progress;
 use crate::log::Log;
 use crate::{batch, delay};
 
@@ -29,14 +30,14 @@ pub struct Lag {
 
 impl UnreadScan {
     /// Continues through the records in memory, and returns the number of bytes scanned.
-    fn advance(&mut self, log: &Log, handle: u32) -> usize {
+    fn advance(&mut self, log: &Log, handle: u32, progress: &Progress) -> usize {
         let mut bytes = 0;
         for batch in log.partitions().committed_batches(handle, self.to, &log.storage.memory) {
             let (append_ns, mut inflated) = (batch.envelope.append_ns, Vec::new());
             let from = std::mem::replace(&mut self.to, batch.end());
             for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
                 bytes += RECORD_BYTES;
-                if record.offset as u64 >= from {
+                if record.offset as u64 >= from && !progress.is_cancelled(record.offset as u64) {
                     let due_ns = delay::due_ns(record.headers, append_ns);
                     self.due_ns = self.due_ns.min(due_ns.unwrap_or(append_ns));
                     if due_ns.is_none() {
@@ -73,9 +74,10 @@ impl Subscription {
 }
 
 fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
-    let (partition, progress, unread) = (log.partition(source.handle), &source.progress, &mut source.unread);
+    let (partition, progress) = (log.partition(source.handle), &source.progress);
     let (due_ns, from) = progress.oldest_due(partition.retained_start);
     let Some(from) = from else { return due_ns };
+    let (from, unread) = (source.skip_cancelled(log, from), &mut source.unread);
     if unread.from != from {
         *unread = UnreadScan::new(from);
     }
@@ -87,7 +89,7 @@ fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
         return due_ns.min(unread.due_ns).min(append_ns);
     }
     if unread.to < partition.last_stable_offset() {
-        *cost += unread.advance(log, source.handle) / BYTES_PER_COST;
+        *cost += unread.advance(log, source.handle, progress) / BYTES_PER_COST;
     }
     due_ns.min(unread.due_ns)
 }

@@ -142,6 +142,17 @@ impl Source {
         self.progress.floor().max(log.partition(self.handle).retained_start)
     }
 
+    /// Returns the first offset at or above `from` that is not cancelled, also skipping the hidden
+    /// offsets that follow cancelled ones.
+    pub fn skip_cancelled(&self, log: &Log, mut from: u64) -> u64 {
+        let partition = log.partition(self.handle);
+        while self.progress.is_cancelled(from) {
+            let end = self.progress.cancelled_until(from);
+            from = partition.hidden_until(end).min(partition.last_stable_offset()).max(end);
+        }
+        from
+    }
+
     /// Estimates the number of unsettled records, capped at the number of readable records. Deleted
     /// open records and empty offsets are counted until a pull discovers them.
     pub fn backlog(&self, log: &Log) -> u64 {
@@ -174,6 +185,7 @@ impl Source {
         let is_dense =
             self.removed_count(log) == 0 && partition.is_hidden_count_exact(progress.unread_from());
         progress.is_counted()
+            && !progress.is_invalid()
             && progress.since_ns == 0
             && !progress.may_count_removed_delays(partition.retained_start)
             && (is_dense || progress.left_count(partition.last_stable_offset()) == 0)
@@ -182,7 +194,8 @@ impl Source {
     /// Computes backlog and lag. `is_held` means that a retention hold overrides the topic's age limit.
     pub fn stats(&self, log: &Log, policy: &Policy, is_held: bool) -> PartitionStats {
         let (partition, progress) = (log.partition(self.handle), &self.progress);
-        let (floor, last_stable) = (self.floor(log), partition.last_stable_offset());
+        let (floor, last_stable) =
+            (self.skip_cancelled(log, self.floor(log)), partition.last_stable_offset());
         let behind =
             last_stable.saturating_sub(floor + partition.hidden_count(floor.min(last_stable)..last_stable));
         // Offsets skipped after a crash do not count as records.
@@ -212,7 +225,7 @@ impl Source {
             is_dated: true,
             until_ns: 0,
         };
-        if behind == 0 {
+        if behind == 0 || backlog == 0 && stats.is_counted {
             return stats;
         }
         let mut expiry_ns = 0;

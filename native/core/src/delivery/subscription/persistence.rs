@@ -33,6 +33,10 @@ impl Subscription {
         // another node does not. Only the leader clamps it, because a follower may be lagging.
         let is_known = log.replication.check_leads(partition.slot).is_ok();
         let mut progress = if is_known { progress.up_to(partition.end) } else { progress };
+        if progress.is_invalid() {
+            // The removed records may have been settled, so they do not count as lost.
+            progress.pass(partition.start_offset());
+        }
         progress.configure(&self.policy, !self.filter.is_empty());
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];
@@ -67,6 +71,9 @@ impl Subscription {
         let mut states = std::mem::take(&mut self.forgotten);
         while let Some(at) = self.take_unwritten(all) {
             let source = &mut self.sources[at];
+            if source.progress.is_invalid() {
+                continue;
+            }
             let (slot, topic_id, number) = (source.slot, source.topic_id, source.number);
             let mut push = |kind, value| states.push((slot, (kind, topic_id, number, value)));
             // A page is written only once, so the log must not reject it.

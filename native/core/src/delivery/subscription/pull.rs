@@ -150,6 +150,9 @@ impl Subscription {
     pub(super) fn scan(&mut self, log: &Log, at: u32, pass: &mut Pass<'_>, kind: ScanKind) -> (bool, bool) {
         let partitions_count = self.sources.len();
         let source = &mut self.sources[at as usize];
+        if source.progress.is_invalid() {
+            return (true, false);
+        }
         let (partition_id, is_redrive, next) = (source.id(), source.is_redrive(log), source.progress.next());
         self.index.remove_below(partition_id, || source.progress.floor());
         let before = pass.out.len();

@@ -308,6 +308,18 @@ impl Page {
         self.entries.iter().map(Entry::batch)
     }
 
+    /// Returns the ascending offsets of the records with an idempotency key.
+    #[must_use]
+    pub fn find_key(&self, key: &[u8]) -> Vec<u64> {
+        let (mut offsets, mut scratch) = (Vec::new(), Vec::new());
+        for batch in self.all() {
+            let records = crate::batch::records(batch.bytes, &mut scratch).into_iter().flatten().flatten();
+            let matches = records.filter(|record| record.idempotency_key == Some(key));
+            offsets.extend(matches.filter_map(|record| u64::try_from(record.offset).ok()));
+        }
+        offsets
+    }
+
     /// Iterates from the batch that contains `offset` to the next corrupt range.
     pub fn batches(&self, offset: u64) -> impl Iterator<Item = Batch<'_>> + '_ {
         self.shared_batches(offset).map(|(batch, _)| batch)

@@ -11,6 +11,7 @@ pub(super) mod keys;
 pub(super) mod lookups;
 pub(super) mod producer_eviction;
 pub(super) mod producers;
+pub(super) mod released;
 
 use super::clock::{millis, seconds, LogClock};
 use super::memory::MemoryTier;
@@ -26,6 +27,7 @@ use indexed::IndexedKeys;
 use keys::{DedupEntry, Keys};
 use lookups::{KeyLookups, Lookup};
 use producer_eviction::{ExcessProducers, KEYS_PER_PRODUCER};
+use released::ReleasedKeys;
 use std::collections::VecDeque;
 
 /// Maximum batches per [`Deduplicator::unindexed`] call, which blocks publishes.
@@ -67,6 +69,8 @@ pub struct Deduplicator {
     pub indexed: IndexedKeys,
     /// The disk lookups of indexed keys.
     pub lookups: KeyLookups,
+    /// The cancelled records, whose keys no longer detect duplicates.
+    pub(crate) released: ReleasedKeys,
     /// The producers that count towards the capacity.
     pub excess_producers: ExcessProducers,
     /// Publishes that were rejected because their topic had used up its share of the capacity.
@@ -90,6 +94,7 @@ impl Deduplicator {
             keys: Keys::new(),
             indexed: IndexedKeys::new(),
             lookups: KeyLookups::default(),
+            released: ReleasedKeys::default(),
             excess_producers: ExcessProducers::default(),
             rejected_count: 0,
             capacity: keys_max.saturating_mul(FINGERPRINTS_PER_KEY),
@@ -179,7 +184,7 @@ impl Deduplicator {
         is_waiting
     }
 
-    /// Returns the unexpired entry for a key in one partition.
+    /// Returns the unexpired entry for a key in one partition, unless the key was released.
     ///
     /// # Errors
     /// `busy` if that takes a disk lookup, which is then requested, or if the lookup failed.
@@ -192,7 +197,10 @@ impl Deduplicator {
     ) -> Result<Option<DedupEntry>, Problem> {
         let KeyScope { topic_id, handle, partition } = scope;
         if let Some(known) = self.keys.find(key, handle, now_ns) {
-            return Ok(Some(known));
+            if !self.released.contains((topic_id, partition, known.offset)) {
+                return Ok(Some(known));
+            }
+            self.keys.remove(key, handle, known.offset);
         }
         let Some(candidates) = self.indexed.candidates(topic_id, key, now_ns) else { return Ok(None) };
         let found = match self.lookups.get_or_request((topic_id, key), candidates.sources, now_ns) {
@@ -209,7 +217,9 @@ impl Deduplicator {
             let until_ns = clock.downtime.kept_until(append_ns, append_ns + candidates.window_ns);
             DedupEntry { key, topic_id, handle, content, offset, append_ms: millis(append_ns), until_ns }
         });
-        Ok(known.filter(|known| known.until_ns > now_ns))
+        Ok(known.filter(|known| {
+            known.until_ns > now_ns && !self.released.contains((topic_id, partition, known.offset))
+        }))
     }
 
     /// Returns the first record's deduplication entry if every record in the batch is a duplicate.

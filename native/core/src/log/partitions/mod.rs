@@ -100,7 +100,7 @@ impl Partitions {
     }
 
     /// Returns the range of all handles, including unused ones.
-    pub(super) fn handles(&self) -> std::ops::Range<u32> {
+    pub(crate) fn handles(&self) -> std::ops::Range<u32> {
         0..u32::try_from(self.entries.len()).expect("fewer than 2^32 partitions")
     }
 

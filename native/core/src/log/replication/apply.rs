@@ -20,6 +20,7 @@ use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX};
 use crate::log::clock::{millis, seconds};
 use crate::log::dedup::keys::DedupEntry;
 use crate::log::dedup::producers::Producer;
+use crate::log::dedup::released::KeyRelease;
 use crate::log::disk::durability_level::Level;
 use crate::log::partitions::partition::IndexEntry;
 use crate::log::partitions::visibility::VisibilityUpdate;
@@ -233,7 +234,8 @@ impl Log {
     }
 
     fn apply_states(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
-        let (records, starts) = read_internal_batch(envelope.kind, &bytes[ENVELOPE_LEN..])?;
+        let InternalBatch { topics: records, starts, releases } =
+            read_internal_batch(envelope.kind, &bytes[ENVELOPE_LEN..])?;
         let (base, kind, slot) = (base_offset(&bytes[ENVELOPE_LEN..]), envelope.kind, envelope.slot);
         let is_place = (internal_id(kind), slot) == (Some(envelope.topic_id), envelope.partition);
         let next = self.storage.disk.next_internal_offset(envelope.topic_id, slot).filter(|_| is_place);
@@ -251,6 +253,9 @@ impl Log {
                 self.storage.topics.find_id(record.id).map(|index| self.storage.topics.topic_record(index));
             topics.push((record.id, known));
             self.apply_topic_record(record);
+        }
+        for release in &releases {
+            self.storage.dedup.released.apply(release);
         }
         for start in starts {
             self.replication.start_offsets.track(slot, envelope.sequence, start);
@@ -375,10 +380,17 @@ impl Storage {
     }
 }
 
-/// Validates an internal-topic batch, which window sealing later trusts, and returns its topic
-/// records and start offsets.
-fn read_internal_batch(kind: u8, batch: &[u8]) -> Result<(Vec<TopicRecord>, Vec<StartOffset>), Problem> {
-    let (mut scratch, mut topics, mut starts) = (Vec::new(), Vec::new(), Vec::new());
+/// The records of an internal-topic batch that the engine applies.
+#[derive(Default)]
+struct InternalBatch {
+    topics: Vec<TopicRecord>,
+    starts: Vec<StartOffset>,
+    releases: Vec<KeyRelease>,
+}
+
+/// Validates and decodes an internal-topic batch, which window sealing later trusts.
+fn read_internal_batch(kind: u8, batch: &[u8]) -> Result<InternalBatch, Problem> {
+    let (mut scratch, mut found) = (Vec::new(), InternalBatch::default());
     for record in batch::records(batch, &mut scratch)? {
         let record = record?;
         let (key, value) = (record.key.unwrap_or_default(), record.value.unwrap_or_default());
@@ -389,8 +401,9 @@ fn read_internal_batch(kind: u8, batch: &[u8]) -> Result<(Vec<TopicRecord>, Vec<
         if !is_sound || is_topic != (kind == KIND_TOPICS) || is_topic != topic.is_some() {
             return Err(Problem::new(Code::InvalidBatch, format!("invalid internal record of kind {kind}")));
         }
-        topics.extend(topic);
-        starts.extend(StartOffset::decode(key, record.value));
+        found.topics.extend(topic);
+        found.starts.extend(StartOffset::decode(key, record.value));
+        found.releases.extend(KeyRelease::decode(key, record.value));
     }
-    Ok((topics, starts))
+    Ok(found)
 }

@@ -10,8 +10,8 @@ use crate::envelope::{COORDINATOR_SLOT, KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::log::disk::DiskTier;
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::topics::internal::{
-    key_in_slot, kind_of, StateRecord, CONFIG, IN_SLOT, LEASES, PROGRESS, PROGRESS_PAGE, SHARD_PROGRESS,
-    START_OFFSET,
+    key_in_slot, kind_of, StateRecord, CONFIG, IN_SLOT, LEASES, PROGRESS, PROGRESS_PAGE, RELEASED_KEY,
+    SHARD_PROGRESS, START_OFFSET,
 };
 use crate::log::verified_entries::parsed;
 use crate::log::Log;
@@ -75,7 +75,7 @@ impl Replication {
                 }
                 may_hold |= kind_of(key) == Some(CONFIG);
                 let is_reported = match (kind_of(key), key) {
-                    (None | Some(LEASES | START_OFFSET), _) => false,
+                    (None | Some(LEASES | RELEASED_KEY | START_OFFSET), _) => false,
                     (Some(PROGRESS), _) => may_hold,
                     (Some(kind @ (SHARD_PROGRESS | PROGRESS_PAGE)), &[_, high, low, ..]) => {
                         shard_slots.insert(u16::from_be_bytes([high, low]))

@@ -47,6 +47,9 @@ pub(crate) const STATE_HEAD_MAX: usize = 64;
 /// Key type of a start offset record.
 pub(crate) const START_OFFSET: u8 = b't';
 
+/// Key type of a record that releases the idempotency key of a cancelled message.
+pub(crate) const RELEASED_KEY: u8 = b'r';
+
 /// Returns the internal topic that stores envelopes of this kind, if any.
 pub(crate) fn internal_id(kind: u8) -> Option<u64> {
     match kind {

@@ -77,6 +77,7 @@ impl Log {
             self.replication.metadata.slot(slot).version = decode_version(value).unwrap_or_default();
         } else {
             self.replication.metadata.put(slot_of_key(key), key, Some(value));
+            self.storage.dedup.released.restore(key, Some(value));
             self.retention.restore_start(
                 key,
                 Some(value),

@@ -1,0 +1,1 @@
+"""Search the cluster and the cloud tier for an idempotency key. Start with ``key_search``."""

@@ -1,0 +1,69 @@
+"""Find an idempotency key in the uploaded messages that the local key index no longer covers.
+
+That index has a disk budget, and a restore from the bucket lacks it. To bound the cost, the scan reads
+only from the oldest message that a subscription has not settled.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+from msgspec import Struct
+
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.engine import Engine
+from sprawl.broker.messages.lookup import Position, TopicFilter
+from sprawl.broker.pacing import paced
+from sprawl.broker.topics.subscribers import SubscriberIndex
+from sprawl.delivery.state.records import Partition
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.errors import Conflict
+from sprawl.limits import KEY_SCAN_S_MAX
+from sprawl.native_types import ReadRequest
+
+
+class CloudKeyScan(Struct, frozen=True):
+    """Scans the led partitions. ``indexed_since_ns`` returns the time after which keys are indexed."""
+
+    engine: Engine
+    disk: DiskWaits
+    delivery: Subscriptions
+    indexed_since_ns: Callable[[], Awaitable[int]] | None
+
+    async def find(self, key: str, is_wanted: TopicFilter) -> list[Position]:
+        """Return the positions of the matches. Raises Conflict at the time limit, or Unavailable."""
+        if self.indexed_since_ns is None:
+            return []
+        deadline_s, since_ns = time.monotonic() + KEY_SCAN_S_MAX, await self.indexed_since_ns()
+        found: list[Position] = []
+        async for partition, start, end in self._unsettled_ranges(since_ns, is_wanted):
+            offset = start
+            while offset < end:
+                if time.monotonic() >= deadline_s:
+                    raise Conflict(
+                        f"the search for id {key[:64]!r} in the cloud tier took more than "
+                        f"{KEY_SCAN_S_MAX} s; name its topic, or use the id from its receipt",
+                        code="search_limit_exceeded",
+                    )
+                page = await self.disk.page(ReadRequest(*partition, offset, 0, end, 0))
+                found += [(*partition, at) for at in await asyncio.to_thread(page.find_key, key)]
+                offset = end if page.newest_ns > since_ns else page.end
+        return found
+
+    async def _unsettled_ranges(
+        self, until_ns: int, is_wanted: TopicFilter
+    ) -> AsyncIterator[tuple[Partition, int, int]]:
+        index = None
+        async for topic, partition, start, end in paced(self.engine.uploaded_ranges(until_ns)):
+            if is_wanted(topic):
+                index = index or SubscriberIndex(self.delivery)
+                floors = (self._floor(number, partition) for number in index.find(topic))
+                yield partition, max(start, min(floors, default=end)), end
+
+    def _floor(self, number: int, partition: Partition) -> int:
+        """Return the first offset that the subscription with id ``number`` may need."""
+        live = self.delivery.table.find(number)
+        if live is None or (floor := live.native.kept_from(partition)) is None:
+            self.delivery.table.request_shard(number)
+            return 0
+        return floor

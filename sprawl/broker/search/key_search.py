@@ -1,0 +1,227 @@
+"""Find messages by their idempotency key on all leaders, because a key names no partition."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from operator import attrgetter
+from typing import Final, Literal, cast
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from sprawl._native import pattern_matches
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.engine import Engine, StoredMessage
+from sprawl.broker.messages.lookup import (
+    FoundMessage,
+    Position,
+    TopicFilter,
+    find_by_key,
+    format_message_id,
+    incomplete_search_error,
+    positions_of_key,
+    read_match,
+    topic_name,
+)
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.search.cloud_scan import CloudKeyScan
+from sprawl.broker.topics.names import subscribed_names
+from sprawl.cluster.reads.messages import Search, decode, encode
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.errors import Conflict, Expired, SprawlError
+from sprawl.limits import KEY_MATCHES_MAX
+
+
+class KeyMatch(Struct, frozen=True, array_like=True):
+    """A message with the requested key. ``append_ns`` is 0 if the message has been removed."""
+
+    message_id: str
+    topic: str
+    append_ns: int
+
+
+class _Newest(Struct, frozen=True):
+    """A ``FoundMessage`` as it is decoded."""
+
+    message_id: str
+    partition: int
+    offset: int
+    tier: Literal["memory", "disk", "cloud"]
+    stored: dict[str, object]
+
+
+_Response = _Newest | list[KeyMatch] | None
+_RESPONSE_DECODER: Final[msgspec.msgpack.Decoder[_Response]] = msgspec.msgpack.Decoder(_Response)
+
+
+class MessageSearch(Struct, frozen=True):
+    """Searches the cluster, and serves the searches of peers.
+
+    ``patterns`` limit the topics that the nodes read, and enable the scan of the cloud tier. The
+    ``is_wanted`` filter, which includes the access rules, is applied on this node.
+    """
+
+    engine: Engine
+    disk: DiskWaits
+    view: NodeView
+    partitions: Partitions | None
+    cloud: CloudKeyScan
+
+    async def find_newest(
+        self, key: str, is_wanted: TopicFilter, patterns: tuple[str, ...] | None = None
+    ) -> FoundMessage | None:
+        """Return the newest message with idempotency key ``key``, or None.
+
+        Without a match, raises Unavailable if some slot could not be searched, Conflict if the scan
+        of the cloud tier did not finish, or else Expired if a match has expired.
+        """
+        request = Search(key, frozenset(), patterns)
+        if self.partitions is None or self.engine.leads_all:
+            return await self._find_local(request, is_wanted)
+        found: list[FoundMessage] = []
+
+        async def ask(node_id: str) -> None:
+            narrowed = request
+            while isinstance(match := await self._send(node_id, narrowed), FoundMessage):
+                if is_wanted(match.stored["topic"]):
+                    found.append(match)
+                    return
+                narrowed = _excluding(narrowed, match)
+
+        errors = await self._ask_leaders(ask)
+        if found:
+            return max(found, key=lambda match: match.stored["append_ns"])
+        _raise_first(errors, Conflict)
+        searched = _searched_nodes(errors)
+        if any(searched.isdisjoint(slot.in_sync) for slot in self.view.cluster.slots()):
+            raise incomplete_search_error()
+        _raise_first(errors, Expired)
+        return None
+
+    async def list_matches(
+        self, key: str, is_wanted: TopicFilter, patterns: tuple[str, ...]
+    ) -> list[KeyMatch]:
+        """Return the last matches of every partition, newest first.
+
+        Raises Unavailable or Conflict unless the search was complete.
+        """
+        found: list[KeyMatch] = []
+
+        async def ask(node_id: str) -> None:
+            request = Search(key, frozenset(), patterns, lists_matches=True)
+            # A peer below feature level 10 responds with its newest match.
+            while isinstance(response := await self._send(node_id, request), FoundMessage):
+                found.append(_as_match(response))
+                request = _excluding(request, response)
+            found.extend(response or ())
+
+        if self.partitions is None or self.engine.leads_all:
+            found = await self._list_local(key, is_wanted)
+        else:
+            errors = await self._ask_leaders(ask)
+            _raise_first(errors, Conflict)
+            if not {slot.leader for slot in self.view.cluster.slots()} <= _searched_nodes(errors):
+                raise incomplete_search_error()
+        found.sort(key=attrgetter("append_ns"))
+        unique = {one.message_id: one for one in found if is_wanted(one.topic)}
+        return sorted(unique.values(), key=attrgetter("append_ns"), reverse=True)
+
+    async def serve(self, request: Search) -> bytes:
+        """Search this node's replicas for a peer. Raises Expired if all matches have expired.
+
+        Without a match, raises Unavailable until the leader of every slot has committed its earlier
+        epochs. Before that, acknowledged messages can be invisible.
+        """
+        is_wanted, is_current = partial(_is_requested, request), self.engine.has_all_metadata
+        if request.lists_matches:
+            return encode(await self._list_local(request.idempotency_key, is_wanted))
+        found = await self._find_local(request, is_wanted)
+        if found is None and not is_current:
+            raise incomplete_search_error()
+        return encode(found)
+
+    async def _find_local(self, request: Search, is_wanted: TopicFilter) -> FoundMessage | None:
+        key = request.idempotency_key
+        scan = None if request.patterns is None else partial(self.cloud.find, key, is_wanted)
+        return await find_by_key(self.engine, self.disk, key, is_wanted, scan)
+
+    async def _list_local(self, key: str, is_wanted: TopicFilter) -> list[KeyMatch]:
+        if not self.engine.has_all_metadata:
+            raise incomplete_search_error()
+        groups = positions_of_key(self.engine, self.disk, key)
+        indexed = {position async for group in groups for position in group}
+        found = await self._read_matches(key, indexed, is_wanted)
+        matched = {one.topic for one in found if one.append_ns}
+        older = await self.cloud.find(key, lambda topic: topic not in matched and is_wanted(topic))
+        return found + await self._read_matches(key, set(older), is_wanted)
+
+    async def _read_matches(
+        self, key: str, positions: set[Position], is_wanted: TopicFilter
+    ) -> list[KeyMatch]:
+        matches, counts = [], Counter[tuple[int, int]]()
+        for position in sorted(positions, reverse=True):
+            counts[position[:2]] += 1
+            if counts[position[:2]] > KEY_MATCHES_MAX:
+                continue
+            try:
+                found = await read_match(self.engine, self.disk, key, position, is_wanted)
+            except Expired:
+                if (topic := topic_name(self.engine, position[0])) is not None:
+                    matches.append(KeyMatch(format_message_id(position), topic, 0))
+            else:
+                if found is not None and found.is_committed:
+                    matches.append(_as_match(found))
+        return matches
+
+    async def _ask_leaders(
+        self, ask: Callable[[str], Awaitable[None]]
+    ) -> dict[str, SprawlError | None]:
+        """Run ``ask`` for this node and every leader, and return each node's error, if any."""
+        assert self.partitions is not None
+        own_id = self.partitions.node_id
+        node_ids = {own_id, *(slot.leader or own_id for slot in self.view.cluster.slots())}
+        errors: dict[str, SprawlError | None] = dict.fromkeys(node_ids)
+
+        async def run(node_id: str) -> None:
+            try:
+                await ask(node_id)
+            except SprawlError as error:
+                errors[node_id] = error
+
+        await asyncio.gather(*map(run, node_ids))
+        return errors
+
+    async def _send(self, node_id: str, request: Search) -> FoundMessage | list[KeyMatch] | None:
+        assert self.partitions is not None
+        found = decode(_RESPONSE_DECODER, await self.partitions.search(node_id, request))
+        if not isinstance(found, _Newest):
+            return found
+        stored = cast("StoredMessage", found.stored)
+        return FoundMessage(found.message_id, found.partition, found.offset, found.tier, stored)
+
+
+def _is_requested(request: Search, topic: str) -> bool:
+    patterns, names = request.patterns, subscribed_names(topic)
+    return topic not in request.excluded and (
+        patterns is None or any(pattern_matches(one, name) for one in patterns for name in names)
+    )
+
+
+def _excluding(request: Search, found: FoundMessage) -> Search:
+    return replace(request, excluded=request.excluded | {found.stored["topic"]})
+
+
+def _as_match(found: FoundMessage) -> KeyMatch:
+    return KeyMatch(found.message_id, found.stored["topic"], found.stored["append_ns"])
+
+
+def _searched_nodes(errors: dict[str, SprawlError | None]) -> set[str]:
+    return {node_id for node_id, error in errors.items() if isinstance(error, Expired | None)}
+
+
+def _raise_first(errors: dict[str, SprawlError | None], kind: type[SprawlError]) -> None:
+    for error in errors.values():
+        if isinstance(error, kind):
+            raise error

@@ -1,0 +1,38 @@
+"""An index of the subscriptions by the topics that they read."""
+
+from collections import defaultdict
+from typing import Final
+
+from sprawl._native import pattern_matches
+from sprawl.broker.topics.names import reads_topic, subscribed_names
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.subscriptions.manager import Subscriptions
+
+
+class SubscriberIndex:
+    """Finds the ids of the subscriptions that read a topic, in the whole cluster."""
+
+    def __init__(self, delivery: Subscriptions) -> None:
+        self._by_pattern: Final = defaultdict[str, list[tuple[int, SubscriptionConfig]]](list)
+        # An uncommitted edit of an owned subscription may fail, so both configurations count.
+        committed = ((number, one.config) for number, one in delivery.registry.items())
+        invalid = ((number, one.config) for number, one in delivery.table.invalid.by_id.items())
+        for number, config in (
+            *committed,
+            *invalid,
+            *((live.number, live.config) for live in delivery),
+        ):
+            for pattern in config.topics:
+                self._by_pattern[pattern].append((number, config))
+        self._wildcards: Final = [one for one in self._by_pattern if "*" in one or ">" in one]
+
+    def find(self, topic: str) -> set[int]:
+        """Return the ids of a topic's subscriptions."""
+        names = subscribed_names(topic)
+        patterns = {one for one in self._wildcards for name in names if pattern_matches(one, name)}
+        return {
+            number
+            for pattern in names | patterns
+            for number, config in self._by_pattern.get(pattern, ())
+            if pattern in names or reads_topic(config, names)
+        }

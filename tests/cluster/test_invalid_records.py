@@ -1,0 +1,134 @@
+"""A stored record that cannot be decoded disables only its own object."""
+
+import json
+import re
+from contextlib import closing, contextmanager
+
+import httpx
+import pytest
+
+from sprawl.clock import SystemClock
+from sprawl.delivery.state.records import ACK_KEYS_KEY, key_in_slot
+from sprawl.log.checkpoint.records import load_subscriptions, subscription_states
+from sprawl.log.store.log_store import LogStore
+from tests.support.api import jobs
+from tests.support.api.calls import call, payloads, retry_unavailable
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import to_disk
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import until_settled
+from tests.support.polling import until
+
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("count", [1, 4])]
+
+GARBAGE = b"\xc1\xff"
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    with closing(Nodes(tmp_path)) as started:
+        yield started
+        for node in started.all:
+            assert "Traceback" not in node.log.read_text()
+
+
+@contextmanager
+def stored_records(node):
+    """Stop a node and yield its records. Changes to them are stored."""
+    to_disk(node, "healthy")
+    assert node.stop() == 0
+    with LogStore(node.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
+        records = load_subscriptions(store.state, skipped_kinds=())
+        yield records
+        store.state.put(subscription_states(records))
+
+
+def config_key_of(records, name):
+    return next(key for key, value in records.items() if f'"name":"{name}"'.encode() in value)
+
+
+def restart_and_grow(nodes, count):
+    (first,) = nodes.all
+    first.start()
+    for at in range(1, count):
+        nodes.start(f"n{at}", first)
+    if count > 1:
+        until_settled(nodes.all)
+
+
+def test_invalid_records_are_kept_with_the_messages_that_they_protect(nodes, count):
+    node = nodes.start("n0")
+    healthy = Queue(node, "healthy", hold_retention=True)
+    stuck = Queue(node, "stuck", hold_retention=True)
+    Queue(node, "held", hold_retention=True)
+    Queue(node, "shared")
+    second = Queue(node, "second", topics=["shared"])
+    topics = ("held", "stuck", "shared", "healthy")
+    ids = {topic: [jobs.publish(node, topic, one) for one in "ab"] for topic in topics}
+    stuck.respond("ack", stuck.take(1))
+    with stored_records(node) as records:
+        invalid = {key_in_slot(7) + bytes([kind]) * 17: GARBAGE for kind in b"onefwyKIs"}
+        invalid |= {key_in_slot(7) + bytes([kind]) * 9: b"[1]" for kind in b"gpPe"}
+        for name, change in (("held", {"max_attempts": -1}), ("shared", {"unknown": "SECRET"})):
+            record = json.loads(records[key := config_key_of(records, name)])
+            invalid[key] = json.dumps(record | {"config": record["config"] | change}).encode()
+        prefix = b"p" + config_key_of(records, "stuck")[4:]
+        invalid |= {key: GARBAGE for key in records if key.startswith(prefix, 3)}
+        records.update(invalid | {ACK_KEYS_KEY: GARBAGE})
+
+    node.start()
+    log = node.log.read_text()
+    kinds = {"ack key", "group", "group config", "offset", "pending offset", "state"}
+    assert set(re.findall("invalid ([a-z ]+) record", log)) == kinds | {
+        "transaction",
+        "transaction index",
+    }
+    assert "Subscription held does not run" in log
+    assert "progress record of subscription stuck" in log
+    assert "SECRET" not in log
+    assert stuck.pull() == []
+    with stored_records(node) as records:
+        assert records.items() >= invalid.items()
+
+    restart_and_grow(nodes, count)
+    for topic in ("held", "stuck"):
+        call(node, "PUT", f"topics/{topic}", retention={"age_s": 1})
+    for topic, queue in (("shared", second), ("healthy", healthy)):
+        call(node, "PUT", f"topics/{topic}", retention={"acknowledged": True})
+        queue.respond("ack", queue.take(2))
+    call(node, "PUT", "topics/free", retention={"age_s": 1})
+    jobs.publish(node, "free", "a")
+    until(lambda: payloads(node, "healthy") == payloads(node, "free") == [], "retention runs")
+    assert [payloads(node, topic) for topic in topics[:3]] == [["a", "b"]] * 3
+
+    assert (stuck.pull(), jobs.states(node, ids["stuck"][1])) == ([], ["blocked"])
+    stuck.call("seek", **{"from": "earliest"})
+    stuck.respond("ack", stuck.take(2))
+    url = f"{node.url}/v1/subscriptions/held"
+    for request in (
+        lambda: httpx.get(url, timeout=60),
+        lambda: httpx.put(url, json={"topics": ["held"]}, timeout=60),
+    ):
+        response = retry_unavailable(request)
+        assert (response.status_code, "is invalid" in response.text) == (409, True)
+    for name in ("held", "shared"):
+        call(node, "DELETE", f"subscriptions/{name}")
+    until(lambda: not any(payloads(node, topic) for topic in topics), "the holds are released")
+    Queue(node, "held", topics=["held"])
+
+
+def test_an_unreadable_subscription_holds_all_topics_until_it_is_deleted(nodes, count):
+    node = nodes.start("n0")
+    Queue(node, "healthy")
+    Queue(node, "lost")
+    with stored_records(node) as records:
+        records[config_key_of(records, "lost")] = GARBAGE
+    restart_and_grow(nodes, count)
+    call(node, "PUT", "topics/new", retention={"age_s": 1})
+    jobs.publish(node, "new", "kept")
+    jobs.publish(node, "healthy", "timer", ttl_s=4)
+    until(lambda: payloads(node, "healthy") == [], "the retention age has passed")
+    assert payloads(node, "new") == ["kept"]
+    name = re.search(r"Subscription (\S+) does not run", nodes.all[-1].log.read_text())[1]
+    call(node, "DELETE", f"subscriptions/{name}")
+    until(lambda: payloads(node, "new") == [], "the hold is released")
