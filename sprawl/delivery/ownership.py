@@ -267,6 +267,7 @@ class Ownership:
                 self._groups.take_over(records)
                 self._delivery.schedules.take_over(records)
                 self._delivery.transactions.take_over(records)
+                self._delivery.transactions.load_invalid(slot, records)
                 loader.load_inactive(slot, records)
                 for name in loader.take_over([slot], records, keeps_leases=True):
                     self._on_subscription_changed(name)

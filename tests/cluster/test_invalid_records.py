@@ -9,14 +9,17 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.delivery.state.records import ACK_KEYS_KEY, key_in_slot
+from sprawl.delivery.transactions.records import key_prefix_of
 from sprawl.log.checkpoint.records import load_subscriptions, subscription_states
 from sprawl.log.store.log_store import LogStore
 from tests.support.api import jobs
 from tests.support.api.calls import call, payloads, retry_unavailable
 from tests.support.api.queues import Queue
 from tests.support.api.tiers import to_disk
-from tests.support.nodes.cluster import Nodes
+from tests.support.kafka.nodes import KafkaNodes, kafka_port
+from tests.support.kafka.transactions import Transactor
 from tests.support.nodes.sharded import until_settled
+from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.parametrize("count", [1, 4])]
@@ -26,7 +29,7 @@ GARBAGE = b"\xc1\xff"
 
 @pytest.fixture
 def nodes(tmp_path):
-    with closing(Nodes(tmp_path)) as started:
+    with closing(KafkaNodes(tmp_path)) as started:
         yield started
         for node in started.all:
             assert "Traceback" not in node.log.read_text()
@@ -39,8 +42,10 @@ def stored_records(node):
     assert node.stop() == 0
     with LogStore(node.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         records = load_subscriptions(store.state, skipped_kinds=())
+        before = subscription_states(records)
         yield records
-        store.state.put(subscription_states(records))
+        after = subscription_states(records)
+        store.state.put(after, deletes=before.keys() - after.keys())
 
 
 def config_key_of(records, name):
@@ -132,3 +137,25 @@ def test_an_unreadable_subscription_holds_all_topics_until_it_is_deleted(nodes, 
     name = re.search(r"Subscription (\S+) does not run", nodes.all[-1].log.read_text())[1]
     call(node, "DELETE", f"subscriptions/{name}")
     until(lambda: payloads(node, "new") == [], "the hold is released")
+
+
+def test_a_transaction_with_an_invalid_record_stays_open_until_an_admin_aborts_it(nodes, count):
+    node = nodes.start("n0")
+    Queue(node, "healthy")
+    for name in ("invalid", "orphan"):
+        call(node, "PUT", f"topics/{name}", partitions=1)
+        assert not Transactor([kafka_port(node)], name=name).started().send(name, "a")
+    with stored_records(node) as records:
+        records[next(key for key in records if key_prefix_of("invalid") in key)] = GARBAGE
+        del records[next(key for key in records if key_prefix_of("orphan") in key)]
+    restart_and_grow(nodes, count)
+    producer = Transactor(map(kafka_port, nodes.all), name="invalid")
+    assert producer.read("orphan") == []
+    assert producer.fetch("invalid").last_stable_offset == 0
+    command = re.search("`sprawlctl (transaction .+)`", node.log.read_text())[1]
+    done = ctl(nodes.all[-1], *command.split(), "--yes")
+    assert done.returncode == 0, done.stderr
+    assert producer.read("invalid") == []
+    assert not producer.started().send("invalid", "b")
+    assert not producer.commit()
+    assert producer.read("invalid") == ["b"]

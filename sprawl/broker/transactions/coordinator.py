@@ -263,6 +263,23 @@ class Coordinator:
         )
         return record
 
+    def find_invalid(self, name: str) -> TransactionRecord | None:
+        """Return a placeholder for the invalid record with this id or alias, or None."""
+        self._slots.require(slot_of_transaction(name))
+        if self.table.invalid.find(name) is None:
+            return None
+        now_ns = self._now_ns()
+        return TransactionRecord(name, Producer(-1, -1), 0, 0, "", now_ns, "Ongoing", now_ns)
+
+    async def delete_invalid(self, name: str) -> None:
+        """Durably delete an invalid record, so that its participants abort the transaction."""
+        slot = slot_of_transaction(name)
+        unload_count = self.table.unload_count(slot)
+        _log.warning("Deleting the invalid record of %r: an admin requested it", name[:256])
+        self.table.invalid.delete(name)
+        await self._slots.disk_waits.synced(self._slots.engine.mark())
+        self._require_continuity(slot, unload_count)
+
     async def read(self, name: str) -> TransactionRecord | None:
         """Return the durable and current record of an id, or None if it does not exist."""
         record = self._record(name)
@@ -270,7 +287,7 @@ class Coordinator:
         return record
 
     async def name_of_producer(self, producer_id: int) -> str | None:
-        """Return a producer's transactional id, or None if it is certain that it has none."""
+        """Return a producer's transactional id, or None if no valid record has the producer."""
         slot = slot_of_producer(producer_id)
         self._slots.require(slot)
         if (record := self.table.find_producer(producer_id)) is None:
@@ -331,7 +348,9 @@ class Coordinator:
         return changed
 
     def _record(self, name: str) -> TransactionRecord | None:
-        self._slots.require(slot_of_transaction(name))
+        slot = slot_of_transaction(name)
+        self._slots.require(slot)
+        self.table.invalid.require_valid(slot, name)
         return self.table.by_id.get(name)
 
     def _new_record(

@@ -114,6 +114,7 @@ class IdempotencyKeys:
         stored = await self._table.receipts.read(slot, request.owner, producer_id)
         self._require_continuity(slot, unload_count)
         if stored is None and name is None:
+            self._table.invalid.require_valid(slot)
             # A former leader may have the transaction's uncommitted first record. Once an entry of
             # this epoch is committed, it cannot be elected with that record.
             self._table.receipts.write_absence(producer_id)

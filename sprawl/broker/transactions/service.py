@@ -19,7 +19,7 @@ from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_erro
 from sprawl.cluster.control.commands import FEATURE_SHARED_TRANSACTIONS
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.endpoint import Spawn
-from sprawl.delivery.transactions.records import Producer, TransactionRecord
+from sprawl.delivery.transactions.records import Producer, TransactionRecord, slot_of_producer
 from sprawl.delivery.transactions.state_machine import HttpSummary, Reason, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge, Unavailable
@@ -297,13 +297,20 @@ class Transactions:
             await self.coordinator.wait_until_closed(name, _MARKERS_WAIT_S)
 
     async def _find_orphans(self, producer_id: int, suspects: Participants) -> Participants:
+        # Check before the wait, which makes the deletion of an invalid record durable.
+        has_invalid = self.coordinator.table.invalid.has_slot(slot_of_producer(producer_id))
         name = await self.coordinator.name_of_producer(producer_id)
+        if name is None and has_invalid:
+            return Participants()
         record = None if name is None else self.coordinator.table.by_id[name]
         if name is not None and _without_marker(record, producer_id, suspects) != Participants():
             record = await self.coordinator.read(name)
         return _without_marker(record, producer_id, suspects)
 
     async def _force_abort(self, name: str) -> TransactionDescription:
+        if (record := self.coordinator.find_invalid(name)) is not None:
+            await self.coordinator.delete_invalid(name)
+            return self.description_of(record)
         if (record := await self.coordinator.abort(name, None, "an admin requested it")) is None:
             state = (await self._read(name)).state
             detail = f"transactional id {name[:256]!r} has no ongoing transaction; it is {state}"
@@ -313,7 +320,8 @@ class Transactions:
         return description
 
     async def _read(self, name: str) -> TransactionRecord:
-        if (record := await self.coordinator.read(name)) is None:
+        record = self.coordinator.find_invalid(name) or await self.coordinator.read(name)
+        if record is None:
             detail = f"transactional id {name[:256]!r} does not exist"
             raise NotFound(detail, code="transaction_not_found")
         return record

@@ -1,5 +1,6 @@
 """The stored state of a transactional id. Field order is a stored and wire format."""
 
+from hashlib import blake2b
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
@@ -12,6 +13,11 @@ HTTP_ID_PREFIX: Final = "$http/"
 
 SHARED_ID_PREFIX: Final = HTTP_ID_PREFIX + "shared-"
 """Starts the ids of shared transactions, each of which commits one or more HTTP requests."""
+
+RECORD_KIND: Final = b"y"
+"""Starts the key of every chunk of a record."""
+
+_HASH_BYTES: Final = 15
 
 TransactionState = Literal[
     "Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"
@@ -99,6 +105,12 @@ class TransactionRecord(Struct, array_like=True, frozen=True, gc=False):
 def slot_of_transaction(transactional_id: str) -> int:
     """Return the slot whose leader coordinates a transactional id."""
     return slot_of(transactional_id, 0)
+
+
+def key_prefix_of(transactional_id: str) -> bytes:
+    """Return the key of an id's chunks, without the chunk number."""
+    # Clients choose the ids, so the hash must resist collisions.
+    return RECORD_KIND + blake2b(transactional_id.encode(), digest_size=_HASH_BYTES).digest()
 
 
 def slot_of_producer(producer_id: int) -> int:

@@ -6,17 +6,22 @@ appended, which may not be durable yet. It drops a slot's records when the node 
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
-from hashlib import blake2b
 from typing import Final
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from sprawl.delivery.state.decoding import decode_or_log
+from sprawl.delivery.state.decoding import DECODE_ERRORS, decode_or_log
 from sprawl.delivery.state.records import Records
+from sprawl.delivery.transactions.invalid import InvalidTransactions
 from sprawl.delivery.transactions.key_index import KeyIndex
 from sprawl.delivery.transactions.receipt_store import ReceiptStore
-from sprawl.delivery.transactions.records import TransactionRecord, slot_of_producer
+from sprawl.delivery.transactions.records import (
+    RECORD_KIND,
+    TransactionRecord,
+    key_prefix_of,
+    slot_of_producer,
+)
 from sprawl.errors import RateLimited
 from sprawl.limits import (
     TOPIC_STATE_BYTES_MAX,
@@ -27,9 +32,6 @@ from sprawl.limits import (
     TRANSACTIONS_STATE_RESERVE_BYTES,
     TRANSACTIONS_STATE_RESERVE_SHARE_BYTES,
 )
-
-_KEY_PREFIX: Final = b"y"
-_HASH_BYTES: Final = 15
 
 _decoder: Final = msgpack.Decoder(TransactionRecord)
 
@@ -43,6 +45,7 @@ class TransactionTable:
         self.open_ids: Final[set[str]] = set()
         self.keys: Final = KeyIndex(records)
         self.receipts: Final = ReceiptStore(records)
+        self.invalid: Final = InvalidTransactions(records)
         self.on_change: Callable[[str], None] = lambda _: None
         self._ids_by_producer_id: Final[dict[int, str]] = {}
         self._sizes: Final[dict[str, int]] = {}
@@ -52,20 +55,27 @@ class TransactionTable:
         self._counts_by_owner: Final = Counter[tuple[bool, str]]()
         self._bytes_by_owner: Final = Counter[tuple[bool, str]]()
         self._unload_counts: Final = Counter[int]()
-        # By key prefix, the size that covers all chunks of an invalid record.
-        self._invalid_sizes: Final[dict[bytes, int]] = {}
         self.take_over(found)
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
         """Load the transactional ids among the records of newly acquired slots."""
-        for record, size_bytes in decode_records(found, self._invalid_sizes):
+        for record, size_bytes in decode_records(found):
             self._add(record, size_bytes)
         self.keys.take_over(found)
         self.receipts.take_over(found)
 
+    def load_invalid(self, slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Register the records of one slot that ``take_over`` cannot decode."""
+        for keys, data in _join_chunks(found):
+            try:
+                _decoder.decode(data)
+            except DECODE_ERRORS:
+                self.invalid.add(slot, keys)
+
     def give_up(self, slots: Collection[int]) -> None:
         """Unload the transactional ids of slots that moved to another node."""
         self._unload_counts.update(slots)
+        self.invalid.give_up(slots)
         self.keys.give_up(slots)
         self.receipts.give_up(slots)
         for name in [name for name, one in self.by_id.items() if _slot_of(one) in slots]:
@@ -135,8 +145,7 @@ class TransactionTable:
 
     def _write(self, record: TransactionRecord, data: bytes) -> None:
         name = record.transactional_id
-        invalid_bytes = self._invalid_sizes.get(_key_prefix(name), 0) if self._invalid_sizes else 0
-        chunks = _split_into_chunks(name, data, max(self._sizes.get(name, 0), invalid_bytes))
+        chunks = _split_into_chunks(name, data, self._sizes.get(name, 0))
         self._records.write_all(_slot_of(record), chunks)
 
     def _add(self, record: TransactionRecord, size_bytes: int) -> None:
@@ -169,22 +178,11 @@ class TransactionTable:
             del self._counts_by_owner[key], self._bytes_by_owner[key]
 
 
-def decode_records(
-    found: Mapping[bytes, bytes], invalid_sizes: dict[bytes, int] | None = None
-) -> Iterator[tuple[TransactionRecord, int]]:
-    """Yield the transactional ids among a slot's log records, each with its size in bytes.
-
-    An invalid one is added to ``invalid_sizes``, so that its next write can replace all its chunks.
-    """
-    chunk_keys: dict[bytes, list[bytes]] = {}
-    for key in sorted(key for key in found if key[:1] == _KEY_PREFIX):
-        chunk_keys.setdefault(key[:-1], []).append(key)
-    for prefix, keys in chunk_keys.items():
-        data = b"".join(found[key] for key in keys)
+def decode_records(found: Mapping[bytes, bytes]) -> Iterator[tuple[TransactionRecord, int]]:
+    """Yield the valid transactional ids among a slot's log records, each with its size in bytes."""
+    for keys, data in _join_chunks(found):
         if (record := decode_or_log("transaction", keys[0], data, _decoder.decode)) is not None:
             yield record, len(data)
-        elif invalid_sizes is not None:
-            invalid_sizes[prefix] = (keys[-1][-1] + 1) * TOPIC_STATE_BYTES_MAX
 
 
 def encode_record(record: TransactionRecord, old_bytes: int) -> list[tuple[bytes, bytes | None]]:
@@ -192,13 +190,17 @@ def encode_record(record: TransactionRecord, old_bytes: int) -> list[tuple[bytes
     return _split_into_chunks(record.transactional_id, msgpack.encode(record), old_bytes)
 
 
-def _key_prefix(name: str) -> bytes:
-    # Clients choose the ids, so the hash must resist collisions.
-    return _KEY_PREFIX + blake2b(name.encode(), digest_size=_HASH_BYTES).digest()
+def _join_chunks(found: Mapping[bytes, bytes]) -> Iterator[tuple[list[bytes], bytes]]:
+    """Yield the chunk keys and the whole value of each record."""
+    chunk_keys: dict[bytes, list[bytes]] = {}
+    for key in sorted(key for key in found if key[:1] == RECORD_KIND):
+        chunk_keys.setdefault(key[:-1], []).append(key)
+    for keys in chunk_keys.values():
+        yield keys, b"".join(found[key] for key in keys)
 
 
 def _split_into_chunks(name: str, data: bytes, old_bytes: int) -> list[tuple[bytes, bytes | None]]:
-    prefix = _key_prefix(name)
+    prefix = key_prefix_of(name)
     starts = range(0, max(len(data), old_bytes), TOPIC_STATE_BYTES_MAX)
     return [
         (prefix + bytes([number]), data[start : start + TOPIC_STATE_BYTES_MAX] or None)

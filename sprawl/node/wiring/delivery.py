@@ -55,6 +55,7 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
     if disk is not None and not is_replica:
         for slot, stored in by_slot(disk.subscriptions)[0].items():
             subscriptions.table.invalid.load(slot, stored)
+            subscriptions.transactions.load_invalid(slot, stored)
     groups = Groups(found, records, engine, now_ns=now_ns)
     push = PushManager(
         subscriptions,

@@ -31,7 +31,12 @@ from sprawl.cluster.view import ClusterView
 from sprawl.delivery.groups.offsets import Commit
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.transactions.key_index import hash_key
-from sprawl.delivery.transactions.records import SHARED_ID_PREFIX, Producer, TopicPartition
+from sprawl.delivery.transactions.records import (
+    SHARED_ID_PREFIX,
+    Producer,
+    TopicPartition,
+    slot_of_transaction,
+)
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
@@ -282,6 +287,25 @@ async def test_a_partition_aborts_only_what_the_coordinator_does_not_know(node):
     node.is_deposed = False
     await node.service.orphans.check()
     assert node.markers == [(producer.epoch, False)]
+
+
+async def test_an_invalid_record_is_neither_replaced_nor_treated_as_aborted(node):
+    producer = await node.begin()
+    await node.commit_offsets(producer)
+    node.time_ns += 10 * SECOND_NS
+    node.reload(dict.fromkeys(node.records, b"\xc1"))
+    node.table.load_invalid(slot_of_transaction("id"), node.records)
+    with pytest.raises(Unavailable, match="is invalid"):
+        await node.begin()
+    with pytest.raises(Unavailable, match="is invalid"):
+        await node.end(producer)
+    with pytest.raises(Unavailable, match="is invalid"):
+        await node.run(ReadReceipts(producer.producer_id, KEY, ""))
+    await node.service.orphans.check()
+    assert list(node.groups.pending.names) == ["g"]
+    await node.coordinator.delete_invalid("id")
+    await node.service.orphans.check()
+    assert not node.groups.pending.names
 
 
 async def test_a_loaded_transaction_times_out_and_its_idle_id_expires(node):
