@@ -80,6 +80,7 @@ class Tiers(NamedTuple):
     find_checkpointed_key: FindCheckpointedKey | None = None
     new_compaction: Callable[[], LogCompaction] | None = None
     compact_bucket: Callable[[str], Awaitable[PassProgress]] | None = None
+    keys_indexed_since_ns: Callable[[], Awaitable[int]] | None = None
 
 
 NO_TIERS: Final = Tiers()

@@ -4,7 +4,7 @@ import struct
 from collections.abc import Collection, Container, Iterable, Iterator
 from typing import Final, NamedTuple
 
-from msgspec import Struct, msgpack
+from msgspec import DecodeError, Struct, msgpack
 
 from sprawl.limits import (
     TOPIC_STATE_BYTES_MAX,
@@ -79,8 +79,14 @@ def read_key_records(
         key = prefix.removeprefix(SUBSCRIPTION_STATE)
         if prefix.startswith(RECEIPTS_KIND, _KIND_AT):
             parts = {name[len(prefix) :]: value for name, value in store.items(prefix)}
-            if first := parts.get(bytes(_POSITION_BYTES)):
+            first = parts.get(bytes(_POSITION_BYTES), b"")
+            if len(first) >= RECEIPTS_HEADER.size:
                 _, retention_s = RECEIPTS_HEADER.unpack_from(first)
                 yield KeyRecords(retention_s, [(key + at, part) for at, part in parts.items()])
         elif chunk := store.get(prefix):
-            yield KeyRecords(decode_chunk(chunk).retention_s, [(key, chunk)])
+            try:
+                retention_s = decode_chunk(chunk).retention_s
+            except (DecodeError, UnicodeDecodeError):
+                # The record was logged when the node loaded it.
+                continue
+            yield KeyRecords(retention_s, [(key, chunk)])
