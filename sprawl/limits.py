@@ -118,7 +118,7 @@ BUFFERED_BYTES_MAX: Final = 64 * MIB
 # Bytes allocated in advance for incomplete requests; further buffers grow as their bytes arrive.
 PREALLOCATED_BYTES_MAX: Final = 32 * MIB
 # Bytes of the requests above 64 KiB, other than publishes, that are in progress for one protocol;
-# more is 429, or closes a Kafka connection.
+# more is 429, or delays a Kafka request for up to 5 s and then closes its connection.
 ACTIVE_REQUEST_BYTES_MAX: Final = 32 * MIB
 # Bytes of forwarded requests that await a response; further requests with a body get 429.
 FORWARDED_BYTES_MAX: Final = 128 * MIB

@@ -4,7 +4,7 @@ import json
 import re
 import select
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import psutil
@@ -95,23 +95,13 @@ def test_large_transactions_need_a_small_multiple_of_their_size(cluster):
         )
 
 
-def test_large_kafka_requests_that_wait_share_a_budget(cluster):
-    def send_fetch(wire, wait_s):
-        fetch = kafka.frame(kafka.FETCH, 11, kafka.fetch_request("t", 1, wait_s=wait_s))
-        with suppress(ConnectionError):
-            wire.socket.sendall(MIB.to_bytes(4) + fetch[4:].ljust(MIB, b"\0"))
-
-    def is_served():
-        with kafka_wire(cluster[0]) as wire:
-            send_fetch(wire, 0)
-            return not wire.is_closed()
-
+def test_large_fetches_beyond_the_budget_are_not_disconnected(cluster):
+    fetch = kafka.frame(kafka.FETCH, 11, kafka.fetch_request("t", 1, wait_s=300))
     with ExitStack() as stack:
         count = ACTIVE_REQUEST_BYTES_MAX // MIB + 1
         wires = [stack.enter_context(kafka_wire(cluster[0])) for _ in range(count)]
         for wire in wires:
-            send_fetch(wire, 60)
+            wire.socket.sendall(MIB.to_bytes(4) + fetch[4:].ljust(MIB, b"\0"))
         assert select.select([wire.socket for wire in wires], [], [], 60)[0]
         store(cluster[0], "t", "1")
-        assert sum(wire.is_closed() for wire in wires) == 1
-        until(is_served)
+        assert not any(wire.is_closed() for wire in wires)

@@ -14,7 +14,10 @@ use crate::edge::reservation::{Reservation, SMALL_BODY_BYTES};
 use crate::edge::stats::Publishes;
 use crate::edge::throttle::Publisher;
 use crate::edge::Edge;
-use crate::limits::{BODY_BYTES_MAX, COLD_BODY_BYTES_MAX, HEAD_BYTES_MAX, WRITE_BUFFER_BYTES_MAX};
+use crate::limits::{
+    ACTIVE_REQUEST_BYTES_MAX, BODY_BYTES_MAX, BUFFERED_BYTES_MAX, COLD_BODY_BYTES_MAX, HEAD_BYTES_MAX,
+    WRITE_BUFFER_BYTES_MAX,
+};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -24,6 +27,11 @@ const PRODUCE_FIRST_FLEXIBLE: i16 = 9;
 const FETCH_FIRST_FLEXIBLE: i16 = 12;
 /// The API key, version, correlation id and length of the client id.
 const HEADER_BYTES_MIN: usize = 10;
+/// How long a large request waits for memory, and the interval at which it is retried.
+const MEMORY_WAIT_NS_MAX: i64 = 5_000_000_000;
+const MEMORY_POLL_NS: i64 = 20_000_000;
+/// The longest wait of a large Fetch that has no reservation. With 0, its client would busy-poll.
+const UNRESERVED_FETCH_WAIT_MS: usize = 50;
 
 /// The driver's next action. To continue afterwards, it calls [`Connection::receive`] without data.
 pub enum Step {
@@ -286,12 +294,6 @@ impl Connection {
                 return Ok(Some(Step::Pause(wait_ns)));
             }
         }
-        let is_exempt = key == PRODUCE || request.len() <= SMALL_BODY_BYTES;
-        if !is_exempt && !self.active_request.try_add(&mut edge.active_kafka_requests, request.len()) {
-            return Ok(Some(Step::Close(
-                "requests in progress would exceed active_request_bytes_max".into(),
-            )));
-        }
         let mut fields = Decoder::new(&request[2..]);
         let (version, correlation_id) = (fields.i16()?, fields.i32()?);
         fields.string()?; // client id
@@ -304,11 +306,18 @@ impl Connection {
                 fields.begin_body(version, FETCH_FIRST_FLEXIBLE)?;
                 let mut fetch =
                     Fetch::parse(edge, &mut fields, correlation_id, &mut self.caller, &mut self.consumer)?;
+                // Consumers wait all the time, so they leave half of the budget to other requests.
+                if !self.try_reserve(edge, request.len(), ACTIVE_REQUEST_BYTES_MAX / 2) {
+                    fetch.wait_ms = fetch.wait_ms.min(UNRESERVED_FETCH_WAIT_MS);
+                }
                 fetch.prioritize(edge, &mut self.consumer);
                 edge.stats.fetch_requests += 1;
                 Some(Step::Fetch(fetch))
             }
             _ => {
+                if !self.try_reserve(edge, request.len(), ACTIVE_REQUEST_BYTES_MAX) {
+                    return Ok(Some(self.await_memory(edge, now_ns)));
+                }
                 edge.stats.cold_requests += 1;
                 Some(Step::Request(request.to_vec()))
             }
@@ -318,6 +327,24 @@ impl Connection {
             *input = &input[4 + request.len()..];
         }
         Ok(step)
+    }
+
+    /// Reserves the memory of a large request. Returns false if the total would exceed `total_max`.
+    fn try_reserve(&mut self, edge: &mut Edge, bytes: usize, total_max: usize) -> bool {
+        let budget = &mut edge.active_kafka_requests;
+        bytes <= SMALL_BODY_BYTES
+            || (budget.used() + bytes as u64 <= total_max as u64
+                && self.active_request.try_add(budget, bytes))
+    }
+
+    /// Delays a request that has no reservation, unless publishers need the memory of its buffer.
+    fn await_memory(&mut self, edge: &Edge, now_ns: i64) -> Step {
+        let waited_ns = now_ns - *self.started_ns.get_or_insert(now_ns);
+        if waited_ns < MEMORY_WAIT_NS_MAX && edge.bodies.used() < BUFFERED_BYTES_MAX as u64 / 2 {
+            Step::Pause(MEMORY_POLL_NS)
+        } else {
+            Step::Close("requests in progress would exceed active_request_bytes_max".into())
+        }
     }
 
     fn produce(

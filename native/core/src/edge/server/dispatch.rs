@@ -163,7 +163,11 @@ impl Edge {
                 Err(problem) => return self.fail_request(connection, &exchange, problem, consumed, out),
             },
             Some(fast_route) => {
-                if self.throttle.delay_ns(&mut connection.publisher, body.len(), now_ns) > 0 {
+                // A publish that is retried after a leadership check has already been admitted.
+                if self.throttle.is_active()
+                    && connection.read_barrier.is_none()
+                    && self.throttle.delay_ns(&mut connection.publisher, body.len(), now_ns) > 0
+                {
                     return connection.await_retry();
                 }
                 if let Err(problem) = check_origin(head, &self.cors_origins) {
