@@ -75,6 +75,9 @@ class FullCompaction:
         if await disk.pool.run(partial(disk.store.payloads.first_adopted_range, 1)):
             raise _waiting_for("the import of an earlier release's log")
         if self._release is None:
+            # A refill accepts only the original bytes of a batch, and otherwise reports it as lost.
+            if disk.replica.is_replica and (peers := await disk.pruning.refilling_peers()):
+                raise _waiting_for(f"node {peers[0]} to refill its pruned batches")
             await self._compact_keys()
             await self._rewrite_windows()
         else:
@@ -117,7 +120,7 @@ class FullCompaction:
             await compactor.compact(is_requested=True)
         self.warnings = [
             f"topic {name} may keep older values, for example because of min_compaction_lag_s, "
-            "a retention hold, an open transaction or a delayed message"
+            "a retention hold, an open transaction, a delayed message or a replica that is down"
             for name in await disk.index_repair.run(self._list_uncompacted_topics)
         ]
         self._are_keys_compacted = True

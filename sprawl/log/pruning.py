@@ -43,6 +43,9 @@ class Pruning(Protocol):
         Raises Unavailable, or LogDamaged if the window is corrupt.
         """
 
+    async def refilling_peers(self) -> list[str]:
+        """List the reachable peers that have yet to restore pruned batches. Raises Unavailable."""
+
     def forget_window(self, window: Window) -> None:
         """Stop tracking a window that was refilled and then cleaned."""
 

@@ -76,6 +76,8 @@ def test_removed_messages_leave_every_data_directory(nodes, size):
 def test_replica_that_is_down_is_reported_and_catches_up_afterwards(nodes):
     *running, down = cluster = start_sharded(nodes, 4)
     workload = Removals(cluster[0], partitions=4)
+    # Key compaction skips the slots of a peer until it has reported that it pruned nothing.
+    tier_compact(cluster[0])
     down.stop()
     for number in range(4):
         store(running[0], "purged", marker("purged"), params={"partition": number})
@@ -249,7 +251,10 @@ def test_backup_omits_purged_rows_of_segments(nodes, tmp_path, size):
     source, target = settings_of(tmp_path / "objects"), settings_of(tmp_path / "restored-objects")
     cluster = start_cluster(nodes, size, **source)
     workload = Removals(cluster[0])
+    store(cluster[0], "restorable", "uploaded")
     upload(*cluster)
+    store(cluster[0], "restorable", "local")
+    call(cluster[0], "DELETE", "topics/restorable")
     workload.remove(cluster[0])
     create_backup(cluster[0], tmp_path / "backup")
     restored = nodes.make("restored", **target)
@@ -259,3 +264,5 @@ def test_backup_omits_purged_rows_of_segments(nodes, tmp_path, size):
     assert messages(restored, "prefix", 0) == workload.live["prefix", 0]
     tier_compact(restored)
     workload.check(restored)
+    call(restored, "POST", "topics/restorable:undelete")
+    assert payloads(restored, "restorable") == ["uploaded", "local"]

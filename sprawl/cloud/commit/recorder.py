@@ -201,8 +201,11 @@ class Recorder:
         """
         self.commits_count += 1
         self._is_inventory_current = False
-        if self._segment_key_by_original is not None:
-            self._segment_key_by_original |= {original_key(key): key for key in keys}
+        if (newest := self._segment_key_by_original) is not None:
+            for key in keys:
+                # The retry of a commit can follow a revision of its segments.
+                original = original_key(key)
+                newest[original] = max(key, newest.get(original, key))
         if self._segment_key_by_original is None and self._disk.is_replica:
             await self.ownership.acquire(unmark=object_names_of(keys))
         else:

@@ -78,6 +78,18 @@ class PrunedLog:
         if self.windows:
             await self._refiller.round(self._stored_slots)
 
+    async def refilling_peers(self) -> list[str]:
+        """List the reachable peers that have yet to restore pruned batches. Raises Unavailable."""
+        if self.copies is None:
+            return []
+        assigned = self.copies.peer_slots()
+        statuses = await self.copies.fetch_statuses(name for name in assigned if assigned[name])
+        return sorted(
+            name
+            for name, status in statuses.items()
+            if int.from_bytes(status.pruned, "little") & assigned[name]
+        )
+
     def forget_window(self, window: Window) -> None:
         """Stop tracking a window that was refilled and then cleaned."""
         self.windows.forget(lambda first_lsn: first_lsn == window.first_lsn)

@@ -125,6 +125,23 @@ async def test_an_interrupted_batch_is_finished(storage, cloud, place, monkeypat
     assert ((await poll_pass(cloud)).error, row_counts(place)) == ("", [1, 1, 1])
 
 
+async def test_the_retry_of_a_commit_keeps_a_later_revision(storage, cloud, place, monkeypatch):
+    async def fail(_keys):
+        monkeypatch.undo()
+        raise Unavailable("the store is down")
+
+    monkeypatch.setattr(cloud.recorder, "register_committed_segments", fail)
+    await storage.publish("a", 10)
+    await upload_until(storage, cloud, lambda: cloud.stats().error)
+    storage.engine.topic_purge("a", [6])
+    monkeypatch.setattr("sprawl.cloud.cleanup.selection._SPACE_AMPLIFICATION_MAX", 1)
+    await cloud.reclaimer.run_periodic_pass()
+    assert row_counts(place) == [4]
+    await upload(storage, cloud)
+    storage.engine.topic_purge("a", [9])
+    assert ((await poll_pass(cloud)).error, row_counts(place)) == ("", [1])
+
+
 async def test_a_purge_during_an_outage_reaches_the_waiting_build(
     storage, cloud, place, monkeypatch
 ):

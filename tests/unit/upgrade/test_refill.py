@@ -11,6 +11,7 @@ from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.cleanup.retention import indexed_expiry
+from sprawl.log.full_compaction import FullCompaction
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import Window
 from sprawl.log.store.payloads import Corruption, Pruned
@@ -355,6 +356,21 @@ async def test_cleaning_succeeds_when_refill_advances_the_start_offset(
     assert await a.tier.compact(60)
     assert a.tier.maintenance.cleaner.cleaned_windows == 2
     assert await a.reads_all(KEPT[:1])
+
+
+@pytest.mark.medium
+async def test_erasure_waits_for_the_refill_of_a_peer(
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    holders["a"].prune()
+    holders.agree("abc")
+    monkeypatch.setattr(holders["b"].tier.replica, "is_replica", True)
+    compaction = FullCompaction(holders["b"].tier, None)
+    with pytest.raises(Unavailable, match="node a to refill"):
+        await compaction.erase()
+    await holders["a"].round()
+    await compaction.erase()
+    assert compaction.errors == []
 
 
 def test_prune_state_round_trips_and_an_unknown_version_is_rejected(
