@@ -92,20 +92,21 @@ class Scrubber:
         if self.is_unrepairable(window):
             return
         async with self._repair_lock:
-            async with self._windows.rewriting:
-                is_corrupt = window in self._windows.all and await self._run_in_pool(
-                    lambda: self._has_corrupt_index(window)
-                )
-            if is_corrupt:
+            if await self._is_live_with_corrupt_index(window):
                 await self._verify(window, math.inf)
+
+    async def _is_live_with_corrupt_index(self, window: Window) -> bool:
+        """Verify a window's index, unless the window has been deleted or replaced."""
+        async with self._windows.rewriting:
+            return window in self._windows.all and await self._run_in_pool(
+                lambda: self._has_corrupt_index(window)
+            )
 
     async def _verify(self, window: Window, bytes_per_s: float) -> None:
         ranges = await self._find_corruption(window, bytes_per_s)
         if ranges and await self._rebuild_extents(window):
             ranges = await self._find_corruption(window, bytes_per_s)
-        has_corrupt_index = bool(ranges) and await self._run_in_pool(
-            lambda: self._has_corrupt_index(window)
-        )
+        has_corrupt_index = bool(ranges) and await self._is_live_with_corrupt_index(window)
         if has_corrupt_index and (repair := self.repair_unindexed) is not None:
             # The rebuilt index would omit these batches permanently.
             for one in ranges:
