@@ -387,6 +387,25 @@ def compact(context: Context) -> None:
     context.configure_topic(topic, min_compaction_lag_s=3_600)
 
 
+@operation(1)
+def erase(context: Context) -> None:
+    """Erase the removed messages from storage, which must not affect the others."""
+    if context.deployment.stopped:
+        raise NotApplicable
+    job = context.deployment.call("POST", "/v1/compactions")
+
+    def has_ended() -> bool:
+        job.update(context.deployment.call("GET", f"/v1/compactions/{job['id']}"))
+        return job["state"] != "running"
+
+    try:
+        context.wait_until("the compaction ends", has_ended)
+    finally:
+        context.log(str(job))
+    if job["state"] != "completed":
+        raise Violation("the compaction is incomplete")
+
+
 def _is_held(context: Context, message: Message) -> bool:
     holders = [one for one in context.model.subscriptions if one.config.get("hold_retention")]
     return _is_needed(holders, message)

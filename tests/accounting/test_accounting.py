@@ -22,7 +22,7 @@ def test_each_operation_on_one_node(nodes: Nodes, tmp_path: Path) -> None:
         *(op.seek_partition, op.lower_retention, op.move_to_disk, op.purge_topic, op.publish),
         *(op.cancel, op.remove_acknowledged, op.request),
         *(op.reject_transaction, op.abort_transaction, op.interrupt_transaction, op.settle),
-        *(op.commit_transactions_together, op.back_up),
+        *(op.commit_transactions_together, op.erase, op.back_up),
     ]
     run(nodes, 1, tmp_path / "bucket", 1, steps)
 
