@@ -82,6 +82,7 @@ class FullCompaction:
             await self._rewrite_windows()
         else:
             await self._release_windows(self._release)
+            self._warn_of_older_values(self._list_protected_cloud_topics())
         await self._erase_unused_space()
         await self._report_remaining_data()
 
@@ -118,12 +119,27 @@ class FullCompaction:
         if await disk.index_repair.run(self._list_uncompacted_topics):
             # Only another scan shows whether the deleted values are gone.
             await compactor.compact(is_requested=True)
+        self._warn_of_older_values(await disk.index_repair.run(self._list_uncompacted_topics))
+        self._are_keys_compacted = True
+
+    def _warn_of_older_values(self, topics: list[str]) -> None:
         self.warnings = [
             f"topic {name} may keep older values, for example because of min_compaction_lag_s, "
             "a retention hold, an open transaction, a delayed message or a replica that is down"
-            for name in await disk.index_repair.run(self._list_uncompacted_topics)
+            for name in topics
         ]
-        self._are_keys_compacted = True
+
+    def _list_protected_cloud_topics(self) -> list[str]:
+        """List the compacted topics whose segments a lag or a hold may exempt from compaction."""
+        now_ns = self._disk.now_ns()
+        return self._names_of_compacted(
+            {
+                one.id[0]
+                for one in self._disk.engine.compacted_partitions(now_ns)
+                if one.start_offset < one.cloud_end
+                and (one.end < one.cloud_end or one.cutoff_ns < now_ns)
+            }
+        )
 
     def _list_uncompacted_topics(self) -> list[str]:
         """List the compacted topics with unscanned records, or with values of deleted keys."""
@@ -133,6 +149,10 @@ class FullCompaction:
             batch = next(disk.windows.batches(*partition.id, offset, 1), None)
             if batch is not None and batch.lsn < self._end_lsn:
                 topic_ids.add(partition.id[0])
+        return self._names_of_compacted(topic_ids)
+
+    def _names_of_compacted(self, topic_ids: set[int]) -> list[str]:
+        disk = self._disk
         return sorted(
             name
             for topic_id, name, _ in disk.engine.topics_for_segment(list(topic_ids))

@@ -154,6 +154,19 @@ def test_recycled_files_and_the_journal_of_an_earlier_boot_are_erased(nodes):
     assert len(payloads(node, "t")) == 1
 
 
+@pytest.mark.no_failover
+@pytest.mark.parametrize("size", SIZES)
+def test_command_warns_of_values_that_stay_in_the_bucket(nodes, tmp_path, size):
+    node = start_cluster(nodes, size, **settings_of(tmp_path / "objects"))[0]
+    call(node, "PUT", "topics/lagging", cleanup_policy="compact", min_compaction_lag_s=3600)
+    call(node, "PUT", "topics/state", cleanup_policy="compact")
+    for topic in ("lagging", "state"):
+        write(node, topic, "k=old", "k")
+    warnings = sprawlctl("tier", "compact", "-n", node.url).stderr
+    assert "topic lagging may keep older values" in warnings
+    assert "topic state" not in warnings
+
+
 @pytest.mark.medium
 def test_command_reports_what_it_cannot_erase(nodes, tmp_path):
     node = nodes.start("a")

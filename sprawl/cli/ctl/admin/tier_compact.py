@@ -1,7 +1,6 @@
 """``sprawlctl tier compact``: start a full compaction and report its progress."""
 
 import asyncio
-import math
 import time
 from typing import Final
 from urllib.parse import urlsplit
@@ -69,11 +68,15 @@ class _Row(msgspec.Struct):
 
 @click.command("compact")
 @click.option(
-    "--timeout", type=Duration(), help="Stop waiting after this time; the compaction continues."
+    "--timeout",
+    type=Duration(),
+    default="1h",
+    show_default=True,
+    help="Stop waiting after this time; the compaction continues.",
 )
 @nodes_option
 @output_option
-def compact(timeout: float | None, nodes: tuple[str, ...], output: str) -> None:
+def compact(timeout: float, nodes: tuple[str, ...], output: str) -> None:
     """Erase removed messages from every node's disk and from the bucket.
 
     This applies retention and key compaction to all topics first. Exit 1 if a node is down, or could
@@ -81,7 +84,7 @@ def compact(timeout: float | None, nodes: tuple[str, ...], output: str) -> None:
     """
 
     async def work() -> int:
-        report = _Report(math.inf if timeout is None else time.monotonic() + timeout)
+        report = _Report(time.monotonic() + timeout)
         for url in nodes:
             try:
                 await report.compact_cluster(url)
