@@ -119,6 +119,10 @@ class Bucket:
     def has_content(self, key: str, data: Bytes, deadline: Deadline) -> bool:
         return self.get(key, deadline) == bytes(data)
 
+    def clone(self, key: str, target: str, deadline: Deadline) -> None:
+        self._objects[target] = self.get(key, deadline), self._now_ns()
+        self._may_fail()
+
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         del key, deadline
         return True

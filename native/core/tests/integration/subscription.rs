@@ -369,7 +369,8 @@ impl Harness {
             assert!(at.backlog == left.len() as u64 || self.is_resumed, "{at:?}");
             let taken = left.iter().filter(|(_, of)| matches!(of.1, Fate::Taken { .. })).count() as u64;
             assert_eq!(at.in_flight, taken, "{at:?}");
-            assert_eq!(at.oldest_ns == 0, at.floor == at.end, "{at:?}");
+            let is_known_empty = at.floor == at.end || at.is_counted && at.backlog == 0;
+            assert_eq!(at.oldest_ns == 0, is_known_empty, "{at:?}");
             (in_flight, backlog) = (in_flight + at.in_flight, backlog + at.backlog);
         }
         assert_eq!(subscription.backlog(log, 0, count), backlog);
