@@ -17,24 +17,31 @@ def consume(history, isolation, offset=0, **options):
     """Fetch until a response has no batch. Return the (offset, value) pairs and the final position."""
     found = []
 
-    def is_served():
+    def fetch_to_end():
+        """Return False if the leader changes first, as it does for a while after a restart."""
+        nonlocal offset
         with connect(history.leader) as wire:
-            return history.fetch(wire, offset, isolation).error_code not in _LEADER_CHANGE_ERRORS
+            while True:
+                fetched = history.fetch(wire, offset, isolation, **options)
+                if fetched.error_code in _LEADER_CHANGE_ERRORS:
+                    return False
+                assert (fetched.error_code, tuple(fetched.aborted_transactions)) == (0, ()), fetched
+                if not fetched.records:
+                    return True
+                for batch in batches(fetched.records):
+                    assert batch.next_offset > offset
+                    if not batch.is_control_batch:
+                        found.extend(
+                            [
+                                (one.offset, one.value.decode())
+                                for one in batch
+                                if one.offset >= offset
+                            ]
+                        )
+                    offset = batch.next_offset
 
-    until(is_served, "the leader serves the partition")
-    with connect(history.leader) as wire:
-        while True:
-            fetched = history.fetch(wire, offset, isolation, **options)
-            assert (fetched.error_code, tuple(fetched.aborted_transactions)) == (0, ()), fetched
-            if not fetched.records:
-                return found, offset
-            for batch in batches(fetched.records):
-                assert batch.next_offset > offset
-                if not batch.is_control_batch:
-                    found += [
-                        (one.offset, one.value.decode()) for one in batch if one.offset >= offset
-                    ]
-                offset = batch.next_offset
+    until(fetch_to_end, "the leader serves the partition")
+    return found, offset
 
 
 def pairs(records):
