@@ -101,6 +101,7 @@ impl Keys {
     }
 
     /// Inserts a key that has no unexpired entry in its partition.
+    #[inline(never)] // keeps appends without a key short
     pub fn insert(&mut self, entry: DedupEntry) {
         let hash = table_hash(self.seed, entry.key);
         self.by_end.push(Reverse((entry.until_ns, hash)));

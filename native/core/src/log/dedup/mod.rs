@@ -189,6 +189,7 @@ impl Deduplicator {
     ///
     /// # Errors
     /// `busy` if that takes a disk lookup, which is then requested, or if the lookup failed.
+    #[inline(never)] // keeps appends without a key short
     pub fn find(
         &mut self,
         scope: KeyScope,
