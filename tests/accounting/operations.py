@@ -343,8 +343,11 @@ def lower_retention(context: Context) -> None:
         if not _is_held(context, message):
             message.removable_by = "retention"
     context.configure_topic(topic, retention={name: 1})
-    if any(one.config.get("hold_retention") for one in context.model.subscriptions):
-        # A hold lags behind the acks, so it may keep more than the model knows.
+    model = context.model
+    # A hold lags behind the acks, and a count is a minimum in a segment with hidden offsets.
+    if any(one.config.get("hold_retention") for one in model.subscriptions) or (
+        name == "count" and model.has_bucket and model.has_transactions
+    ):
         _reclaim(context)
     else:
         _await_removal(context, excess)

@@ -67,7 +67,13 @@ impl CloudRange {
             let offsets = (u128::from(count) * u128::from(span)).div_ceil(u128::from(all.max(1)));
             start + u64::try_from(offsets).map_or(span, |offsets| offsets.min(span))
         };
-        let by_count = if excess.records > 0 { behind(excess.records, held.records) } else { start_offset };
+        // The offsets without a record can be anywhere. Assume that they come last, so that at least
+        // `kept` records remain.
+        let kept = held.records.saturating_sub(excess.records);
+        let by_count = match excess.records {
+            0 => start_offset,
+            _ => (self.first + self.records.saturating_sub(kept)).clamp(start, self.end),
+        };
         let by_bytes = match excess.bytes {
             0 => start_offset,
             // Round down, so that no more than the excess is removed.
@@ -77,5 +83,40 @@ impl CloudRange {
             bytes => behind(bytes, held.bytes),
         };
         by_count.max(if is_newest { by_bytes.min(self.end - 1) } else { by_bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_limit_keeps_its_records_wherever_the_hidden_offsets_are() {
+        // Each bit says whether one of eight offsets has a record.
+        for present in 1..256_u64 {
+            let range = CloudRange {
+                topic_id: 1,
+                partition: 0,
+                first: 0,
+                end: 8,
+                records: present.count_ones().into(),
+                bytes: 800,
+                oldest_ns: 1,
+                newest_ns: 1,
+                last_expiry_ns: 0,
+            };
+            let mut start = 0;
+            for limit in (1..=range.records).rev().flat_map(|limit| [limit; 2]) {
+                let held = range.from(start);
+                let excess =
+                    Excess { records: held.records.saturating_sub(limit), end: 8, ..Excess::default() };
+                start = range.start_after(start, held, &excess, true);
+                let left = u64::from((present >> start).count_ones());
+                assert!(
+                    (limit..=limit + 8 - range.records).contains(&left),
+                    "{present:b} keeps {left} of {limit}"
+                );
+            }
+        }
     }
 }
