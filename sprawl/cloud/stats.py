@@ -31,7 +31,7 @@ def describe_blocked_uploads(transactions: Sequence[PartitionTransaction]) -> st
 
 
 class TransactionWrites(Struct, frozen=True):
-    """What transactions have appended to the slots that this node leads, since startup."""
+    """Counts of transactional appends to the slots that this node leads, since startup."""
 
     markers: int = 0
     records: int = 0

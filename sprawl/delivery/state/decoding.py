@@ -22,7 +22,7 @@ DECODE_ERRORS: Final = (
     TypeError,
     ValueError,
 )
-"""What decoders raise for a value with the wrong syntax, structure or range."""
+"""The errors that decoders raise for a value with the wrong syntax, structure or range."""
 
 _log: Final = logging.getLogger("sprawl.delivery")
 

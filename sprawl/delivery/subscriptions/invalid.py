@@ -31,7 +31,7 @@ _log: Final = logging.getLogger("sprawl.delivery")
 
 
 class InvalidSubscription(NamedTuple):
-    """What is known of a subscription. ``config`` has only its topics and ``hold_retention``."""
+    """A partly decoded subscription. ``config`` has only its topics and ``hold_retention``."""
 
     name: str
     config: SubscriptionConfig

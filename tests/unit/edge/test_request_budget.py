@@ -1,4 +1,4 @@
-"""What requests are charged to the budget for large requests and to the publish throttle."""
+"""How requests are charged to the budget for large requests and to the publish throttle."""
 
 from unittest.mock import Mock
 
