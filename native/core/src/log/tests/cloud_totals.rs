@@ -258,7 +258,8 @@ fn start_offset_inside_a_range_with_gaps_prorates_its_counts() {
     assert_eq!(totals(&log), (25, 8, (8, 6), (0, 0), 6));
     log.put_topic(b"t", &Config { retention_count: 1, ..Config::default() }, 99 * SECOND).unwrap();
     assert!(!log.retire_cloud(&[cloud]));
-    assert_eq!(totals(&log), (91, 1, (1, 1), (0, 0), 1));
+    // The newest record could be at offset 25, so no further cut is safe.
+    assert_eq!(totals(&log), (25, 8, (8, 6), (0, 0), 6));
     log.skip_cloud_ranges(&[cloud]);
     assert_eq!(totals(&log), (100, 0, (0, 0), (0, 0), 0));
 }
