@@ -98,7 +98,7 @@ pub fn page(
 }
 
 /// Returns the ranges from `offset` on in which every offset without a row is hidden, and whether
-/// those were removed records.
+/// those offsets held removed records.
 fn hidden_spans(manifest: &Manifest, range: &PartitionRange, offset: u64) -> Vec<(Range<u64>, bool)> {
     let index = manifest.find(range.topic_id, range.partition).filter(|_| range.omitted_count() > 0);
     let spans = index.into_iter().flat_map(|index| manifest.spans(index));

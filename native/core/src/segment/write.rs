@@ -145,7 +145,7 @@ pub struct Segments {
     pub segments: Vec<Segment>,
 }
 
-/// What all batches of a file have in common.
+/// The properties that all batches of a file share.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct FileKey {
     day: i64,

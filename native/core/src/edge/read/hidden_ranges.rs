@@ -3,7 +3,7 @@
 //! A page from the bucket or from another node has a *placeholder* entry for each hidden range: an
 //! envelope with the control flag whose record count is the range's width, followed by only a base
 //! offset. A stored marker starts the same way. Placeholders are never written to the log.
-//! Those of removed rows have an expiry time.
+//! The ranges of removed rows have an expiry time.
 
 use crate::envelope::{Envelope, FLAG_CONTROL, FLAG_TRANSACTIONAL, KIND_BATCH};
 use std::ops::Range;

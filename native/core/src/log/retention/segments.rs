@@ -1,4 +1,4 @@
-//! What the cloud tier needs to know about a topic's retention to write and rewrite its segments.
+//! The retention state of a topic, for writing and rewriting its cloud segments.
 
 use crate::log::Log;
 
