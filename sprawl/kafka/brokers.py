@@ -22,6 +22,7 @@ class Broker(NamedTuple):
     host: str
     port: int
     node_id: str
+    rack: str | None = None
 
 
 def broker_id(node_id: str) -> int:
@@ -48,6 +49,10 @@ class Brokers:
         self._boot_counts: Final[dict[str, int]] = {}
         self._polled_s = float("-inf")
         self._lock: Final = asyncio.Lock()
+
+    def id_of(self, node_id: str) -> int:
+        """Return the broker id of a member."""
+        return broker_id(node_id)
 
     async def refresh(self) -> None:
         """Poll the members if one has joined or restarted, or the addresses are old."""
