@@ -60,3 +60,5 @@ class Api:
     """Returns the fields of the response, or its encoded body without the response header."""
     is_public: bool = False
     version_max_in_upgrade: int | None = None
+    decode: Callable[[bytes], object] | None = None
+    """Replaces the generic decoder. It gets the request with its header."""

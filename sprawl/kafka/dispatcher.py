@@ -54,7 +54,10 @@ class Dispatcher:
             }
             return encode_response(key, 0, correlation_id, fields)
         is_small = len(frame) <= _INLINE_BYTES_MAX
-        request = decoder.body() if is_small else await asyncio.to_thread(decoder.body)
+        if api.decode is not None:
+            request = api.decode(frame)
+        else:
+            request = decoder.body() if is_small else await asyncio.to_thread(decoder.body)
         call = Call(request, version, client_id, login, self._node, self._brokers)
         body = await api.handler(call)
         if not isinstance(body, bytes) and _is_large(body):
