@@ -25,6 +25,7 @@ from sprawl.edge.schemas.requests import TopicConfig
 from sprawl.errors import NotFound, PreconditionFailed, SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
+from sprawl.kafka.internal_topics import INTERNAL_TOPICS
 from sprawl.kafka.rejection import Rejected, outcome
 from sprawl.security import rights
 
@@ -91,6 +92,9 @@ class TopicClient:
 
     async def put(self, mode: PutMode, config: Fields) -> str | None:
         """Store settings and return the topic's id, or only validate them if the request asks to."""
+        if mode == "create" and self._name in INTERNAL_TOPICS:
+            detail = f"the name {self._name!r} is reserved for an internal topic of Kafka"
+            raise Rejected(ErrorCode.invalid_request, detail)
         config = decode_fields(msgspec.json.encode(config), TopicConfig)
         if self._call.request.validate_only:
             return None
