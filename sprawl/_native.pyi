@@ -12,12 +12,15 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar, Literal, Self, TypeAlias, TypedDict, final
 
 from sprawl.broker.engine import Stats, StoredMessage, TopicInfo, TopicSummary
+from sprawl.broker.operations.requests import TopicEntry
 from sprawl.native_types import (
     CloudSpan,
     CompactedPartition,
     DeliveryGap,
     Extent,
     KafkaOffsets,
+    KafkaPartition,
+    KafkaPendingSearch,
     KafkaSearchStep,
     LastBatch,
     LogEntry,
@@ -1579,6 +1582,14 @@ class Engine:
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return a topic's configuration and partitions, or None if it does not exist."""
 
+    def topic_entry(self, name: str) -> tuple[str, str, int, int] | None:
+        """Return a topic's name, id, creation time and partition count, or None."""
+
+    def topic_entries(
+        self, after: tuple[int, int] | None, limit: int
+    ) -> tuple[list[tuple[str, str, int, int]], tuple[int, int] | None]:
+        """Like ``topics_page``, but return each ``topic_entry``, and omit redrive topics."""
+
     def topics_page(
         self,
         prefix: str,
@@ -2707,6 +2718,9 @@ class RemoteReads:
     def complete_leadership_check(self, round_number: int, has_quorum: bool) -> None:
         """Record the result of a round's Raft barrier."""
 
+    def knows_topic(self, name: str) -> bool:
+        """Like ``knows_topics``, but only for the slot that stores this topic's record."""
+
     def knows_topics(self) -> bool:
         """Return whether this node has the topic records of every slot that has a leader."""
 
@@ -3022,8 +3036,72 @@ class KafkaFetchResponse:
         Releases the batches. An error ends the write and is not raised.
         """
 
-def kafka_topics_with_lowered_epochs(engine: object) -> list[str]:
-    """Return the topics that were undeleted in place of a younger topic with their name."""
+@final
+class KafkaPlacement:
+    """A slot table, as the leaders and replicas of Kafka partitions."""
+
+    def __new__(
+        cls,
+        engine: object,
+        table: SlotTable,
+        members: Sequence[tuple[int, bool]],
+        *,
+        omits_epochs: bool = False,
+    ) -> KafkaPlacement:
+        """Take the broker id of each member of ``table``, and whether that broker is online."""
+
+    def partitions(self, topic: TopicEntry) -> list[KafkaPartition]:
+        """Describe the partitions of a topic."""
+
+@final
+class KafkaMetadataResponse:
+    """Encodes a Metadata response. ``operations`` are the authorized ones, if they were requested."""
+
+    def __new__(cls, version: int) -> KafkaMetadataResponse: ...
+    def add_topic(
+        self, placement: KafkaPlacement, topic: TopicEntry, operations: int | None
+    ) -> None:
+        """Add a topic with its partitions."""
+
+    def add_error(self, error_code: int, name: str | None, uuid: int) -> None:
+        """Add a topic that cannot be described."""
+
+    def encode(
+        self,
+        brokers: Sequence[tuple[int, str, int, str | None]],
+        cluster_id: str,
+        controller_id: int,
+        operations: int | None,
+    ) -> bytes:
+        """Return the body of the response. A broker is its id, host, port and rack."""
+
+@final
+class ListOffsetsRequest:
+    """A Kafka ListOffsets request and its results so far. ``engine`` must be an ``Engine``."""
+
+    def __new__(cls, frame: bytes) -> ListOffsetsRequest:
+        """Parse a request with its header. Raises ValueError if it is malformed."""
+
+    @property
+    def is_read_committed(self) -> bool:
+        """Whether a partition ends at its last stable offset."""
+
+    def topic_names(self) -> list[str]:
+        """Return the requested topics, which may repeat."""
+
+    def resolve(self, engine: object, denied: Sequence[str]) -> list[KafkaPendingSearch]:
+        """Reject the ``denied`` topics, resolve what needs no search, and return the rest."""
+
+    def complete_search(
+        self, engine: object, key: tuple[int, int], timestamp_ms: int, offset: int
+    ) -> None:
+        """Store the result of a search, unless the leader or its epoch has changed meanwhile."""
+
+    def fail_search(self, key: tuple[int, int], error_code: int) -> None:
+        """Store the error of a search."""
+
+    def encode_response(self) -> bytes:
+        """Return the body of the response."""
 
 @final
 class KafkaEpochSearch:

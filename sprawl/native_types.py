@@ -241,16 +241,37 @@ class ProduceVerification(NamedTuple):
 
 
 class KafkaOffsets(NamedTuple):
-    """The offsets of a partition, for ListOffsets."""
+    """The offsets of a partition, for a search by timestamp."""
 
     error_code: int
     history: tuple[int, int]
     """The topic id and leader epoch."""
     earliest: int
-    cloud_end: int
-    """The end of the records that are only in the cloud."""
     latest: int
     """The high watermark or the last stable offset."""
+
+
+class KafkaPartition(NamedTuple):
+    """The leader and replicas of a partition, under their names in a Metadata response."""
+
+    error_code: int
+    partition_index: int
+    leader_id: int
+    leader_epoch: int
+    replica_nodes: list[int]
+    isr_nodes: list[int]
+    offline_replicas: list[int]
+
+
+class KafkaPendingSearch(NamedTuple):
+    """A partition of a ListOffsets request that needs a search by timestamp."""
+
+    key: tuple[int, int]
+    """Its position in the request."""
+    topic: str
+    partition: int
+    timestamp_ms: int | None
+    """None asks for the largest timestamp."""
 
 
 class KafkaSearchStep(NamedTuple):

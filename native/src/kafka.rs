@@ -232,13 +232,9 @@ impl KafkaOffsetSearch {
             partition,
             isolation(is_read_committed),
         ) {
-            Ok(it) => KafkaOffsets {
-                error_code: 0,
-                history: it.history,
-                earliest: it.earliest,
-                cloud_end: it.cloud_end,
-                latest: it.latest,
-            },
+            Ok(it) => {
+                KafkaOffsets { error_code: 0, history: it.history, earliest: it.earliest, latest: it.latest }
+            }
             Err(code) => KafkaOffsets { error_code: code as i16, ..KafkaOffsets::default() },
         }
     }
@@ -314,9 +310,4 @@ impl KafkaEpochSearch {
             search.reader.feed(&self.engine.get().lock().edge.log, Arc::clone(&page.inner));
         }
     }
-}
-
-#[pyfunction]
-pub fn kafka_topics_with_lowered_epochs(engine: &Engine) -> Vec<String> {
-    kafka::topics_with_lowered_epochs(&engine.lock().edge.log)
 }

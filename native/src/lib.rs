@@ -19,6 +19,8 @@ mod engine;
 mod errors;
 mod journal;
 mod kafka;
+mod kafka_list_offsets;
+mod kafka_metadata;
 mod link;
 mod log_files;
 mod named_tuples;
@@ -64,9 +66,12 @@ mod _native {
     use super::journal::{CommitWriter, JournalFile};
     #[pymodule_export]
     use super::kafka::{
-        kafka_topics_with_lowered_epochs, KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaFetchResponse,
-        KafkaOffsetSearch,
+        KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaFetchResponse, KafkaOffsetSearch,
     };
+    #[pymodule_export]
+    use super::kafka_list_offsets::ListOffsetsRequest;
+    #[pymodule_export]
+    use super::kafka_metadata::{KafkaMetadataResponse, KafkaPlacement};
     #[pymodule_export]
     use super::link::Link;
     #[pymodule_export]

@@ -231,8 +231,24 @@ named_tuples! {
         error_code: i16,
         history: (u64, u32),
         earliest: u64,
-        cloud_end: u64,
         latest: u64,
+    }
+
+    KafkaPartition {
+        error_code: i16,
+        partition_index: u32,
+        leader_id: i32,
+        leader_epoch: i32,
+        replica_nodes: Vec<i32>,
+        isr_nodes: Vec<i32>,
+        offline_replicas: Vec<i32>,
+    }
+
+    KafkaPendingSearch {
+        key: (usize, usize),
+        topic: String,
+        partition: i32,
+        timestamp_ms: Option<i64>,
     }
 
     KafkaSearchStep {

@@ -58,6 +58,11 @@ impl RemoteReads {
         self.with_log(|log| log.replication.knows_topics())
     }
 
+    fn knows_topic(&self, name: &str) -> bool {
+        let slot = sprawl_core::ids::slot_of(name.as_bytes(), 0);
+        self.with_log(|log| log.replication.knows_topics_in([slot]))
+    }
+
     fn take_requests(&self) -> Option<(u64, Vec<Key>, Vec<Key>, bool)> {
         self.with_log(|log| {
             let needs_check = log.remote.needs_leadership_check();

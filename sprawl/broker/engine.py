@@ -208,6 +208,14 @@ class Engine(Protocol):
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return the topic, or None if it does not exist."""
 
+    def topic_entry(self, name: str) -> tuple[str, str, int, int] | None:
+        """Return a topic's name, id, creation time and partition count, or None."""
+
+    def topic_entries(
+        self, after: tuple[int, int] | None, limit: int
+    ) -> tuple[list[tuple[str, str, int, int]], tuple[int, int] | None]:
+        """Like ``topics_page``, but return each ``topic_entry``, and omit redrive topics."""
+
     def topics_page(
         self,
         prefix: str,

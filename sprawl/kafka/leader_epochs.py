@@ -1,6 +1,6 @@
 """The leader epochs that Kafka clients see.
 
-``native/core/src/edge/kafka/epochs.rs`` has the same definition for Fetch.
+``native/core/src/edge/kafka/epochs.rs`` has the same definition for Fetch, ListOffsets and Metadata.
 """
 
 from typing import Final

@@ -145,6 +145,14 @@ impl SlotTable {
         &replicas.members[..usize::from(replicas.count)]
     }
 
+    /// Returns a bit for each of the replicas of `slot`, which is set if that replica is in sync.
+    ///
+    /// # Panics
+    /// When `slot` is not below `SLOTS_COUNT`.
+    pub fn in_sync(&self, slot: u16) -> u8 {
+        self.replicas[usize::from(slot)].in_sync
+    }
+
     /// Returns the full assignment of `slot`.
     ///
     /// # Panics
@@ -154,7 +162,7 @@ impl SlotTable {
             leader: self.leader(slot),
             epoch: self.epoch(slot),
             replicas: self.replicas(slot).to_vec(),
-            in_sync: self.replicas[usize::from(slot)].in_sync,
+            in_sync: self.in_sync(slot),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Fuzzes a Kafka connection: no panics, exact buffer accounting, and complete response frames that
 //! do not depend on how the input is split.
 use sprawl_core::access::Grant;
-use sprawl_core::edge::kafka::{Connection, Step};
+use sprawl_core::edge::kafka::{Connection, ListOffsets, Step};
 use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::Edge;
 use sprawl_core::log::Config;
@@ -9,6 +9,7 @@ use sprawl_core::log::{Log, Setup};
 use sprawl_core::slot_table::SlotTable;
 use std::sync::Arc;
 
+const LIST_OFFSETS: [u8; 2] = [0, 2];
 const NOW: i64 = 1_700_000_000_000_000_000;
 const SETUP: Setup = Setup {
     memory_bytes_max: 1 << 20,
@@ -33,6 +34,18 @@ pub fn run(data: &[u8]) {
     assert!(rest.is_empty(), "a response is incomplete");
 }
 
+fn list_offsets(edge: &mut Edge, request: &[u8], out: &mut Vec<u8>) {
+    let Ok(mut parsed) = ListOffsets::parse(request) else { return };
+    for search in parsed.resolve(edge, |name| name == "denied") {
+        assert!(search.topic == "t" && search.timestamp_ms.is_none_or(|it| it >= 0));
+        parsed.complete_search(edge, search.key, 0, 0);
+    }
+    let body = parsed.encode_response();
+    assert!(body.len() <= 3 * request.len(), "a response is out of proportion to its request");
+    out.extend_from_slice(&(body.len() as u32).to_be_bytes());
+    out.extend_from_slice(&body);
+}
+
 fn serve(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
     let mut edge = Edge::new(Log::new(SETUP, Arc::new(SlotTable::single("n", 1).expect("a table"))));
     edge.log.put_topic(b"t", &Config { partitions: 2, ..Config::default() }, NOW).expect("a topic");
@@ -44,6 +57,9 @@ fn serve(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
             let step = connection.receive(&mut edge, std::mem::take(&mut chunk), now_ns, &mut out);
             assert_eq!(edge.buffered(), connection.buffered());
             match step {
+                Step::Request(request) if request.starts_with(&LIST_OFFSETS) => {
+                    list_offsets(&mut edge, &request, &mut out)
+                }
                 Step::More => break,
                 Step::Close(_) => break 'open,
                 Step::Blocked => panic!("nothing waits for a commit without a disk tier"),

@@ -5,7 +5,7 @@ use crate::partition_info::{partition_info, tiers};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use sprawl_core::ids;
-use sprawl_core::log::{Creation, Log};
+use sprawl_core::log::{Creation, Log, Topic};
 use sprawl_core::problem::{Code, Problem};
 
 /// Topic id, name and TTL history, as needed to build a segment.
@@ -17,8 +17,33 @@ type ExportedTopic = (Creation, Vec<u8>, Vec<(u64, u64)>);
 /// Key and value.
 type PyState<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
+/// A topic's name, id, creation time and partition count.
+type TopicEntry = (String, String, i64, usize);
+
+fn topic_entry(topic: &Topic) -> TopicEntry {
+    (topic.name_str().to_owned(), id_text(topic.id), topic.created_ns, topic.handles.as_slice().len())
+}
+
 #[pymethods]
 impl Engine {
+    fn topic_entry(&self, name: &str) -> Option<TopicEntry> {
+        let log = &mut self.lock().edge.log;
+        log.topic(name.as_bytes()).map(|index| topic_entry(log.topics().get(index)))
+    }
+
+    fn topic_entries(&self, after: Option<Creation>, limit: usize) -> (Vec<TopicEntry>, Option<Creation>) {
+        let inner = self.lock();
+        let mut topics = inner.edge.log.topics().created_after(after);
+        let (mut entries, mut last) = (Vec::new(), after);
+        for topic in topics.by_ref().take(limit) {
+            last = Some((topic.created_ns, topic.id));
+            if topic.deleted_ns == 0 && !topic.is_purged() && ids::redrive_slot(&topic.name).is_none() {
+                entries.push(topic_entry(topic));
+            }
+        }
+        (entries, topics.next().and(last))
+    }
+
     fn topic_get<'py>(&self, py: Python<'py>, name: &str) -> PyResult<Option<Bound<'py, PyDict>>> {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;

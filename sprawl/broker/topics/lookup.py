@@ -8,7 +8,7 @@ import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from binascii import Error as Base64Error
 from collections.abc import Collection, Iterator
-from itertools import islice
+from itertools import islice, starmap
 from struct import Struct
 from typing import Final
 
@@ -61,12 +61,9 @@ def describe_topic(topic: TopicInfo, cluster: ClusterView) -> TopicDescription:
 
 def list_topics(engine: Engine, page_token: str) -> TopicList:
     """Return the largest page of topics after ``page_token``, without their statistics."""
-    page, token = topics_page(engine, "", TOPICS_PAGE_MAX, page_token)
-    entries = [
-        TopicEntry(one["name"], one["topic_id"], one["created_ns"], one["partitions"])
-        for one in page
-    ]
-    return TopicList(entries, token)
+    entries, after = engine.topic_entries(_decode_token(page_token), TOPICS_PAGE_MAX)
+    token = None if after is None else _encode_token(after)
+    return TopicList(list(starmap(TopicEntry, entries)), token)
 
 
 def topics_page(

@@ -6,10 +6,10 @@ from uuid import uuid4
 import confluent_kafka
 import pytest
 
+from sprawl._native import KafkaMetadataResponse
 from sprawl.kafka.brokers import broker_id
-from sprawl.kafka.codec import PADDING, encode_response
+from sprawl.kafka.codec import encode_response
 from sprawl.kafka.errors import ErrorCode
-from sprawl.kafka.metadata import _padding_bytes
 from sprawl.kafka.topic_ids import topic_uuid
 from tests.support.kafka.nodes import address, http, kafka_node
 from tests.support.kafka.wire import METADATA, batch
@@ -41,12 +41,12 @@ def test_version_9_is_a_quarter_of_what_librdkafka_2_2_needs_for_a_topic():
 
 @pytest.mark.parametrize("host", ["a", "n1", "kafka", "kafka-0", "10.0.0.1"])
 @pytest.mark.parametrize("count", [1, 3, 200])
-def test_a_response_is_a_quarter_of_what_librdkafka_needs_for_its_brokers(host, count):
-    brokers = [{"node_id": number, "host": host, "port": 9092} for number in range(count)]
-    fields = {"brokers": brokers, PADDING: _padding_bytes(brokers)}
-    frame = encode_response(METADATA, 13, 0, fields)
-    assert int.from_bytes(frame[:4]) == len(frame) - 4
-    assert 4 * len(frame[9:]) >= count * (64 + -(-(len(host) + 1) // 8) * 8)
+@pytest.mark.parametrize("rack", [None, "a"])
+def test_a_response_is_a_quarter_of_what_librdkafka_needs_for_its_brokers(host, count, rack):
+    brokers = [(number, host, 9092, rack) for number in range(count)]
+    body = KafkaMetadataResponse(13).encode(brokers, "", 0, None)
+    strings = sum(-(-(len(text) + 1) // 8) * 8 for text in (host, rack) if text)
+    assert 4 * len(body) >= count * (64 + strings)
 
 
 def test_topics_are_found_by_id_until_they_are_deleted(node, wire, topic):

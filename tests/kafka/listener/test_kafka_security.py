@@ -14,6 +14,7 @@ from sprawl.security.principal import Principal, Quotas
 from tests.support.kafka.nodes import address, connect, kafka_node, kcat
 from tests.support.kafka.wire import (
     FETCH,
+    LIST_OFFSETS,
     METADATA,
     PRODUCE,
     batch,
@@ -115,6 +116,17 @@ def test_topic_rights_apply_and_hide_other_topics(secured):
             assert producer.metadata(hidden).topics[0].error_code == DENIED
         assert {one.name.partition(".")[0] for one in consumer.metadata().topics} == {"orders"}
     until(lambda: "not allowed to publish to 'orders.new'" in secured.audit.read_text())
+
+
+def test_list_offsets_checks_each_topic(secured):
+    wanted = [{"timestamp": -1}, {"partition_index": 9, "timestamp": 0}]
+    topics = [{"name": name, "partitions": wanted} for name in ("secret", "orders.idle", "secret")]
+    with secured.login("consumer") as wire:
+        response = wire.call(LIST_OFFSETS, 10, {"topics": topics})
+    results = [[(one.error_code, one.offset) for one in it.partitions] for it in response.topics]
+    allowed = [(ErrorCode.none, 0), (ErrorCode.unknown_topic_or_partition, -1)]
+    assert results == [[(DENIED, -1)] * 2, allowed, [(DENIED, -1)] * 2]
+    until(lambda: '"ListOffsets"' in secured.audit.read_text())
 
 
 def test_revocation_ends_a_waiting_fetch(secured):

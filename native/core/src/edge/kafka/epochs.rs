@@ -13,10 +13,11 @@ use crate::edge::Edge;
 use crate::log::name_hash;
 use crate::log::{Isolation, Log, Start};
 use std::cmp::Ordering;
+use std::collections::HashSet;
 
 /// 2024-01-01 in Unix time.
 const ORIGIN_S: i64 = 1_704_067_200;
-const NO_EPOCH: i32 = -1;
+pub(super) const NO_EPOCH: i32 = -1;
 
 /// The leader epochs of one partition.
 #[derive(Clone, Copy)]
@@ -26,12 +27,13 @@ pub(super) struct Epochs {
 }
 
 impl Epochs {
+    pub fn new(created_ns: i64, slot_epoch: u32) -> Self {
+        Self { base: (created_ns / 1_000_000_000 - ORIGIN_S).max(0), slot_epoch: slot_epoch.into() }
+    }
+
     pub fn of(log: &Log, position: ReadPosition) -> Self {
-        let created_s = log.topics().get(position.topic).created_ns / 1_000_000_000;
-        Self {
-            base: (created_s - ORIGIN_S).max(0),
-            slot_epoch: log.leadership().epoch(position.handle, log.partitions()).into(),
-        }
+        let slot_epoch = log.leadership().epoch(position.handle, log.partitions());
+        Self::new(log.topics().get(position.topic).created_ns, slot_epoch)
     }
 
     pub fn current(self) -> i32 {
@@ -58,7 +60,7 @@ impl Epochs {
 /// Returns the topics that were undeleted in place of a younger one. Their epochs are lower than
 /// those that clients know for the name, and librdkafka accepts that only after an epoch of -1.
 #[must_use]
-pub fn topics_with_lowered_epochs(log: &Log) -> Vec<String> {
+pub fn topics_with_lowered_epochs(log: &Log) -> HashSet<String> {
     let topics = log.topics();
     let replacements = log.topics().deleted().iter().map(|index| topics.get(*index)).filter_map(|deleted| {
         let live = topics.get(topics.find(&deleted.name, name_hash(&deleted.name))?);

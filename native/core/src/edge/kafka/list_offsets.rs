@@ -1,146 +1,237 @@
-//! Resolves the timestamp of a ListOffsets request to an offset.
+//! Parses ListOffsets, looks up the start and end offsets of partitions, and encodes the response.
 //!
-//! The log is indexed by append time, while Kafka searches by record timestamp. A record is usually
-//! created before it is appended, so a search seeks by append time and then scans forward. The
-//! driver finds earlier records that are stamped in the future by scanning offset ranges, whose
-//! largest timestamps it caches (`sprawl/kafka/reads/time_index.py`).
+//! The driver checks the caller's rights and runs the searches by timestamp (`offset_search.rs`),
+//! which may read from lower tiers.
 
+use super::epochs::{Epochs, NO_EPOCH};
 use super::error::ErrorCode;
-use super::partition::{batch_reader, led_partition, require_leader, take_corruption};
-use super::records::{batches, records};
-use crate::edge::read::query_params::begin_at;
-use crate::edge::read::reader::Reader;
+use super::offset_search::PartitionOffsets;
+use super::partition::led_partition;
+use super::wire::{Decoder, Encode, Format, Malformed, Topic};
 use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
-use crate::limits::{KAFKA_TURN_BYTES_MAX, READ_SCAN_BYTES_MAX};
-use crate::log::{Isolation, Start};
+use crate::log::Isolation;
+use std::collections::HashMap;
 
-/// How far a producer's clock may be ahead without the seek passing its records.
-const CLOCK_SKEW_MS: i64 = 1_000;
+const FIRST_FLEXIBLE: i16 = 6;
 
-/// The offsets of a partition that need no search.
-pub struct PartitionOffsets {
-    /// The topic id and the leader's epoch. While they are the same, no offset is reused.
-    pub history: (u64, u32),
-    /// The log start offset.
-    pub earliest: u64,
-    /// The offset after the records that are only in the cloud, or 0.
-    pub cloud_end: u64,
-    /// The high watermark, or the last stable offset for `read_committed`.
-    pub latest: u64,
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+
+/// The response for one partition.
+#[derive(Clone, Copy)]
+struct Outcome {
+    error_code: i16,
+    timestamp_ms: i64,
+    offset: i64,
+    leader_epoch: i32,
 }
 
-impl PartitionOffsets {
-    /// Looks up a partition.
-    ///
-    /// # Errors
-    /// The partition does not exist, or this node is not its leader.
-    pub fn new(
-        edge: &mut Edge,
-        topic: &str,
-        partition: i32,
-        isolation: Isolation,
-    ) -> Result<Self, ErrorCode> {
-        let position = led_partition(edge, topic, partition)?;
-        let earliest = edge.log.resolve(position.handle, Start::Earliest);
-        let local = edge.log.partition(position.handle);
+impl Outcome {
+    const NO_RECORD: Self = Self { error_code: 0, timestamp_ms: -1, offset: -1, leader_epoch: NO_EPOCH };
+
+    fn found(timestamp_ms: i64, offset: i64, epochs: Epochs) -> Self {
+        let leader_epoch = if offset < 0 { NO_EPOCH } else { epochs.current() };
+        Self { error_code: 0, timestamp_ms, offset, leader_epoch }
+    }
+
+    fn failed(error_code: i16) -> Self {
+        Self { error_code, ..Self::NO_RECORD }
+    }
+}
+
+struct Partition {
+    number: i32,
+    current_leader_epoch: i32,
+    timestamp_ms: i64,
+    is_repeated: bool,
+    outcome: Outcome,
+}
+
+impl Partition {
+    fn parse(fields: &mut Decoder<'_>) -> Result<Self, Malformed> {
+        let number = fields.i32()?;
+        let current_leader_epoch = if fields.format.version >= 4 { fields.i32()? } else { NO_EPOCH };
+        let timestamp_ms = fields.i64()?;
+        fields.end_struct()?;
         Ok(Self {
-            history: (position.topic_id, edge.log.leadership().slots().epoch(local.slot)),
-            earliest,
-            cloud_end: local.cloud_end(),
-            latest: isolation.end(local).max(earliest),
+            number,
+            current_leader_epoch,
+            timestamp_ms,
+            is_repeated: false,
+            outcome: Outcome::NO_RECORD,
         })
     }
-}
 
-/// The result of one step of a search.
-pub struct Scanned {
-    /// The first offset that has not been scanned.
-    pub end: u64,
-    /// The bytes that the step read, including decompressed ones.
-    pub bytes: usize,
-    /// The largest timestamp in the step, and the first offset that has it. Both are -1 for none.
-    pub largest: (i64, i64),
-    /// Whether the search has ended. It has found a record if `largest` reaches its timestamp.
-    pub is_done: bool,
-}
-
-/// A search for the first record of a partition whose timestamp is at least a given one.
-pub struct OffsetSearch {
-    /// The driver supplies the pages that this reader wants between steps.
-    pub reader: Reader,
-    timestamp_ms: i64,
-    /// The end of the offset range, or `None` after a seek by append time.
-    end: Option<u64>,
-}
-
-impl OffsetSearch {
-    /// Starts a search in a range of offsets or, without one, at the append time `timestamp_ms`.
-    ///
-    /// # Errors
-    /// The partition does not exist, or this node is not its leader.
-    pub fn new(
-        edge: &mut Edge,
-        topic: &str,
-        partition: i32,
-        timestamp_ms: i64,
-        range: Option<(u64, u64)>,
-        isolation: Isolation,
-    ) -> Result<Self, ErrorCode> {
-        let mut position = led_partition(edge, topic, partition)?;
-        let log = &mut edge.log;
-        let earliest = log.resolve(position.handle, Start::Earliest);
-        if let Some((start, _)) = range {
-            position.next = start;
-        } else {
-            let since_ns = timestamp_ms.saturating_sub(CLOCK_SKEW_MS).saturating_mul(1_000_000);
-            begin_at(log, &mut position, Start::Time(since_ns));
-        }
-        position.next = position.next.max(earliest);
-        Ok(Self { reader: batch_reader(position, isolation), timestamp_ms, end: range.map(|(_, end)| end) })
+    /// Checks that this node leads the partition in the epoch that the client expects.
+    fn locate(&self, edge: &mut Edge, topic: &str) -> Result<(ReadPosition, Epochs), ErrorCode> {
+        let position = led_partition(edge, topic, self.number)?;
+        let epochs = Epochs::of(&edge.log, position);
+        epochs.check(self.current_leader_epoch)?;
+        Ok((position, epochs))
     }
 
-    /// Does a bounded amount of work.
+    /// Returns `None` if the timestamp needs a search.
+    fn look_up(
+        &self,
+        edge: &mut Edge,
+        topic: &str,
+        version: i16,
+        isolation: Isolation,
+    ) -> Result<Option<Outcome>, ErrorCode> {
+        if self.is_repeated {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        if !matches!(
+            (self.timestamp_ms, version),
+            (EARLIEST.., _) | (MAX_TIMESTAMP, 7..) | (EARLIEST_LOCAL, 8..) | (LATEST_TIERED, 9..)
+        ) {
+            return Err(ErrorCode::UnsupportedVersion);
+        }
+        let (position, epochs) = self.locate(edge, topic)?;
+        let offsets = PartitionOffsets::at(&mut edge.log, position, isolation);
+        let offset = match self.timestamp_ms {
+            LATEST => offsets.latest as i64,
+            EARLIEST => offsets.earliest as i64,
+            EARLIEST_LOCAL => offsets.earliest.max(offsets.cloud_end) as i64,
+            LATEST_TIERED => offsets.cloud_end as i64 - 1,
+            _ => return Ok(None),
+        };
+        Ok(Some(Outcome::found(-1, offset, epochs)))
+    }
+}
+
+/// A partition whose offset the driver must search for.
+pub struct PendingSearch {
+    /// The index of the topic in the request, and of the partition in that topic.
+    pub key: (usize, usize),
+    /// The topic's name.
+    pub topic: String,
+    /// The partition's number.
+    pub partition: i32,
+    /// The timestamp to search for, or `None` for the largest.
+    pub timestamp_ms: Option<i64>,
+}
+
+/// A ListOffsets request and its results so far.
+pub struct ListOffsets {
+    /// Decides whether a partition ends at its high watermark or its last stable offset.
+    pub isolation: Isolation,
+    format: Format,
+    topics: Vec<Topic<Partition>>,
+}
+
+impl ListOffsets {
+    /// Parses a request, which includes its header.
     ///
     /// # Errors
-    /// The topic was deleted, or this node is no longer the leader.
-    pub fn step(&mut self, edge: &mut Edge, now_ns: i64) -> Result<Scanned, ErrorCode> {
-        require_leader(edge, self.reader.positions()[0])?;
-        let Edge { log, clock, scratch, inflated, .. } = edge;
-        scratch.clear();
-        let pulled = self.reader.pull(log, clock, READ_SCAN_BYTES_MAX, u64::MAX, now_ns, scratch);
-        // After a seek, an unreadable record may be the match, so the consumer must not start after it.
-        let corrupt = take_corruption(&mut self.reader).filter(|_| self.end.is_none());
-        let end = corrupt.or(self.end).unwrap_or(u64::MAX);
-        let next = self.reader.positions()[0].next.min(end);
-        let mut scanned = Scanned {
-            end: next,
-            bytes: scratch.len(),
-            largest: (-1, -1),
-            is_done: !pulled.more || next == end,
+    /// The reason why the request is malformed.
+    pub fn parse(request: &[u8]) -> Result<Self, &'static str> {
+        let mut fields = Decoder::new(request);
+        fields.i16()?; // API key
+        let version @ 1..=10 = fields.i16()? else { return Err("the ListOffsets version is not 1 to 10") };
+        fields.i32()?; // correlation id
+        fields.string()?; // client id
+        fields.begin_body(version, FIRST_FLEXIBLE)?;
+        fields.i32()?; // replica id
+        let is_read_committed = version >= 2 && fields.take(1)? != [0];
+        let mut topics = fields.topics(Partition::parse)?;
+        if version >= 10 {
+            fields.i32()?; // timeout
+        }
+        fields.end_struct()?;
+        mark_repeated(&mut topics);
+        let isolation = if is_read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
+        Ok(Self { isolation, format: fields.format, topics })
+    }
+
+    /// Returns the names of the requested topics, which may repeat.
+    pub fn topic_names(&self) -> impl Iterator<Item = &str> {
+        self.topics.iter().map(|(topic, _)| &*topic.name)
+    }
+
+    /// Resolves the partitions that need no search, and returns the others.
+    pub fn resolve(&mut self, edge: &mut Edge, is_denied: impl Fn(&str) -> bool) -> Vec<PendingSearch> {
+        edge.log.expire(edge.log.now_ns());
+        let mut searches = Vec::new();
+        for (topic_index, (topic, partitions)) in self.topics.iter_mut().enumerate() {
+            let is_denied = is_denied(&topic.name);
+            for (index, partition) in partitions.iter_mut().enumerate() {
+                let result = if is_denied {
+                    Err(ErrorCode::TopicAuthorizationFailed)
+                } else {
+                    partition.look_up(edge, &topic.name, self.format.version, self.isolation)
+                };
+                match result {
+                    Ok(Some(outcome)) => partition.outcome = outcome,
+                    Ok(None) => searches.push(PendingSearch {
+                        key: (topic_index, index),
+                        topic: topic.name.to_string(),
+                        partition: partition.number,
+                        timestamp_ms: Some(partition.timestamp_ms).filter(|it| *it != MAX_TIMESTAMP),
+                    }),
+                    Err(code) => partition.outcome = Outcome::failed(code as i16),
+                }
+            }
+        }
+        searches
+    }
+
+    /// Stores the result of a search, unless the leader or its epoch has changed meanwhile.
+    pub fn complete_search(&mut self, edge: &mut Edge, key: (usize, usize), timestamp_ms: i64, offset: i64) {
+        let (topic, partitions) = &mut self.topics[key.0];
+        let partition = &mut partitions[key.1];
+        partition.outcome = match partition.locate(edge, &topic.name) {
+            Ok((_, epochs)) => Outcome::found(timestamp_ms, offset, epochs),
+            Err(code) => Outcome::failed(code as i16),
         };
-        // A batch header's largest timestamp is not reliable, so every record is read.
-        for (header, bytes) in batches(scratch).take_while(|(it, _)| (it.base_offset as u64) < end) {
-            // The reader limits only the compressed size.
-            if scanned.bytes - scratch.len() >= KAFKA_TURN_BYTES_MAX {
-                let next = header.base_offset as u64;
-                self.reader =
-                    batch_reader(ReadPosition { next, ..self.reader.positions()[0] }, self.reader.isolation);
-                return Ok(Scanned { end: next, is_done: false, ..scanned });
-            }
-            for record in records(bytes, inflated).take_while(|it| (it.offset as u64) < end) {
-                if record.timestamp_ms > scanned.largest.0 {
-                    scanned.largest = (record.timestamp_ms, record.offset);
-                }
-                if record.timestamp_ms >= self.timestamp_ms {
-                    return Ok(Scanned { end: record.offset as u64 + 1, is_done: true, ..scanned });
-                }
-            }
-            scanned.bytes += inflated.len();
+    }
+
+    /// Stores the Kafka error code of a failed search.
+    pub fn fail_search(&mut self, key: (usize, usize), error_code: i16) {
+        self.topics[key.0].1[key.1].outcome = Outcome::failed(error_code);
+    }
+
+    /// Encodes the body of the response.
+    #[must_use]
+    pub fn encode_response(&self) -> Vec<u8> {
+        let (format, mut out) = (self.format, Vec::new());
+        if format.version >= 2 {
+            out.put_i32(0); // throttle time
         }
-        if let Some(offset) = corrupt {
-            (scanned.largest, scanned.is_done) = ((self.timestamp_ms, offset as i64), true);
+        out.put_length(format, self.topics.len());
+        for (topic, partitions) in &self.topics {
+            out.put_topic(format, topic);
+            out.put_length(format, partitions.len());
+            for Partition { number, outcome, .. } in partitions {
+                out.put_i32(*number);
+                out.put_i16(outcome.error_code);
+                out.put_i64(outcome.timestamp_ms);
+                out.put_i64(outcome.offset);
+                if format.version >= 4 {
+                    out.put_i32(outcome.leader_epoch);
+                }
+                out.end_struct(format);
+            }
+            out.end_struct(format);
         }
-        Ok(scanned)
+        out.end_struct(format);
+        out
+    }
+}
+
+/// Marks each occurrence of a partition that the request names more than once. Kafka rejects them all.
+fn mark_repeated(topics: &mut [Topic<Partition>]) {
+    let (mut first_indexes, mut all) = (HashMap::new(), Vec::new());
+    for (index, (topic, partitions)) in topics.iter_mut().enumerate() {
+        let first_index = *first_indexes.entry(&*topic.name).or_insert(index);
+        all.extend(partitions.iter_mut().map(|it| ((first_index, it.number), &mut it.is_repeated)));
+    }
+    all.sort_unstable_by_key(|(key, _)| *key);
+    for (_, is_repeated) in all.chunk_by_mut(|a, b| a.0 == b.0).filter(|equal| equal.len() > 1).flatten() {
+        **is_repeated = true;
     }
 }

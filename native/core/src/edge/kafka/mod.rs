@@ -1,6 +1,7 @@
 //! Kafka framing, Produce and Fetch as a state machine without I/O. Other requests are passed to
 //! the driver (`sprawl/kafka`) complete and size-limited. See `docs/design/kafka.md`.
 
+mod cluster_metadata;
 mod connection;
 mod epochs;
 mod error;
@@ -11,6 +12,8 @@ mod fetch_response;
 mod fetch_session;
 mod gap_marker;
 mod list_offsets;
+mod metadata_response;
+mod offset_search;
 mod partition;
 mod produce;
 mod records;
@@ -18,10 +21,13 @@ mod validation;
 mod verification;
 mod wire;
 
+pub use cluster_metadata::{Broker, Member, PartitionMetadata, Placement, TopicMetadata};
 pub use connection::{Connection, Step};
 pub use epochs::{topics_with_lowered_epochs, EpochSearch};
 pub use error::ErrorCode;
 pub use fetch::Fetch;
 pub use fetch_response::FetchResponse;
-pub use list_offsets::{OffsetSearch, PartitionOffsets};
+pub use list_offsets::{ListOffsets, PendingSearch};
+pub use metadata_response::MetadataResponse;
+pub use offset_search::{OffsetSearch, PartitionOffsets};
 pub use verification::VerificationRequest;

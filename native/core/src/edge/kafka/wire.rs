@@ -26,6 +26,10 @@ impl Format {
     }
 }
 
+pub(super) fn topic_uuid(topic_id: u64) -> u128 {
+    (u128::from(UUID_PREFIX) << 64) | u128::from(topic_id)
+}
+
 /// A topic as a request identifies it.
 #[derive(Clone)]
 pub(super) struct TopicRef {

@@ -15,12 +15,17 @@ impl Replication {
     /// startup. Those on disk may lack topics that were created while this node was down.
     #[must_use]
     pub fn knows_topics(&self) -> bool {
+        self.knows_topics_in((0..).take(SLOTS_COUNT))
+    }
+
+    /// Like [`Replication::knows_topics`], but for some slots only.
+    #[must_use]
+    pub fn knows_topics_in(&self, slots: impl IntoIterator<Item = u16>) -> bool {
         let is_known = |slot| {
             self.has_metadata(slot)
                 || (self.leadership.leader_of(slot) == SlotLeader::NoLeader && self.had_metadata(slot))
         };
-        self.leadership.leads_all()
-            || (self.leadership.is_storage_node() && (0..).take(SLOTS_COUNT).all(is_known))
+        self.leadership.leads_all() || (self.leadership.is_storage_node() && slots.into_iter().all(is_known))
     }
 
     /// Returns whether the local replica has committed the entries of earlier epochs and, on a
