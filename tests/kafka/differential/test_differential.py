@@ -5,6 +5,7 @@ import os
 import pytest
 
 from tests.kafka.differential.comparison import StatesDiverged, compare, random_requests
+from tests.kafka.differential.metadata_requests import metadata_requests
 from tests.kafka.differential.request_model import Choices
 from tests.kafka.differential.sessions import ApacheSession, Session
 from tests.support.kafka.apache import apache_kafka
@@ -33,6 +34,13 @@ def sprawl(tmp_path_factory):
         Wire(cluster.nodes[0].settings["kafkaPort"]) as wire,
     ):
         yield Session(wire)
+
+
+def test_metadata_matches_apache_kafka_in_every_version(kafka, sprawl):
+    choose = Choices(0, prefix="metadata-")
+    for request in metadata_requests(choose):
+        differences = compare(request, kafka, sprawl, choose.prefix)
+        assert not [(one.path, one.kafka, one.sprawl) for one in differences], request
 
 
 @pytest.mark.parametrize("seed", range(_SEEDS_COUNT))
