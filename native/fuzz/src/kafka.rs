@@ -58,7 +58,7 @@ fn serve(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
             assert_eq!(edge.buffered(), connection.buffered());
             match step {
                 Step::Request(request) if request.starts_with(&LIST_OFFSETS) => {
-                    list_offsets(&mut edge, &request, &mut out)
+                    list_offsets(&mut edge, &request, &mut out);
                 }
                 Step::More => break,
                 Step::Close(_) => break 'open,
