@@ -469,6 +469,8 @@ EXPLAIN_SEARCH_S: Final = 5
 KEY_MATCHES_MAX: Final = 16
 # Time that a search for an idempotency key may spend reading the cloud tier.
 KEY_SCAN_S_MAX: Final = 10
+# Interrupted scans whose progress a node keeps, so that a repeated request continues them.
+KEY_SCANS_SAVED_MAX: Final = 64
 # Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
 # WebSocket commands processed and fsynced as one group.
@@ -1169,6 +1171,8 @@ DISK_STUCK_S: Final = 2.5
 REPLICA_DISCONNECTED_TICKS: Final = 50
 # Ticks that an election waits for silent replicas when most others may have lost unsynced data.
 REPLICA_ELECTION_WAIT_TICKS: Final = 50
+# Ticks after a change of the slot table during which open elections are retried on every tick.
+REPLICA_ELECTION_EAGER_TICKS: Final = 20
 # Interval at which a leader checks for slots that commit nothing, and isolates them.
 REPLICA_STALLED_TICKS: Final = 30
 # Ticks after which a leadership transfer to a lagging replica is cancelled.

@@ -40,6 +40,8 @@ class Elections:
         self._proposals = proposals
         self._health = health
         self._failover = Failover(is_volatile=log.is_volatile)
+        self._conditions: tuple[object, ...] = ()
+        self._changed_tick = self._attempted_tick = 0
 
     def table_changed(self) -> None:
         """Open an election for each newly leaderless slot, and close the decided ones."""
@@ -52,7 +54,8 @@ class Elections:
     def receive_positions(self, node_id: str, positions: Iterable[LogPosition]) -> None:
         """Record a replica's report, and decide the elections that now have enough reports."""
         self._record_positions(node_id, positions)
-        self._elect_or_depose_leaders()
+        self._elect()
+        self._depose_failed_leaders()
 
     def depose(self, node_id: str) -> None:
         """Propose a leaderless epoch for every slot that a node leads.
@@ -80,9 +83,29 @@ class Elections:
             if not self._proposals.is_pending:
                 self.depose(context.me)
             return
-        if context.assignments.vacancies and context.is_participating and context.raft_leader:
-            self._report_positions()
-        self._elect_or_depose_leaders()
+        if context.assignments.vacancies and self._is_attempt_due():
+            self._attempted_tick = context.ticks
+            if context.is_participating and context.raft_leader:
+                self._report_positions()
+            self._elect()
+        # A slot without a quorum can stay vacant for long, and must not block other failovers.
+        self._depose_failed_leaders()
+
+    def _is_attempt_due(self) -> bool:
+        """Return True shortly after a change, and otherwise once a second.
+
+        An attempt visits every vacant slot. Repeating a blocked election on every tick would
+        saturate the Raft leader's event loop, and its links would time out.
+        """
+        context = self._context
+        conditions = (context.raft_leader, context.is_participating, frozenset(context.connected))
+        if conditions != self._conditions:
+            self._conditions, self._changed_tick = conditions, context.ticks
+        return (
+            context.table_age_ticks <= limits.REPLICA_ELECTION_EAGER_TICKS
+            or context.ticks - self._changed_tick <= limits.REPLICA_REPORT_SOON_TICKS
+            or context.ticks - self._attempted_tick >= limits.REPLICA_REPORT_TICKS
+        )
 
     def _report_positions(self) -> None:
         """Send the Raft leader this replica's position in each fully synced leaderless slot."""
@@ -133,19 +156,15 @@ class Elections:
             ]
         self._failover.record(node_id, positions)
 
-    def _elect_or_depose_leaders(self) -> None:
-        """On the Raft leader, elect leaders for vacant slots or else depose failed leaders."""
+    def _may_propose(self) -> bool:
         context = self._context
-        if context.table is None or context.raft_leader != context.me or self._proposals.is_pending:
-            return
-        if context.assignments.vacancies:
-            self._elect()
-        # A slot without a quorum can stay vacant for long, and must not block other failovers.
-        if not self._proposals.is_pending:
-            self._depose_failed_leaders()
+        is_raft_leader = context.table is not None and context.raft_leader == context.me
+        return is_raft_leader and not self._proposals.is_pending
 
     def _elect(self) -> None:
         context = self._context
+        if not self._may_propose() or not context.assignments.vacancies:
+            return
         connected = {context.me, *context.connected}
         # Give the preferred replica a moment to report.
         awaited = connected if context.table_age_ticks < limits.REPLICA_REPORT_SOON_TICKS else ()
@@ -167,6 +186,8 @@ class Elections:
             self._proposals.submit(command)
 
     def _depose_failed_leaders(self) -> None:
+        if not self._may_propose():
+            return
         dead, stalled = self._context.dead, self._health.stalled_leaders()
         failed = dead | self._health.isolated_nodes() | stalled
         for node_id in sorted(failed & self._context.assignments.replaceable_leaders):

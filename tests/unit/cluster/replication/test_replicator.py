@@ -1,8 +1,11 @@
 """Replication between real logs: every leader has all acknowledged messages."""
 
+from unittest.mock import patch
+
 import pytest
 
 from sprawl._native import slot_of
+from sprawl.cluster.replication.failover import Failover
 from tests.support.fakes import replication_nodes
 from tests.support.fakes.replication_nodes import Node, World
 
@@ -43,6 +46,22 @@ def test_acked_messages_survive_the_loss_of_the_leader(
     world.heal()
     assert len(world.acked) == before + 1
     check_replicas(world)
+
+
+@pytest.mark.medium
+def test_a_blocked_election_is_retried_once_a_second() -> None:
+    world = World(1)
+    coordinator = world.heal()
+    with patch.object(Failover, "elect", return_value=[]) as elect:
+        world.kill(coordinator)
+        for _ in range(40):
+            world.turn()
+        elect.reset_mock()
+        for _ in range(30):
+            world.turn()
+    # In each of three seconds, the Raft leader tries on its own timer and after one peer's report.
+    assert elect.call_count == 6
+    assert world.heal() != coordinator
 
 
 def test_replica_knows_whether_its_log_is_redundant() -> None:
