@@ -14,7 +14,7 @@ from bench.sustained.runner import Runner, exit_on_sigterm
 
 
 def parse_options() -> argparse.Namespace:
-    rows = (f"  {row.name:18} {row.title} [{' '.join(row.sides)}]" for row in ROWS.values())
+    rows = (f"  {row.name:20} {row.title} [{' '.join(row.sides)}]" for row in ROWS.values())
     parser = argparse.ArgumentParser(
         prog="python -m bench.sustained",
         description=sustained.__doc__,

@@ -67,7 +67,7 @@ class KafkaCluster:
         )
 
 
-def _configure(directory: Path, node_id: int, port: int, controller_port: int) -> Path:
+def _configure(directory: Path, node_id: int, port: int, controller_port: int, count: int) -> Path:
     """Write a broker's configuration, format its storage and return the configuration's path."""
     properties: dict[str, object] = {
         "node.id": node_id,
@@ -76,7 +76,7 @@ def _configure(directory: Path, node_id: int, port: int, controller_port: int) -
         "controller.listener.names": "CONTROLLER",
         "controller.quorum.voters": f"0@127.0.0.1:{controller_port}",
         "log.dirs": directory / "data",
-        "offsets.topic.replication.factor": 1,
+        "offsets.topic.replication.factor": count,
         "transaction.state.log.replication.factor": 1,
         "transaction.state.log.min.isr": 1,
         **PROMPT_RETENTION,
@@ -109,7 +109,9 @@ def start_kafka(directory: Path, count: int, wrapper: Sequence[str] = ()) -> Ite
 
     with ExitStack() as stack:
         for node_id, port in enumerate(ports):
-            config = _configure(directory / f"kafka-{node_id}", node_id, port, controller_port)
+            config = _configure(
+                directory / f"kafka-{node_id}", node_id, port, controller_port, count
+            )
             command = [*wrapper, *java_command("kafka.Kafka", config, jvm=BROKER_JVM)]
             servers.append(Server(Launch(command, lambda: True), config.parent, *BOTH_CORES))
             stack.callback(servers[-1].kill)

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
+from bench.applications import brokers, groups, requests, restart
 from bench.peers.measure import Sample
 from bench.peers.systems import SYSTEMS
 from bench.sustained import (
@@ -91,7 +92,9 @@ _BACKLOG_READS = {
 }
 
 
-def _against_kafka(takes: Mapping[str, Callable[[Run], Sample]], part: str) -> dict[str, Side]:
+def _against_kafka(
+    takes: Mapping[str, Callable[[Run], Sample]], part: str | None
+) -> dict[str, Side]:
     return {
         "sprawl": Side(takes["sprawl"], SYNCED, part),
         "kafka": Side(takes["kafka"], PAGE_CACHE, part),
@@ -110,6 +113,46 @@ def _kafka_tool_rows(partitions: int) -> list[Row]:
             _against_kafka(takes, tool),
         )
         for tool in ("producer", "consumer")
+    ]
+
+
+def _application_rows(nodes: int) -> list[Row]:
+    def takes(measure: Callable[..., Sample]) -> dict[str, Callable[[Run], Sample]]:
+        return {
+            "sprawl": partial(measure, start=partial(brokers.sprawl, nodes=nodes)),
+            "kafka": partial(measure, start=partial(brokers.kafka, nodes=nodes)),
+        }
+
+    suffix, where = ("", "one node") if nodes == 1 else ("-cluster", f"{nodes} nodes")
+    request_takes = takes(requests.measure)
+    request_titles = {
+        "metadata": "Metadata for 200 topics of ten partitions",
+        "list-offsets": "ListOffsets for the ends of 2,000 partitions",
+        "offset-fetch": "OffsetFetch for 100 partitions",
+        "commit-100": "OffsetCommit for 100 partitions",
+        "commit-1": "OffsetCommit for one partition",
+    }
+    return [
+        *(
+            Row(
+                f"{name}{suffix}",
+                f"{title} on {where}, against Kafka",
+                _against_kafka(request_takes, name),
+                unit="requests/s",
+            )
+            for name, title in request_titles.items()
+        ),
+        Row(
+            f"groups{suffix}",
+            f"40 groups that commit after each message on {where}, against Kafka",
+            _against_kafka(takes(groups.measure), None),
+        ),
+        Row(
+            f"rejoin{suffix}",
+            f"1,000 consumers that restart together on {where}, against Kafka",
+            _against_kafka(takes(restart.measure), None),
+            unit="consumers/s",
+        ),
     ]
 
 
@@ -283,6 +326,8 @@ ROWS = {
                 "kafka": Side(kafka_tools.kafka_transactions, PAGE_CACHE),
             },
         ),
+        *_application_rows(1),
+        *_application_rows(3),
         Row(
             "node-join",
             "synced publishes while a node joins three that hold 10 GB, against before",
