@@ -198,3 +198,26 @@ def test_an_uploaded_job_is_cancelled_by_an_id_that_the_key_index_lacks(tmp_path
             assert cancel(node, "reused", topic="trials")[0]
             assert [states(node, one) for one in ids.values()] == [["cancelled"]] * 3
             assert rejected(node, "absent")["code"] == "message_not_found"
+
+
+@pytest.mark.long
+def test_a_repeated_cancel_continues_a_search_that_reached_its_time_limit(tmp_path):
+    cloud = settings_of(f"file://{tmp_path}/objects", "ids")
+    with closing(Nodes(tmp_path)) as nodes:
+        old, ids = nodes.start("n0", **cloud), {}
+        Queue(old, "trials")
+        for key in ("first", "middle", "last"):
+            for _ in range(10):
+                publish(old, "trials", "x" * 500_000)
+            ids[key] = publish(old, "trials", "job", idempotency_key=key)
+        to_cloud(old, "trials")
+        assert old.stop() == 0
+        with node_in_directory(old, tmp_path / "restored") as node:
+            restored(cloud, node.directory, node.bind_port)
+            node.program = "short-key-scan"
+            node.start()
+            for key in ("first", "last", "absent"):
+                assert rejected(node, key)["code"] == "search_limit_exceeded"
+                until(lambda key=key: rejected(node, key).get("code") != "search_limit_exceeded")
+            found = [states(node, one)[0] for one in ids.values()]
+            assert found == ["cancelled", "waiting", "cancelled"]

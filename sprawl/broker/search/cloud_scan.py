@@ -1,7 +1,8 @@
 """Find an idempotency key in the uploaded messages that the local key index no longer covers.
 
 That index has a disk budget, and a restore from the bucket lacks it. To bound the cost, the scan reads
-only from the oldest message that a subscription has not settled.
+only from the oldest message that a subscription has not settled. A scan that reaches the time limit
+saves its progress, which stays valid because an offset never gets another message.
 """
 
 import asyncio
@@ -18,8 +19,17 @@ from sprawl.broker.topics.subscribers import SubscriberIndex
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict
-from sprawl.limits import KEY_SCAN_S_MAX
+from sprawl.limits import KEY_SCAN_S_MAX, KEY_SCANS_SAVED_MAX
 from sprawl.native_types import ReadRequest
+
+
+class _Scanned(Struct):
+    """A range of one partition that has been read, and the offsets in it that have the key."""
+
+    start: int
+    end: int
+    newest_ns: int = 0
+    matches: set[int] = set()
 
 
 class CloudKeyScan(Struct, frozen=True):
@@ -29,6 +39,7 @@ class CloudKeyScan(Struct, frozen=True):
     disk: DiskWaits
     delivery: Subscriptions
     indexed_since_ns: Callable[[], Awaitable[int]] | None
+    _saved: dict[str, dict[Partition, _Scanned]] = {}
 
     async def find(self, key: str, is_wanted: TopicFilter) -> list[Position]:
         """Return the positions of the matches. Raises Conflict at the time limit, or Unavailable."""
@@ -36,19 +47,31 @@ class CloudKeyScan(Struct, frozen=True):
             return []
         deadline_s, since_ns = time.monotonic() + KEY_SCAN_S_MAX, await self.indexed_since_ns()
         found: list[Position] = []
+        progress, has_read = self._saved.get(key, {}), False
         async for partition, start, end in self._unsettled_ranges(since_ns, is_wanted):
-            offset = start
-            while offset < end:
-                if time.monotonic() >= deadline_s:
+            scanned = progress.get(partition)
+            if scanned is None or not scanned.start <= start <= scanned.end:
+                scanned = progress[partition] = _Scanned(start, start)
+            while scanned.end < end and scanned.newest_ns <= since_ns:
+                if has_read and time.monotonic() >= deadline_s:
+                    self._save_progress(key, progress)
                     raise Conflict(
                         f"the search for id {key[:64]!r} in the cloud tier took more than "
-                        f"{KEY_SCAN_S_MAX} s; name its topic, or use the id from its receipt",
+                        f"{KEY_SCAN_S_MAX} s; repeat the request to continue it, name its topic, "
+                        "or use the id from its receipt",
                         code="search_limit_exceeded",
                     )
-                page = await self.disk.page(ReadRequest(*partition, offset, 0, end, 0))
-                found += [(*partition, at) for at in await asyncio.to_thread(page.find_key, key)]
-                offset = end if page.newest_ns > since_ns else page.end
+                page = await self.disk.page(ReadRequest(*partition, scanned.end, 0, end, 0))
+                scanned.matches.update(await asyncio.to_thread(page.find_key, key))
+                scanned.end, scanned.newest_ns, has_read = page.end, page.newest_ns, True
+            found += [(*partition, offset) for offset in sorted(scanned.matches)]
         return found
+
+    def _save_progress(self, key: str, progress: dict[Partition, _Scanned]) -> None:
+        self._saved.pop(key, None)
+        self._saved[key] = progress
+        if len(self._saved) > KEY_SCANS_SAVED_MAX:
+            del self._saved[next(iter(self._saved))]
 
     async def _unsettled_ranges(
         self, until_ns: int, is_wanted: TopicFilter

@@ -57,6 +57,8 @@ PROFILES: Final = {
     "few-transaction-keys": {
         "limits.HTTP_TRANSACTION_KEYS_MAX": 100,
     },
+    # Reads one page per request when it searches the bucket for an idempotency key.
+    "short-key-scan": {"limits.KEY_SCAN_S_MAX": 0},
     # Warns about missing peers after one second instead of thirty.
     "lonely": {"cluster.membership.joining.discovery._NO_PEERS_WARNING_S": 1},
 }
