@@ -18,6 +18,7 @@ from sprawl.backup.protocol import (
     Step,
 )
 from sprawl.client.caller import Caller
+from sprawl.client.credentials import default_credentials, resolve_credentials
 from sprawl.client.http import Request
 from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer
@@ -38,6 +39,8 @@ class BackupClient:
         self.node_id: Final = node_id
         """The slot leader to which the node at ``url`` relays the steps, if any."""
         self._url = url
+        # Steps also run on other threads, which do not inherit the context's credentials.
+        self._credentials = resolve_credentials()
         self._accepts_ranges = relays_ranges
         self._id = secrets.token_hex(16)
 
@@ -114,7 +117,8 @@ class BackupClient:
             finally:
                 caller.close()
 
-        asyncio.run(send())
+        with default_credentials(self._credentials):
+            asyncio.run(send())
         try:
             return msgspec.msgpack.decode(responses[0], type=response_type)
         except msgspec.MsgspecError as error:
