@@ -121,17 +121,14 @@ def test_a_full_pass_erases_every_removed_payload(nodes, cloud, count):
 
     publish_lines(node, "state", [{"key": "a", "payload": "new"}])
     call(node, "POST", "topics/purged:purge")
-    # Among transaction markers, a count is a minimum. Lift it, or the rewrite would remove more.
-    call(node, "PUT", "topics/orders", retention={"count": 2})
-    until(lambda: "orders0" not in values_of(node, "orders"))
-    call(node, "PUT", "topics/orders", retention={"count": 4})
+    call(node, "POST", "topics/orders:purge", below=[read(node, "orders")[2][0]])
     call(node, "DELETE", "topics/undeleted")
     call(node, "DELETE", "topics/deleted")
     call(node, "POST", "topics/deleted:purge")
     expected |= {
         "purged": [],
         "undeleted": ["undeleted"],
-        "orders": ["orders1", "orders2", "orders3"],
+        "orders": ["orders2", "orders3"],
         "payments": [f"payments{number}" for number in range(4)],
         "ttl": ["first", "last"],
         "state": ["other", "new"],

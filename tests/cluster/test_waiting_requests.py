@@ -43,8 +43,9 @@ def test_padded_requests_wait_without_their_bodies(nodes, size, kind):
     call(entry, "PUT", "subscriptions/jobs", topics=["jobs"])
     before = leader.memory_info().rss
     with ExitStack() as stack:
-        probe, *wires = (stack.enter_context(Wire(entry.port)) for _ in range(COUNT + 1))
-        for wire in wires:
+        probe, wires = stack.enter_context(Wire(entry.port)), []
+        for _ in range(COUNT):
+            wires.append(wire := stack.enter_context(Wire(entry.port)))
             assert wire.send(request("POST", path, body, **headers))
             # An equally large request paces the client, so that few bodies are incomplete at once.
             assert exchange(probe, request("POST", PULL, b"{}".ljust(BODY_BYTES))).status == 200
@@ -64,8 +65,9 @@ def test_forwarded_pulls_do_not_exhaust_the_forwarding_budget(nodes, fields, sta
     body = json.dumps(fields | {"wait_s": 60, "max": 1}).encode().ljust(BODY_BYTES)
     count = FORWARDED_BYTES_MAX // BODY_BYTES + 20
     with ExitStack() as stack:
-        probe, *wires = (stack.enter_context(Wire(entry.port)) for _ in range(count + 1))
-        for wire in wires:
+        probe, wires = stack.enter_context(Wire(entry.port)), []
+        for _ in range(count):
+            wires.append(wire := stack.enter_context(Wire(entry.port)))
             assert wire.send(request("POST", PULL.replace(":", "%3A"), body))
             assert exchange(probe, request("POST", PULL, b"{}".ljust(BODY_BYTES))).status == 200
         for _ in wires:
