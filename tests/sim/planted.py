@@ -128,7 +128,7 @@ def _crash_forgotten() -> None:
 
 def _unlinked_forgotten() -> None:
     """An unclean election does not wait for live replicas that are briefly disconnected."""
-    decide = Elections._elect_or_depose_leaders
+    decide = Elections._elect
 
     def buggy(self: Elections) -> None:
         assignments = self._context.assignments
@@ -136,7 +136,7 @@ def _unlinked_forgotten() -> None:
         decide(self)
         self._context.assignments = assignments
 
-    Elections._elect_or_depose_leaders = buggy  # type: ignore[method-assign]
+    Elections._elect = buggy  # type: ignore[method-assign]
 
 
 def _truncated_acked() -> None:

@@ -39,7 +39,6 @@ from sprawl.cluster.replication.local_assignments import Assignments
 from sprawl.cluster.replication.messages import (
     FETCH_HEADER,
     SNAPSHOT_NOTICE_HEADER,
-    decode_positions,
     decode_snapshot_notice,
     decode_transfer,
     is_position_report,
@@ -272,7 +271,7 @@ class Replicator:
             self._metadata.receive(node_id, body)
             return
         if is_position_report(body):
-            self._elections.receive_positions(node_id, decode_positions(body))
+            self._elections.receive_positions(node_id, body)
             return
         if is_transfer_request(body):
             if node_id == context.assignments.coordinator:

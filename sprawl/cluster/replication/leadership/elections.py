@@ -17,7 +17,7 @@ from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.failover import Failover
 from sprawl.cluster.replication.leadership.health import NodeHealth
 from sprawl.cluster.replication.leadership.proposals import Proposals
-from sprawl.cluster.replication.messages import LogPosition, encode_positions
+from sprawl.cluster.replication.messages import LogPosition, decode_positions, encode_positions
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -42,18 +42,31 @@ class Elections:
         self._failover = Failover(is_volatile=log.is_volatile)
         self._conditions: tuple[object, ...] = ()
         self._changed_tick = self._attempted_tick = 0
+        # The last report of each peer that was recorded under this slot table, and its tick.
+        self._last_reports: dict[str, tuple[bytes, int]] = {}
 
     def table_changed(self) -> None:
         """Open an election for each newly leaderless slot, and close the decided ones."""
         self._failover.set_vacancies(self._context.assignments.vacancies, self._context.ticks)
+        self._last_reports.clear()
 
     def peer_disconnected(self, node_id: str) -> None:
         """Discard the log positions that a disconnected peer reported for open elections."""
         self._failover.forget(node_id)
+        self._last_reports.pop(node_id, None)
 
-    def receive_positions(self, node_id: str, positions: Iterable[LogPosition]) -> None:
-        """Record a replica's report, and decide the elections that now have enough reports."""
-        self._record_positions(node_id, positions)
+    def receive_positions(self, node_id: str, report: bytes) -> None:
+        """Record a replica's report, and decide the elections that now have enough reports.
+
+        A recent duplicate is dropped, or a slow Raft leader would fall ever further behind the
+        retries. Raises ValueError if the report is malformed.
+        """
+        ticks = self._context.ticks
+        last, last_tick = self._last_reports.get(node_id, (None, 0))
+        if report == last and ticks - last_tick < limits.REPLICA_REPORT_SOON_TICKS:
+            return
+        self._record_positions(node_id, decode_positions(report))
+        self._last_reports[node_id] = report, ticks
         self._elect()
         self._depose_failed_leaders()
 

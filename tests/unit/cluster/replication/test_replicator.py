@@ -6,6 +6,7 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.cluster.replication.failover import Failover
+from sprawl.cluster.replication.messages import LogPosition, encode_positions
 from tests.support.fakes import replication_nodes
 from tests.support.fakes.replication_nodes import Node, World
 
@@ -62,6 +63,15 @@ def test_a_blocked_election_is_retried_once_a_second() -> None:
     # In each of three seconds, the Raft leader tries on its own timer and after one peer's report.
     assert elect.call_count == 6
     assert world.heal() != coordinator
+
+
+def test_a_backlog_of_equal_position_reports_is_recorded_once() -> None:
+    world = World(1)
+    world.heal()
+    with patch.object(Failover, "record") as record:
+        for end in [5] * 20 + [6]:
+            world.nodes["a"].replicator.receive("b", encode_positions([LogPosition(0, 9, 1, end)]))
+    assert [call.args[1][0].end for call in record.call_args_list] == [5, 6]
 
 
 def test_replica_knows_whether_its_log_is_redundant() -> None:
