@@ -1,1 +1,1 @@
-"""Workloads of many small Kafka applications, through confluent-kafka. ``bench.sustained`` runs them."""
+"""Workloads of many small Kafka applications, through real clients. ``bench.sustained`` runs them."""

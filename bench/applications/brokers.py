@@ -41,8 +41,10 @@ class Brokers:
             created.result()
 
         def is_ready() -> bool:
-            listed = admin.list_topics(timeout=TIMEOUT_S).topics.values()
-            rows = (row for topic in listed for row in topic.partitions.values())
+            listed = admin.list_topics(timeout=TIMEOUT_S).topics
+            rows = (
+                row for name in listed.keys() & names for row in listed[name].partitions.values()
+            )
             ready = sum(row.leader >= 0 and len(row.isrs) == replicas for row in rows)
             return ready == count * partitions
 

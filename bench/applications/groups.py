@@ -58,6 +58,7 @@ class Workload:
             payload = str(time.monotonic_ns()).ljust(PAYLOAD_BYTES)
             self._producer.produce(self.topics[group], payload, partition=turn % PARTITIONS)
             self._producer.poll(0)
+        self._producer.flush(TIMEOUT_S)
         until(lambda: len(self.latencies_us) == count, TIMEOUT_S)
         return count
 
