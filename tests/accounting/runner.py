@@ -8,7 +8,7 @@ from datetime import datetime
 from itertools import islice
 from pathlib import Path
 
-from tests.accounting import checks
+from tests.accounting import checks, kafka_view
 from tests.accounting.context import TOPIC_CONFIGS, Context, NotApplicable
 from tests.accounting.deployment import Deployment
 from tests.accounting.model import Message, Model, Subscription, Violation
@@ -102,7 +102,9 @@ class Runner:
             snapshot = take_snapshot(context.deployment, model, {*changed, *sample})
             if problems := list(checks.check_removed_data(model, snapshot)):
                 raise Violation("\n".join(problems))
-            if not (problems := checks.differences(model, snapshot)):
+            problems = checks.differences(model, snapshot)
+            problems += kafka_view.differences(context.deployment, model)
+            if not problems:
                 self._explained = states
                 _adopt(model, snapshot)
                 return

@@ -1,0 +1,55 @@
+"""Compare each node's Kafka metadata, which it caches, and its leaders' offsets with the model."""
+
+from collections.abc import Iterator
+
+from sprawl.kafka.topic_ids import topic_uuid
+from tests.accounting.deployment import Deployment
+from tests.accounting.model import Model
+from tests.support.kafka.nodes import connect
+from tests.support.kafka.wire import LIST_OFFSETS, Wire
+
+_EARLIEST, _LATEST = -2, -1
+
+
+def differences(deployment: Deployment, model: Model) -> Iterator[str]:
+    """Describe what a Kafka client would get wrong. This may fail briefly after a change."""
+    known = {topic_uuid(topic.id): topic for topic in model.topics}
+    expected = {uuid: topic.name for uuid, topic in known.items() if not topic.is_deleted}
+    leaders = set()
+    for node in deployment.running:
+        with connect(node) as wire:
+            metadata = wire.metadata(version=12)
+        topics = [one for one in metadata.topics if one.topic_id in known]
+        if (listed := {one.topic_id: one.name for one in topics}) != expected:
+            yield f"{node.name} lists the Kafka topics {listed}, expected {expected}"
+        ports = {broker.node_id: broker.port for broker in metadata.brokers}
+        leaders |= {
+            (known[one.topic_id], row.partition_index, ports.get(row.leader_id))
+            for one in topics
+            for row in one.partitions
+        }
+    for topic, partition, port in leaders:
+        found = port and _offset_range(port, topic.name, partition)
+        offsets = [
+            message.offset
+            for message in topic.readable
+            if message.partition == partition and not model.may_differ_between_replicas(message)
+        ]
+        if found is None or not all(offset in found for offset in offsets):
+            yield f"port {port} has {found} of {topic.name}/{partition}, expected {offsets}"
+
+
+def _offset_range(port: int, topic: str, partition: int) -> range | None:
+    """Return a partition's offsets, or None if the broker is down or does not lead it."""
+
+    def list_offset(wire: Wire, timestamp: int) -> int:
+        partitions = [{"partition_index": partition, "timestamp": timestamp}]
+        request = {"replica_id": -1, "topics": [{"name": topic, "partitions": partitions}]}
+        return wire.call(LIST_OFFSETS, 6, request).topics[0].partitions[0].offset
+
+    try:
+        with Wire(port) as wire:
+            start, end = list_offset(wire, _EARLIEST), list_offset(wire, _LATEST)
+    except ConnectionRefusedError:
+        return None
+    return range(start, end) if min(start, end) >= 0 else None
