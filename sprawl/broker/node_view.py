@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from sprawl.cluster.view import ClusterView
 from sprawl.metrics.registry import SystemSample
+from sprawl.settings.kafka_listeners import KafkaListener
 from sprawl.settings.table import Settings
 
 NodeState = Literal["starting", "ready", "draining"]
@@ -51,7 +52,11 @@ class NodeView(Protocol):
 
     @property
     def kafka_address(self) -> str:
-        """The ``host:port`` advertised to Kafka clients, empty without a Kafka port."""
+        """The ``host:port`` advertised to the clients of ``-kafkaPort``, or an empty string."""
+
+    @property
+    def kafka_listeners(self) -> tuple[KafkaListener, ...]:
+        """All Kafka listeners, with their advertised addresses."""
 
     @property
     def settings(self) -> Settings:

@@ -63,6 +63,8 @@ class Load(Struct, frozen=True, array_like=True):
         process_cpu_percent: The node's own CPU use, where 100 is one core. None from version 0.2.0.
         oldest_transaction_s: The age of the oldest open transaction in a partition that it leads.
         limit_warnings: The limits that the node has nearly reached.
+        kafka_listeners: The advertised address of each named listener. ``kafka_address`` is that
+            of ``-kafkaPort``.
     """
 
     uptime_s: Figure
@@ -96,6 +98,7 @@ class Load(Struct, frozen=True, array_like=True):
     process_cpu_percent: Figure | None = None
     oldest_transaction_s: Figure = 0.0
     limit_warnings: tuple[LimitWarning, ...] = ()
+    kafka_listeners: dict[str, str] = {}
 
 
 class Reports(NamedTuple):

@@ -1,9 +1,10 @@
-"""Start and stop the Kafka port."""
+"""Start and stop the Kafka listeners."""
 
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from socket import socket
 from typing import Final, cast
@@ -18,57 +19,72 @@ from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.handlers import build_apis
 from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.limits import LISTEN_BACKLOG_MAX, SOCKET_READ_BYTES
+from sprawl.settings.kafka_listeners import KafkaListener
 
 _log: Final = logging.getLogger("sprawl.kafka")
 _LOG_LINES_PER_S: Final = 5
+_SASL_API_KEYS: Final = (17, 36)
 
 
 class KafkaServer:
-    """Serves Kafka clients. ``address`` is the ``host:port`` that is advertised to them."""
+    """Serves Kafka clients. All listeners share the handlers, their state and the limits."""
 
-    def __init__(self, services: Services, address: str, spawn: Spawn) -> None:
-        node = services.broker
-        dispatcher = Dispatcher(build_apis(node, spawn), node, Brokers(node, address))
-        pages = ReadAhead(services.listener.read_page)
+    def __init__(self, services: Services, spawn: Spawn) -> None:
+        self._services: Final = services
+        self._apis: Final = build_apis(services.broker, spawn)
+        self._pages: Final = ReadAhead(services.listener.read_page)
+        self._read_buffer: Final = bytearray(SOCKET_READ_BYTES)
         self._spawn: Final = spawn
         self._connections: Final[set[Connection]] = set()
         services.caps.idle.add_source(self._connections)
         self._servers: Final[list[asyncio.Server]] = []
         self._log_lines_left = _LOG_LINES_PER_S
         self._rejection_log_throttle: Final = LogThrottle()
-        self._connection_factory: Final = partial(
+        self._tls_acceptors: Final[list[TlsAcceptor]] = []
+
+    async def start(self, listeners: Mapping[KafkaListener, Sequence[socket]]) -> None:
+        """Start serving on sockets that are already bound."""
+        loop = asyncio.get_running_loop()
+        for listener, sockets in listeners.items():
+            factory = self._protocol_factory(listener)
+            for bound in sockets:
+                self._servers.append(
+                    await loop.create_server(factory, sock=bound, backlog=LISTEN_BACKLOG_MAX)
+                )
+        self._spawn("kafka.timeouts", self._check_timeouts())
+
+    def _protocol_factory(self, listener: KafkaListener) -> Callable[[], asyncio.BaseProtocol]:
+        services, node, apis = self._services, self._services.broker, self._apis
+        if listener.is_anonymous:
+            services = replace(services, sessions=None)
+        if self._services.sessions is not None and not listener.uses_sasl:
+            # A token must neither replace a client certificate, nor be accepted without a check.
+            apis = [api for api in apis if api.key not in _SASL_API_KEYS]
+        factory = partial(
             Connection,
             services,
-            dispatcher,
-            pages,
-            bytearray(SOCKET_READ_BYTES),
+            Dispatcher(apis, node, Brokers(node, listener)),
+            self._pages,
+            self._read_buffer,
             self._connections,
             self._log_close,
             self._log_rejection,
         )
-        self._tls: TlsAcceptor | None = None
-        if services.certificate is not None:
-            # The TLS layer passes its plaintext to ``data_received``.
-            factory = cast("Callable[[], asyncio.Protocol]", self._connection_factory)
-            self._tls = TlsAcceptor(
-                services.certificate, factory, services.caps, services.client_address
-            )
-
-    async def start(self, sockets: Sequence[socket]) -> None:
-        """Start serving on sockets that are already bound."""
-        loop, factory = asyncio.get_running_loop(), self._tls or self._connection_factory
-        for bound in sockets:
-            self._servers.append(
-                await loop.create_server(factory, sock=bound, backlog=LISTEN_BACKLOG_MAX)
-            )
-        self._spawn("kafka.timeouts", self._check_timeouts())
+        if not listener.uses_tls:
+            return factory
+        assert services.certificate is not None, "the settings of the listener were validated"
+        # The TLS layer passes its plaintext to ``data_received``.
+        inner = cast("Callable[[], asyncio.Protocol]", factory)
+        acceptor = TlsAcceptor(services.certificate, inner, services.caps, services.client_address)
+        self._tls_acceptors.append(acceptor)
+        return acceptor
 
     def drain(self) -> None:
         """Stop accepting, and close each connection once its appended batches are acknowledged."""
         for server in self._servers:
             server.close()
-        if self._tls is not None:
-            self._tls.abort()
+        for acceptor in self._tls_acceptors:
+            acceptor.abort()
         for connection in tuple(self._connections):
             connection.close()
 

@@ -92,7 +92,8 @@ def _cluster_hint(view: LiveView, ctl: str) -> str:
     count = max(len(view.cluster.members), view.settings.processes)
     if count > 1:
         return f"one of {count} nodes: {ctl} cluster shows them"
-    used = {view.bind_port, view.http_port, view.health_port, view.settings.kafka_port}
+    used = {view.bind_port, view.http_port, view.health_port}
+    used.update(listener.port for listener in view.kafka_listeners)
     bind_port = _first_unused_port(view.bind_port + 1, used)
     # The port after this node's HTTP port is its default health port.
     http_port = _first_unused_port(view.http_port + 2, used | {bind_port})

@@ -37,6 +37,7 @@ from sprawl.node.process.group_settings import (
 from sprawl.node.process.heap import retain_fetch_buffers, use_single_arena
 from sprawl.node.process.runtime import freeze_imports
 from sprawl.settings import Loaded, Settings
+from sprawl.settings.kafka_listeners import kafka_listeners
 from sprawl.settings.show import effective_lines
 
 _log: Final = logging.getLogger("sprawl.node")
@@ -52,7 +53,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     check_peer_authentication(settings)
     reject_unused_restore(settings)
     use_single_arena()
-    if settings.kafka_port:
+    if kafka_listeners(settings):
         retain_fetch_buffers()
     clock = SystemClock()
     load_certificate(settings, clock)  # Fail before any side effect.

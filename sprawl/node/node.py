@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.clock import Clock, until_next_tick
+from sprawl.cluster.addresses import format_address
 from sprawl.errors import SprawlError, StartError
 from sprawl.limits import LOG_LINE_CHARS_MAX, SAMPLE_INTERVAL_S
 from sprawl.metrics.system import SystemLoad
@@ -30,7 +31,7 @@ from sprawl.node.components import (
 from sprawl.node.data.directory import Directory
 from sprawl.node.data.unused_data import unused_data_warnings
 from sprawl.node.network.ports import Ports
-from sprawl.node.network.tls import exposure_warning
+from sprawl.node.network.tls import exposure_warning, is_loopback, kafka_exposure_warning
 from sprawl.node.process.heap import HeapTrimmer, held_bytes
 from sprawl.node.process.runtime import (
     RESTART,
@@ -49,7 +50,6 @@ if TYPE_CHECKING:
     from sprawl.log.tier import DiskTier
 
 _log: Final = logging.getLogger("sprawl.node")
-_LOOPBACK: Final = ("localhost", "::1")
 # Extra time after the drain timeout before the edge's shutdown is cancelled.
 _DRAIN_GRACE_S: Final = 0.5
 # With the drain and the last upload, this has to fit in the 30 s that service managers allow.
@@ -122,9 +122,7 @@ class Node:
         if self._ports.kafka:
             from sprawl.kafka.server import KafkaServer
 
-            self._kafka = KafkaServer(
-                components.edge.services(), view.kafka_address, self.tasks.start
-            )
+            self._kafka = KafkaServer(components.edge.services(), self.tasks.start)
             await self._kafka.start(self._ports.kafka)
         self._announce_ports()
         self.tasks.start("node.sample-load", self._sample_load(view.load, components.predictor))
@@ -312,9 +310,13 @@ class Node:
         _log.info("%s server listening on %s:%d", protocol, host, view.http_port)
         if view.health_port:
             _log.info("health server listening on %s:%d", host, view.health_port)
-        if address := view.kafka_address:
-            port = view.settings.kafka_port
-            _log.info("Kafka server listening on %s:%d, advertised as %s", host, port, address)
+        for listener in view.kafka_listeners:
+            _log.info(
+                "Kafka server listening on %s, advertised as %s (%s)",
+                format_address(listener.host, listener.port),
+                listener.advertised,
+                ", ".join(filter(None, (listener.name, listener.protocol))),
+            )
 
     def _display_address(self) -> str:
         http_addr = self.view.settings.http_addr
@@ -326,8 +328,11 @@ class Node:
             "data in %s, %s", view.disk_path, tiers_line(view), extra=_identity_log_fields(view)
         )
         warning = exposure_warning(view.settings, f"{self._display_address()}:{view.http_port}")
-        if warning and not _is_loopback(http_addr):
+        if warning and not is_loopback(http_addr):
             _log.warning(warning)
+        for listener in view.kafka_listeners:
+            if warning := kafka_exposure_warning(view.settings, listener):
+                _log.warning(warning)
         view.log_leadership()
         if view.settings.process_group not in ("", view.node_id):
             return
@@ -374,10 +379,6 @@ async def _run_until(
 
 def _identity_log_fields(view: LiveView) -> dict[str, object]:
     return {"node_id": view.node_id, "pid": os.getpid()}
-
-
-def _is_loopback(address: str) -> bool:
-    return address in _LOOPBACK or address.startswith("127.")
 
 
 async def _seal_for_metadata_object(disk: "DiskTier | None") -> None:

@@ -39,7 +39,8 @@ class LiveView:
         self.bind_port = settings.bind_port
         self.http_port = ports.http_port
         self.health_port = ports.health_port or None
-        self.kafka_address = ports.kafka_address
+        self.kafka_listeners = tuple(ports.kafka)
+        self.kafka_address = next((one.advertised for one in ports.kafka if not one.name), "")
         self.auto_create_topics = settings.auto_create_topics
         self.started_ns = clock.now_ns()
         self.disk_path = str(directory.path)

@@ -87,8 +87,29 @@ class Settings:
     kafka_advertise_addr: str = _option(
         "",
         "endpoint",
-        "host or host:port advertised to Kafka clients",
+        "host or host:port advertised to the clients of -kafkaPort",
         "SPRAWL_KAFKA_ADVERTISE_ADDR",
+    )
+    kafka_listeners: tuple[str, ...] = _option(
+        (), "list", "named Kafka listeners, as NAME://[HOST]:PORT,...", "SPRAWL_KAFKA_LISTENERS"
+    )
+    kafka_advertised_listeners: tuple[str, ...] = _option(
+        (),
+        "list",
+        "addresses that the named listeners advertise, as NAME://HOST[:PORT],...",
+        "SPRAWL_KAFKA_ADVERTISED_LISTENERS",
+    )
+    kafka_listener_protocols: tuple[str, ...] = _option(
+        (),
+        "list",
+        "security protocols, as NAME:SASL_SSL,... (default: the security of the HTTP port)",
+        "SPRAWL_KAFKA_LISTENER_PROTOCOLS",
+    )
+    kafka_anonymous_listeners: tuple[str, ...] = _option(
+        (),
+        "list",
+        "listeners whose clients have all rights without a credential",
+        "SPRAWL_KAFKA_ANONYMOUS_LISTENERS",
     )
     kafka_num_partitions: int = _option(
         1,

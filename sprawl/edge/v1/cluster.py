@@ -121,6 +121,7 @@ def _describe_load(load: Load) -> dict[str, object]:
         "lacks_store": load.is_store_unreachable,
         "rules_digest": load.rules_digest,
         "kafka_address": load.kafka_address,
+        "kafka_listeners": load.kafka_listeners,
     }
 
 

@@ -6,7 +6,7 @@ StartError, except on the default health port, which is skipped with a warning.
 
 import errno
 import socket
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from sprawl.errors import StartError
@@ -20,6 +20,7 @@ from sprawl.limits import (
 from sprawl.node.network.peer_settings import WILDCARDS, advertised_host
 from sprawl.node.network.port_owner import owner_line
 from sprawl.settings import Settings
+from sprawl.settings.kafka_listeners import KafkaListener, kafka_listeners
 
 
 @dataclass(slots=True)
@@ -29,9 +30,8 @@ class Ports:
     http: list[socket.socket] = field(default_factory=list)
     health: list[socket.socket] = field(default_factory=list)
     cluster: list[socket.socket] = field(default_factory=list)
-    kafka: list[socket.socket] = field(default_factory=list)
+    kafka: dict[KafkaListener, list[socket.socket]] = field(default_factory=dict)
     address: str = ""
-    kafka_address: str = ""
     warnings: list[str] = field(default_factory=list)
 
     @property
@@ -46,8 +46,8 @@ class Ports:
 
     def close(self) -> None:
         """Close all sockets that are still open."""
-        for sock in (*self.http, *self.health, *self.cluster, *self.kafka):
-            sock.close()
+        for sockets in (self.http, self.health, self.cluster, *self.kafka.values()):
+            _close(sockets)
 
 
 _FLAGS: Final = {
@@ -55,18 +55,20 @@ _FLAGS: Final = {
     "health": "SPRAWL_HEALTH_PORT",
     "cluster": "-bindPort",
     "Kafka": "-kafkaPort",
+    "named Kafka": "-kafkaListeners",
 }
 _ADDRESS_FLAGS: Final = {
     "HTTP": "-httpAddr",
     "health": "-httpAddr",
     "cluster": "-bindAddr",
     "Kafka": "-httpAddr",
+    "named Kafka": "-kafkaListeners",
 }
 
 
 def bind_ports(settings: Settings) -> Ports:
     """Bind the HTTP, cluster, Kafka and health ports in that order. On failure, close them all."""
-    ports = Ports()
+    ports, listeners = Ports(), kafka_listeners(settings)
     try:
         is_shared = bool(settings.process_group)
         if is_shared:
@@ -75,8 +77,8 @@ def bind_ports(settings: Settings) -> Ports:
         ports.http += _listen("HTTP", settings.http_addr, settings.http_port, is_shared=is_shared)
         ports.cluster = _bind_cluster(settings.bind_addr, settings.bind_port)
         ports.address = advertised_host(settings, ports.cluster[0])
-        if settings.kafka_port:
-            _bind_kafka(ports, settings)
+        for listener in listeners:
+            _bind_kafka(ports, settings, listener)
         _bind_health(ports, settings)
     except BaseException:
         ports.close()
@@ -84,16 +86,28 @@ def bind_ports(settings: Settings) -> Ports:
     return ports
 
 
-def _bind_kafka(ports: Ports, settings: Settings) -> None:
-    port, host = settings.kafka_port, settings.http_addr
-    if own := {ports.http_port: "HTTP", settings.bind_port: "cluster"}.get(port):
+def _bind_kafka(ports: Ports, settings: Settings, listener: KafkaListener) -> None:
+    host, port = listener.host, listener.port
+    if own := _roles_by_port(ports, settings).get(port):
         raise _own_port(port, own)
-    ports.kafka = _listen("Kafka", host, port)
+    sockets = _listen("named Kafka" if listener.name else "Kafka", host, port)
     if host in WILDCARDS:
         host = settings.advertise_addr or ports.address
-    address = settings.kafka_advertise_addr or (f"[{host}]" if ":" in host else host)
-    has_port = ":" in address.rpartition("]")[2]
-    ports.kafka_address = address if has_port else f"{address}:{port}"
+    address = listener.advertised or (f"[{host}]" if ":" in host else host)
+    if ":" not in address.rpartition("]")[2]:
+        address = f"{address}:{port}"
+    is_duplicate = any(other.advertised == address for other in ports.kafka)
+    ports.kafka[replace(listener, advertised=address)] = sockets
+    if is_duplicate:
+        raise StartError(
+            f"two Kafka listeners advertise {address}; give {listener.name} its own address with "
+            "-kafkaAdvertisedListeners"
+        )
+
+
+def _roles_by_port(ports: Ports, settings: Settings) -> dict[int, str]:
+    roles = {settings.http_port or ports.http_port: "HTTP", settings.bind_port: "cluster"}
+    return roles | {listener.port: "Kafka" for listener in ports.kafka}
 
 
 def _bind_health(ports: Ports, settings: Settings) -> None:
@@ -101,11 +115,7 @@ def _bind_health(ports: Ports, settings: Settings) -> None:
     if port == 0:
         return
     is_given = settings.is_given("health_port")
-    own = {
-        settings.http_port or ports.http_port: "HTTP",
-        settings.bind_port: "cluster",
-        settings.kafka_port: "Kafka",
-    }.get(port)
+    own = _roles_by_port(ports, settings).get(port)
     try:
         if own is None:
             ports.health = _listen("health", settings.http_addr, port, identify_owner=is_given)

@@ -1,10 +1,11 @@
-"""Validate the TLS settings of the HTTP port, and warn if the port is exposed without protection."""
+"""Validate the TLS settings of the HTTP port, and warn if a port is exposed without protection."""
 
 from typing import TYPE_CHECKING
 
 from sprawl.clock import Clock
 from sprawl.errors import SettingsError
 from sprawl.settings import Settings
+from sprawl.settings.kafka_listeners import KafkaListener
 
 if TYPE_CHECKING:
     from sprawl.edge.transport.tls_certificate import ServerCertificate
@@ -52,3 +53,21 @@ def exposure_warning(settings: Settings, address: str) -> str:
             "-tlsKey unless a proxy terminates TLS"
         )
     return ""
+
+
+def kafka_exposure_warning(settings: Settings, listener: KafkaListener) -> str:
+    """Describe what a listener lacks if it is more exposed than the HTTP port, or return ""."""
+    subject = f"Kafka listener {listener.name} (port {listener.port})"
+    is_reachable_further = is_loopback(settings.http_addr) and not is_loopback(listener.host)
+    authenticates = settings.auth_file or settings.tls_client_ca
+    if listener.is_anonymous or (is_reachable_further and not authenticates):
+        missing = "client authentication" if listener.uses_tls else "client authentication or TLS"
+        return f"no {missing} on {subject}: anyone who can reach the port can publish and read"
+    if not listener.uses_tls and (settings.tls_cert or is_reachable_further):
+        return f"no TLS on {subject}: credentials and messages are sent unencrypted"
+    return ""
+
+
+def is_loopback(host: str) -> bool:
+    """Return True if only local clients can reach a bind address."""
+    return host in ("localhost", "::1") or host.startswith("127.")

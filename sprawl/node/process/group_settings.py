@@ -15,6 +15,7 @@ from sprawl.cluster.addresses import format_address
 from sprawl.errors import StartError
 from sprawl.limits import MEMORY_BYTES_MIN, NODE_ID_BYTES_MAX
 from sprawl.settings import Settings
+from sprawl.settings.kafka_listeners import kafka_listeners
 from sprawl.settings.kinds import invalid_setting
 
 VARIABLE: Final = "_SPRAWL_PROCESS"
@@ -56,6 +57,7 @@ def process_settings(settings: Settings, member: GroupMember) -> Settings:
     first = format_address(
         _LOOPBACK.get(settings.bind_addr, settings.bind_addr), settings.bind_port
     )
+    named = [listener for listener in kafka_listeners(settings) if listener.name]
     return replace(
         settings,
         node_id=_node_id(member.group, index),
@@ -65,6 +67,14 @@ def process_settings(settings: Settings, member: GroupMember) -> Settings:
         health_port=settings.health_port and settings.health_port + index,
         kafka_port=settings.kafka_port and settings.kafka_port + index,
         kafka_advertise_addr=_with_later_port(settings.kafka_advertise_addr, index),
+        kafka_listeners=tuple(
+            f"{one.name}://{format_address(one.host, one.port + index)}" for one in named
+        ),
+        kafka_advertised_listeners=tuple(
+            f"{one.name}://{_with_later_port(one.advertised, index)}"
+            for one in named
+            if one.advertised
+        ),
     )
 
 
@@ -78,6 +88,11 @@ def check_group(settings: Settings) -> None:
     for flag, first in (
         ("-bindPort", settings.bind_port),
         ("-kafkaPort", settings.kafka_port),
+        *(
+            (f"-kafkaListeners {one.name}", one.port)
+            for one in kafka_listeners(settings)
+            if one.name
+        ),
         ("-healthPort", settings.is_given("health_port") and settings.health_port),
     ):
         for port in range(first, first + count) if first else ():

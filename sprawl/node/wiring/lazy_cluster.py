@@ -290,6 +290,9 @@ class LazyCluster:
             delivered_per_s=rates.delivered_per_s,
             is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
             kafka_address=self._view.kafka_address,
+            kafka_listeners={
+                one.name: one.advertised for one in self._view.kafka_listeners if one.name
+            },
             rules_digest="" if self._authenticator is None else self._authenticator.digest,
             disk_state="" if self._storage is None else self._storage.disk_state,
             bucket_state=bucket_state,

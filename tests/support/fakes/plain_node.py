@@ -55,6 +55,7 @@ class PlainView:
     sample_interval_s: float = 1.0
     log_payloads: bool = False
     kafka_address: str = ""
+    kafka_listeners: tuple = ()
     auto_create_topics: bool = True
     settings: Settings = field(default_factory=Settings)
     sample: SystemSample = SAMPLE

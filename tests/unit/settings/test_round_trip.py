@@ -29,6 +29,7 @@ SAMPLES = {
     "choice": [],
     "seeds": ["a, b:1\n::1"],
     "hosts": ["10.0.0.0/8, example.com"],
+    "list": ["A://:1", "A://:1, B://[::1]:2"],
     "origins": ["*", "https://Bücher.example:443, http://[::1]:80"],
 }
 PROPERTIES = [name for name, value in vars(Settings).items() if isinstance(value, property)]

@@ -67,6 +67,7 @@ def test_every_variable_of_a_setting_sets_it(row: object) -> None:
         "duration": "90s",
         "seeds": "a:1",
         "hosts": "a",
+        "list": "a",
         "origins": "https://a",
         "size": "1GB",
         "bandwidth": "1MB/s",

@@ -25,6 +25,7 @@ SAMPLES = {
     "boolean": ("Off", False),
     "duration": ("1 min", 60),
     "seeds": ("a:1, b,\nc:3,", ("a:1", "b:7946", "c:3")),
+    "list": ("A://:1, B://b:2", ("A://:1", "B://b:2")),
     "origins": ("HTTPS://A:443/, http://b:81", ("https://a", "http://b:81")),
     "hosts": ('"a","10.0.0.0/8"', ("a", "10.0.0.0/8")),
     "identity": ("Node-1", "Node-1"),
