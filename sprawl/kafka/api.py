@@ -5,9 +5,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from sprawl.broker.local_broker import LocalBroker
+from sprawl.broker.operations.requests import Caller
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.login import Login
 from sprawl.security.principal import Principal
+from sprawl.security.rights import ANONYMOUS_ADMIN
 
 Fields = dict[str, Any]
 """A response for all versions of its API, with kio's field names. Structs are nested dicts."""
@@ -32,6 +34,13 @@ class Call:
     def principal(self) -> Principal | None:
         """The caller, or None if authentication is off."""
         return self.login.principal
+
+    @property
+    def caller(self) -> Caller:
+        """The caller of an operation. A leader that has an auth file requires a principal."""
+        if self.brokers.listener.is_anonymous:
+            return Caller(ANONYMOUS_ADMIN, self.client_host)
+        return Caller(self.principal, self.client_host)
 
     @property
     def user(self) -> str:

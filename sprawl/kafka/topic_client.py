@@ -61,7 +61,7 @@ class TopicClient:
     """
 
     def __init__(self, call: Call, name: str, *, is_authorized: bool = False) -> None:
-        principal = call.principal
+        principal = call.caller.principal
         if is_authorized and principal is not None:
             principal = replace(principal, admin=True)
         self._caller: Final = Caller(principal, call.client_host)

@@ -16,6 +16,9 @@ from sprawl.security.principal import Principal
 ANONYMOUS: Final = Principal(name="")
 """A caller without a valid credential. It has no rights."""
 
+ANONYMOUS_ADMIN: Final = Principal(name="$anonymous", admin=True)
+"""A client of a listener in ``-kafkaAnonymousListeners``."""
+
 NODE: Final = Principal(name="$node", admin=True)
 """A node that makes a request on its own behalf, for example to store a dead letter."""
 

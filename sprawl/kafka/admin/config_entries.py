@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from sprawl import limits
+from sprawl.cluster.addresses import format_address
 from sprawl.kafka.admin.config_definitions import (
     DEFINITIONS,
     GROUP_DEFINITIONS,
@@ -68,7 +69,7 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         "offsets.retention.minutes": INT_MAX,
     }
     configured: dict[str, object] = {
-        "advertised.listeners": _listener_url(call, broker),
+        "advertised.listeners": _advertised_listeners(call, broker),
         "auto.create.topics.enable": view.auto_create_topics,
         "broker.id": broker.id,
         "default.replication.factor": replicas,
@@ -76,6 +77,8 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         "num.partitions": view.settings.kafka_num_partitions,
         "offsets.topic.replication.factor": replicas,
     }
+    if broker.rack is not None:
+        configured["broker.rack"] = broker.rack
     if broker == call.brokers.local and rights.may_monitor(call.principal):
         configured["log.dirs"] = view.disk_path
     entries = [
@@ -89,13 +92,12 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
     return sorted(entries, key=lambda entry: entry["name"])
 
 
-def _listener_url(call: Call, broker: Broker) -> str:
-    """Return a broker's address with its security protocol, which is the same on every node."""
-    protocol = "SSL" if call.node.view.settings.tls_cert else "PLAINTEXT"
-    if call.node.authenticator is not None:
-        protocol = f"SASL_{protocol}"
-    host = f"[{broker.host}]" if ":" in broker.host else broker.host
-    return f"{protocol}://{host}:{broker.port}"
+def _advertised_listeners(call: Call, broker: Broker) -> str:
+    """Return all listeners of this node, or another broker's address on the caller's listener."""
+    addresses = {call.brokers.listener: format_address(broker.host, broker.port)}
+    if broker == call.brokers.local:
+        addresses = {one: one.advertised for one in call.node.view.kafka_listeners}
+    return ",".join(f"{one.name or one.protocol}://{address}" for one, address in addresses.items())
 
 
 def _topic_definitions(replicas: int) -> dict[str, Definition]:

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from sprawl.broker.operations.requests import Caller, ConfigureGroup, DescribeGroupConfig
+from sprawl.broker.operations.requests import ConfigureGroup, DescribeGroupConfig
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import is_name_too_long
 from sprawl.errors import NotAllowed
@@ -59,6 +59,6 @@ async def _run(call: Call, operation: DescribeGroupConfig | ConfigureGroup) -> G
         detail = "group configs are available once all nodes are upgraded"
         raise Rejected(ErrorCode.invalid_request, detail)
     try:
-        return await call.node.operations.run(operation, Caller(call.principal, call.client_host))
+        return await call.node.operations.run(operation, call.caller)
     except NotAllowed as error:
         raise Rejected(ErrorCode.group_authorization_failed, error.detail) from error
