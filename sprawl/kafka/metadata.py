@@ -14,7 +14,6 @@ from sprawl.cluster.view import SlotView
 from sprawl.errors import NotFound, SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.authorized_operations import cluster_operations, topic_operations
-from sprawl.kafka.brokers import broker_id
 from sprawl.kafka.codec import PADDING
 from sprawl.kafka.errors import ErrorCode, error_code
 from sprawl.kafka.leader_epochs import leader_epoch
@@ -81,7 +80,13 @@ async def describe_topics(
 async def _cluster_fields(call: Call) -> Fields:
     await call.brokers.refresh()
     brokers = [
-        {"node_id": one.id, "broker_id": one.id, "host": one.host, "port": one.port}
+        {
+            "node_id": one.id,
+            "broker_id": one.id,
+            "host": one.host,
+            "port": one.port,
+            "rack": one.rack,
+        }
         for one in call.brokers.live()
     ]
     fields: Fields = {
@@ -104,6 +109,8 @@ def _padding_bytes(brokers: Iterable[Fields]) -> int:
     for broker in brokers:
         length = len(broker["host"].encode())
         missing += 64 + (length + 8) // 8 * 8 - 4 * (11 + length)
+        if rack_length := len((broker.get("rack") or "").encode()):
+            missing += (rack_length + 8) // 8 * 8 - 4 * rack_length
     return max(0, (missing + 3) // 4)
 
 
@@ -144,7 +151,7 @@ async def _place_partitions(call: Call, topics: Mapping[str, _Topic]) -> dict[st
     used = list({slot for numbers in slots.values() for slot in numbers})
     live = {broker.node_id for broker in call.brokers.live()}
     views = dict(zip(used, call.node.view.cluster.slots(used), strict=True))
-    placements = {slot: _partition_replica_fields(view, live) for slot, view in views.items()}
+    placements = {slot: _partition_replica_fields(call, view, live) for slot, view in views.items()}
     lowered = set(kafka_topics_with_lowered_epochs(call.node.engine))
     # Version 0.2.0 reports -1, and librdkafka can skip records if that alternates with an epoch.
     is_upgrading = call.node.view.cluster.is_upgrading
@@ -159,7 +166,8 @@ async def _place_partitions(call: Call, topics: Mapping[str, _Topic]) -> dict[st
     return described
 
 
-def _partition_replica_fields(slot: SlotView, live: set[str]) -> Fields:
+def _partition_replica_fields(call: Call, slot: SlotView, live: set[str]) -> Fields:
+    broker_id = call.brokers.id_of
     leader = slot.leader if slot.leader in live else None
     return {
         "error_code": ErrorCode.none if leader else ErrorCode.leader_not_available,

@@ -4,7 +4,6 @@ from collections.abc import Mapping, Sequence
 
 from sprawl._native import slot_of
 from sprawl.kafka.api import Call
-from sprawl.kafka.brokers import broker_id
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import REPLICAS_WANTED_COUNT
@@ -26,7 +25,7 @@ def check_assignment(
     count = len(assignment[partitions[0]])
     slots = call.node.view.cluster.slots([slot_of(topic, number) for number in partitions])
     for number, slot in zip(partitions, slots, strict=True):
-        wanted, placed = assignment[number], [broker_id(name) for name in slot.replicas]
+        wanted, placed = assignment[number], [call.brokers.id_of(name) for name in slot.replicas]
         if not 0 < count == len(wanted) == len(set(wanted)):
             raise Rejected(code, "assign the same number of distinct brokers to each partition")
         if not set(wanted) <= set(placed):
