@@ -92,6 +92,8 @@ class Membership:
     """Returns whether all members support the passes of ``Reclaimer``."""
     can_flush_metadata: Callable[[], bool] = lambda: False
     """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
+    broker_ids: Callable[[], dict[str, int]] = dict
+    """Returns the Kafka broker id of each member, for the metadata object."""
 
 
 class CloudTier:
@@ -128,6 +130,7 @@ class CloudTier:
         self._peers: Final = peers
         self._prepare_log: Final = membership.prepare_log
         self._has_metadata: Final = membership.has_metadata
+        self._broker_ids: Final = membership.broker_ids
         self._can_flush_metadata: Final = membership.can_flush_metadata
         cluster_id = catalogue.owner_record().for_history(catalogue.history()).fork_id or cluster_id
         window_queries = WindowQueries(log.store, log.windows, catalogue, disk)
@@ -274,6 +277,7 @@ class CloudTier:
             recorder=self.recorder,
             epoch=self._epoch_if_may_write,
             upload=self._upload_metadata,
+            broker_ids=self._broker_ids,
         )
         self.rewriter: Final = SegmentRewriter(
             engine, catalogue, self.revisions, run, peers=peers, is_writable=self._owns_bucket

@@ -37,6 +37,8 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     """The hash of the ``_sprawl/subscriptions`` object that ``subscriptions`` supersedes."""
     transaction_recovery_point_ns: int = 0
     """Every transactional batch from before this time is uploaded. 0 means unknown."""
+    broker_ids: dict[str, int] = {}
+    """The Kafka broker id of each member."""
 
 
 def encode_metadata(metadata: BucketMetadata) -> bytes:

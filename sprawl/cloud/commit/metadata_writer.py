@@ -49,6 +49,7 @@ class MetadataWriter:
         recorder: Recorder,
         epoch: Callable[[], int | None],
         upload: Callable[[bytes, int], Awaitable[None]],
+        broker_ids: Callable[[], dict[str, int]],
     ) -> None:
         self._engine = log.engine
         self._log_store = log.store
@@ -56,6 +57,7 @@ class MetadataWriter:
         self._now_ns = log.now_ns
         self._coordinator_epoch = epoch
         self._upload = upload
+        self._broker_ids = broker_ids
         self._lock = asyncio.Lock()
         self._flush_lock = asyncio.Lock()
         self._flushes_count = 0
@@ -183,8 +185,11 @@ class MetadataWriter:
         contents = uploaded.covers, topics, state.offsets, state.subscriptions
         # The point itself changes all the time, and matters only when it passes a commit.
         late_count = await asyncio.to_thread(count_later, state.subscriptions, request.point_ns)
+        broker_ids = self._broker_ids()
         # The epoch counts because another coordinator may have replaced the object in between.
-        digest = await asyncio.to_thread(_digest, epoch, contents, pending, local_ns, late_count)
+        digest = await asyncio.to_thread(
+            _digest, epoch, contents, pending, local_ns, late_count, broker_ids
+        )
         if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
             self._uploaded_digest = None
@@ -194,6 +199,7 @@ class MetadataWriter:
                 pending_builds=pending,
                 superseded_subscriptions_sha256=superseded,
                 transaction_recovery_point_ns=self._transaction_recovery_point_ns,
+                broker_ids=broker_ids,
             )
             await self._upload(await asyncio.to_thread(encode_metadata, metadata), epoch)
             self._uploaded_digest, self._has_uploaded = digest, True

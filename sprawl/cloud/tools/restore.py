@@ -112,7 +112,7 @@ def restore_states(
     """
     history = bucket.history()
     found = RestoreSummary(bucket.cluster_id, history.history)
-    states, totals = _StateWriter(store), _UploadedRanges(_read_metadata(bucket, fault))
+    states, totals = _StateWriter(store), _UploadedRanges(read_metadata(bucket, fault))
     topics = {info.key.rpartition("/")[2]: info.key for info in bucket.objects(TOPICS_PREFIX)}
     unfinished: set[str] = set()
     skipped: list[str] = []
@@ -243,7 +243,7 @@ class _UploadedRanges:
         )
 
 
-def _read_metadata(bucket: Bucket, fault: Fault) -> BucketMetadata:
+def read_metadata(bucket: Bucket, fault: Fault) -> BucketMetadata:
     """Return the bucket's metadata object, or an empty one that is older than every upload."""
     if bucket.has(METADATA_KEY):
         try:
