@@ -47,12 +47,17 @@ class RelayedRequest(BackupRequest, frozen=True, forbid_unknown_fields=False):
     """A step as a leader receives it from a peer, which may run a later version."""
 
 
-class Origin(Struct, frozen=True):
-    """The node that a backup is taken from."""
+class Origin(Struct, frozen=True, omit_defaults=True):
+    """The node that a backup is taken from.
+
+    ``broker_ids`` has each member's Kafka broker id. It is omitted while a member runs an earlier
+    release, which could not verify a manifest that has it.
+    """
 
     cluster_id: str
     node_id: str
     version: str
+    broker_ids: dict[str, int] = {}
 
 
 class Started(Struct, frozen=True):

@@ -45,6 +45,9 @@ class Peers(Protocol):
     def reports(self) -> Reports:
         """Return the members' most recent load reports without contacting them."""
 
+    def caught_up_followers(self) -> Mapping[str, int]:
+        """Return the native peer number of each follower that keeps up with this node."""
+
     def follower_lags(self) -> Mapping[str, int]:
         """Return the number of this node's log entries that each connected follower lacks."""
 

@@ -5,10 +5,11 @@ node itself, with no leader unless it runs standalone.
 """
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import FEATURE_ENVELOPE_FLAGS, SUPPORTED_FEATURE_LEVEL
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.limits import SLOTS_COUNT
@@ -82,6 +83,7 @@ class ClusterView:
     """Nodes that must become replicas before this node first reports ready."""
     first_epoch: int = 1
     """The epoch of every slot while there is no table."""
+    assigned_broker_ids: Mapping[str, int] = field(default_factory=dict)
     _slot_views: dict[int, SlotView] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
@@ -89,6 +91,16 @@ class ClusterView:
     @property
     def node_ids(self) -> list[str]:
         return [member.node_id for member in self.members]
+
+    def broker_id(self, node_id: str) -> int:
+        """Return the number by which Kafka clients know a member."""
+        assigned = self.assigned_broker_ids.get(node_id)
+        return derived_broker_id(node_id) if assigned is None else assigned
+
+    @property
+    def broker_ids(self) -> dict[str, int]:
+        """The broker id of each member."""
+        return {node_id: self.broker_id(node_id) for node_id in self.node_ids}
 
     @property
     def is_upgrading(self) -> bool:

@@ -1,11 +1,8 @@
 """Present cluster members as Kafka brokers."""
 
 import asyncio
-import re
 import time
 from typing import Final, NamedTuple
-
-from xxhash import xxh3_64_intdigest
 
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.cluster.view import ClusterView, MemberView
@@ -13,7 +10,6 @@ from sprawl.settings.kafka_listeners import KafkaListener
 
 _POLL_INTERVAL_S: Final = 0.25
 _ADDRESS_TTL_S: Final = 30
-_NUMERIC_ID: Final = re.compile(r"0|[1-9][0-9]{0,8}")
 
 
 class Broker(NamedTuple):
@@ -24,14 +20,6 @@ class Broker(NamedTuple):
     port: int
     node_id: str
     rack: str | None = None
-
-
-def broker_id(node_id: str) -> int:
-    """Return a numeric node id as it is, and a hash of any other. Every node gets the same result."""
-    if _NUMERIC_ID.fullmatch(node_id):
-        return int(node_id)
-    # The Java client derives the ids of coordinator connections from the upper half of the range.
-    return xxh3_64_intdigest(node_id.encode()) % 1_000_000_000
 
 
 class Brokers:
@@ -59,16 +47,22 @@ class Brokers:
 
     def id_of(self, node_id: str) -> int:
         """Return the broker id of a member."""
-        return broker_id(node_id)
+        return self._node.view.cluster.broker_id(node_id)
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether a member has joined or restarted since the last poll, or the addresses are old."""
+        others = self._live_peers()
+        is_current = all(self._boot_counts.get(one.node_id) == one.boot_count for one in others)
+        due_s = self._polled_s + (_ADDRESS_TTL_S if is_current else _POLL_INTERVAL_S)
+        return bool(others) and time.monotonic() >= due_s
 
     async def refresh(self) -> None:
-        """Poll the members if one has joined or restarted, or the addresses are old."""
+        """Poll the members if their addresses are stale."""
         async with self._lock:
-            others = self._live_peers()
-            is_current = all(self._boot_counts.get(one.node_id) == one.boot_count for one in others)
-            due_s = self._polled_s + (_ADDRESS_TTL_S if is_current else _POLL_INTERVAL_S)
-            if not others or self._node.peers is None or time.monotonic() < due_s:
+            if self._node.peers is None or not self.is_stale:
                 return
+            others = self._live_peers()
             loads = await self._node.peers.loads()
             self._polled_s = time.monotonic()
             for member in others:

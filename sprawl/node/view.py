@@ -5,6 +5,7 @@ from typing import Final
 
 from sprawl.broker.node_view import ClockState, NodeState
 from sprawl.clock import SECOND_NS, Clock
+from sprawl.cluster.broker_ids import assign_broker_id
 from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.limits import SAMPLE_INTERVAL_S
@@ -51,6 +52,7 @@ class LiveView:
         self.address = ports.address
         self._cluster_id = directory.identity.cluster_id
         self.first_epoch = read_first_epoch(directory.path)
+        self.initial_broker_ids = assign_broker_id(directory.identity.broker_ids, self.node_id)
         self.cluster = self.alone(leads=True)
         self._logged_term = 0
 
@@ -65,13 +67,16 @@ class LiveView:
             is_voter=leads,
         )
         if not leads:
-            return ClusterView(members=(member,), leader_id=None)
+            return ClusterView(
+                members=(member,), leader_id=None, assigned_broker_ids=self.initial_broker_ids
+            )
         return ClusterView(
             members=(member,),
             leader_id=self.node_id,
             cluster_id=self._cluster_id,
             term=1,
             first_epoch=self.first_epoch,
+            assigned_broker_ids=self.initial_broker_ids,
         )
 
     def set_cluster(self, cluster: ClusterView) -> None:

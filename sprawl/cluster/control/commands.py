@@ -28,6 +28,7 @@ Host = Annotated[str, Meta(min_length=1, max_length=255)]
 Label = Annotated[str, Meta(max_length=255)]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+BrokerId = Annotated[int, Meta(ge=0, lt=2**30)]
 Epoch = Annotated[int, Meta(ge=0, le=2**32 - 1)]
 SlotNumber = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
 NodeIndex = Annotated[int, Meta(ge=0, lt=MEMBERS_COUNT_MAX)]
@@ -69,6 +70,10 @@ FEATURE_TRANSACTION_WRITERS: Final = 10
 FEATURE_OFFSET_HISTORY: Final = 10
 # Leaders report the removed rows of segments, and prepare for a full pass over the bucket.
 FEATURE_BUCKET_RECLAIM: Final = 10
+# A member that joins is assigned a Kafka broker id.
+FEATURE_BROKER_IDS: Final = 10
+# A member serves Kafka Fetch requests as a follower.
+FEATURE_FOLLOWER_FETCH: Final = 10
 # The level that this version advertises. Version 0.2.0 advertises 8, and 0.3.0 advertises 9.
 SUPPORTED_FEATURE_LEVEL: Final = 10
 
@@ -106,6 +111,8 @@ class CreateCluster(Struct, frozen=True, array_like=True, tag=1):
     key: SigningKey
     # Leaves half of the 32-bit range, which is more epochs than a slot will ever use.
     epoch: Annotated[int, Meta(ge=1, lt=2**31)] = 1
+    # That of the member and, after a restore, those of the original cluster.
+    broker_ids: dict[NodeId, BrokerId] = {}
 
 
 class Join(Struct, frozen=True, array_like=True, tag=2):

@@ -349,6 +349,7 @@ class Consensus:
                 "placement": metadata.placement,
                 "decommissioned": metadata.decommissioned,
                 "force_removed": metadata.force_removed,
+                "broker_ids": metadata.broker_ids,
             }
         state = dataclasses.replace(
             last,

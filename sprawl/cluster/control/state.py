@@ -39,6 +39,7 @@ class ClusterState:
     placement: tuple[PlacedNode, ...] = ()
     decommissioned: tuple[str, ...] = ()
     force_removed: tuple[str, ...] = ()
+    broker_ids: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def is_leader(self) -> bool:

@@ -14,7 +14,9 @@ from typing import Final, Literal
 import msgspec
 from msgspec import Struct, structs
 
+from sprawl.cluster.broker_ids import assign_broker_id
 from sprawl.cluster.control.commands import (
+    FEATURE_BROKER_IDS,
     FEATURE_ENVELOPE_FLAGS,
     FEATURE_FORCED_REMOVAL,
     FEATURE_SHARDING,
@@ -98,6 +100,8 @@ class State(Struct, array_like=True):
     decommissioned: tuple[str, ...] = ()
     force_removed: tuple[str, ...] = ()
     """Former members that may still form a majority of their own, and so must not connect."""
+    broker_ids: dict[str, int] = {}
+    """The Kafka broker ids of current and former members. Any other member has a derived one."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -248,6 +252,7 @@ class Machine:
         state.slots = [(0, command.epoch, [0], 1)] * SLOTS_COUNT
         state.table_epoch += 1
         state.keys = (command.key,)
+        state.broker_ids = command.broker_ids
         return Outcome("ok")
 
     def _apply_join_or_boot(self, member: Member, *, is_new: bool) -> Outcome:
@@ -289,6 +294,8 @@ class Machine:
             known
         ):
             return Outcome("stale_boot", f"{member.node_id} runs at {known.host}:{known.port}")
+        if known is None:
+            self._record_broker_id(member.node_id)
         started = structs.replace(member, state="active")
         state.members = {**state.members, member.node_id: started}
         state.force_removed = tuple(name for name in state.force_removed if name != member.node_id)
@@ -299,6 +306,12 @@ class Machine:
         # A learner that lost its log must be admitted again. Any other node may have new labels.
         lost = {member.node_id} if is_new and not has_replicas else set()
         return Outcome("ok", count=self._set_placement(self._placed_ids() - lost))
+
+    def _record_broker_id(self, node_id: str) -> None:
+        """Store the id of a node that joins or leaves, unless a member can only derive ids."""
+        state = self.state
+        if all(member.feature_level >= FEATURE_BROKER_IDS for member in state.members.values()):
+            state.broker_ids = assign_broker_id(state.broker_ids, node_id, state.members)
 
     def _placed_ids(self) -> set[str]:
         return {node.node_id for node in self.state.placement} or set(self._assigned_nodes())
@@ -433,6 +446,8 @@ class Machine:
     def _drop_members(self, gone: Collection[str], slots: list[Entry]) -> None:
         """Forget members, and install a slot table that does not name them."""
         state = self.state
+        for node_id in sorted(gone):
+            self._record_broker_id(node_id)
         state.members = {name: kept for name, kept in state.members.items() if name not in gone}
         state.nodes = ["" if name in gone else name for name in state.nodes]
         state.decommissioned = tuple(name for name in state.decommissioned if name not in gone)

@@ -305,6 +305,10 @@ class Cluster:
         if self._replication is not None:
             await self._replication.propagate_metadata()
 
+    def caught_up_followers(self) -> Mapping[str, int]:
+        """Return the native peer number of each follower that keeps up with this node."""
+        return {} if self._replication is None else self._replication.lag.caught_up_peers()
+
     def follower_lags(self) -> Mapping[str, int]:
         """Return the number of this node's log entries that each connected follower lacks."""
         return {} if self._replication is None else self._replication.lag.entries_behind()
@@ -589,6 +593,7 @@ class Cluster:
                 term=state.term,
                 table=state.table,
                 placement=state.placement,
+                assigned_broker_ids=state.broker_ids,
                 pending_replicas=tuple(sorted(self._pending_replicas)),
             )
         )

@@ -13,8 +13,8 @@ from sprawl.cluster.membership.interfaces import BootHistory
 class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     """This node's identity, addresses and seeds.
 
-    ``host`` is the advertised IP address, never a host name. ``cluster_id`` is used only if this
-    node bootstraps a cluster.
+    ``host`` is the advertised IP address, never a host name. ``cluster_id`` and ``broker_ids`` are
+    used only if this node bootstraps a cluster.
     """
 
     directory: Path
@@ -30,6 +30,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     host_label: str = ""
     process_group: str = ""
     spreads_leaders: bool = True
+    broker_ids: dict[str, int] = {}
 
     @property
     def raft_directory(self) -> Path:

@@ -151,7 +151,8 @@ class RaftGroup:
         # An earlier boot may have created the Raft directory and died before it bootstrapped.
         # Use that boot's counter; this boot then registers as its successor.
         member = structs.replace(self._node.member, boot_count=self._node.boots.last_announced_boot)
-        return CreateCluster(self._node.cluster_id, member, key, await self._adopt_log())
+        epoch = await self._adopt_log()
+        return CreateCluster(self._node.cluster_id, member, key, epoch, self._node.broker_ids)
 
     async def _adopt_log(self) -> int:
         """Take sole ownership of a log left by another cluster; return the first unused epoch."""

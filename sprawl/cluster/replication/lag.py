@@ -49,6 +49,11 @@ class FollowerLag:
         """Return whether a node is a follower that kept up during the last tick."""
         return self._lagging_ticks.get(node_id) == 0
 
+    def caught_up_peers(self) -> dict[str, int]:
+        """Return the peer number of each connected follower that kept up during the last tick."""
+        peers = self._context.connected.items()
+        return {name: peer for name, peer in peers if self.is_caught_up(name)}
+
     def is_lagging(self, node_id: str) -> bool:
         """Return whether a node is a follower that did not keep up during the last tick."""
         return self._lagging_ticks.get(node_id, 0) > 0

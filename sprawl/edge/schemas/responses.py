@@ -308,6 +308,7 @@ class Member(TypedDict):
     decommissioned: bool
     zone: str
     host_label: str
+    broker_id: Count
     load: NotRequired[MemberLoad | None]
 
 

@@ -84,6 +84,7 @@ def _describe_members(
             "decommissioned": member.is_decommissioned,
             "zone": member.zone,
             "host_label": member.host_label,
+            "broker_id": cluster.broker_id(member.node_id),
         }
         for member in cluster.members
     ]

@@ -10,6 +10,7 @@ from sprawl.backup.protocol import MEDIA_TYPE, BackupRequest, Origin
 from sprawl.broker.node_view import ClockState
 from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.control.commands import FEATURE_BROKER_IDS
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.query import choice, integer
@@ -119,6 +120,8 @@ async def _backup_result(call: Call, request: BackupRequest) -> bytes:
     if request.step == "begin" and not request.node:
         if view.state != "ready":
             raise Unavailable(f"cannot back up a node that is {view.state}", retry_after_s=1)
-        origin = Origin(view.cluster.cluster_id, view.node_id, view.version)
+        cluster = view.cluster
+        broker_ids = {} if cluster.members_below(FEATURE_BROKER_IDS) else cluster.broker_ids
+        origin = Origin(cluster.cluster_id, view.node_id, view.version, broker_ids)
         return msgspec.msgpack.encode(await backups.begin(request.session, origin))
     return await backups.advance(request)

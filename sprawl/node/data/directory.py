@@ -12,7 +12,7 @@ import errno
 import fcntl
 import itertools
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
@@ -44,6 +44,8 @@ from sprawl.node.data.selection import (
 
 # Maximum boots announced to a cluster without confirmation. Beyond this, tracking is dropped.
 _ANNOUNCED_BOOTS_MAX: Final = 16
+# This many of the longest node ids fit in ``node.json``.
+_BROKER_IDS_MAX: Final = 400
 # The entries that hold log or Raft state, which a resync archives.
 _ARCHIVED_NAMES: Final = (FOLDER_NAME, "copied", "log.damaged", "memory", "raft")
 
@@ -127,6 +129,11 @@ class Directory(Struct):
         """Clear the pending resync after the node has rejoined."""
         if self.identity.resync is not None:
             self._save(replace(self.identity, resync=None))
+
+    def record_broker_ids(self, broker_ids: Mapping[str, int]) -> None:
+        """Replace the stored Kafka broker ids."""
+        own_first = sorted(broker_ids.items(), key=lambda item: item[0] != self.identity.node_id)
+        self._save(replace(self.identity, broker_ids=dict(own_first[:_BROKER_IDS_MAX])))
 
     def record_clean_stop(self) -> None:
         """Record a graceful shutdown. This must be the last write."""

@@ -5,7 +5,7 @@ import re
 import secrets
 import zlib
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +13,8 @@ import msgspec
 
 from sprawl import portable
 from sprawl.clock import SystemClock
+from sprawl.cluster.broker_ids import derived_broker_id
+from sprawl.cluster.control.commands import BrokerId, NodeId
 from sprawl.errors import StartError
 from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
@@ -47,6 +49,9 @@ class Identity:
 
     ``told_starts`` lists the boots that may have been announced to a cluster, and is empty if they
     were not tracked. ``resync`` is stored only while one is pending.
+
+    ``broker_ids`` has the node's last Kafka broker id or, after a restore, those of the original
+    cluster. They apply if the node runs standalone or bootstraps a cluster.
     """
 
     format: int
@@ -59,6 +64,7 @@ class Identity:
     cluster_id: str
     told_starts: tuple[int, ...] = ()
     resync: Resync | None = None
+    broker_ids: dict[str, int] = field(default_factory=dict)
 
 
 def read_identity(path: Path) -> Identity | None:
@@ -121,7 +127,18 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
         cluster_id,
         told_starts=tuple(announced),
         resync=_resync_of(file, fields.get("resync")),
+        broker_ids=_broker_ids_of(file, node_id, fields.get("broker_ids")),
     )
+
+
+def _broker_ids_of(file: Path, node_id: str, stored: object) -> dict[str, int]:
+    if stored is None:
+        # An earlier release wrote the file.
+        return {node_id: derived_broker_id(node_id)}
+    try:
+        return msgspec.convert(stored, dict[NodeId, BrokerId])
+    except msgspec.ValidationError as error:
+        raise unusable_error(file, f"invalid broker_ids field: {error}") from error
 
 
 def _resync_of(file: Path, member: object) -> Resync | None:

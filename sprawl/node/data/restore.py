@@ -6,7 +6,7 @@ before the complete log is renamed into place, so a node will not start from a k
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,8 @@ from typing import Final
 from sprawl.backup.producer_fencing import fence_producers
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
-from sprawl.cloud.tools.restore import Fault, RestoreSummary, restore_states
+from sprawl.cloud.tools.restore import Fault, RestoreSummary, read_metadata, restore_states
+from sprawl.cluster.broker_ids import derived_broker_ids
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
@@ -44,8 +45,12 @@ def restore_directory(
     object and may raise to abort. Raises StartError if the path is unusable; errors from reading
     the bucket propagate.
     """
+    # ``restore_states`` reports a corrupt object.
+    broker_ids = read_metadata(bucket, lambda *_: None).broker_ids or derived_broker_ids(node_id)
     with (
-        restoring(path, bind_port, node_id, bucket.cluster_id, version, clock) as (
+        restoring(
+            path, bind_port, node_id, bucket.cluster_id, version, clock, broker_ids=broker_ids
+        ) as (
             staging,
             identity,
         ),
@@ -64,11 +69,19 @@ def restore_directory(
 
 @contextmanager
 def restoring(
-    path: str, bind_port: int, node_id: str, cluster_id: str, version: str, clock: Clock
+    path: str,
+    bind_port: int,
+    node_id: str,
+    cluster_id: str,
+    version: str,
+    clock: Clock,
+    *,
+    broker_ids: Mapping[str, int],
 ) -> Iterator[tuple[Path, Identity]]:
     """Create a data directory, and yield a folder in which to write its log, and its identity.
 
-    An empty ``node_id`` generates a new id. Raises StartError if ``path`` is not empty.
+    An empty ``node_id`` generates a new id. ``broker_ids`` are those of the original cluster.
+    Raises StartError if ``path`` is not empty.
     """
     is_made = not Path(path).exists()
     directory = new_directory(
@@ -79,6 +92,7 @@ def restoring(
         try:
             # From here on, startup fails until the complete log is in place.
             directory.record_start(last_log_boot=True)
+            directory.record_broker_ids(broker_ids)
             staging.mkdir()
             yield staging, directory.identity
             write_first_epoch(directory.path, clock.now_ns())

@@ -67,6 +67,7 @@ def build_cloud_tier(
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
             is_upgrading=lambda: view.cluster.is_upgrading,
+            broker_ids=lambda: view.cluster.broker_ids,
             can_reclaim=lambda: not view.cluster.members_below(FEATURE_BUCKET_RECLAIM),
             can_flush_metadata=lambda: (
                 has_quorum() and not view.cluster.members_below(FEATURE_METADATA_FLUSH)

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -15,6 +16,7 @@ from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, Plan
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
+from sprawl.cluster.view import ClusterView
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
@@ -141,6 +143,7 @@ class LazyCluster:
                 zone=settings.zone,
                 host_label=settings.host_label or socket.gethostname(),
                 spreads_leaders=settings.spread_leaders,
+                broker_ids=view.initial_broker_ids,
             ),
             sockets,
             PeerTrust(
@@ -159,7 +162,7 @@ class LazyCluster:
                 now_ns=view.now_ns,
                 spawn=self._tasks.start,
                 load=self._current_load,
-                publish_view=view.set_cluster,
+                publish_view=self._publish_view,
                 fail=self._tasks.fail,
                 restart=self._tasks.request_restart,
             ),
@@ -179,6 +182,14 @@ class LazyCluster:
             backups = self._storage.backups
             backups.relay = self._cluster.backup_rpc(backups.leader.handle)
         return self._cluster
+
+    def _publish_view(self, cluster: ClusterView) -> None:
+        self._view.set_cluster(cluster)
+        node_id, stored = self._view.node_id, self._directory.identity.broker_ids
+        if node_id in cluster.node_ids and stored.get(node_id) != cluster.broker_id(node_id):
+            # Raft has the id too, so a full disk need not stop the node. The next view retries.
+            with suppress(StartError):
+                self._directory.record_broker_ids({node_id: cluster.broker_id(node_id)})
 
     def _report_rates(self, rates: Rates) -> None:
         if self._cluster is not None:
@@ -265,6 +276,10 @@ class LazyCluster:
                 {self._view.node_id: self._current_load()}, frozenset({self._view.node_id})
             )
         return self._cluster.reports()
+
+    def caught_up_followers(self) -> Mapping[str, int]:
+        """Return the native peer number of each follower that keeps up with this node."""
+        return {} if self._cluster is None else self._cluster.caught_up_followers()
 
     def follower_lags(self) -> Mapping[str, int]:
         """Return the number of this node's log entries that each connected follower lacks."""

@@ -6,7 +6,6 @@ from uuid import uuid4
 import confluent_kafka
 import pytest
 
-from sprawl.kafka.brokers import broker_id
 from sprawl.kafka.codec import PADDING, encode_response
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import _padding_bytes
@@ -75,10 +74,3 @@ def test_authorized_operations_are_listed_on_request(wire, topic):
 def test_only_broker_endpoints_are_described(wire):
     codes = [wire.call(60, 1, {"endpoint_type": kind}).error_code.name for kind in (1, 2, 3)]
     assert codes == ["none", "mismatched_endpoint_type", "unsupported_endpoint_type"]
-
-
-def test_a_numeric_node_id_is_the_broker_id():
-    assert [broker_id(name) for name in ("0", "1", "999999999")] == [0, 1, 999_999_999]
-    others = {broker_id(name) for name in ("01", "-1", "1000000000", "1-1", "node-1")}
-    assert len(others) == 5
-    assert all(1 < one < 1_000_000_000 for one in others)

@@ -51,6 +51,7 @@ def test_new_directory_gets_a_persistent_identity(tmp_path: Path) -> None:
         assert identity(path) == {
             "check": ANY,
             "cluster_id": ANY,
+            "broker_ids": {},
             "told_starts": [number],
             "format": 2,
             "node_id": "made-7946",

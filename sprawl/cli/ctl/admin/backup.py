@@ -101,6 +101,7 @@ def restore(
     from sprawl.backup.archive import read_manifest
     from sprawl.backup.restore import restore_log
     from sprawl.cli.ctl.admin.bucket_commands import Source
+    from sprawl.cluster.broker_ids import derived_broker_ids
     from sprawl.node.data.restore import restoring
     from sprawl.upgrade.lmdb_log.importer import import_log
 
@@ -115,7 +116,11 @@ def restore(
                 )
             bucket, _ = Source(from_=None, cluster_id="", **store).locate()
         cluster_id, clock = secrets.token_hex(16), SystemClock()
-        with restoring(str(target), bind_port, node_id, cluster_id, __version__, clock) as restored:
+        origin = manifest.origin
+        broker_ids = origin.broker_ids or derived_broker_ids(origin.node_id, node_id)
+        with restoring(
+            str(target), bind_port, node_id, cluster_id, __version__, clock, broker_ids=broker_ids
+        ) as restored:
             staging, identity = restored
             restore_log(
                 directory,

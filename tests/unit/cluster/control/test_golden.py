@@ -45,6 +45,11 @@ def test_members_without_labels_still_decode() -> None:
     assert tuple(request.command for request in requests) == COMMANDS[:3]
 
 
+def test_create_cluster_without_broker_ids_still_decodes() -> None:
+    request = decode_request(bytes.fromhex(GOLDEN["create_cluster_without_broker_ids"]))
+    assert request.command == COMMANDS[0]
+
+
 def test_frames_are_fixed() -> None:
     assert [encode_frame(frame).hex() for frame in FRAMES] == GOLDEN["frames"]
     assert [decode_frame(bytes.fromhex(data)) for data in GOLDEN["frames"]] == list(FRAMES)
