@@ -2994,8 +2994,17 @@ class KafkaFetch:
     def handles(self) -> list[int]:
         """The partitions to watch."""
 
+    @property
+    def rack(self) -> str:
+        """The consumer's ``client.rack``, which is empty if it has none."""
+
+    def select_replicas(
+        self, connection: KafkaConnection, candidates: Sequence[tuple[int, int]], now_ns: int
+    ) -> None:
+        """Redirect partitions to in-sync followers, given as (peer number, broker id)."""
+
     def is_ready(self) -> bool:
-        """Return True if there is enough data, a gap or an error to respond with."""
+        """Return True if there is enough data, a gap, a redirect or an error to respond with."""
 
     def is_past_end(self) -> bool:
         """Return True if an offset is beyond the local log."""

@@ -137,6 +137,29 @@ impl KafkaFetch {
         Vec::new()
     }
 
+    #[getter]
+    fn rack(&self) -> &str {
+        &self.inner.rack
+    }
+
+    fn select_replicas(
+        &mut self,
+        connection: &mut KafkaConnection,
+        candidates: Vec<(u16, i32)>,
+        now_ns: i64,
+    ) {
+        let candidates: Vec<_> = candidates
+            .into_iter()
+            .map(|(peer, broker_id)| kafka::ReplicaCandidate { peer, broker_id })
+            .collect();
+        connection.inner.select_replicas(
+            &mut self.engine.get().lock().edge,
+            &mut self.inner,
+            &candidates,
+            now_ns,
+        );
+    }
+
     fn is_ready(&self) -> bool {
         self.inner.is_ready(&mut self.engine.get().lock().edge)
     }

@@ -18,6 +18,7 @@ from sprawl.kafka.connection import Connection
 from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.handlers import build_apis
 from sprawl.kafka.reads.read_ahead import ReadAhead
+from sprawl.kafka.reads.replica_selector import ReplicaSelector
 from sprawl.limits import LISTEN_BACKLOG_MAX, SOCKET_READ_BYTES
 from sprawl.settings.kafka_listeners import KafkaListener
 
@@ -60,11 +61,13 @@ class KafkaServer:
         if self._services.sessions is not None and not listener.uses_sasl:
             # A token must neither replace a client certificate, nor be accepted without a check.
             apis = [api for api in apis if api.key not in _SASL_API_KEYS]
+        brokers = Brokers(node, listener)
         factory = partial(
             Connection,
             services,
-            Dispatcher(apis, node, Brokers(node, listener)),
+            Dispatcher(apis, node, brokers),
             self._pages,
+            ReplicaSelector(node, brokers, self._spawn),
             self._read_buffer,
             self._connections,
             self._log_close,

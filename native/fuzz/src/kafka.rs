@@ -1,7 +1,7 @@
 //! Fuzzes a Kafka connection: no panics, exact buffer accounting, and complete response frames that
 //! do not depend on how the input is split.
 use sprawl_core::access::Grant;
-use sprawl_core::edge::kafka::{Connection, Step};
+use sprawl_core::edge::kafka::{Connection, ReplicaCandidate, Step};
 use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::Edge;
 use sprawl_core::log::Config;
@@ -51,6 +51,8 @@ fn serve(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
                 Step::Verify(request) => assert!(!request.partitions.is_empty()),
                 Step::Request(request) => assert!(request.len() <= 1 << 20),
                 Step::Fetch(mut fetch) => {
+                    let candidates = [ReplicaCandidate { peer: 0, broker_id: 1 }];
+                    connection.select_replicas(&mut edge, &mut fetch, &candidates, now_ns);
                     assert!(fetch.is_ready(&mut edge) || fetch.wait_ms > 0);
                     assert!(fetch.wants(&mut edge).is_empty());
                     out.extend_from_slice(&connection.respond(&mut edge, &mut fetch, now_ns).into_rest(0));

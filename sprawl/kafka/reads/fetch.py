@@ -8,6 +8,7 @@ from typing import Final
 from sprawl._native import KafkaConnection, KafkaFetch, KafkaFetchResponse
 from sprawl.edge.services import Services
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
+from sprawl.kafka.reads.replica_selector import ReplicaSelector
 
 # Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
 # a slow check keeps it from being repeated for every publish.
@@ -17,9 +18,15 @@ _PAUSE_S_MAX: Final = 0.1
 
 
 async def complete_fetch(
-    services: Services, pages: ReadAhead, connection: KafkaConnection, fetch: KafkaFetch
+    services: Services,
+    pages: ReadAhead,
+    replicas: ReplicaSelector,
+    connection: KafkaConnection,
+    fetch: KafkaFetch,
 ) -> KafkaFetchResponse:
     """Return the response once it has enough data or its wait has expired."""
+    if (rack := fetch.rack) and (candidates := replicas.candidates(rack)):
+        fetch.select_replicas(connection, candidates, time.monotonic_ns())
     if not fetch.is_ready():
         await _wait(services, fetch)
     if fetch.is_past_end():

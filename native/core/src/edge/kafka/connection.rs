@@ -4,6 +4,7 @@
 //! commit. Any other request starts only after all earlier responses have been released.
 
 use super::fetch::{Consumer, Fetch};
+use super::fetch_replica::ReplicaCandidate;
 use super::fetch_response::FetchResponse;
 use super::produce::{self, Caller, Producer, Wait};
 use super::verification::VerificationRequest;
@@ -214,6 +215,18 @@ impl Connection {
             edge.publish_latency.complete(response.publishes, now_ns);
             out.extend_from_slice(&response.bytes);
         }
+    }
+
+    /// Makes the response to a Fetch name one of `candidates` as the preferred read replica of each
+    /// partition that it follows in sync.
+    pub fn select_replicas(
+        &mut self,
+        edge: &mut Edge,
+        fetch: &mut Fetch,
+        candidates: &[ReplicaCandidate],
+        now_ns: i64,
+    ) {
+        fetch.select_replicas(edge, &mut self.consumer, candidates, now_ns);
     }
 
     /// Encodes the response to a Fetch that [`Connection::receive`] returned. Afterwards,

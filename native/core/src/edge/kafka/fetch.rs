@@ -1,16 +1,17 @@
 //! Fetch, versions 4 to 18.
 //!
 //! The driver waits until [`Fetch::is_ready`] or the timeout, loads the pages that
-//! [`Fetch::wants`] lists, and has the connection respond. Each step checks leadership again.
+//! [`Fetch::wants`] lists, and has the connection respond. Each step checks this node's role again.
 
 use super::epochs::Epochs;
 use super::error::ErrorCode;
 use super::fetch_positions::{Positions, Priority};
 use super::fetch_records::{write_records, RecordsRequest, Written, SLICE_BYTES};
+use super::fetch_replica::{commit_lag, select_replica, ReplicaCandidate, ReplicaRole};
 use super::fetch_response::FetchResponse;
 use super::fetch_session::{ReportedOffsets, Requested, Selection, Session, FINAL_EPOCH};
 use super::gap_marker::write_gap_marker;
-use super::partition::{batch_reader, led_partition, require_leader, resolve_name};
+use super::partition::{batch_reader, resolve_name};
 use super::produce::Caller;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
 use crate::access::Denial;
@@ -25,6 +26,8 @@ use std::sync::Arc;
 const PAGES_MAX: usize = 4;
 /// The first version that gets gap markers. kafka-go, which stops at version 10, would deliver them.
 const GAP_MARKER_VERSION: i16 = 11;
+/// The first version that has the consumer's rack and the preferred read replica.
+const RACK_VERSION: i16 = 11;
 /// The bytes that a transaction marker counts towards a request's minimum size, as in Kafka.
 const MARKER_BYTES: usize = 78;
 
@@ -45,7 +48,13 @@ impl Consumer {
     }
 
     /// Checks the caller's right and the client's leader epochs, and looks up the partitions.
-    fn resolve(&mut self, edge: &mut Edge, caller: &mut Caller, topic: Topic<Requested>) -> Topic<Partition> {
+    fn resolve(
+        &mut self,
+        edge: &mut Edge,
+        caller: &mut Caller,
+        topic: Topic<Requested>,
+        has_rack: bool,
+    ) -> Topic<Partition> {
         let (mut topic, requested) = topic;
         resolve_name(&edge.log, &mut topic);
         let access = if topic.is_unresolved() {
@@ -58,8 +67,8 @@ impl Consumer {
         };
         let partitions =
             requested.into_iter().map(|Requested { number, leader_epoch, offset, bytes_max }| {
-                let position = access.and_then(|()| {
-                    let position = led_partition(edge, &topic.name, number)?;
+                let found = access.and_then(|()| ReplicaRole::resolve(edge, &topic.name, number, has_rack));
+                let position = found.and_then(|(_, position)| {
                     Epochs::of(&edge.log, position).check(leader_epoch)?;
                     Ok(ReadPosition {
                         next: self.positions.request(edge, &topic.name, position, offset)?,
@@ -75,6 +84,8 @@ impl Consumer {
                     page: None,
                     priority: Priority::LAST,
                     is_leader_confirmed: false,
+                    role: found.map_or(ReplicaRole::Leader, |(role, _)| role),
+                    preferred_replica: None,
                 }
             });
         let partitions = partitions.collect();
@@ -93,6 +104,9 @@ struct Partition {
     page: Option<Arc<Page>>,
     priority: Priority,
     is_leader_confirmed: bool,
+    role: ReplicaRole,
+    /// The broker that the response names in place of any records.
+    preferred_replica: Option<i32>,
 }
 
 impl Partition {
@@ -101,12 +115,12 @@ impl Partition {
     }
 
     fn is_past_end(&self, edge: &Edge, position: ReadPosition) -> bool {
-        self.offset > edge.log.partition(position.handle).end as i64
+        self.role == ReplicaRole::Leader && self.offset > edge.log.partition(position.handle).end as i64
     }
 
     fn locate(&self, edge: &mut Edge) -> Result<ReadPosition, ErrorCode> {
         let position = self.position?;
-        require_leader(edge, position)?;
+        self.role.check(edge, position)?;
         Epochs::of(&edge.log, position).check(self.leader_epoch)?;
         if self.is_past_end(edge, position) && !self.is_leader_confirmed {
             return Err(ErrorCode::NotLeaderOrFollower);
@@ -114,7 +128,7 @@ impl Partition {
         let range =
             edge.log.resolve(position.handle, Start::Earliest)..=edge.log.partition(position.handle).end;
         let is_in_range = u64::try_from(self.offset).is_ok_and(|offset| range.contains(&offset));
-        is_in_range.then_some(position).ok_or(ErrorCode::OffsetOutOfRange)
+        is_in_range.then_some(position).ok_or(self.role.read_error(ErrorCode::OffsetOutOfRange))
     }
 }
 
@@ -128,6 +142,8 @@ pub struct Fetch {
     isolation: Isolation,
     /// The longest time to wait for data.
     pub wait_ms: usize,
+    /// The consumer's `client.rack`, which is empty if it has none.
+    pub rack: String,
     bytes_min: usize,
     bytes_max: usize,
     topics: Vec<Topic<Partition>>,
@@ -151,12 +167,17 @@ impl Fetch {
         let isolation =
             if fields.take(1)? == [0] { Isolation::ReadUncommitted } else { Isolation::ReadCommitted };
         let selection = parse_selection(fields)?;
+        let rack = if format.version >= RACK_VERSION { fields.string()? } else { &[] };
+        let rack = std::str::from_utf8(rack).unwrap_or_default().to_owned();
         let is_incremental = selection.is_incremental();
         let (session_id, requested) = match consumer.session.apply(edge, selection) {
             Ok((id, topics)) => (Ok(id), topics),
             Err(code) => (Err(code), Vec::new()),
         };
-        let topics = requested.into_iter().map(|topic| consumer.resolve(edge, caller, topic)).collect();
+        let topics = requested
+            .into_iter()
+            .map(|topic| consumer.resolve(edge, caller, topic, !rack.is_empty()))
+            .collect();
         Ok(Self {
             format,
             correlation_id,
@@ -164,6 +185,7 @@ impl Fetch {
             is_incremental,
             isolation,
             wait_ms,
+            rack,
             bytes_min,
             bytes_max,
             topics,
@@ -187,6 +209,44 @@ impl Fetch {
         self.topics.sort_by_key(|(_, partitions)| partitions.first().map(|first| first.priority));
     }
 
+    pub(super) fn select_replicas(
+        &mut self,
+        edge: &mut Edge,
+        consumer: &mut Consumer,
+        candidates: &[ReplicaCandidate],
+        now_ns: i64,
+    ) {
+        for (topic, partitions) in &mut self.topics {
+            for partition in partitions {
+                let Ok(position) = partition.locate(edge) else { continue };
+                let has_backlog = partition.has_backlog(edge, position, self.isolation);
+                partition.preferred_replica = select_replica(edge, position, candidates)
+                    .filter(|_| consumer.positions.try_redirect(&topic.name, position, has_backlog, now_ns));
+            }
+        }
+    }
+
+    /// Fails the partitions for which this follower lacks committed entries, if it has nothing else
+    /// to send. The consumer then returns to the leader.
+    fn reject_stalled_partitions(&mut self, edge: &mut Edge) {
+        let isolation = self.isolation;
+        let is_stalled = |edge: &Edge, partition: &Partition| {
+            partition.role == ReplicaRole::Follower
+                && partition.position.is_ok_and(|at| {
+                    partition.role.check(edge, at).is_ok()
+                        && commit_lag(edge, at) != Some(0)
+                        && !partition.has_backlog(edge, at, isolation)
+                })
+        };
+        if self.partitions().any(|one| is_stalled(edge, one)) && !self.has_result(edge) {
+            for partition in self.topics.iter_mut().flat_map(|(_, all)| all) {
+                if is_stalled(edge, partition) {
+                    partition.position = Err(ErrorCode::NotLeaderOrFollower);
+                }
+            }
+        }
+    }
+
     fn partitions(&self) -> impl Iterator<Item = &Partition> {
         self.topics.iter().flat_map(|(_, all)| all)
     }
@@ -196,11 +256,18 @@ impl Fetch {
         self.partitions().filter_map(|one| one.locate(edge).ok()).map(|position| position.handle).collect()
     }
 
-    /// Returns true if there is enough data, a gap or an error to respond with.
+    /// Returns true if the response should not wait any longer.
     pub fn is_ready(&self, edge: &mut Edge) -> bool {
+        self.has_result(edge) || self.bytes_min == 0 || self.wait_ms == 0 || self.topics.is_empty()
+    }
+
+    /// Returns true if there is enough data, a gap, a preferred replica or an error to respond with.
+    fn has_result(&self, edge: &mut Edge) -> bool {
         let mut bytes = 0;
         for partition in self.partitions() {
-            let Ok(position) = partition.locate(edge) else { return true };
+            let (Ok(position), None) = (partition.locate(edge), partition.preferred_replica) else {
+                return true;
+            };
             let (log, local) = (&edge.log, edge.log.partition(position.handle));
             // A hole is a gap or is in a lower tier, unless it is a marker.
             let hole_bytes = |from: u64, to: u64| match to.saturating_sub(from) {
@@ -217,11 +284,11 @@ impl Fetch {
                 next = batch.end();
             }
             bytes += hole_bytes(next, self.isolation.end(local));
-            if bytes >= self.bytes_min {
+            if bytes >= self.bytes_min.max(1) {
                 return true;
             }
         }
-        self.bytes_min == 0 || self.wait_ms == 0 || self.topics.is_empty()
+        false
     }
 
     /// Returns true if an offset is beyond the local log. A newer leader may have assigned it, so
@@ -241,6 +308,9 @@ impl Fetch {
     pub fn wants(&self, edge: &mut Edge) -> Vec<(usize, Want)> {
         let wants = self.partitions().enumerate().filter_map(|(index, partition)| {
             let position = partition.locate(edge).ok()?;
+            if partition.preferred_replica.is_some() || edge.log.is_remote(position.handle) {
+                return None;
+            }
             Some((index, batch_reader(position, self.isolation).want(&edge.log)?))
         });
         wants.take(PAGES_MAX).collect()
@@ -257,6 +327,9 @@ impl Fetch {
     }
 
     pub(super) fn respond(&mut self, edge: &mut Edge, consumer: &mut Consumer, now_ns: i64) -> FetchResponse {
+        if !self.rack.is_empty() {
+            self.reject_stalled_partitions(edge);
+        }
         let (format, session_id) = (self.format, self.session_id.unwrap_or(0));
         let bytes_max =
             if edge.unsent.is_used_up() { self.bytes_max.min(SLICE_BYTES) } else { self.bytes_max };
@@ -290,7 +363,8 @@ impl Fetch {
                 let (start, record_bytes) = (out.encoded.len(), writer.record_bytes);
                 let offsets = writer.write(edge, topic, partition, &mut out);
                 let has_changed = cached.as_mut().is_none_or(|it| it.report(partition.number, offsets));
-                if has_changed || !self.is_incremental || writer.record_bytes > record_bytes {
+                let has_result = writer.record_bytes > record_bytes || partition.preferred_replica.is_some();
+                if has_changed || !self.is_incremental || has_result {
                     count += 1;
                 } else {
                     // The partition has no batches, so none of its bytes are shared.
@@ -361,8 +435,8 @@ impl PartitionWriter<'_> {
         // The error code, high watermark, last stable offset and log start offset.
         out.resize(status + if format.version >= 5 { 26 } else { 18 }, 0);
         out.put_length(format, 0); // aborted transactions
-        if format.version >= 11 {
-            out.put_i32(-1); // preferred read replica
+        if format.version >= RACK_VERSION {
+            out.put_i32(partition.preferred_replica.unwrap_or(-1));
         }
         let records = out.reserve_length();
         let (start, before) = (response.size(), partition.position.ok().map(|position| position.next));
@@ -412,6 +486,9 @@ impl PartitionWriter<'_> {
         position: ReadPosition,
         out: &mut FetchResponse,
     ) -> Result<ReadPosition, ErrorCode> {
+        if partition.preferred_replica.is_some() {
+            return Ok(position);
+        }
         let local = edge.log.partition(position.handle);
         let (start, readable_end) = (out.size(), self.isolation.end(local));
         let mut next = position.next;
@@ -427,7 +504,8 @@ impl PartitionWriter<'_> {
                 is_first: self.record_bytes == 0,
                 now_ns: self.now_ns,
             };
-            let Written { end, next: after } = write_records(edge, request, out)?;
+            let Written { end, next: after } =
+                write_records(edge, request, out).map_err(|code| partition.role.read_error(code))?;
             (partition.offset, next) = (end.map_or(partition.offset, |end| end as i64), after);
         }
         if next as i64 > partition.offset {

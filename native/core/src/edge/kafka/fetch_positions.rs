@@ -1,7 +1,8 @@
 //! Where one connection last fetched each partition.
 //!
 //! This serves clients that do not validate their position with leader epochs, and clients that
-//! cannot be advanced past a gap. It also decides which partitions a response serves first.
+//! cannot be advanced past a gap. It also decides which partitions a response serves first, and how
+//! often the consumer is redirected to a follower.
 
 use super::error::ErrorCode;
 use crate::edge::read::reader_partition::ReadPosition;
@@ -12,7 +13,16 @@ use hashbrown::HashMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// An estimate of the memory that one position uses.
-const POSITION_BYTES: u64 = 96;
+const POSITION_BYTES: u64 = 128;
+/// The shortest time between two redirects of a partition.
+const REDIRECT_INTERVAL_NS: i64 = 30_000_000_000;
+
+/// When, and at which offset, the consumer was last sent to a follower.
+#[derive(Clone, Copy)]
+struct Redirect {
+    time_ns: i64,
+    offset: i64,
+}
 
 struct Position {
     topic_id: u64,
@@ -21,6 +31,7 @@ struct Position {
     gap_end: u64,
     /// The connection's count of served partitions when this one was last served, or 0.
     served: u64,
+    redirect: Option<Redirect>,
 }
 
 /// The order in which partitions are served: when each was last served, and a tie-breaker.
@@ -53,7 +64,13 @@ impl Positions {
         offset: i64,
     ) -> Result<u64, ErrorCode> {
         let key = (name_hash(name.as_bytes()), at.number);
-        let new = Position { topic_id: at.topic_id, offset, gap_end: offset.max(0) as u64, served: 0 };
+        let new = Position {
+            topic_id: at.topic_id,
+            offset,
+            gap_end: offset.max(0) as u64,
+            served: 0,
+            redirect: None,
+        };
         let start = new.gap_end;
         let Some(known) = self.known.get_mut(&key) else {
             if self.known.len() >= KAFKA_REQUEST_ITEMS_MAX {
@@ -68,7 +85,8 @@ impl Positions {
         if (known.topic_id, known.offset) == (at.topic_id, offset) {
             return Ok(known.gap_end);
         }
-        let old = std::mem::replace(known, Position { served: known.served, ..new });
+        let old =
+            std::mem::replace(known, Position { served: known.served, redirect: known.redirect, ..new });
         if old.topic_id != at.topic_id && offset >= old.offset.max(1) {
             let old_partition = edge.log.topics().find_partition(old.topic_id, at.number);
             if old_partition.is_none_or(|handle| start <= edge.log.partition(handle).end) {
@@ -81,8 +99,21 @@ impl Positions {
     /// Records a gap from `offset` to `gap_end`. Returns false if the partition is not tracked.
     pub fn record_gap(&mut self, name: &str, at: ReadPosition, offset: i64, gap_end: u64) -> bool {
         let Some(known) = self.known.get_mut(&(name_hash(name.as_bytes()), at.number)) else { return false };
-        *known = Position { topic_id: at.topic_id, offset, gap_end, served: known.served };
+        *known = Position { topic_id: at.topic_id, offset, gap_end, ..*known };
         true
+    }
+
+    /// Records a redirect to a follower. Returns false if the leader must serve the partition instead.
+    ///
+    /// A consumer that returns soon, or without progress, could not read from the follower. Redirecting
+    /// it every time would stall it.
+    pub fn try_redirect(&mut self, name: &str, at: ReadPosition, has_backlog: bool, now_ns: i64) -> bool {
+        let Some(known) = self.known.get_mut(&(name_hash(name.as_bytes()), at.number)) else { return false };
+        if known.redirect.is_some_and(|last| now_ns - last.time_ns < REDIRECT_INTERVAL_NS) {
+            return false;
+        }
+        let last = known.redirect.replace(Redirect { time_ns: now_ns, offset: known.offset });
+        !(has_backlog && last.is_some_and(|last| last.offset == known.offset))
     }
 
     /// Moves a partition behind all others.

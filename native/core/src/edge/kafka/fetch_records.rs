@@ -121,6 +121,9 @@ impl RecordsWriter<'_> {
         if !Reader::is_evicted(log, &position) {
             let memory = &log.storage.memory;
             let (partition, isolation) = (log.partition(position.handle), self.request.isolation);
+            if position.next < partition.memory_start() && log.is_remote(position.handle) {
+                return ControlFlow::Break(Stop::NeedsReader);
+            }
             // The offsets without a batch are markers or have expired.
             for batch in log.partitions().batches_up_to_end(position.handle, position.next, isolation, memory)
             {
@@ -181,6 +184,10 @@ impl RecordsWriter<'_> {
     fn write_from_reader(&mut self, edge: &mut Edge) -> Result<bool, ErrorCode> {
         let RecordsRequest { position, isolation, page, bytes_max, now_ns, .. } = self.request;
         let Edge { log, clock, scratch, .. } = edge;
+        if log.is_remote(position.handle) {
+            // This follower has learned that it lags, so the reader would use the leader's pages.
+            return self.end.map(|_| false).ok_or(ErrorCode::NotLeaderOrFollower);
+        }
         let mut reader = batch_reader(ReadPosition { next: self.next, ..position }, isolation);
         reader.skipped_by_client = self.skipped_by_client.clone();
         if let Some(page) = page {

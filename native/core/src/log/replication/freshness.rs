@@ -1,7 +1,7 @@
 //! Whether the local replica of a slot shows readers everything that is committed.
 
 use super::leadership::SlotLeader;
-use super::replicas::{Stream, Uncommitted, Undo};
+use super::replicas::{Role, Stream, Uncommitted, Undo};
 use super::Replication;
 use crate::limits::SLOTS_COUNT;
 use crate::log::partitions::Partitions;
@@ -31,6 +31,23 @@ impl Replication {
     #[must_use]
     pub fn is_current(&self, slot: u16) -> bool {
         self.stream_of(slot).is_none_or(|stream| stream.is_in_sync() && stream.has_committed_state())
+    }
+
+    /// Returns how far this follower's high watermark is behind the last one that its leader
+    /// reported. Returns `None` unless it is connected to the leader and has caught up.
+    pub(crate) fn commit_lag(&self, slot: u16) -> Option<u64> {
+        let stream = self.stream_of(slot).filter(|stream| stream.has_committed_state())?;
+        let Role::Following(following) = &stream.role else { return None };
+        Some(following.leader_high_watermark.saturating_sub(stream.committed))
+    }
+
+    /// Returns how many entries of a led slot `peer` has not synced. Returns `None` unless it is an
+    /// assigned replica that streams from this node's memory.
+    pub(crate) fn replica_lag(&self, slot: u16, peer: u16) -> Option<u64> {
+        let stream = self.stream_of(slot)?;
+        let Role::Leading(followers) = &stream.role else { return None };
+        let is_assigned = followers.iter().any(|follower| follower.peer == peer && follower.counts);
+        stream.lag_of(peer, self.ends.next(slot)).filter(|_| is_assigned)
     }
 
     /// Returns whether a topic's configuration is current. A replica of the record's slot also
