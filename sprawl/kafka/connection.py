@@ -17,6 +17,7 @@ from sprawl.kafka.errors import ProtocolError
 from sprawl.kafka.login import Login
 from sprawl.kafka.reads.fetch import complete_fetch
 from sprawl.kafka.reads.read_ahead import ReadAhead
+from sprawl.kafka.reads.replica_selector import ReplicaSelector
 from sprawl.kafka.transactions.producer_api import verify_produce
 from sprawl.native_types import ProduceVerification
 from sprawl.security.logins import Credential
@@ -42,6 +43,7 @@ class Connection(asyncio.BufferedProtocol):
         services: Services,
         dispatcher: Dispatcher,
         pages: ReadAhead,
+        replicas: ReplicaSelector,
         shared_buffer: bytearray,
         registry: set["Connection"],
         log_close: Callable[[str, str], None],
@@ -50,6 +52,7 @@ class Connection(asyncio.BufferedProtocol):
         self._services: Final = services
         self._dispatcher: Final = dispatcher
         self._pages: Final = pages
+        self._replicas: Final = replicas
         self._shared_buffer: Final = shared_buffer
         # The descriptor for direct writes, or None with TLS.
         self._direct_write_fd: int | None = None
@@ -217,7 +220,7 @@ class Connection(asyncio.BufferedProtocol):
         match step:
             case KafkaFetch():
                 self._start_request_task(
-                    complete_fetch(self._services, self._pages, self._native, step)
+                    complete_fetch(self._services, self._pages, self._replicas, self._native, step)
                 )
             case bytes():
                 self._start_request_task(self._dispatcher.respond(step, self._login))
