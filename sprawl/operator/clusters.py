@@ -83,7 +83,18 @@ async def _apply_resources(kube: Kube, cluster: Cluster, size: int | None = None
         *manifests.services(cluster),
     ):
         await kube.apply(manifest)
+    await _apply_listener_services(kube, cluster, size)
     return await kube.apply(manifests.stateful_set(cluster, size, template, live))
+
+
+async def _apply_listener_services(kube: Kube, cluster: Cluster, size: int) -> None:
+    """Apply the services of the Kafka listeners, and delete those of removed listeners and pods."""
+    wanted = {one["metadata"]["name"]: one for one in manifests.listener_services(cluster, size)}
+    for live in await kube.select("Service", cluster.selector | manifests.LISTENER_SERVICE_LABELS):
+        if live["metadata"]["name"] not in wanted and not is_deleted(live):
+            await kube.delete("Service", live["metadata"]["name"])
+    for service in wanted.values():
+        await kube.apply(service)
 
 
 async def _retain_volumes(kube: Kube, cluster: Cluster, stateful_set: Json) -> None:

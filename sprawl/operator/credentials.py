@@ -18,6 +18,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from sprawl.operator.kafka_listeners import listeners
 from sprawl.operator.model import MANAGER, Cluster, ReconcileError
 from sprawl.pem import PemError, parse_pem, read_pem
 from sprawl.security.authority import KeyPair, create_authority, issue, renew_authority
@@ -174,6 +175,7 @@ def _certificate(
         cluster.name,
         "localhost",
         *tls.get("dnsNames", []),
+        *(name for listener in listeners(cluster) for name in listener.dns_names),
     ]
     with suppress(KeyError, ValueError, TypeError, InvalidSignature):
         pair = KeyPair.from_pem(data["tls.crt"], data["tls.key"])

@@ -4,10 +4,13 @@ import base64
 from collections.abc import Mapping
 from typing import Final
 
+from sprawl.operator.kafka_listeners import Listener, listeners
 from sprawl.operator.model import GROUP, VERSION, Cluster, Json
 from sprawl.operator.pod_template import client_ports
 
+LISTENER_SERVICE_LABELS: Final = {"app.kubernetes.io/component": "kafka-listener"}
 _SEEDS_COUNT_MAX: Final = 3
+_HOSTNAME_ANNOTATION: Final = "external-dns.alpha.kubernetes.io/hostname"
 
 
 def secret(cluster: Cluster, name: str, data: Mapping[str, str]) -> Json:
@@ -40,6 +43,36 @@ def services(cluster: Cluster) -> list[Json]:
         client["metadata"]["annotations"] = options["annotations"]
     headless = common | {"clusterIP": "None", "publishNotReadyAddresses": True}
     return [client, _owned_manifest(cluster, "v1", "Service", cluster.peer_service, spec=headless)]
+
+
+def listener_services(cluster: Cluster, size: int) -> list[Json]:
+    """Return a bootstrap service for each named Kafka listener, and one per pod if it is external."""
+    pods = [cluster.pod_name(ordinal) for ordinal in range(size)]
+    return [
+        _listener_service(cluster, listener, pod)
+        for listener in listeners(cluster)
+        for pod in (None, *(pods if listener.external else ()))
+    ]
+
+
+def _listener_service(cluster: Cluster, listener: Listener, pod: str | None) -> Json:
+    host, external = pod or cluster.name, listener.external
+    port = external.get("advertisedPort", listener.spec["port"])
+    spec = {
+        "type": external.get("type", "ClusterIP"),
+        "selector": cluster.selector | listener.pod_labels,
+        "ports": [{"name": "kafka", "port": port, "targetPort": listener.port_name}],
+    }
+    if pod:
+        spec["selector"] |= {"statefulset.kubernetes.io/pod-name": pod}
+        # A node can lead partitions while it is not ready.
+        spec["publishNotReadyAddresses"] = True
+    service = _owned_manifest(cluster, "v1", "Service", f"{host}-{listener.name}", spec=spec)
+    service["metadata"]["labels"] |= LISTENER_SERVICE_LABELS
+    if external:
+        hostname = {_HOSTNAME_ANNOTATION: f"{host}.{external['domain']}"}
+        service["metadata"]["annotations"] = external.get("annotations", {}) | hostname
+    return service
 
 
 def disruption_budget(cluster: Cluster, max_unavailable: int) -> Json:

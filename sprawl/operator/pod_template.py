@@ -4,6 +4,7 @@ from typing import Final
 
 from sprawl.operator.cloud import TOKEN_MOUNT, TOKEN_VOLUME, cloud_variables, needs_token
 from sprawl.operator.credentials import CA_BUNDLE, CLOUD_KEYS
+from sprawl.operator.kafka_listeners import listener_variables, listeners
 from sprawl.operator.model import (
     GROUP,
     RESTART_ANNOTATION,
@@ -53,9 +54,12 @@ def pod_template(cluster: Cluster, cloud_digest: str) -> Json:
     }
     annotations = {"path": "annotations", "fieldRef": {"fieldPath": "metadata.annotations"}}
     sidecars = [] if cluster.has_authentication else [_admin_proxy(cluster)]
+    labels = pod.get("labels", {}) | cluster.labels
+    for listener in listeners(cluster):
+        labels |= listener.pod_labels
     return {
         "metadata": {
-            "labels": pod.get("labels", {}) | cluster.labels,
+            "labels": labels,
             "annotations": _annotations(pod, cloud_digest),
         },
         "spec": {
@@ -139,6 +143,7 @@ def _container(cluster: Cluster, name: str) -> Json:
 def _node_container(cluster: Cluster) -> Json:
     ports = cluster.spec["ports"]
     tcp = client_ports(cluster) | {"health": ports["health"], "peer": ports["peer"]}
+    tcp |= {listener.port_name: listener.spec["port"] for listener in listeners(cluster)}
     scheme = "HTTPS" if cluster.has_tls else "HTTP"
     alive = {"httpGet": {"path": "/status", "port": "http", "scheme": scheme}, "timeoutSeconds": 5}
     return _container(cluster, "sprawl") | {
@@ -216,7 +221,7 @@ def _environment_variables(cluster: Cluster) -> list[Json]:
         values["SPRAWL_KAFKA_ADVERTISE_ADDR"] = f"$(POD).{cluster.peer_domain}"
     if "caSecretName" in spec:
         values["SSL_CERT_FILE"] = f"{_SECRETS_PATH}/{CA_BUNDLE}"
-    values |= cloud_variables(cluster)
+    values |= listener_variables(cluster) | cloud_variables(cluster)
     if keys_secret := spec.get("cloud", {}).get("secretName"):
         for variable, key in CLOUD_KEYS.items():
             sources[variable] = {"secretKeyRef": {"name": keys_secret, "key": key}}

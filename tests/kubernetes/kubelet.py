@@ -20,6 +20,7 @@ from pathlib import Path
 import httpx
 
 from sprawl.operator.status import timestamp
+from tests.support.programs.child_process import ROOT
 
 IMAGE = "sprawl:test"
 """The only image that can be pulled."""
@@ -226,6 +227,7 @@ class _Pod:
         # There is no network namespace, so the default of 0.0.0.0 would leave loopback.
         environment = {
             "PATH": os.defpath,
+            "PYTHONPATH": str(ROOT),
             "HOME": str(self._directory),
             "SPRAWL_HTTP_ADDR": self.address,
         }

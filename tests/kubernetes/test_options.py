@@ -13,6 +13,8 @@ from sprawl.security.rules import TOKEN_PREFIX, hash_token
 from tests.kubernetes.control_plane import wait_for
 from tests.kubernetes.resources import CORE
 from tests.support.cloud import servers
+from tests.support.kafka.wire import Wire
+from tests.support.ports import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("kubernetes"), pytest.mark.timeout(900)]
 
@@ -84,6 +86,50 @@ def test_kafka_message_reaches_the_cloud_tier(plane, create_cluster, tmp_path):
         cluster.call("POST", "/store/tiers", json={"topic": "orders", "tier": "cloud"})
         wait_for(lambda: list(tmp_path.glob("data/messages/**/*.parquet")))
         assert cluster.read("orders") == ["hello"]
+
+
+def test_kafka_listeners_serve_clients_inside_and_outside(create_cluster):
+    def services():
+        return {one["metadata"]["name"]: one["spec"] for one in cluster.owned("services")}
+
+    inside, outside = free_ports(2)
+    external = {"domain": "kafka.test", "advertisedPort": 443}
+    listeners = [
+        {"name": "plain", "port": inside, "tls": False, "authentication": False},
+        {"name": "external", "port": outside, "external": external},
+    ]
+    cluster = create_cluster("bus", replicas=1, kafka={"listeners": listeners}).wait()
+    [address], [pod], admin = cluster.ready_addresses(), cluster.owned("pods"), cluster.secret()
+    producer = Producer({"bootstrap.servers": f"{address}:{inside}"})
+    producer.produce("orders", b"hello")
+    assert producer.flush(60) == 0
+    assert cluster.read("orders") == ["hello"]
+
+    with Wire(outside, address) as wire:
+        wire.start_tls(ssl.create_default_context(cadata=admin["ca.crt"]), "bus-0.kafka.test")
+        assert not wire.login(admin["token"]).error_code
+        [broker] = wire.metadata().brokers
+    assert (broker.host, broker.port) == ("bus-0.kafka.test", 443)
+    assert broker.rack == pod["metadata"]["annotations"]["sprawl.io/zone"]
+
+    found = services()
+    assert all(
+        one["selector"].items() <= pod["metadata"]["labels"].items() for one in found.values()
+    )
+    assert {
+        name: (one["type"], *(port["targetPort"] for port in one["ports"]))
+        for name, one in found.items()
+    } == {
+        "bus": ("ClusterIP", "http"),
+        "bus-peers": ("ClusterIP", "http"),
+        "bus-plain": ("ClusterIP", "kafka-plain"),
+        "bus-external": ("LoadBalancer", "kafka-external"),
+        "bus-0-external": ("LoadBalancer", "kafka-external"),
+    }
+    cluster.change(replicas=2)
+    wait_for(lambda: "bus-1-external" in services())
+    cluster.change(kafka={"listeners": listeners[:1]})
+    wait_for(lambda: services().keys() == {"bus", "bus-peers", "bus-plain"})
 
 
 def test_only_owned_resources_are_overwritten(plane, create_cluster):

@@ -9,6 +9,11 @@ from tests.kubernetes.resources import CHART, CORE, ROOT, Resource
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("kubernetes"), pytest.mark.timeout(900)]
 STATIC = {"endpoint": "127.0.0.1:1", "bucket": "data", "secretName": "keys"}
+OFF = {"enabled": False}
+
+
+def listener(**fields):
+    return {"kafka": {"listeners": [{"name": "a", "port": 9094} | fields]}}
 
 
 @pytest.mark.parametrize(
@@ -26,6 +31,12 @@ STATIC = {"endpoint": "127.0.0.1:1", "bucket": "data", "secretName": "keys"}
         ("env[0].name", {"env": [{"name": "SPRAWL_NODE_ID", "value": "a"}]}),
         ("env[0].name", {"env": [{"name": "SPRAWL_PROCESSES", "value": "2"}]}),
         ("ports", {"ports": {"http": 8081}}),
+        ("env[0].name", {"env": [{"name": "SPRAWL_KAFKA_ANONYMOUS_LISTENERS", "value": "a"}]}),
+        ("kafka.listeners", listener(tls=True) | {"tls": OFF}),
+        ("kafka.listeners", listener(authentication=True) | {"authentication": OFF}),
+        ("kafka.listeners", listener(external={"domain": "a.test"}) | {"authentication": OFF}),
+        ("kafka.listeners", listener() | {"ports": {"http": 9094}}),
+        ("kafka.listeners[0].name", listener(name="peers")),
     ],
 )
 def test_invalid_cluster_names_the_field(create_cluster, field, spec):

@@ -69,8 +69,8 @@ def fetch_request(
 
 
 class Wire:
-    def __init__(self, port):
-        self.socket = socket.create_connection(("127.0.0.1", port), 60)
+    def __init__(self, port, host="127.0.0.1"):
+        self.socket = socket.create_connection((host, port), 60)
         self._input = self.socket.makefile("rb")
         self._numbers = count()
 
@@ -80,6 +80,11 @@ class Wire:
     def __exit__(self, *_):
         self._input.close()
         self.socket.close()
+
+    def start_tls(self, context, server_name):
+        self._input.close()
+        self.socket = context.wrap_socket(self.socket, server_hostname=server_name)
+        self._input = self.socket.makefile("rb")
 
     def send(self, key, version, fields):
         """Send a request and return the arguments for ``receive``."""

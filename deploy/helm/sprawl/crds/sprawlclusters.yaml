@@ -41,6 +41,22 @@ spec:
                 - rule: has(self.cloud) || !has(oldSelf.cloud)
                   fieldPath: .cloud
                   message: the cloud tier cannot be disabled
+                - rule: >-
+                    self.tls.enabled || !has(self.kafka.listeners) ||
+                    self.kafka.listeners.all(l, !has(l.tls) || !l.tls)
+                  fieldPath: .kafka.listeners
+                  message: tls needs tls.enabled to be true
+                - rule: >-
+                    self.authentication.enabled || !has(self.kafka.listeners) ||
+                    self.kafka.listeners.all(l, has(l.authentication) ? !l.authentication : !has(l.external))
+                  fieldPath: .kafka.listeners
+                  message: authentication.enabled is false, so set authentication to false to allow anonymous clients
+                - rule: >-
+                    !has(self.kafka.listeners) || self.kafka.listeners.all(l,
+                    self.kafka.listeners.exists_one(other, other.port == l.port) &&
+                    !(l.port in [self.ports.http, self.ports.health, self.ports.admin, self.ports.peer, self.ports.kafka]))
+                  fieldPath: .kafka.listeners
+                  message: each port must differ from the others and from those in ports
               properties:
                 image: { type: string, pattern: '^\S+$' }
                 imagePullPolicy: { type: string, enum: [Always, IfNotPresent, Never], default: IfNotPresent }
@@ -143,6 +159,34 @@ spec:
                   default: {}
                   properties:
                     enabled: { type: boolean, default: false }
+                    listeners:
+                      description: Named listeners. tls and authentication default to those of the cluster.
+                      type: array
+                      maxItems: 8
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name, port]
+                        properties:
+                          name:
+                            type: string
+                            maxLength: 8
+                            pattern: '^[a-z][a-z0-9]*$'
+                            x-kubernetes-validations:
+                              - { rule: "!(self in ['peers', 'ssl'])", message: is reserved }
+                          port: { type: integer, minimum: 1024, maximum: 65535 }
+                          tls: { type: boolean }
+                          authentication: { type: boolean }
+                          external:
+                            description: Gives each pod a service, which it advertises as POD.DOMAIN.
+                            type: object
+                            required: [domain]
+                            properties:
+                              domain: { type: string, maxLength: 190, pattern: '^([-a-z0-9]+\.)*[a-z][-a-z0-9]*$' }
+                              type: { type: string, enum: [LoadBalancer, ClusterIP], default: LoadBalancer }
+                              advertisedPort: { type: integer, minimum: 1, maximum: 65535 }
+                              annotations: { type: object, additionalProperties: { type: string } }
                 autoscaling:
                   description: Lets the operator change replicas according to the load predictor.
                   type: object
@@ -199,7 +243,7 @@ spec:
                           - rule: >-
                               !self.matches('^SPRAWL_(NODE_ID|PROCESSES|HTTP_PORT|DATA_DIR|AUTH_FILE|TLS_(CERT|KEY)|CLUSTER_.*)$') &&
                               !self.matches('^SPRAWL_(BIND|ADVERTISE|HEALTH|KAFKA)_(ADDR|PORT)$') &&
-                              !self.matches('^SPRAWL_STORAGE_(DISK_)?PATH$')
+                              !self.matches('^SPRAWL_(STORAGE_(DISK_)?PATH|KAFKA_.*LISTENER.*)$')
                             message: is managed by the operator
                       value: { type: string }
                       valueFrom: &object { type: object, x-kubernetes-preserve-unknown-fields: true }
