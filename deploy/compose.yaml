@@ -3,9 +3,11 @@
 #   docker compose -f deploy/compose.yaml up --build
 #   curl -d hello http://localhost:18080/v1/topics/my-topic/messages
 #   curl http://localhost:18082/v1/topics/my-topic/messages
+#   kcat -b 127.0.0.1:19092 -C -t my-topic -e
 #
-# HTTP is on ports 18080 to 18082 of this host, on loopback only because clients are not
-# authenticated. `down` keeps the data, `down --volumes` does not.
+# HTTP is on ports 18080 to 18082 of this host and Kafka on 19092 to 19094, on loopback only because
+# clients are not authenticated. Kafka clients in other containers connect to sprawl1:9092.
+# `down` keeps the data, `down --volumes` does not.
 x-node: &node
   image: sprawl
   depends_on:
@@ -21,6 +23,9 @@ x-environment: &environment
   SPRAWL_HTTP_PORT: "8080"
   SPRAWL_BIND_PORT: "7946"
   SPRAWL_RAFT_PORT: "8300"
+  # One Kafka listener for clients on this host, and one for other containers.
+  SPRAWL_KAFKA_PORT: "9192"
+  SPRAWL_KAFKA_LISTENERS: DOCKER://:9092
   # All three, so that a node that lost its volume cannot bootstrap a second cluster.
   SPRAWL_CLUSTER_SEEDS: sprawl1:7946,sprawl2:7946,sprawl3:7946
   SPRAWL_CLUSTER_SECRET_FILE: /secret/cluster
@@ -35,20 +40,44 @@ services:
   sprawl1:
     <<: *node
     build: ..
-    environment: { <<: *environment, SPRAWL_NODE_ID: node1 }
-    ports: ["127.0.0.1:18080:8080", "127.0.0.1:17946:7946", "127.0.0.1:17946:7946/udp"]
+    environment:
+      <<: *environment
+      SPRAWL_NODE_ID: node1
+      SPRAWL_KAFKA_ADVERTISE_ADDR: "127.0.0.1:19092"
+      SPRAWL_KAFKA_ADVERTISED_LISTENERS: DOCKER://sprawl1:9092
+    ports:
+      - "127.0.0.1:18080:8080"
+      - "127.0.0.1:17946:7946"
+      - "127.0.0.1:17946:7946/udp"
+      - "127.0.0.1:19092:9192"
     volumes: ["data1:/data", "secret:/secret:ro"]
 
   sprawl2:
     <<: *node
-    environment: { <<: *environment, SPRAWL_NODE_ID: node2 }
-    ports: ["127.0.0.1:18081:8080", "127.0.0.1:17947:7946", "127.0.0.1:17947:7946/udp"]
+    environment:
+      <<: *environment
+      SPRAWL_NODE_ID: node2
+      SPRAWL_KAFKA_ADVERTISE_ADDR: "127.0.0.1:19093"
+      SPRAWL_KAFKA_ADVERTISED_LISTENERS: DOCKER://sprawl2:9092
+    ports:
+      - "127.0.0.1:18081:8080"
+      - "127.0.0.1:17947:7946"
+      - "127.0.0.1:17947:7946/udp"
+      - "127.0.0.1:19093:9192"
     volumes: ["data2:/data", "secret:/secret:ro"]
 
   sprawl3:
     <<: *node
-    environment: { <<: *environment, SPRAWL_NODE_ID: node3 }
-    ports: ["127.0.0.1:18082:8080", "127.0.0.1:17948:7946", "127.0.0.1:17948:7946/udp"]
+    environment:
+      <<: *environment
+      SPRAWL_NODE_ID: node3
+      SPRAWL_KAFKA_ADVERTISE_ADDR: "127.0.0.1:19094"
+      SPRAWL_KAFKA_ADVERTISED_LISTENERS: DOCKER://sprawl3:9092
+    ports:
+      - "127.0.0.1:18082:8080"
+      - "127.0.0.1:17948:7946"
+      - "127.0.0.1:17948:7946/udp"
+      - "127.0.0.1:19094:9192"
     volumes: ["data3:/data", "secret:/secret:ro"]
 
   # Generates the cluster secret on the first start.

@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.compose import Compose
+from tests.support.kafka.wire import Wire
 from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
 from tests.support.ports import free_ports
@@ -59,17 +60,19 @@ def make_secret(folder: Path) -> str:
 @pytest.fixture
 def containers(tmp_path: Path) -> Iterator[list[Container]]:
     """Create all nodes without starting them, using the same free ports on each address."""
-    http, bind, health = map(str, free_ports(3))
+    http, bind, health, kafka, docker = map(str, free_ports(5))
     (tmp_path / "secret").mkdir()
     assert make_secret(tmp_path / "secret") == make_secret(tmp_path / "secret")
     made = []
     for service, address in ADDRESSES.items():
         here = {"8080": http, "7946": bind, "/secret": str(tmp_path / "secret")}
         here |= {"/data": str(tmp_path / service)}
+        here |= {":9092": f":{docker}"}
         here |= {f"{name}:": f"{place}:" for name, place in ADDRESSES.items()}
         environment = COMPOSE.environment(service) | {"SPRAWL_HEALTH_PORT": health}
         for there, found in here.items():
             environment = {k: v.replace(there, found) for k, v in environment.items()}
+        environment["SPRAWL_KAFKA_PORT"] = kafka
         made.append(Container(address, tmp_path / service, environment))
     yield made
     for node in made:
@@ -96,6 +99,24 @@ def test_compose_nodes_replicate_every_message(containers: list[Container]) -> N
         return receipt.headers.get("Sprawl-Durability") == "quorum-disk"
 
     until(is_held_by_all)
+
+
+@pytest.mark.long
+def test_kafka_clients_get_the_addresses_of_their_network(containers: list[Container]) -> None:
+    def brokers(port: int) -> set[str]:
+        with Wire(port, ADDRESSES["sprawl1"]) as wire:
+            return {f"{one.host}:{one.port}" for one in wire.metadata().brokers}
+
+    for node in containers:
+        node.spawn()
+    for node in containers:
+        until(node.is_ready)
+    settings = containers[0].settings
+    docker = int(settings["SPRAWL_KAFKA_LISTENERS"].rpartition(":")[2])
+    until(lambda: brokers(docker) == {f"{host}:{docker}" for host in ADDRESSES.values()})
+    target = ":" + COMPOSE.environment("sprawl1")["SPRAWL_KAFKA_PORT"]
+    published = {COMPOSE.services[name]["ports"][-1].removesuffix(target) for name in ADDRESSES}
+    until(lambda: brokers(int(settings["SPRAWL_KAFKA_PORT"])) == published)
 
 
 def lose_the_first(containers: list[Container]) -> None:
