@@ -84,6 +84,7 @@ def _describe_members(
             "decommissioned": member.is_decommissioned,
             "zone": member.zone,
             "host_label": member.host_label,
+            "broker_id": cluster.broker_id(member.node_id),
         }
         for member in cluster.members
     ]
@@ -121,6 +122,7 @@ def _describe_load(load: Load) -> dict[str, object]:
         "lacks_store": load.is_store_unreachable,
         "rules_digest": load.rules_digest,
         "kafka_address": load.kafka_address,
+        "kafka_listeners": load.kafka_listeners,
     }
 
 
