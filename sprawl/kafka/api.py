@@ -56,6 +56,7 @@ class Api:
     key: int
     version_min: int
     version_max: int
-    handler: Callable[[Call], Awaitable[Fields]] | None
+    handler: Callable[[Call], Awaitable[Fields | bytes]] | None
+    """Returns the fields of the response, or its encoded body without the response header."""
     is_public: bool = False
     version_max_in_upgrade: int | None = None

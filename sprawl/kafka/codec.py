@@ -184,7 +184,7 @@ class Decoder:
 
 
 def encode_response(
-    key: int, version: int, correlation_id: int, values: Mapping[str, Any]
+    key: int, version: int, correlation_id: int, values: Mapping[str, Any] | bytes
 ) -> bytes:
     """Encode a response frame, including its length prefix."""
     return encode_frame(
@@ -192,17 +192,23 @@ def encode_response(
     )
 
 
-def encode_frame(schema: Any, header: Mapping[str, Any], body: Mapping[str, Any]) -> bytes:
-    """Encode a message. Unknown keys are dropped, and missing fields are default or empty."""
+def encode_frame(schema: Any, header: Mapping[str, Any], body: Mapping[str, Any] | bytes) -> bytes:
+    """Encode a message with its length prefix. The body may be encoded already."""
+    data = encode_struct(schema.__header_schema__, header)
+    data += body if isinstance(body, bytes) else encode_struct(schema, body)
+    return len(data).to_bytes(4) + data
+
+
+def encode_struct(struct: Any, values: Mapping[str, Any]) -> bytes:
+    """Encode a kio class. Unknown keys are dropped, and missing fields are default or empty."""
     out = BytesIO()
-    for struct, values in ((schema.__header_schema__, header), (schema, body)):
-        entity_writer(struct)(out, _build(struct, values))
-    if schema.__flexible__ and (size := body.get(PADDING)):
+    entity_writer(struct)(out, _build(struct, values))
+    if struct.__flexible__ and (size := values.get(PADDING)):
         out.seek(-1, SEEK_CUR)  # the count of tagged fields, which is 0
         for number in (1, _PADDING_TAG, size):
             write_unsigned_varint(out, uvarint(number))
         out.write(bytes(size))
-    return out.tell().to_bytes(4) + out.getvalue()
+    return out.getvalue()
 
 
 def _build(struct: type, values: Mapping[str, Any]) -> Any:

@@ -56,10 +56,10 @@ class Dispatcher:
         is_small = len(frame) <= _INLINE_BYTES_MAX
         request = decoder.body() if is_small else await asyncio.to_thread(decoder.body)
         call = Call(request, version, client_id, login, self._node, self._brokers)
-        fields = await api.handler(call)
-        if _is_large(fields):
-            return await asyncio.to_thread(encode_response, key, version, correlation_id, fields)
-        return encode_response(key, version, correlation_id, fields)
+        body = await api.handler(call)
+        if not isinstance(body, bytes) and _is_large(body):
+            return await asyncio.to_thread(encode_response, key, version, correlation_id, body)
+        return encode_response(key, version, correlation_id, body)
 
     async def _api_versions(self, _: Call) -> Fields:
         features = {} if self._node.view.cluster.is_upgrading else _FEATURES
