@@ -5,5 +5,6 @@ connection), which uses ``port``, ``upstream``, ``watches`` and ``timing``. Thos
 through ``callbacks``. The ``.pxd`` files keep calls between these modules at the C level.
 
 ``link`` reads and writes peer connections, and ``streams`` multiplexes forwarded connections over
-them. ``collect`` is the client's producer fast path.
+them. ``collect`` is the client's producer fast path. ``kafka_codec`` decodes and encodes the Kafka
+messages that have Python handlers.
 """

@@ -13,7 +13,7 @@ Fields = dict[str, Any]
 """A response for all versions of its API, with kio's field names. Structs are nested dicts."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Call:
     """One request. ``request`` is an instance of kio's class for its API and version."""
 

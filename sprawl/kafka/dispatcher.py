@@ -1,6 +1,5 @@
 """Decode a request, run its handler and encode the response."""
 
-import asyncio
 from collections.abc import Iterable
 from typing import Final
 
@@ -12,10 +11,6 @@ from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.login import Login
 
 _API_VERSIONS: Final = 18
-# Larger requests are decoded, and larger responses encoded, on a thread, so that they do not stall
-# the event loop.
-_INLINE_BYTES_MAX: Final = 4_096
-_INLINE_ITEMS_MAX: Final = 256
 # Makes clients use a new epoch for each transaction, and add its partitions implicitly (KIP-890).
 _FEATURES: Final[Fields] = {
     "supported_features": [{"name": "transaction.version", "min_version": 1, "max_version": 2}],
@@ -53,13 +48,8 @@ class Dispatcher:
                 "api_keys": self._versions(),
             }
             return encode_response(key, 0, correlation_id, fields)
-        is_small = len(frame) <= _INLINE_BYTES_MAX
-        request = decoder.body() if is_small else await asyncio.to_thread(decoder.body)
-        call = Call(request, version, client_id, login, self._node, self._brokers)
-        body = await api.handler(call)
-        if not isinstance(body, bytes) and _is_large(body):
-            return await asyncio.to_thread(encode_response, key, version, correlation_id, body)
-        return encode_response(key, version, correlation_id, body)
+        call = Call(decoder.body(), version, client_id, login, self._node, self._brokers)
+        return encode_response(key, version, correlation_id, await api.handler(call))
 
     async def _api_versions(self, _: Call) -> Fields:
         features = {} if self._node.view.cluster.is_upgrading else _FEATURES
@@ -77,14 +67,3 @@ class Dispatcher:
                     {"api_key": key, "min_version": api.version_min, "max_version": last}
                 )
         return versions
-
-
-def _is_large(fields: Fields) -> bool:
-    """Return True if a response has too many array items, at any depth, to encode inline."""
-    count, structs = 0, [fields]
-    while structs:
-        for array in (one for one in structs.pop().values() if isinstance(one, list)):
-            if (count := count + len(array)) > _INLINE_ITEMS_MAX:
-                return True
-            structs += (item for item in array if isinstance(item, dict))
-    return False

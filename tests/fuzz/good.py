@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 import orjson
+from kio.index import load_request_schema
 from msgspec import structs
 
 from sprawl.cluster import load
@@ -46,6 +47,7 @@ from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import LogPosition, encode_positions, encode_transfer
 from sprawl.delivery.rpc import messages as shard_rpc
 from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
+from sprawl.kafka.codec import encode_frame as encode_kafka_frame
 from tests.fuzz.targets import (
     ACCEPTOR,
     ACCEPTOR_DRAW,
@@ -251,9 +253,25 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     }
 
 
+def _kafka() -> dict[str, Mapping[str, bytes]]:
+    fields = {
+        "group_id": "g",
+        "topics": [{"name": "t", "partitions": [{"committed_metadata": "m"}]}],
+        "protocols": [{"name": "range", "metadata": b"m"}],
+        "topic_partitions": [{"partitions": [0, 1]}],
+        "cursor": {"topic_name": "t"},
+    }
+    requests = {}
+    for key, version in ((3, 12), (8, 2), (8, 9), (11, 5), (11, 9), (68, 1), (75, 0)):
+        header = {"request_api_key": key, "request_api_version": version, "client_id": "c"}
+        frame = encode_kafka_frame(load_request_schema(key, version), header, fields)
+        requests[f"api-{key}-v{version}"] = frame[4:]
+    return {"kafka_request": requests}
+
+
 def messages() -> dict[str, Mapping[str, bytes]]:
     """Return valid messages by target and seed name."""
-    return _gossip() | _links() | _control() | _parts() | _others()
+    return _gossip() | _links() | _control() | _parts() | _others() | _kafka()
 
 
 def main() -> None:

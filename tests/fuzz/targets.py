@@ -1,4 +1,4 @@
-"""Fuzz targets for the peer protocol decoders.
+"""Fuzz targets for the decoders of peer messages and Kafka requests.
 
 Each target returns whether it accepted the input. A decoder may raise only its documented error,
 and accepted input must leave the node usable. Targets are deterministic.
@@ -12,6 +12,7 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 import orjson
+from kio.index import UnknownAPIKey, UnknownEntity
 from msgspec import structs
 
 from sprawl._hot.streams import Stream, Streams
@@ -50,6 +51,8 @@ from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery.rpc import messages
 from sprawl.errors import InvalidRequest, LinkBroken, LinkRefused, SprawlError
+from sprawl.kafka.codec import Decoder
+from sprawl.kafka.errors import ProtocolError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
     LINK_RECORD_BYTES_MAX,
@@ -446,6 +449,14 @@ def forward(data: bytes) -> bool:
     return bool(taken)
 
 
+def kafka_request(data: bytes) -> bool:
+    """Fuzz the Kafka requests that have Python handlers. The dispatcher rejects unknown versions."""
+    with suppress(ProtocolError, UnknownAPIKey, UnknownEntity):
+        Decoder(data).body()
+        return True
+    return False
+
+
 TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "gossip_datagram": gossip_datagram,
     "gossip_body": gossip_body,
@@ -468,6 +479,7 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "shares": shares,
     "remote_fetch": remote_batches,
     "forward": forward,
+    "kafka_request": kafka_request,
     "read_request": lambda data: _is_read(
         lambda body: read_messages.decode(read_messages.REQUEST, body), LinkBroken, data
     ),

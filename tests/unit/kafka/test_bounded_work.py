@@ -1,18 +1,14 @@
 """A small request does not occupy the event loop for long."""
 
-import threading
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 from aiokafka.record.util import calc_crc32c
 
 from sprawl._native import Engine, KafkaConnection, KafkaOffsetSearch
-from sprawl.kafka import dispatcher
-from sprawl.kafka.api import Api
 from sprawl.kafka.login import Login
 from tests.support.kafka.wire import PRODUCE, batch, frame, produce_request
 
 NOW_NS = 1_800_000_000 * 10**9
-DESCRIBE_CONFIGS = 32
 
 
 def without_max_timestamp(data):
@@ -40,11 +36,3 @@ def test_a_time_search_limits_decompression_per_step():
     search = KafkaOffsetSearch(engine, "t", 0, 3)
     steps = [search.step(NOW_NS)[3:] for _ in range(3)]
     assert steps == [((1, 0), False), ((2, 5), False), ((3, 10), True)]
-
-
-async def test_a_long_response_without_topics_is_encoded_on_a_thread(monkeypatch):
-    monkeypatch.setattr(dispatcher, "encode_response", lambda *_: threading.current_thread())
-    api = Api(DESCRIBE_CONFIGS, 1, 4, AsyncMock(return_value={"results": [{}] * 1000}))
-    request = frame(DESCRIBE_CONFIGS, 4, {"resources": []})[4:]
-    used = await dispatcher.Dispatcher([api], None, None).respond(request, Mock(is_required=False))
-    assert used is not threading.current_thread()
