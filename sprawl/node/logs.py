@@ -42,11 +42,7 @@ _COLOURS: Final[Mapping[int, str]] = {logging.WARNING: "\x1b[33m", logging.ERROR
 def escaped(text: str, chars_max: int = LOG_VALUE_CHARS_MAX) -> str:
     """Escape control characters and truncate the text to ``chars_max`` characters."""
     truncated = text[:chars_max]
-    safe = (
-        truncated
-        if truncated.isascii() and truncated.isprintable()
-        else "".join(_escape(c) for c in truncated)
-    )
+    safe = truncated if truncated.isprintable() else "".join(map(_escape, truncated))
     return safe if len(text) <= chars_max else f"{safe}…(+{len(text) - chars_max})"
 
 
@@ -192,7 +188,7 @@ def _value_text(value: object) -> str:
     if isinstance(value, int | float):
         return str(value)
     text = _sanitize(value)
-    if text and not any(c in ' "=' for c in text):
+    if text and " " not in text and '"' not in text and "=" not in text:
         return text
     return '"' + re.sub(r'(\\+)(?="|$)', r"\1\1", text).replace('"', '\\"') + '"'
 
