@@ -1579,6 +1579,9 @@ class Engine:
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return a topic's configuration and partitions, or None if it does not exist."""
 
+    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
+        """Return a topic's id and partition count in constant time, or None if it does not exist."""
+
     def topics_page(
         self,
         prefix: str,

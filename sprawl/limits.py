@@ -522,6 +522,9 @@ GROUP_REGEX_WORK_MAX: Final = 5_000_000
 GROUP_REGEX_SCANS_MAX: Final = 4
 # Time that an empty Kafka group waits for further members before its first rebalance.
 GROUP_INITIAL_DELAY_S: Final = 0.5
+# Members from which a Kafka group stores and assigns changes in batches, and a batch's longest delay.
+GROUP_BATCHING_MEMBERS_MIN: Final = 32
+GROUP_BATCHING_DELAY_S_MAX: Final = 0.25
 # Time after which a Kafka group with neither members nor offsets is deleted.
 GROUP_IDLE_S: Final = 600
 # Bytes of a Kafka consumer's subscription, and of its assignment.
@@ -537,6 +540,10 @@ GROUPS_RESERVE_BYTES: Final = 32 * MIB
 GROUPS_RESERVE_SHARE_BYTES: Final = 2 * MIB
 # Bytes of the metadata that a Kafka consumer commits with one offset.
 OFFSET_METADATA_BYTES_MAX: Final = 4 * KIB
+# While this many Kafka connections commit offsets in quick succession, a commit waits up to this long
+# to share a sync with the others.
+OFFSET_COMMIT_BATCH_REQUESTS: Final = 8
+OFFSET_COMMIT_LINGER_S: Final = 0.005
 # Bytes of a transactional id.
 TRANSACTIONAL_ID_LENGTH_MAX: Final = KIB
 # Transactional ids that a node coordinates, and separately its recent HTTP transactions.

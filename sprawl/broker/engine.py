@@ -185,6 +185,9 @@ class Engine(Protocol):
     def kept_until(self, since_ns: int, until_ns: int) -> int:
         """Return the expiry time ``until_ns``, extended by any downtime after ``since_ns``."""
 
+    def is_dirty(self) -> bool:
+        """Return True if the end of the current tick has work to do."""
+
     def mark(self) -> int:
         """Return the commit sequence that covers all writes so far, or 0 without a disk tier.
 
@@ -207,6 +210,9 @@ class Engine(Protocol):
 
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return the topic, or None if it does not exist."""
+
+    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
+        """Return a topic's id and partition count in constant time, or None if it does not exist."""
 
     def topics_page(
         self,

@@ -131,10 +131,13 @@ impl Engine {
     fn record_subscriptions(
         &self,
         slot: u16,
-        records: Vec<(View, Option<View>)>,
+        records: Vec<(Bound<'_, PyBytes>, Option<Bound<'_, PyBytes>>)>,
         now_ns: i64,
     ) -> PyResult<u64> {
-        let records: Vec<_> = records.iter().map(|(key, value)| (&**key, value.as_deref())).collect();
+        let records: Vec<_> = records
+            .iter()
+            .map(|(key, value)| (key.as_bytes(), value.as_ref().map(PyBytesMethods::as_bytes)))
+            .collect();
         let log = &mut self.lock().edge.log;
         log.storage.record_subscriptions(slot, &records, now_ns, &mut log.replication).map_err(to_py)
     }

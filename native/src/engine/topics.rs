@@ -27,6 +27,13 @@ impl Engine {
         topic_info(py, log, index).map(Some)
     }
 
+    fn topic_id_and_partitions(&self, name: &str) -> Option<(u64, usize)> {
+        let log = &mut self.lock().edge.log;
+        let index = log.topic(name.as_bytes())?;
+        let topic = log.topics().get(index);
+        Some((topic.id, topic.handles.as_slice().len()))
+    }
+
     #[pyo3(signature = (prefix, after, limit, *, deleted = false, search = ""))]
     fn topics_page<'py>(
         &self,

@@ -111,6 +111,21 @@ class Membership(Struct, frozen=True):
         )
 
 
+class ActiveGroup(Protocol):
+    """The state machine of a group. Only ``snapshot`` takes longer with more members."""
+
+    @property
+    def members_count(self) -> int:
+        """The number of members."""
+
+    @property
+    def topics(self) -> Collection[str]:
+        """The topics that any member subscribes to."""
+
+    def snapshot(self) -> Membership:
+        """Return the state from which another coordinator can resume."""
+
+
 class Coordinator(Protocol):
     """Runs the membership protocol. It exists only on a node with a Kafka listener."""
 
@@ -120,8 +135,8 @@ class Coordinator(Protocol):
     def unload(self, name: str) -> None:
         """Stop coordinating a group that was deleted or has moved to another node."""
 
-    def snapshot(self, name: str) -> Membership | None:
-        """Return a group's current members, or None if it is inactive."""
+    def active_group(self, name: str) -> ActiveGroup | None:
+        """Return a group's state machine, or None if it is inactive."""
 
 
 class Memberships:
@@ -157,12 +172,19 @@ class Memberships:
 
     def current(self, name: str) -> Membership:
         """Return a group's live state. Without a coordinator, no member can be connected."""
-        live = None if self._coordinator is None else self._coordinator.snapshot(name)
-        return live or self.stored(name).without_members()
+        group = self._active_group(name)
+        return self.stored(name).without_members() if group is None else group.snapshot()
 
     def members_count(self, name: str) -> int:
         """Return the number of a group's live members."""
-        return len(self.current(name).members)
+        return 0 if (group := self._active_group(name)) is None else group.members_count
+
+    def topics(self, name: str) -> Collection[str]:
+        """Return the topics that a group's live members subscribe to."""
+        return () if (group := self._active_group(name)) is None else group.topics
+
+    def _active_group(self, name: str) -> ActiveGroup | None:
+        return None if self._coordinator is None else self._coordinator.active_group(name)
 
     def load(self, found: Mapping[bytes, bytes]) -> None:
         """Load the snapshots among the records of newly acquired slots."""

@@ -12,18 +12,17 @@ subscription. Kafka members are stored by ``memberships``. Invariants of the HTT
 import re
 import struct
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
-from operator import gt
-from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar
+from operator import attrgetter, gt
+from typing import Final, Literal, Protocol, TypeVar
 
 import msgspec
 import orjson
 import xxhash
 from msgspec import Struct, msgpack
 
-from sprawl._native import topic_id_parse
 from sprawl.delivery.groups.configs import (
     DEFAULT_CONFIG,
     GroupConfig,
@@ -61,9 +60,11 @@ _NO_TOPIC_ID_VALUE: Final = _TOPIC_ID_VALUE_FORMAT.pack(0, -1)
 _EPOCH_VALUE_FORMAT: Final = struct.Struct(">iq")
 _NO_EPOCH_VALUE: Final = _EPOCH_VALUE_FORMAT.pack(-1, -1)
 _OFFSETS_CHECKED_PER_CLEANUP: Final = 8
+_encode_json: Final = msgspec.json.Encoder().encode
 _decode_counts: Final = msgspec.json.Decoder(tuple[int, ...]).decode
 _decode_offset: Final = msgspec.json.Decoder(tuple[str, str, int, int, int]).decode
 _decode_metadata: Final = msgspec.json.Decoder(tuple[int, str]).decode
+_metadata_of: Final = attrgetter("metadata")
 
 _T = TypeVar("_T")
 
@@ -127,7 +128,7 @@ class Group:
         return assigned
 
 
-class Commit(NamedTuple):
+class Commit(Struct, frozen=True, gc=False):
     """An offset commit for one partition."""
 
     offset: int
@@ -135,7 +136,7 @@ class Commit(NamedTuple):
     leader_epoch: int = -1
 
 
-class Committed(Struct, frozen=True):
+class Committed(Struct, frozen=True, gc=False):
     """A group's next offset in a partition, and the commit time in Unix nanoseconds."""
 
     offset: int
@@ -154,8 +155,8 @@ class TopicLookup(Protocol):
 
     has_all_metadata: bool
 
-    def topic_get(self, name: str) -> Mapping[str, Any] | None:
-        """Return a topic's description, or None if it does not exist."""
+    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
+        """Return a topic's id and partition count, or None if it does not exist."""
 
     def is_known(self, topic_id: int) -> bool:
         """Return True if the topic exists or was deleted only recently."""
@@ -175,6 +176,8 @@ class Groups:
         """Load groups and offsets from the records ``found`` at startup."""
         self.history_count = 0
         """The number of offset history records that this node has written."""
+        self.changes_count = 0
+        """Increases whenever records are written or loaded."""
         self._records = records
         self._topic_lookup = topics
         self._now_ns = now_ns
@@ -203,6 +206,7 @@ class Groups:
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
         """Load the groups and offsets from the records of newly acquired slots."""
         now_ns = self._now_ns()
+        self.changes_count += 1
         for key, value in found.items():
             if is_group(key):
                 if (group := decode_or_log("group", key, value, read_group)) is None:
@@ -339,7 +343,7 @@ class Groups:
 
     def require_no_members(self, name: str) -> None:
         """Raise Conflict if Kafka consumers are using the group."""
-        if self.memberships.current(name).members:
+        if self.memberships.members_count(name):
             detail = f"consumer group {name[:64]!r} has active Kafka consumers; stop them first"
             raise Conflict(detail, code="group_not_empty")
 
@@ -360,14 +364,15 @@ class Groups:
         return group
 
     def _count_partitions(self, topics: Sequence[str]) -> tuple[int, ...]:
-        found = map(self._topic_lookup.topic_get, topics)
+        found = map(self._topic_lookup.topic_id_and_partitions, topics)
         # A topic that does not exist yet will start with one partition.
-        return tuple(1 if topic is None else len(topic["partitions"]) for topic in found)
+        return tuple(1 if topic is None else topic[1] for topic in found)
 
     def _write(self, name: str, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Atomically append records to a group's slot."""
         slot = slot_of_group(name)
         self._records.write_all(slot, records)
+        self.changes_count += 1
         self._slots_with_groups.add(slot)
 
     def _save_group(self, group: Group, counts: tuple[int, ...]) -> None:
@@ -437,8 +442,11 @@ class Groups:
 
     def _cache_offset(self, place: Place, committed: Committed) -> None:
         name, topic, partition = place
-        self._count_metadata(topic, len(committed.metadata.encode()) - self._metadata_size(place))
-        if place not in self._offsets:
+        previous = self._offsets.get(place)
+        if committed.metadata or (previous is not None and previous.metadata):
+            size = len(committed.metadata.encode())
+            self._count_metadata(topic, size - self._metadata_size(place))
+        if previous is None:
             by_topic = self._committed_partitions.setdefault(name, {})
             self._offset_shares.add(Owner("topic", topic))
             if topic not in by_topic:
@@ -488,7 +496,7 @@ class Groups:
 
     def listed_topics(self, name: str) -> set[str]:
         """Return the topics that a group's definition lists or its Kafka members subscribe to."""
-        return self.memberships.current(name).topics.union(self.topics_of(name))
+        return {*self.memberships.topics(name), *self.topics_of(name)}
 
     def all_topics(self, name: str) -> set[str]:
         """Return the topics that a group lists, subscribes to or has an offset in."""
@@ -499,15 +507,21 @@ class Groups:
         topics = sorted(self._committed_partitions.get(name, ()))
         return {topic: found for topic in topics if (found := self.offsets_in(name, topic))}
 
-    def offsets_in(self, name: str, topic: str) -> dict[int, Committed]:
-        """Return a group's offsets in one topic by partition, or none if the topic was deleted."""
+    def offsets_in(
+        self, name: str, topic: str, partitions: Iterable[int] | None = None
+    ) -> dict[int, Committed]:
+        """Return a group's offsets in some or all partitions of a topic, unless it was deleted."""
         if not (numbers := self._committed_partitions.get(name, {}).get(topic)):
             return {}
         topic_id = self._topic_id(topic)
         # A node that is catching up cannot tell a deleted topic from one that it lacks.
         is_unsure = not topic_id and not self._topic_lookup.has_all_metadata
-        offsets = ((number, self._offsets[name, topic, number]) for number in sorted(numbers))
-        return {at: one for at, one in offsets if is_unsure or one.topic_id in (0, topic_id)}
+        offsets, valid_ids = self._offsets, (0, topic_id)
+        return {
+            at: one
+            for at in (sorted(numbers) if partitions is None else partitions)
+            if (one := offsets.get((name, topic, at))) and (one.topic_id in valid_ids or is_unsure)
+        }
 
     def committed_in(self, group: str, topics: Container[str]) -> list[tuple[str, int, int]]:
         """Return (topic, partition, offset) for each of a group's commits in ``topics``."""
@@ -528,8 +542,8 @@ class Groups:
         return found if self._topic_id(place[1]) in (0, found.topic_id) else None
 
     def _topic_id(self, name: str) -> int:
-        known = self._topic_lookup.topic_get(name)
-        return 0 if known is None else topic_id_parse(known["topic_id"]) or 0
+        known = self._topic_lookup.topic_id_and_partitions(name)
+        return 0 if known is None else known[0]
 
     def _delete_offsets_of_purged_topics(self) -> None:
         """Check a few offsets in round-robin order and delete those of purged topics."""
@@ -547,19 +561,22 @@ class Groups:
         """
         name, topic, partition = place
         self.require_no_members(name)
-        self.store_offsets(name, topic, {partition: Commit(offset)})
+        self.store_offsets(name, {topic: {partition: Commit(offset)}})
         return self._offsets[place]
 
-    def store_offsets(self, name: str, topic: str, offsets: Mapping[int, Commit]) -> None:
-        """Append a commit for each partition, unconditionally. Raises RateLimited."""
-        at_ns, topic_id = self._now_ns(), self._topic_id(topic)
-        commits = {
-            (name, topic, partition): Committed(offset, at_ns, topic_id, metadata, leader_epoch)
-            for partition, (offset, metadata, leader_epoch) in offsets.items()
-        }
-        self.check_new_topics(name, (topic,))
-        self._check_offset_limits(commits)
-        self._write_offsets(name, commits)
+    def store_offsets(self, name: str, offsets: Mapping[str, Mapping[int, Commit]]) -> None:
+        """Append offsets by topic and partition, unconditionally. Raises RateLimited."""
+        at_ns, commits = self._now_ns(), {}
+        for topic, by_partition in offsets.items():
+            topic_id = self._topic_id(topic)
+            for at, one in by_partition.items():
+                commits[name, topic, at] = Committed(
+                    one.offset, at_ns, topic_id, one.metadata, one.leader_epoch
+                )
+        if commits:
+            self.check_new_topics(name, offsets)
+            self._check_offset_limits(commits)
+            self._write_offsets(name, commits)
 
     def store_pending_offsets(
         self, name: str, producer: Producer, offsets: Mapping[str, Mapping[int, Commit]]
@@ -577,7 +594,10 @@ class Groups:
         pending: list[PendingOffset] = []
         for topic, commits in offsets.items():
             shared = name, producer.producer_id, producer.epoch, topic, self._topic_id(topic)
-            pending += (PendingOffset(*shared, at, *one, at_ns) for at, one in commits.items())
+            pending += (
+                PendingOffset(*shared, at, one.offset, one.metadata, one.leader_epoch, at_ns)
+                for at, one in commits.items()
+            )
         self.check_new_topics(name, offsets)
         self._check_offset_limits(dict(map(_as_committed, pending)))
         self.pending.add(name, pending)
@@ -618,7 +638,7 @@ class Groups:
         self, place: Place, producer: Producer, started_ns: int
     ) -> tuple[bytes, bytes]:
         known = self._offsets.get(place)
-        previous = {} if known is None else _offset_values(place, known)
+        previous = {} if known is None else dict(_offset_records(place, known))
         replaced = ReplacedOffset(producer.producer_id, producer.epoch, started_ns, previous)
         key = HISTORY_KEY.pack(OFFSET_HISTORY_KIND, _offset_digest(place), self._now_ns())
         return key, msgpack.encode(replaced)
@@ -631,12 +651,19 @@ class Groups:
     ) -> None:
         records: list[tuple[bytes, bytes | None]] = [*history]
         for place, committed in commits.items():
-            previous = self._offsets.get(place)
-            values = _offset_values(place, committed)
-            stale = () if previous is None else _offset_values(place, previous)
-            digest = _offset_digest(place)
-            records += ((kind + digest, value) for kind, value in values.items())
-            records += ((kind + digest, None) for kind in stale if kind not in values)
+            digest, previous = _offset_digest(place), self._offsets.get(place)
+            records += _offset_records(place, committed, digest)
+            if previous is None:
+                continue
+            # Delete the records of the previous commit that this one does not replace.
+            if previous.metadata and not committed.metadata:
+                records.append((_METADATA_KEY_PREFIX + digest, None))
+            if previous.leader_epoch != -1 and committed.leader_epoch == -1:
+                records.append((_LEADER_EPOCH_KEY_PREFIX + digest, None))
+            if previous.offset < 0 <= committed.offset:
+                records.append((_NEGATIVE_OFFSET_KEY_PREFIX + digest, None))
+            elif committed.offset < 0 <= previous.offset:
+                records.append((_OFFSET_KEY_PREFIX + digest, None))
         self._write(name, records)
         for place, committed in commits.items():
             self._cache_offset(place, committed)
@@ -644,7 +671,7 @@ class Groups:
     def check_new_topics(self, name: str, topics: Collection[str]) -> None:
         """Raise RateLimited if offsets in ``topics`` would make too many groups or group topics."""
         known = self._committed_partitions.get(name, {})
-        if not (added_count := sum(topic not in known for topic in topics)):
+        if not (added_count := len(set(topics).difference(known))):
             return
         for topic in () if known else topics:
             self._group_shares.require(Owner("topic", topic), len(self._committed_partitions))
@@ -666,6 +693,8 @@ class Groups:
                 self._offset_shares.require(
                     Owner("topic", topic), len(self._offsets), len(new_topics)
                 )
+        if not any(map(_metadata_of, commits.values())):
+            return
         added_bytes = sum(
             len(one.metadata.encode()) - self._metadata_size(at) for at, one in commits.items()
         )
@@ -752,16 +781,22 @@ def _offset_digest(place: Place) -> bytes:
     return xxhash.xxh3_128_digest(orjson.dumps(place))
 
 
-def _offset_values(place: Place, committed: Committed) -> dict[bytes, bytes]:
-    """Encode a commit as record values by kind. The offset comes last."""
-    at_ns, values = committed.at_ns, {}
+def _offset_records(
+    place: Place, committed: Committed, digest: bytes = b""
+) -> list[tuple[bytes, bytes]]:
+    """Encode a commit as records whose keys end in ``digest``. The offset comes last."""
+    name, topic, partition = place
+    at_ns, records = committed.at_ns, []
     if committed.metadata:
-        values[_METADATA_KEY_PREFIX] = orjson.dumps([at_ns, committed.metadata])
+        records.append((_METADATA_KEY_PREFIX + digest, _encode_json((at_ns, committed.metadata))))
     if committed.leader_epoch != -1:
-        values[_LEADER_EPOCH_KEY_PREFIX] = _EPOCH_VALUE_FORMAT.pack(committed.leader_epoch, at_ns)
-    values[_TOPIC_ID_KEY_PREFIX] = _TOPIC_ID_VALUE_FORMAT.pack(committed.topic_id, at_ns)
+        epoch = _EPOCH_VALUE_FORMAT.pack(committed.leader_epoch, at_ns)
+        records.append((_LEADER_EPOCH_KEY_PREFIX + digest, epoch))
+    topic_id = _TOPIC_ID_VALUE_FORMAT.pack(committed.topic_id, at_ns)
+    records.append((_TOPIC_ID_KEY_PREFIX + digest, topic_id))
     kind = _NEGATIVE_OFFSET_KEY_PREFIX if committed.offset < 0 else _OFFSET_KEY_PREFIX
-    return values | {kind: orjson.dumps([*place, committed.offset, at_ns])}
+    records.append((kind + digest, _encode_json((name, topic, partition, committed.offset, at_ns))))
+    return records
 
 
 def _read_optional(

@@ -7,6 +7,7 @@ rebalance is two ordinary ones. Invariants:
 - A request either raises Rejected and changes no membership, or its waiter gets exactly one reply.
 - The members always have a protocol in common, and an instance id belongs to at most one member.
 - A generation has one assignment, and only its members can commit offsets.
+- A request visits every member only if it starts or ends a phase, or comes from the leader.
 """
 
 from collections import Counter
@@ -23,6 +24,7 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.members import (
     MEMBER_BYTES,
     Identity,
+    MemberCounts,
     TopicLookup,
     check_growth,
     check_topics_count,
@@ -81,6 +83,7 @@ class ClassicGroup(Generic[Waiter]):
         self.owner = stored.owner_credential
         self.replies: Final[list[tuple[Waiter, Reply]]] = []
         self.is_dirty = False
+        self.topics: Final = MemberCounts[str]()
         self._new_id: Final = new_id
         self._look_up: Final = look_up
         self._topic_metadata = stored.topic_metadata
@@ -91,6 +94,11 @@ class ClassicGroup(Generic[Waiter]):
         self._sessions: Final[dict[str, _Session[Waiter]]] = {}
         self._member_id_by_instance_id: Final[dict[str, str]] = {}
         self._members_bytes = 0
+        # The members' lists of protocol names.
+        self._offers: Final = MemberCounts[tuple[str, ...]]()
+        self._waiters_count = 0
+        # No session or unused member id expires before this time. ``expire`` makes it exact.
+        self._next_expiry_s = inf
         # Expiry times of the member ids that were issued but not used yet.
         self._pending_member_id_expiry_s: dict[str, float] = {}
         # The end of the current join or sync phase, and of a new group's wait for more members.
@@ -102,6 +110,11 @@ class ClassicGroup(Generic[Waiter]):
             self._start_rebalance(now_s)
 
     @property
+    def members_count(self) -> int:
+        """The number of members."""
+        return len(self._sessions)
+
+    @property
     def size_bytes(self) -> int:
         """The estimated memory use."""
         return self._members_bytes + MEMBER_BYTES * len(self._pending_member_id_expiry_s)
@@ -109,13 +122,9 @@ class ClassicGroup(Generic[Waiter]):
     @property
     def next_deadline_s(self) -> float:
         """The next time at which ``expire`` may have work, or infinity for an unused group."""
-        sessions = (one.expires_s for one in self._sessions.values() if one.waiter is None)
-        return min(
-            self._phase_ends_s,
-            self._delay_ends_s,
-            *sessions,
-            *self._pending_member_id_expiry_s.values(),
-        )
+        if not self._sessions and not self._pending_member_id_expiry_s:
+            return min(self._phase_ends_s, self._delay_ends_s)
+        return min(self._phase_ends_s, self._delay_ends_s, self._next_expiry_s)
 
     def snapshot(self) -> Membership:
         """Return the state from which another coordinator can resume."""
@@ -143,8 +152,8 @@ class ClassicGroup(Generic[Waiter]):
             prefix = (member.instance_id or member.client_id)[: limits.GROUP_NAME_LENGTH_MAX]
             member = replace(member, member_id=f"{prefix}-{self._new_id()}")
             if request.requires_id and member.instance_id is None:
-                self._pending_member_id_expiry_s[member.member_id] = (
-                    now_s + member.session_timeout_s
+                self._pending_member_id_expiry_s[member.member_id] = self._schedule_expiry(
+                    member, now_s
                 )
                 self.replies.append((waiter, Reply(ErrorCode.member_id_required, member.member_id)))
                 return
@@ -176,13 +185,11 @@ class ClassicGroup(Generic[Waiter]):
         assigns = self.state == "CompletingRebalance" and identity.member_id == self._leader_id
         if assigns:
             check_growth(self.size_bytes, sum(map(len, assignments.values())), spare_bytes)
-        self._reply(session, Reply(ErrorCode.rebalance_in_progress), now_s)
-        session.waiter, session.needs_sync = waiter, False
+        self._replace_waiter(session, waiter, now_s)
+        session.needs_sync = False
         if assigns:
             for member_id, other in self._sessions.items():
-                self._put_member(
-                    replace(other.member, assignment=assignments.get(member_id, b"")), now_s
-                )
+                self._set_assignment(other, assignments.get(member_id, b""))
             self._transition_to("Stable")
         if self.state == "Stable":
             for other in self._sessions.values() if assigns else (session,):
@@ -251,6 +258,8 @@ class ClassicGroup(Generic[Waiter]):
             self._try_complete_join(now_s)
         elif self._phase_ends_s <= now_s:
             self._phase_ends_s = inf
+        sessions = (one.expires_s for one in self._sessions.values() if one.waiter is None)
+        self._next_expiry_s = min((inf, *sessions, *self._pending_member_id_expiry_s.values()))
 
     def waiters(self) -> list[Waiter]:
         """Return all requests whose reply has not been sent, for a driver that is stopping."""
@@ -275,7 +284,7 @@ class ClassicGroup(Generic[Waiter]):
         session = self._require_session(identity.member_id, identity.instance_id)
         if identity.generation != self._generation:
             raise Rejected(ErrorCode.illegal_generation)
-        session.expires_s = now_s + session.member.session_timeout_s
+        session.expires_s = self._schedule_expiry(session.member, now_s)
 
     def _find_rejoining_member(self, member: Member) -> Member | None:
         """Return the current member that a JoinGroup request updates or replaces."""
@@ -287,9 +296,7 @@ class ClassicGroup(Generic[Waiter]):
         return self._require_session(member.member_id, member.instance_id).member
 
     def _check_protocols(self, request: Join, known: Member | None) -> None:
-        others = (
-            one.member.protocols for one in self._sessions.values() if one.member is not known
-        )
+        others = self._offers.of_others([] if known is None else [tuple(known.protocols)])
         common = set(request.member.protocols).intersection(*others)
         is_other_type = bool(self._sessions) and request.protocol_type != self._protocol_type
         if not request.protocol_type or is_other_type or not common:
@@ -304,8 +311,8 @@ class ClassicGroup(Generic[Waiter]):
         ):
             raise Rejected(ErrorCode.group_max_size_reached)
         if known is None or member.topics != known.topics:
-            others = (one.member for one in self._sessions.values() if one.member is not known)
-            check_topics_count(member.topics.union(*(other.topics for other in others)))
+            others = self.topics.of_others(() if known is None else known.topics)
+            check_topics_count(others | member.topics)
         freed = 0 if known is None else member_bytes(known) - len(known.assignment)
         check_growth(self.size_bytes, member_bytes(member) - freed, spare_bytes)
 
@@ -315,7 +322,7 @@ class ClassicGroup(Generic[Waiter]):
         The leader normally notices this, but not if it was restarting at the time.
         """
         known = self._topic_metadata
-        return known is not None and known != self._look_up(self.snapshot().topics, known)
+        return known is not None and known != self._look_up(self.topics, known)
 
     def _has_timed_out(self, session: _Session[Waiter], now_s: float) -> bool:
         if session.waiter is not None:
@@ -330,17 +337,34 @@ class ClassicGroup(Generic[Waiter]):
     def _put_member(self, member: Member, now_s: float) -> None:
         """Add a member, or update one without renewing its session."""
         if (session := self._sessions.get(member.member_id)) is None:
-            self._sessions[member.member_id] = _Session(member, now_s + member.session_timeout_s)
+            self._sessions[member.member_id] = _Session(
+                member, self._schedule_expiry(member, now_s)
+            )
         else:
-            self._members_bytes -= member_bytes(session.member)
+            self._count_member(session.member, -1)
             session.member = member
-        self._members_bytes += member_bytes(member)
+        self._count_member(member, 1)
         if member.instance_id is not None:
             self._member_id_by_instance_id[member.instance_id] = member.member_id
 
+    def _count_member(self, member: Member, change: int) -> None:
+        self._members_bytes += change * member_bytes(member)
+        self.topics.add(member.topics, change)
+        self._offers.add([tuple(member.protocols)], change)
+
+    def _set_assignment(self, session: _Session[Waiter], assignment: bytes) -> None:
+        self._members_bytes += len(assignment) - len(session.member.assignment)
+        session.member = replace(session.member, assignment=assignment)
+
+    def _schedule_expiry(self, member: Member, now_s: float) -> float:
+        """Return the end of a session that starts now, and include it in ``next_deadline_s``."""
+        expires_s = now_s + member.session_timeout_s
+        self._next_expiry_s = min(self._next_expiry_s, expires_s)
+        return expires_s
+
     def _remove(self, member: Member, error: ErrorCode, now_s: float) -> None:
         self._reply(self._sessions.pop(member.member_id), Reply(error), now_s)
-        self._members_bytes -= member_bytes(member)
+        self._count_member(member, -1)
         if member.instance_id is not None:
             del self._member_id_by_instance_id[member.instance_id]
 
@@ -356,7 +380,7 @@ class ClassicGroup(Generic[Waiter]):
         self._put_member(
             replace(member, instance_id=known.instance_id, assignment=known.assignment), now_s
         )
-        self._sessions[member.member_id].expires_s = now_s + member.session_timeout_s
+        self._sessions[member.member_id].expires_s = self._schedule_expiry(member, now_s)
         is_changed = list(known.protocols.items()) != list(member.protocols.items())
         # The leader rejoins a stable group when it sees new partitions.
         is_forced = self.state == "Stable" and (
@@ -388,11 +412,17 @@ class ClassicGroup(Generic[Waiter]):
         # An older client that saw itself as leader would compute an assignment that is never used.
         return as_follower
 
+    def _replace_waiter(self, session: _Session[Waiter], waiter: Waiter, now_s: float) -> None:
+        self._reply(session, Reply(ErrorCode.rebalance_in_progress), now_s)
+        session.waiter = waiter
+        self._waiters_count += 1
+
     def _reply(self, session: _Session[Waiter], reply: Reply, now_s: float) -> None:
         if session.waiter is not None:
             self.replies.append((session.waiter, reply))
             session.waiter = None
-            session.expires_s = now_s + session.member.session_timeout_s
+            self._waiters_count -= 1
+            session.expires_s = self._schedule_expiry(session.member, now_s)
 
     def _reply_for(self, member: Member) -> Reply:
         return Reply(
@@ -425,8 +455,7 @@ class ClassicGroup(Generic[Waiter]):
             self._delay_ends_s = now_s + limits.GROUP_INITIAL_DELAY_S
         if self.state != "PreparingRebalance":
             self._start_rebalance(now_s)
-        self._reply(session, Reply(ErrorCode.rebalance_in_progress), now_s)
-        session.waiter = waiter
+        self._replace_waiter(session, waiter, now_s)
         self._try_complete_join(now_s)
 
     def _try_complete_join(self, now_s: float) -> None:
@@ -437,14 +466,14 @@ class ClassicGroup(Generic[Waiter]):
             self._phase_ends_s = self._delay_ends_s = inf
             self._transition_to("Empty")
             return
-        joined = [member_id for member_id, one in self._sessions.items() if one.waiter is not None]
-        if len(joined) < len(self._sessions):
+        if self._waiters_count < len(self._sessions):
             must_evict = (self._has_timed_out(one, now_s) for one in self._sessions.values())
             if now_s < self._phase_ends_s or any(must_evict):
                 return
-        if not joined:
+        if not self._waiters_count:
             self._start_phase(now_s)
         elif self._delay_ends_s == inf:
+            joined = [name for name, one in self._sessions.items() if one.waiter is not None]
             self._start_generation(
                 self._leader_id if self._leader_id in joined else joined[0], now_s
             )
@@ -452,17 +481,18 @@ class ClassicGroup(Generic[Waiter]):
     def _start_generation(self, leader_id: str, now_s: float) -> None:
         self._generation += 1
         self._leader_id, self._protocol = leader_id, self._select_protocol()
-        self._topic_metadata = self._look_up(self.snapshot().topics, self._topic_metadata or {})
+        self._topic_metadata = self._look_up(self.topics, self._topic_metadata or {})
         self._transition_to("CompletingRebalance")
         self._start_phase(now_s)
         for session in self._sessions.values():
-            self._put_member(replace(session.member, assignment=b""), now_s)
+            self._set_assignment(session, b"")
             session.needs_sync = session.waiter is not None
             self._reply(session, self._reply_for(session.member), now_s)
 
     def _select_protocol(self) -> str:
         """Choose the common protocol that most members prefer. A tie keeps the current one."""
-        offers = [session.member.protocols for session in self._sessions.values()]
-        common = set(offers[0]).intersection(*offers)
-        votes = Counter(next(name for name in offer if name in common) for offer in offers)
+        common = set[str].intersection(*map(set, self._offers))
+        votes = Counter[str]()
+        for offer, count in self._offers.items():
+            votes[next(name for name in offer if name in common)] += count
         return max(votes, key=lambda name: (votes[name], name == self._protocol))

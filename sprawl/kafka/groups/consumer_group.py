@@ -3,7 +3,8 @@
 A change of members, subscriptions or topics increments the group epoch and gives each member a
 target assignment. A member converges on its target through its own heartbeats: it revokes the
 partitions that it loses, moves to the group epoch, and receives each new partition once the
-previous owner has released it. Invariants:
+previous owner has released it. A large group keeps its targets until its next snapshot, so that the
+assignor runs once for many changes. Invariants:
 
 - A partition is in ``assigned`` or ``revoking`` of at most one member.
 - A request that raises Rejected changes no membership.
@@ -33,6 +34,7 @@ from sprawl.kafka.groups.assignors import ASSIGNORS, DEFAULT_ASSIGNOR
 from sprawl.kafka.groups.members import (
     ITEM_BYTES,
     Identity,
+    MemberCounts,
     TopicLookup,
     check_growth,
     check_topics_count,
@@ -88,14 +90,15 @@ class _Session:
 class ConsumerGroup:
     """One group. Times are monotonic seconds.
 
-    After each call, the driver stores a snapshot if ``is_dirty``, responds once that is durable, and
-    arranges to call ``expire`` at ``next_deadline_s``.
+    After each call, if ``is_dirty``, the driver calls ``update_targets`` and stores a snapshot. It
+    responds once that is durable, and arranges to call ``expire`` at ``next_deadline_s``.
     """
 
     def __init__(self, stored: Membership, now_s: float, look_up: TopicLookup) -> None:
         self.name: Final = stored.name
         self.owner = stored.owner_credential
         self.is_dirty = False
+        self.topics: Final = MemberCounts[str]()
         self._look_up: Final = look_up
         self._epoch = stored.generation
         self._resumed_epoch: Final = stored.generation
@@ -106,6 +109,9 @@ class ConsumerGroup:
         self._member_id_by_instance_id: Final[dict[str, str]] = {}
         self._owned_partitions: Final[set[Partition]] = set()
         self._members_bytes = 0
+        self._has_stale_targets = False
+        # No session ends before this time. ``expire`` makes it exact.
+        self._next_deadline_s = inf
         for member in stored.members:
             self._put_member(member, now_s)
 
@@ -117,6 +123,11 @@ class ConsumerGroup:
         return "Stable" if all(map(self._is_reconciled, self._members())) else "Reconciling"
 
     @property
+    def members_count(self) -> int:
+        """The number of members."""
+        return len(self._sessions)
+
+    @property
     def size_bytes(self) -> int:
         """The estimated memory use."""
         return self._members_bytes + _PARTITION_BYTES * _partitions_count(self._topic_metadata)
@@ -124,7 +135,7 @@ class ConsumerGroup:
     @property
     def next_deadline_s(self) -> float:
         """The next time at which ``expire`` may have work, or infinity for an empty group."""
-        return min((session.deadline_s for session in self._sessions.values()), default=inf)
+        return self._next_deadline_s if self._sessions else inf
 
     def snapshot(self) -> Membership:
         """Return the state from which another coordinator can resume."""
@@ -157,7 +168,7 @@ class ConsumerGroup:
         before = self._apply_heartbeat(known, sender, now_s, spare_bytes)
         member = self._reconcile(before, request.owned)
         self._put_member(member, now_s)
-        self._sessions[member.member_id].expires_s = now_s + member.session_timeout_s
+        self._renew_session(member, now_s)
         # A new epoch alone is not stored; see ``_has_epoch``. Otherwise each member of a large
         # group would cause a snapshot in each rebalance.
         is_changed = (member.assigned, member.revoking) != (before.assigned, before.revoking)
@@ -178,7 +189,7 @@ class ConsumerGroup:
         if identity.generation == STATIC_LEAVE_EPOCH:
             stopped = replace(member, epoch=STATIC_LEAVE_EPOCH, previous_epoch=STATIC_LEAVE_EPOCH)
             self._put_member(_with_target(stopped, member.target), now_s)
-            self._sessions[member_id].expires_s = now_s + member.session_timeout_s
+            self._renew_session(member, now_s)
             self.is_dirty = True
         else:
             self._evict([member], now_s)
@@ -214,6 +225,15 @@ class ConsumerGroup:
         """Remove the members that stopped sending heartbeats, or did not revoke in time."""
         if late := [one.member for one in self._sessions.values() if one.deadline_s <= now_s]:
             self._evict(late, now_s)
+        self._next_deadline_s = min(
+            (one.deadline_s for one in self._sessions.values()), default=inf
+        )
+
+    def update_targets(self, now_s: float) -> None:
+        """Run the assignor, in a new epoch, if a change has been waiting for it."""
+        if self._has_stale_targets:
+            self._epoch += 1
+            self._assign_targets(now_s)
 
     # Validation
 
@@ -268,7 +288,7 @@ class ConsumerGroup:
 
     def _is_reconciled(self, member: Member) -> bool:
         has_target = member.assigned == member.target and not member.revoking
-        return member.epoch == self._epoch and has_target
+        return member.epoch == self._epoch and has_target and not self._has_stale_targets
 
     # Members
 
@@ -287,8 +307,8 @@ class ConsumerGroup:
         )
         metadata = self._topic_metadata
         if needs_epoch or now_s >= self._next_topic_refresh_at_s:
-            others = (one.topics for one in self._members() if one is not known)
-            check_topics_count(topics := member.topics.union(*others))
+            others = self.topics.of_others(() if known is None else known.topics)
+            check_topics_count(topics := others | member.topics)
             metadata = self._look_up(topics, metadata)
         needs_epoch = needs_epoch or (
             metadata is not self._topic_metadata and metadata != self._topic_metadata
@@ -318,14 +338,12 @@ class ConsumerGroup:
         """
         if known is None or known.subscription != member.subscription:
             return []
-        if not (found := member.topics - known.topics - member.subscription.names):
+        if not (found := member.topics.difference(self.topics, member.subscription.names)):
             return []
-        others = [one for one in self._members() if one is not known]
-        found = found.difference(*(one.topics for one in others))
         return [
             (one, replace(one, topics=one.topics | found))
-            for one in others
-            if found
+            for one in self._members()
+            if one is not known
             and (one.subscription.regex, one.user) == (member.subscription.regex, member.user)
         ]
 
@@ -357,14 +375,21 @@ class ConsumerGroup:
         session.member = member
         self._sessions[member.member_id] = session
         self._members_bytes += member_bytes(member)
+        self.topics.add(member.topics, 1)
         self._owned_partitions.update(member.assigned, member.revoking)
         if member.instance_id is not None:
             self._member_id_by_instance_id[member.instance_id] = member.member_id
         revoke_by_s = min(session.revoke_by_s, now_s + member.rebalance_timeout_s)
         session.revoke_by_s = revoke_by_s if member.revoking else inf
+        self._next_deadline_s = min(self._next_deadline_s, session.deadline_s)
+
+    def _renew_session(self, member: Member, now_s: float) -> None:
+        self._sessions[member.member_id].expires_s = expires_s = now_s + member.session_timeout_s
+        self._next_deadline_s = min(self._next_deadline_s, expires_s)
 
     def _release_member_resources(self, member: Member) -> None:
         self._members_bytes -= member_bytes(member)
+        self.topics.add(member.topics, -1)
         self._owned_partitions.difference_update(member.assigned, member.revoking)
         if member.instance_id is not None:
             del self._member_id_by_instance_id[member.instance_id]
@@ -375,25 +400,30 @@ class ConsumerGroup:
     def _evict(self, members: Iterable[Member], now_s: float) -> None:
         for member in members:
             self._remove(member)
-        topics = frozenset[str]().union(*(member.topics for member in self._members()))
         # Topics grow only in a heartbeat, which can be rejected if that exceeds a limit.
-        kept = {name: topic for name, topic in self._topic_metadata.items() if name in topics}
+        kept = {name: topic for name, topic in self._topic_metadata.items() if name in self.topics}
         self._start_epoch(kept, now_s)
 
     # Rebalances
 
     def _start_epoch(self, metadata: dict[str, TopicMetadata], now_s: float) -> None:
+        # The epoch advances even if the targets wait, so that a rejoining member gets a new one.
+        self._epoch += 1
+        self.is_dirty = self._has_stale_targets = True
+        previous, self._topic_metadata = self._topic_metadata, metadata
+        if len(self._sessions) < limits.GROUP_BATCHING_MEMBERS_MIN or metadata != previous:
+            self._assign_targets(now_s)
+
+    def _assign_targets(self, now_s: float) -> None:
         members = self._members()
         votes = Counter(one.subscription.assignor for one in members if one.subscription.assignor)
         assignor = max(votes, key=votes.__getitem__, default=DEFAULT_ASSIGNOR)
-        targets = ASSIGNORS[assignor](members, metadata)
+        targets = ASSIGNORS[assignor](members, self._topic_metadata)
         for member in members:
             if (target := frozenset(targets[member.member_id])) != member.target:
                 self._put_member(_with_target(member, target), now_s)
-        self._epoch += 1
         self._assignor = assignor if members else ""
-        self._topic_metadata = metadata
-        self.is_dirty = True
+        self._has_stale_targets = False
 
     def _reconcile(self, member: Member, owned: Owned | None) -> Member:
         """Take the next step towards the target. Only a reported ``owned`` releases partitions."""
@@ -420,12 +450,15 @@ def _merge_member_state(known: Member, sender: Member) -> Member:
     """Combine the sender's own fields with the state of the member that it is or replaces."""
     is_joining = sender.epoch == JOIN_EPOCH
     epoch = JOIN_EPOCH if is_joining else max(known.epoch, sender.epoch)
+    target = known.target
+    if sender.topics != known.topics:
+        target = frozenset(one for one in target if one.topic in sender.topics)
     return replace(
         sender,
         instance_id=known.instance_id,
         epoch=epoch,
         previous_epoch=known.previous_epoch if epoch == known.epoch else epoch,
-        target=known.target,
+        target=target,
         assigned=known.assigned,
         revoking=known.revoking,
     )

@@ -2,7 +2,8 @@
 
 A group's snapshots and offsets are records in its slot, and a response waits until they are
 durable. A deposed coordinator cannot commit to the slot, so it can neither acknowledge an offset
-nor hand out an assignment.
+nor hand out an assignment. A snapshot contains every member, so a large group stores one for a batch
+of changes.
 """
 
 import asyncio
@@ -27,11 +28,14 @@ from sprawl.delivery.groups.offsets import group_subscription_name
 from sprawl.errors import SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
+from sprawl.kafka.groups.commit_batcher import CommitBatcher
 from sprawl.kafka.groups.consumer_group import ConsumerGroup, Heartbeat, HeartbeatReply
 from sprawl.kafka.groups.members import Identity
 from sprawl.kafka.groups.topics import look_up_topics
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import (
+    GROUP_BATCHING_DELAY_S_MAX,
+    GROUP_BATCHING_MEMBERS_MIN,
     GROUP_IDLE_S,
     GROUPS_RESERVE_BYTES,
     GROUPS_RESERVE_SHARE_BYTES,
@@ -44,6 +48,13 @@ from sprawl.security import audit
 
 _log: Final = logging.getLogger("sprawl.kafka")
 
+# The pause between the snapshots of a large group, as a multiple of the CPU time of the last one.
+_SAVE_PAUSE_FACTOR: Final = 5
+# Timers have millisecond resolution and must not fire early.
+_TIMER_SLACK_S: Final = 0.002
+# Expiry visits every member, so a large group handles nearby deadlines together.
+_LARGE_GROUP_TIMER_SLACK_S: Final = 0.05
+
 _Classic = ClassicGroup[asyncio.Future[Reply]]
 _Group = _Classic | ConsumerGroup
 _G = TypeVar("_G", bound=_Group)
@@ -55,12 +66,21 @@ class _Active:
     timer: asyncio.TimerHandle | None = None
     charged_bytes: int = 0
     charged_owner: str = ""
+    next_save_s: float = -inf
+    pending_save: asyncio.Event | None = None
+    """Exists while changes wait for ``next_save_s``. Set once they are stored or discarded."""
+
+    def end_pending_save(self) -> None:
+        if self.pending_save is not None:
+            self.pending_save.set()
+            self.pending_save = None
 
 
 class GroupCoordinator:
     """Owns the state machines of active groups. Call ``require_serving`` before each operation."""
 
     def __init__(self, node: LocalBroker) -> None:
+        self.commit_batcher: Final = CommitBatcher()
         self._node: Final = node
         self._store: Final = node.groups.memberships
         self._loop: Final = asyncio.get_running_loop()
@@ -68,6 +88,7 @@ class GroupCoordinator:
         self._active: Final[dict[str, _Active]] = {}
         self._spare_bytes = GROUPS_STATE_BYTES_MAX
         self._bytes_by_owner: Final = Counter[str]()
+        self._durable_changes_count = 0
         # Set when a member's credential may have been revoked.
         self._needs_recheck: Final = asyncio.Event()
 
@@ -108,7 +129,23 @@ class GroupCoordinator:
 
     async def wait_durable(self) -> None:
         """Wait until everything appended so far is synced on a majority. Raises Timeout."""
+        changes_count = self._node.groups.changes_count
         await self._node.disk_waits.synced(self._node.engine.mark())
+        self._durable_changes_count = changes_count
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether all group records that this node has appended are known to be durable."""
+        return self._durable_changes_count == self._node.groups.changes_count
+
+    async def wait_saved(self, name: str) -> None:
+        """Like ``wait_durable``, but include the group's current members. Also raises Rejected."""
+        if (active := self._active.get(name)) is not None and active.pending_save is not None:
+            await active.pending_save.wait()
+            if self._active.get(name) is not active:
+                raise Rejected(ErrorCode.not_coordinator)
+            self.require_serving(name)
+        await self.wait_durable()
 
     async def join(self, name: str, request: Join, owner: str = "") -> Reply:
         """Add or update a member, set the group's owner, and wait for the generation to start."""
@@ -143,7 +180,7 @@ class GroupCoordinator:
         self._classic_group(name).heartbeat(identity, self._loop.time())
 
     def consumer_heartbeat(self, name: str, request: Heartbeat, owner: str) -> HeartbeatReply:
-        """Handle a heartbeat of the consumer protocol. The reply may not be durable yet."""
+        """Handle a heartbeat of the consumer protocol. Call ``wait_saved`` before responding."""
         self._node.groups.require_capacity(name)
         with self._mutate_group(self._consumer_group(name)) as group:
             reply = group.heartbeat(request, self._loop.time(), self._spare_bytes_of(owner))
@@ -209,7 +246,7 @@ class GroupCoordinator:
         """Resume a group, giving each member a full session to find this node."""
         self.unload(stored.name)
         if stored.members or not self._node.groups.committed_topics(stored.name):
-            self._activate_group(self._group(stored.name))
+            self._set_timer(self._activate_group(self._group(stored.name)))
             self._needs_recheck.set()
 
     def unload(self, name: str) -> None:
@@ -219,13 +256,14 @@ class GroupCoordinator:
         if active.timer is not None:
             active.timer.cancel()
         self._update_memory_usage(active, 0)
+        active.end_pending_save()
         if isinstance(active.group, ClassicGroup):
             for waiter in active.group.waiters():
                 _resolve(waiter, Reply(ErrorCode.not_coordinator))
 
-    def snapshot(self, name: str) -> Membership | None:
-        """Return a group's current members, or None if it is inactive."""
-        return self._active[name].group.snapshot() if name in self._active else None
+    def active_group(self, name: str) -> _Group | None:
+        """Return a group's state machine, or None if it is inactive."""
+        return self._active[name].group if name in self._active else None
 
     def _group(self, name: str) -> _Group:
         if name in self._active:
@@ -254,50 +292,78 @@ class GroupCoordinator:
         group = self._group(name)
         if isinstance(group, ConsumerGroup) == (group_type == "consumer"):
             return group
-        if (current := group.snapshot()).members:
+        if group.members_count:
+            other_type = "classic" if group_type == "consumer" else "consumer"
             reason = (
                 f"consumer group {name[:64]!r} has members with group.protocol="
-                f"{current.group_type}; stop them all before starting one with "
+                f"{other_type}; stop them all before starting one with "
                 f"group.protocol={group_type}"
             )
             raise Rejected(code, reason)
-        return self._restore_group(replace(current.without_members(), group_type=group_type))
+        return self._restore_group(
+            replace(group.snapshot().without_members(), group_type=group_type)
+        )
 
     @contextmanager
     def _mutate_group(self, group: _G) -> Iterator[_G]:
         """Yield a group, then store it and send its replies. A rejection leaves no state."""
         yield group
-        self._activate_group(group)
-        if group.is_dirty or group.name not in self._store.names:
+        active = self._activate_group(group)
+        if group.is_dirty and self._may_defer_save(active):
+            active.pending_save = active.pending_save or asyncio.Event()
+        elif group.is_dirty or group.name not in self._store.names:
             try:
-                self._save(group)
+                self._save(active)
             except SprawlError:
                 self.load(self._store.stored(group.name))
                 raise
-        if isinstance(group, ClassicGroup):
+        self._set_timer(active)
+        if isinstance(group, ClassicGroup) and not group.is_dirty:
             for waiter, reply in group.replies:
                 _resolve(waiter, reply)
             group.replies.clear()
 
-    def _save(self, group: _Group) -> None:
+    def _may_defer_save(self, active: _Active) -> bool:
+        group = active.group
+        return (
+            group.members_count >= GROUP_BATCHING_MEMBERS_MIN
+            and self._loop.time() < active.next_save_s
+            # Access checks read the stored owner.
+            and group.owner == self._store.stored(group.name).owner_credential
+        )
+
+    def _save(self, active: _Active) -> None:
+        group, started_s = active.group, time.thread_time()
+        if isinstance(group, ConsumerGroup):
+            group.update_targets(self._loop.time())
         snapshot = group.snapshot()
         self._store.save(snapshot)
         if group.is_dirty and snapshot.state in ("Stable", "Empty"):
             fields = {"generation": snapshot.generation, "members": len(snapshot.members)}
             _log.info("Consumer group rebalanced", extra={"group": group.name, **fields})
         group.is_dirty = False
+        active.end_pending_save()
+        cost_s = time.thread_time() - started_s
+        pause_s = min(_SAVE_PAUSE_FACTOR * cost_s, GROUP_BATCHING_DELAY_S_MAX)
+        active.next_save_s = self._loop.time() + pause_s
 
-    def _activate_group(self, group: _Group) -> None:
-        """Register a group as active, account for its memory and set its timer."""
+    def _activate_group(self, group: _Group) -> _Active:
+        """Register a group as active, and account for its memory."""
         active = self._active.setdefault(group.name, _Active(group))
         active.group = group
         self._update_memory_usage(active, group.size_bytes)
+        return active
+
+    def _set_timer(self, active: _Active) -> None:
         if active.timer is not None:
             active.timer.cancel()
-        deadline_s = group.next_deadline_s
-        # Timers have millisecond resolution and must not fire early.
-        delay_s = GROUP_IDLE_S if deadline_s == inf else deadline_s - self._loop.time() + 0.002
-        active.timer = self._loop.call_later(delay_s, self._on_timer, group)
+        due_s = active.group.next_deadline_s
+        if active.group.members_count >= GROUP_BATCHING_MEMBERS_MIN:
+            due_s += _LARGE_GROUP_TIMER_SLACK_S
+        if active.pending_save is not None:
+            due_s = min(due_s, active.next_save_s)
+        delay_s = GROUP_IDLE_S if due_s == inf else due_s - self._loop.time() + _TIMER_SLACK_S
+        active.timer = self._loop.call_later(delay_s, self._on_timer, active.group)
 
     def _update_memory_usage(self, active: _Active, size_bytes: int) -> None:
         """Replace a group's part of the memory use of the node and of its owner."""
@@ -322,10 +388,10 @@ class GroupCoordinator:
 
     def _remove_revoked_members(self, name: str) -> None:
         """Remove the members whose credential is gone. They cannot leave by themselves."""
-        rules, current = self._node.authenticator, self.snapshot(name)
-        if rules is None or current is None:
+        rules, group = self._node.authenticator, self.active_group(name)
+        if rules is None or group is None:
             return
-        for member in current.members:
+        for member in group.snapshot().members:
             if member.user and rules.is_revoked(member.user):
                 # If this fails, the group is reloaded here or elsewhere and checked again.
                 with suppress(Rejected, SprawlError):
@@ -336,7 +402,7 @@ class GroupCoordinator:
 
     def _on_timer(self, group: _Group) -> None:
         try:
-            if group.next_deadline_s < inf:
+            if group.members_count or group.next_deadline_s < inf:
                 with self._mutate_group(group):
                     group.expire(self._loop.time())
             elif self._node.groups.committed_topics(group.name):

@@ -164,7 +164,7 @@ async def _handle_heartbeat(
     reply = coordinator.consumer_heartbeat(name, wanted, owner_after_join(call))
     call.login.group_member = name, member.member_id
     if reply.assigned is not None or reply.epoch != member.epoch:
-        await coordinator.wait_durable()
+        await coordinator.wait_saved(name)
     return {
         "member_id": member.member_id,
         "member_epoch": reply.epoch,

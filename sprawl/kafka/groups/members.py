@@ -1,7 +1,7 @@
 """The types and limits that the state machines of both group protocols share."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from sprawl import limits
 from sprawl.delivery.groups.memberships import Member, TopicMetadata
@@ -11,6 +11,8 @@ from sprawl.kafka.rejection import Rejected
 # Estimated memory overhead of a member, and of each of its protocols, topics and partitions.
 MEMBER_BYTES: Final = 1024
 ITEM_BYTES: Final = 128
+
+_K = TypeVar("_K")
 
 TopicLookup = Callable[[Iterable[str], Mapping[str, TopicMetadata]], dict[str, TopicMetadata]]
 """Returns the metadata of those named topics that exist, given its previous result."""
@@ -22,6 +24,22 @@ class Identity(NamedTuple):
     member_id: str
     instance_id: str | None = None
     generation: int = -1
+
+
+class MemberCounts(dict[_K, int]):
+    """The number of members that have each key, such as a topic. No count is zero."""
+
+    def add(self, keys: Iterable[_K], change: int) -> None:
+        """Count a member's keys with a ``change`` of 1, or remove them with -1."""
+        for key in keys:
+            if count := self.get(key, 0) + change:
+                self[key] = count
+            else:
+                del self[key]
+
+    def of_others(self, own: Iterable[_K]) -> set[_K]:
+        """Return the keys that remain without the member that has the keys ``own``."""
+        return self.keys() - {key for key in own if self[key] == 1}
 
 
 def member_bytes(member: Member) -> int:

@@ -1,10 +1,10 @@
 """Handle JoinGroup, SyncGroup, Heartbeat and LeaveGroup."""
 
+import asyncio
 import time
 from contextlib import suppress
 from typing import Any, Final
 
-from sprawl.broker.pacing import paced
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.groups.consumer_protocol import CONSUMER, subscribed_topics
 from sprawl.delivery.groups.memberships import Member
@@ -32,6 +32,8 @@ from sprawl.security import rights
 
 _REQUIRES_ID_VERSION: Final = 4
 _SKIP_ASSIGNMENT_VERSION: Final = 9
+# Members that one LeaveGroup request removes in an event loop iteration. They share a snapshot.
+_LEAVE_BATCH_MEMBERS: Final = 64
 
 
 async def join_group(coordinator: GroupCoordinator, call: Call) -> Fields:
@@ -106,16 +108,19 @@ async def leave_group(coordinator: GroupCoordinator, call: Call) -> Fields:
         coordinator.require_serving(name)
         await wait_for_removal(coordinator, call, coordinator.leave(name, identity))
 
+    async def leave_member(member: Any) -> Fields:
+        fields = {"member_id": member.member_id, "group_instance_id": member.group_instance_id}
+        return fields | await group_outcome(call, leave(identity_of(member)))
+
     async def leave_all() -> Fields | None:
         require_usable(coordinator, call, name)
         if not hasattr(request, "members"):
             await leave(identity_of(request))
             return None
-        members = [
-            {"member_id": one.member_id, "group_instance_id": one.group_instance_id}
-            | await group_outcome(call, leave(identity_of(one)))
-            async for one in paced(request.members)
-        ]
+        members: list[Fields] = []
+        for start in range(0, len(request.members), _LEAVE_BATCH_MEMBERS):
+            batch = request.members[start : start + _LEAVE_BATCH_MEMBERS]
+            members += await asyncio.gather(*map(leave_member, batch))
         return {"members": members}
 
     return await group_outcome(call, leave_all())

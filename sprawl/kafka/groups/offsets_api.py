@@ -1,12 +1,11 @@
 """Handle OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete."""
 
 import time
-from collections.abc import Iterable, Mapping
-from functools import partial
+from collections.abc import Iterable
 from typing import Any, Final
 from uuid import UUID
 
-from sprawl._native import topic_id_parse
+from sprawl._hot.kafka_codec import Rows
 from sprawl.broker.groups.offsets import reset_offset
 from sprawl.broker.operations.requests import Participants, VerifyParticipants
 from sprawl.broker.pacing import paced
@@ -14,7 +13,6 @@ from sprawl.broker.subscriptions.access import require_manage
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
 from sprawl.delivery.groups.offsets import (
     Commit,
-    Committed,
     group_not_found,
     group_subscription_name,
 )
@@ -44,6 +42,9 @@ _Commits = dict[str, dict[int, Commit]]
 _Topics = list[tuple[str, Any]]
 """The topics of a request with their names. The name for an unknown topic id is empty."""
 
+_RESULT_FIELDS: Final = ("partition_index", "error_code")
+_OFFSET_FIELDS: Final = (*_RESULT_FIELDS, "committed_offset", "committed_leader_epoch", "metadata")
+_NO_OFFSET: Final = (-1, -1, "")
 # The first version of OffsetFetch with an error code for the whole group.
 _GROUP_ERROR_VERSION: Final = 2
 # The first versions of OffsetCommit and OffsetFetch with member epochs, and with topic ids.
@@ -56,6 +57,7 @@ _IMPLICIT_ADD_VERSION: Final = 5
 
 async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Store offsets, and respond once they are synced on a majority."""
+    await coordinator.commit_batcher.wait(id(call.login))
     request, name = call.request, call.request.group_id
     topics = _topics_with_names(call, request.topics)
     errors: _Errors = {}
@@ -63,26 +65,21 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
     async def commit() -> None:
         require_usable(coordinator, call, name)
         identity = identity_of(request, request.generation_id_or_member_epoch)
-        # A topic may have been recreated during the wait.
-        topics[:] = _topics_with_names(call, request.topics)
         errors.update(_partition_errors(call, topics))
         _check_sender(coordinator, call, identity)
         if identity.generation >= 0 and call.version < _TOPIC_ID_VERSION:
             _reject_stale_commits(coordinator, call, topics, errors)
         commits = _valid_commits(topics, errors)
         require_usable(coordinator, call, name, commits)
-        call.node.groups.check_new_topics(name, commits)
         changes = ""
         if identity.generation < 0:
-            # A seek moves the shared subscription even if the stored offset stays the same.
-            seeks = group_subscription_name(name) in call.node.delivery
-            changes = _describe_changes({} if seeks else call.node.groups.offsets_of(name), commits)
+            call.node.groups.check_new_topics(name, commits)
+            changes = _describe_changes(call, name, commits)
             await _seek_shared_subscription(call, name, commits)
             # A member may have joined during the seek.
             coordinator.require_serving(name)
             _check_sender(coordinator, call, identity)
-        for topic, offsets in commits.items():
-            call.node.groups.store_offsets(name, topic, offsets)
+        call.node.groups.store_offsets(name, commits)
         if changes:
             await wait_and_audit(coordinator, call, "reset_offsets", name, {"offsets": changes})
         else:
@@ -140,11 +137,13 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
 
 async def offset_fetch(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Return the durable offsets of one group or, from version 8, of several."""
-    fetch = partial(_fetch_group, coordinator, call, time.monotonic())
-    if hasattr(call.request, "groups"):
-        wanted = {one.group_id: one for one in call.request.groups}
-        return {"groups": [await fetch(one) async for one in paced(wanted.values())]}
-    return await fetch(call.request)
+    request, received_s = call.request, time.monotonic()
+    if not hasattr(request, "groups"):
+        return await _fetch_group(coordinator, call, received_s, request)
+    wanted = paced({one.group_id: one for one in request.groups}.values())
+    return {
+        "groups": [await _fetch_group(coordinator, call, received_s, one) async for one in wanted]
+    }
 
 
 async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
@@ -191,18 +190,17 @@ def _check_sender(coordinator: GroupCoordinator, call: Call, identity: Identity)
 def _partition_errors(call: Call, topics: _Topics) -> _Errors:
     """Find the partitions of a request that do not exist or that the caller may not read."""
     errors: _Errors = {}
-    counts: dict[str, int] = {}
     for name, topic in topics:
-        code = ErrorCode.unknown_topic_or_partition
+        code, count = ErrorCode.unknown_topic_or_partition, 0
         if not name and call.version >= _TOPIC_ID_VERSION:
             code = ErrorCode.unknown_topic_id
         elif not rights.may_read(call.principal, name):
             call.deny(rights.forbidden(call.principal, f"read {name[:256]!r}").detail)
             code = ErrorCode.topic_authorization_failed
-        elif name not in counts and (found := call.node.engine.topic_get(name)):
-            counts[name] = len(found["partitions"])
+        elif found := call.node.engine.topic_id_and_partitions(name):
+            _, count = found
         for one in topic.partitions:
-            if not 0 <= one.partition_index < counts.get(name, 0):
+            if not 0 <= one.partition_index < count:
                 errors[name, one.partition_index] = code
     return errors
 
@@ -217,11 +215,15 @@ def _reject_stale_commits(
     group, member_id = call.request.group_id, call.request.member_id
     epochs: dict[tuple[str, int], int] = {}
     for name in {name for name, _ in topics}:
-        found = call.node.engine.topic_get(name)
-        topic_id = found and topic_id_parse(found["topic_id"])
-        if found and topic_id and coordinator.is_topic_recreated(group, member_id, name, topic_id):
+        current = call.node.engine.topic_id_and_partitions(name)
+        is_recreated = current and coordinator.is_topic_recreated(
+            group, member_id, name, current[0]
+        )
+        if is_recreated and (found := call.node.engine.topic_get(name)):
             for number, partition in enumerate(found["partitions"]):
                 epochs[name, number] = leader_epoch(found["created_ns"], partition["epoch"])
+    if not epochs:
+        return
     stale = {
         place: ErrorCode.unknown_topic_or_partition
         for name, topic in topics
@@ -238,24 +240,31 @@ def _valid_commits(topics: _Topics, errors: _Errors) -> _Commits:
     """Collect the offsets to store, and add the invalid ones to ``errors``."""
     commits: _Commits = {}
     for name, topic in topics:
+        valid = commits.get(name, {})
         for one in topic.partitions:
-            place, metadata = (name, one.partition_index), one.committed_metadata or ""
-            if len(metadata.encode()) > OFFSET_METADATA_BYTES_MAX:
-                errors.setdefault(place, ErrorCode.offset_metadata_too_large)
-            elif place not in errors:
+            at, metadata = one.partition_index, one.committed_metadata or ""
+            if metadata and len(metadata.encode()) > OFFSET_METADATA_BYTES_MAX:
+                errors.setdefault((name, at), ErrorCode.offset_metadata_too_large)
+            elif not errors or (name, at) not in errors:
                 epoch = getattr(one, "committed_leader_epoch", -1)
-                commit = Commit(one.committed_offset, metadata, epoch)
-                commits.setdefault(name, {})[one.partition_index] = commit
+                valid[at] = Commit(one.committed_offset, metadata, epoch)
+        if valid:
+            commits[name] = valid
     return commits
 
 
-def _describe_changes(current: Mapping[str, Mapping[int, Committed]], commits: _Commits) -> str:
-    return ",".join(
-        f"{topic}:{partition}={offset}"
-        for topic, offsets in commits.items()
-        for partition, (offset, *_) in offsets.items()
-        if (known := current.get(topic, {}).get(partition)) is None or known.offset != offset
-    )
+def _describe_changes(call: Call, name: str, commits: _Commits) -> str:
+    # A seek moves the shared subscription even if the stored offset stays the same.
+    seeks = group_subscription_name(name) in call.node.delivery
+    changes = []
+    for topic, offsets in commits.items():
+        current = {} if seeks else call.node.groups.offsets_in(name, topic, offsets)
+        changes += [
+            f"{topic}:{at}={one.offset}"
+            for at, one in offsets.items()
+            if at not in current or current[at].offset != one.offset
+        ]
+    return ",".join(changes)
 
 
 async def _seek_shared_subscription(call: Call, name: str, commits: _Commits) -> None:
@@ -264,33 +273,28 @@ async def _seek_shared_subscription(call: Call, name: str, commits: _Commits) ->
     if group_subscription_name(name) in node.delivery:
         require_manage(call.principal, node.delivery, group_subscription_name(name))
         for topic, offsets in commits.items():
-            async for partition, (offset, *_) in paced(offsets.items()):
-                if offset >= 0:
+            async for partition, commit in paced(offsets.items()):
+                if (offset := commit.offset) >= 0:
                     await reset_offset(node.delivery, node.groups, (name, topic, partition), offset)
 
 
 def _partition_results(topics: _Topics, errors: _Errors, default: ErrorCode) -> list[Fields]:
-    return [
-        {
-            "name": name,
-            "topic_id": getattr(topic, "topic_id", None),
-            "partitions": [
-                {"partition_index": at, "error_code": errors.get((name, at), default)}
-                for at in (one.partition_index for one in topic.partitions)
-            ],
-        }
-        for name, topic in topics
-    ]
+    results = []
+    for name, topic in topics:
+        rows = [(one.partition_index, default) for one in topic.partitions]
+        if errors:
+            rows = [(at, errors.get((name, at), default)) for at, _ in rows]
+        uuid = getattr(topic, "topic_id", None)
+        results.append({"name": name, "topic_id": uuid, "partitions": Rows(_RESULT_FIELDS, rows)})
+    return results
 
 
 async def _fetch_group(
     coordinator: GroupCoordinator, call: Call, received_s: float, request: Any
 ) -> Fields:
     name = request.group_id
-    stored: dict[str, dict[int, Committed]] = {}
-    unstable: _Errors = {}
 
-    async def read() -> None:
+    async def read() -> Fields:
         await coordinator.require_current(name, received_s)
         if not may_use(call, name):
             require_visible(coordinator, call, name)
@@ -298,36 +302,46 @@ async def _fetch_group(
             request.member_id or request.member_epoch >= 0
         ):
             coordinator.check_fetch(name, Identity(request.member_id, None, request.member_epoch))
-        found = call.node.groups.offsets_of(name)
-        if getattr(call.request, "require_stable", False):
-            for pending in call.node.groups.pending.of_group(name):
-                unstable[pending.topic, pending.partition] = ErrorCode.unstable_offset_commit
+        topics = _read_offsets(call, request)
         # A commit that is still in flight could be lost in a failover.
-        await coordinator.wait_durable()
-        stored.update({one: found[one] for one in rights.visible_topics(call.principal, found)})
+        if not coordinator.is_durable:
+            await coordinator.wait_durable()
+        return {"topics": topics}
 
-    result = await group_outcome(call, read()) | {"group_id": name}
-    if result["error_code"] and call.version >= _GROUP_ERROR_VERSION:
-        return result
+    result = await group_outcome(call, read())
+    if result["error_code"] and call.version < _GROUP_ERROR_VERSION:
+        result["topics"] = _read_offsets(call, request, result["error_code"])
+    return result | {"group_id": name}
+
+
+def _read_offsets(call: Call, request: Any, group_code: ErrorCode = ErrorCode.none) -> list[Fields]:
+    """Return the topics of an OffsetFetch response for one group."""
+    name, groups = request.group_id, call.node.groups
+    pending = (
+        groups.pending.of_group(name) if getattr(call.request, "require_stable", False) else ()
+    )
+    unstable = {(one.topic, one.partition) for one in pending}
     topics = []
-    for (topic, uuid), numbers in _wanted_partitions(call, request, stored).items():
-        code: ErrorCode = result["error_code"]
-        offsets = stored.get(topic, {})
+    for (topic, uuid), numbers in _wanted_partitions(call, request).items():
+        code = group_code
         if not topic and call.version >= _TOPIC_ID_VERSION:
             code = ErrorCode.unknown_topic_id
         elif not rights.may_describe(call.principal, topic):
             code = ErrorCode.topic_authorization_failed
-        codes = {at: code or unstable.get((topic, at), code) for at in numbers}
-        partitions = [
-            _offset_fields(at, None if one else offsets.get(at), one) for at, one in codes.items()
+        offsets = {} if code else groups.offsets_in(name, topic, numbers)
+        rows = [
+            (at, ErrorCode.unstable_offset_commit, *_NO_OFFSET)
+            if unstable and not code and (topic, at) in unstable
+            else (at, code, *_NO_OFFSET)
+            if (one := offsets.get(at)) is None
+            else (at, code, one.offset, one.leader_epoch, one.metadata)
+            for at in dict.fromkeys(numbers)
         ]
-        topics.append({"name": topic, "topic_id": uuid, "partitions": partitions})
-    return result | {"topics": topics}
+        topics.append({"name": topic, "topic_id": uuid, "partitions": Rows(_OFFSET_FIELDS, rows)})
+    return topics
 
 
-def _wanted_partitions(
-    call: Call, request: Any, stored: Mapping[str, Mapping[int, Committed]]
-) -> dict[tuple[str, UUID | None], list[int]]:
+def _wanted_partitions(call: Call, request: Any) -> dict[tuple[str, UUID | None], list[int]]:
     """Return the partitions that an OffsetFetch asks for, by topic name and id."""
     wanted: dict[tuple[str, UUID | None], list[int]] = {}
     if request.topics is not None:
@@ -335,19 +349,10 @@ def _wanted_partitions(
             key = name, getattr(topic, "topic_id", None)
             wanted.setdefault(key, []).extend(topic.partition_indexes)
         return wanted
-    for name, offsets in stored.items():
+    stored = call.node.groups.offsets_of(request.group_id)
+    for name in rights.visible_topics(call.principal, stored):
         if call.version < _TOPIC_ID_VERSION:
-            wanted[name, None] = list(offsets)
-        elif found := call.node.engine.topic_get(name):
-            wanted[name, topic_uuid(found["topic_id"])] = list(offsets)
+            wanted[name, None] = list(stored[name])
+        elif found := call.node.engine.topic_id_and_partitions(name):
+            wanted[name, topic_uuid(found[0])] = list(stored[name])
     return wanted
-
-
-def _offset_fields(partition: int, committed: Committed | None, code: ErrorCode) -> Fields:
-    return {
-        "partition_index": partition,
-        "committed_offset": -1 if committed is None else committed.offset,
-        "committed_leader_epoch": -1 if committed is None else committed.leader_epoch,
-        "metadata": "" if committed is None else committed.metadata,
-        "error_code": code,
-    }

@@ -5,7 +5,6 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.lookup import all_topics
@@ -33,9 +32,8 @@ def look_up_topics(
     """Return the id and partition count of each of the topics that exists."""
     found = {}
     for name in names:
-        if (topic := engine.topic_get(name)) is not None:
-            topic_id = topic_id_parse(topic["topic_id"]) or 0
-            found[name] = TopicMetadata(topic_id, len(topic["partitions"]))
+        if (topic := engine.topic_id_and_partitions(name)) is not None:
+            found[name] = TopicMetadata(*topic)
         elif name in previous and not engine.has_all_metadata:
             # A node that is catching up cannot tell a deleted topic from one that it lacks.
             found[name] = previous[name]

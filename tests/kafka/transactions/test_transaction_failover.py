@@ -9,26 +9,12 @@ from itertools import count
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
-from tests.support.kafka.deployment import deploy, eventually
+from tests.support.kafka.deployment import deploy, eventually, wait_for_balance
 from tests.support.kafka.transactions import END, RETRIABLE, Transactor, ports_of
 from tests.support.kafka.wire import Wire
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
-
-
-def wait_for_balance(sprawl):
-    """Wait until every node leads slots and has its replicas, so that any one can fail."""
-
-    def is_balanced(node):
-        members = sprawl.get("/v1/cluster", node)["members"]
-        return (
-            len(members) == len(sprawl.nodes)
-            and sum(one["voter"] for one in members) >= 3
-            and all(one["leads"] and not one["incoming"] for one in members)
-        )
-
-    until(lambda: all(map(is_balanced, sprawl.nodes)), timeout_s=180, interval_s=1)
 
 
 @pytest.fixture(scope="module")

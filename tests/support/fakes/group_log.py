@@ -28,6 +28,9 @@ class Log:
             "partitions": [{"low_offset": 10, "high_offset": 1000, "records": 990}],
         }
 
+    def topic_id_and_partitions(self, _name):
+        return 0, 1
+
     def leads_topic(self, _name):
         return True
 

@@ -170,6 +170,11 @@ class PlainEngine:
         held.config = changed
         return "updated"
 
+    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
+        if (topic := self.topic_get(name)) is None:
+            return None
+        return topic_id_parse(topic["topic_id"]) or 0, len(topic["partitions"])
+
     def topic_get(self, name: str) -> TopicInfo | None:
         held = self.topics.get(name)
         if held is None:
@@ -260,6 +265,9 @@ class PlainEngine:
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
         return until_ns
+
+    def is_dirty(self) -> bool:
+        return False
 
     def mark(self) -> int:
         return self.mark_now

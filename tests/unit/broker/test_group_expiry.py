@@ -34,7 +34,7 @@ class Node:
     def commit(self, group, topic, partitions=1, metadata=""):
         self.now_ns += 1
         commits = dict.fromkeys(range(partitions), Commit(0, metadata))
-        self.groups.store_offsets(group, topic, commits)
+        self.groups.store_offsets(group, {topic: commits})
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ def test_snapshots_of_any_size_replace_each_other():
 def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
     groups = (log := Log()).open()
     groups.memberships.save(membership(10))
-    groups.store_offsets("g", "t", {0: Commit(5, "kept"), 1: Commit(6, "replaced")})
+    groups.store_offsets("g", {"t": {0: Commit(5, "kept"), 1: Commit(6, "replaced")}})
     groups.reset_offset(("g", "t", 1), 2)
     assert [one.metadata for one in log.open().offsets_of("g")["t"].values()] == ["kept", ""]
     assert log.slots == {slot_of_group("g")}
@@ -68,9 +68,9 @@ def test_leader_epochs_and_negative_offsets_survive_a_restart():
     log = Log()
     groups = log.open()
     for commit in (Commit(5, "a", 7), Commit(-1, "b"), Commit(6), Commit(-2, "", 3)):
-        groups.store_offsets("g", "t", {0: commit})
+        groups.store_offsets("g", {"t": {0: commit}})
         found = log.open().offsets_of("g")["t"][0]
-        assert (found.offset, found.metadata, found.leader_epoch) == commit
+        assert Commit(found.offset, found.metadata, found.leader_epoch) == commit
         has_position = commit.offset >= 0
         assert bool(groups.committed_in("g", {"t"})) == has_position
         # Older versions read only this kind of record, and expect no negative offset.

@@ -32,6 +32,7 @@ class Harness:
 
     def save(self):
         if self.group.is_dirty:
+            self.group.update_targets(self.now)
             self.stored, self.group.is_dirty = msgpack.encode(self.group.snapshot()), False
 
     def wait(self, seconds):
@@ -248,8 +249,10 @@ def test_topics_that_grow_beyond_a_limit_are_not_assigned(monkeypatch, limit, va
     assert len(a.assigned) == (10 if grown == "t" else 14)
 
 
+@pytest.mark.parametrize("batching_members", [100, pytest.param(2, marks=pytest.mark.medium)])
 @pytest.mark.parametrize("seed", range(20))
-def test_no_partition_ever_has_two_consumers(seed):
+def test_no_partition_ever_has_two_consumers(monkeypatch, seed, batching_members):
+    monkeypatch.setattr(limits, "GROUP_BATCHING_MEMBERS_MIN", batching_members)
     rng, h, clients = random.Random(seed), Harness(7), []
     for step in range(400):
         action, client = rng.random(), rng.choice(clients or [None])

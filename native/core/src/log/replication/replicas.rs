@@ -260,8 +260,8 @@ pub(crate) struct Replicas {
     pub(super) unread: Vec<Location>,
     /// Committed subscription records waiting for [`Log::take_subscription_records`].
     pub(super) subscription_records: Vec<StateRecord>,
-    /// Slots for which a subscription shard record has been reported.
-    pub(super) reported_shard_slots: std::collections::BTreeSet<u16>,
+    /// Slots for which a shard record, a progress page or a committed offset has been reported.
+    pub(super) reported_slots: std::collections::BTreeSet<u16>,
     /// Slots that fetch and accept nothing until their drop is durable.
     pub(super) dropping: std::collections::BTreeSet<u16>,
     /// Replication factor of the slots that this node leads.
@@ -286,7 +286,7 @@ impl Replicas {
             pending_creations: Vec::new(),
             unread: Vec::new(),
             subscription_records: Vec::new(),
-            reported_shard_slots: std::collections::BTreeSet::new(),
+            reported_slots: std::collections::BTreeSet::new(),
             dropping: std::collections::BTreeSet::new(),
             copies: 1,
         }

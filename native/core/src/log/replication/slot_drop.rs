@@ -28,7 +28,7 @@ impl Replication {
             }
         }
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
-        replicas.reported_shard_slots.remove(&slot);
+        replicas.reported_slots.remove(&slot);
         let Some(stream) = replicas.stream(slot) else { return };
         (stream.committed, stream.synced, stream.unreplicated_end, stream.initial_end) = (0, 0, 0, 0);
         (stream.held, stream.is_behind) = (VecDeque::new(), true);

@@ -10,8 +10,8 @@ use crate::envelope::{COORDINATOR_SLOT, KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::log::disk::DiskTier;
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::topics::internal::{
-    key_in_slot, kind_of, StateRecord, CONFIG, IN_SLOT, LEASES, PROGRESS, PROGRESS_PAGE, RELEASED_KEY,
-    SHARD_PROGRESS, START_OFFSET,
+    key_in_slot, kind_of, StateRecord, COMMITTED_OFFSET_KINDS, CONFIG, IN_SLOT, LEASES, PROGRESS,
+    PROGRESS_PAGE, RELEASED_KEY, SHARD_PROGRESS, START_OFFSET,
 };
 use crate::log::verified_entries::parsed;
 use crate::log::Log;
@@ -61,7 +61,7 @@ impl Replication {
         };
         let (unread, mut records) =
             (std::mem::take(&mut replicas.unread), std::mem::take(&mut replicas.subscription_records));
-        let mut shard_slots = std::mem::take(&mut replicas.reported_shard_slots);
+        let mut reported_slots = std::mem::take(&mut replicas.reported_slots);
         let mut may_hold = has_holds || records.iter().any(|(key, _)| kind_of(key) == Some(CONFIG));
         let mut metadata = std::mem::take(&mut self.metadata);
         for held in unread {
@@ -78,8 +78,11 @@ impl Replication {
                     (None | Some(LEASES | RELEASED_KEY | START_OFFSET), _) => false,
                     (Some(PROGRESS), _) => may_hold,
                     (Some(kind @ (SHARD_PROGRESS | PROGRESS_PAGE)), &[_, high, low, ..]) => {
-                        shard_slots.insert(u16::from_be_bytes([high, low]))
+                        reported_slots.insert(u16::from_be_bytes([high, low]))
                             || may_hold && kind == SHARD_PROGRESS
+                    }
+                    (Some(kind), &[IN_SLOT, high, low, ..]) if COMMITTED_OFFSET_KINDS.contains(&kind) => {
+                        reported_slots.insert(u16::from_be_bytes([high, low]))
                     }
                     _ => true,
                 };
@@ -90,7 +93,7 @@ impl Replication {
         }
         self.metadata = metadata;
         let replicas = self.replicas.as_mut().expect("checked above");
-        (replicas.subscription_records, replicas.reported_shard_slots) = (records, shard_slots);
+        (replicas.subscription_records, replicas.reported_slots) = (records, reported_slots);
     }
 
     /// Returns the latest committed subscription record per key in the unsealed log. Returns `None`
@@ -183,7 +186,8 @@ impl Log {
     /// Takes the subscription records committed since the last call, in any slot.
     ///
     /// Progress records are included only if there may be retention holds, plus the first shard
-    /// record or page of each slot. Lease and start offset records are never included.
+    /// record, page or committed offset of each slot, which marks the slot as used. Lease and start
+    /// offset records are never included.
     pub fn take_subscription_records(&mut self) -> Vec<StateRecord> {
         self.read_committed();
         self.replication

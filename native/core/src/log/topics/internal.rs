@@ -46,6 +46,8 @@ pub(crate) const STATE_HEAD_MAX: usize = 64;
 
 /// Key type of a start offset record.
 pub(crate) const START_OFFSET: u8 = b't';
+/// The records of a consumer group's committed offset.
+pub(crate) const COMMITTED_OFFSET_KINDS: [u8; 5] = *b"dxino";
 
 /// Key type of a record that releases the idempotency key of a cancelled message.
 pub(crate) const RELEASED_KEY: u8 = b'r';
