@@ -90,7 +90,7 @@ async def wait_for_removal(
     if member is None or (
         call.login.group_member == (name, member.member_id) and member.user in ("", call.user)
     ):
-        await coordinator.wait_durable()
+        await coordinator.wait_saved(name)
         return
     details = {"member_id": member.member_id, "client_id": member.client_id}
     if member.instance_id is not None:
@@ -106,7 +106,7 @@ async def wait_and_audit(
     fields = audit.request_fields(call.user, call.client_host, "KAFKA", api)
     result = "unknown"
     try:
-        await coordinator.wait_durable()
+        await coordinator.wait_saved(name)
         result = "ok"
     finally:
         node_id = call.node.view.node_id
