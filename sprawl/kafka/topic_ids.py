@@ -7,7 +7,7 @@ mapping for Produce and Fetch.
 from typing import Final
 from uuid import UUID
 
-from sprawl._native import topic_id_parse, topic_id_text
+from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine
 
 # Kafka reserves the UUIDs 0 and 1, and its tools cannot take one whose base64 starts with "-".
@@ -35,5 +35,5 @@ def topic_name_of(engine: Engine, uuid: UUID | None) -> str | None:
         return None
     [(_, name, _)] = engine.topics_for_segment([topic_id])
     # A deleted topic keeps its name, which may belong to another topic.
-    topic = None if name is None else engine.topic_get(name)
-    return name if topic and topic["topic_id"] == topic_id_text(topic_id) else None
+    topic = None if name is None else engine.topic_id_and_partitions(name)
+    return name if topic and topic[0] == topic_id else None
