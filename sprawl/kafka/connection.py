@@ -144,7 +144,9 @@ class Connection(asyncio.BufferedProtocol):
         if buffered and self._native.buffered < buffered + size:
             # A request was completed.
             self._active_s = time.monotonic()
-        listener.schedule_tick()
+        # A paused Produce request may depend on work that only a tick starts.
+        if isinstance(step, int) or self._services.broker.engine.is_dirty():
+            listener.schedule_tick()
         for mark in marks:
             self._commits_pending += 1
             listener.when_synced(mark, self._on_commit)
