@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from contextlib import suppress
 from typing import Final
 
 from sprawl._native import KafkaConnection, KafkaFetch, KafkaFetchResponse
@@ -41,17 +40,30 @@ async def complete_fetch(
 
 
 async def _wait(services: Services, fetch: KafkaFetch) -> None:
-    changed = asyncio.Event()
-    services.listener.watch(fetch, changed.set)
+    loop = asyncio.get_running_loop()
+    # True for new data, and False for the timeout. An Event with asyncio.timeout costs far more.
+    woken: asyncio.Future[bool] = loop.create_future()
+    is_expired = False
+
+    def wake(is_timeout: bool = False) -> None:
+        nonlocal is_expired
+        is_expired |= is_timeout
+        if not woken.done():
+            woken.set_result(not is_timeout)
+
+    timer = loop.call_later(fetch.wait_ms / 1000, wake, True)
+    deadline_s = time.monotonic() + fetch.wait_ms / 1000
+    services.listener.watch(fetch, wake)
     try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(fetch.wait_ms / 1000):
-                while await changed.wait():
-                    started_s = time.monotonic()
-                    if fetch.is_ready():
-                        break
-                    changed.clear()
-                    if (check_s := time.monotonic() - started_s) > _CHEAP_CHECK_S:
-                        await asyncio.sleep(min(check_s * _PAUSE_FACTOR, _PAUSE_S_MAX))
+        while await woken and not is_expired:
+            started_s = time.monotonic()
+            if fetch.is_ready():
+                break
+            woken = loop.create_future()
+            if (check_s := time.monotonic() - started_s) > _CHEAP_CHECK_S:
+                await asyncio.sleep(
+                    min(check_s * _PAUSE_FACTOR, _PAUSE_S_MAX, deadline_s - started_s)
+                )
     finally:
+        timer.cancel()
         services.listener.unwatch(fetch)
