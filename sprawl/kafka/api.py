@@ -15,7 +15,7 @@ Fields = dict[str, Any]
 """A response for all versions of its API, with kio's field names. Structs are nested dicts."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Call:
     """One request. ``request`` is an instance of kio's class for its API and version."""
 
@@ -65,6 +65,7 @@ class Api:
     key: int
     version_min: int
     version_max: int
-    handler: Callable[[Call], Awaitable[Fields]] | None
+    handler: Callable[[Call], Awaitable[Fields | bytes]] | None
+    """Returns the fields of the response, or its encoded body without the response header."""
     is_public: bool = False
     version_max_in_upgrade: int | None = None
