@@ -21,6 +21,7 @@ from sprawl.native_types import (
     KafkaSearchStep,
     LastBatch,
     LogEntry,
+    OversizedRequest,
     PartitionOverRetention,
     PartitionTransaction,
     PendingDeadLetter,
@@ -2947,14 +2948,33 @@ class KafkaConnection:
         list[int],
         tuple[str, str] | None,
         str | None,
-        int | str | bytes | KafkaFetch | ProduceVerification | None,
+        int | str | bytes | KafkaFetch | OversizedRequest | ProduceVerification | None,
     ]:
         """Process ``data[:size]``. Return responses, commit sequences, denial, rejection and step.
 
         A denial is an action and a topic, and a rejection describes an invalid batch. The step is
         None to wait for input, True to wait for a commit, nanoseconds to pause, a request or Fetch
-        to respond to, a check to make with a transaction coordinator, or the reason to close.
+        to respond to or reject, a check to make with a transaction coordinator, or the reason to
+        close.
         """
+
+    def charge_memory_to_principal(self) -> None:
+        """Count large requests against the grant's principal instead of the client's address."""
+
+    def discount_request(self, size: int) -> None:
+        """Record that ``size`` bytes of the current request now count against another budget."""
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether a request has been consumed in part."""
+
+    @property
+    def is_memory_low(self) -> bool:
+        """Whether the node's large requests must reserve memory before they are read."""
+
+    @property
+    def read_bytes_max(self) -> int | None:
+        """The size limit of the next read into the shared buffer, if any."""
 
     def reject_verification(self, code: int, message: str) -> None:
         """Fail the batches of the last check with a coordinator. Otherwise it counts as passed."""

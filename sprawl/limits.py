@@ -113,12 +113,12 @@ READ_SCAN_S_MAX: Final = 1
 FETCH_WAIT_S_MAX: Final = 300
 # Bytes of a request body that is not a publish (topics, subscriptions, administration).
 COLD_BODY_BYTES_MAX: Final = 1 * MIB
-# Buffered bytes of incomplete requests on all connections; more is 429.
+# Buffered bytes of incomplete requests on all connections; more is 429, or delays a Kafka request.
 BUFFERED_BYTES_MAX: Final = 64 * MIB
 # Bytes allocated in advance for incomplete requests; further buffers grow as their bytes arrive.
 PREALLOCATED_BYTES_MAX: Final = 32 * MIB
-# Bytes of the requests above 64 KiB, other than publishes, that are in progress for one protocol;
-# more is 429, or delays a Kafka request for up to 5 s and then closes its connection.
+# Bytes of the requests above 64 KiB, other than publishes, that are in progress for one protocol.
+# One client gets at most half; more is 429, or delays a Kafka request.
 ACTIVE_REQUEST_BYTES_MAX: Final = 32 * MIB
 # Bytes of forwarded requests that await a response; further requests with a body get 429.
 FORWARDED_BYTES_MAX: Final = 128 * MIB
@@ -186,8 +186,10 @@ SHARD_RESPONSE_BYTES_MAX: Final = 8 * MIB
 UNKNOWN_TOPIC_GRACE_S: Final = 60
 # Outstanding forwarded requests per connection; further ones wait.
 FORWARDED_REQUESTS_MAX: Final = 1_024
-# Array items, such as topics and partitions, in one Kafka request; more close the connection.
-KAFKA_REQUEST_ITEMS_MAX: Final = 16_384
+# Bytes of one Kafka request; more close the connection. Only Produce can exceed `BODY_BYTES_MAX`.
+KAFKA_REQUEST_BYTES_MAX: Final = 100 * MIB
+# Array items, such as topics and partitions, in one Kafka request.
+KAFKA_REQUEST_ITEMS_MAX: Final = 131_072
 # Memory for the Kafka fetch sessions of a node, and separately for its last fetch positions.
 KAFKA_FETCH_STATE_BYTES_MAX: Final = 32 * MIB
 # Record bytes in a Kafka Fetch response, or appended for one connection before others are served.
@@ -195,6 +197,7 @@ KAFKA_TURN_BYTES_MAX: Final = 4 * MIB
 
 SHARED: Final = (
     "KAFKA_FETCH_STATE_BYTES_MAX",
+    "KAFKA_REQUEST_BYTES_MAX",
     "KAFKA_REQUEST_ITEMS_MAX",
     "KAFKA_TURN_BYTES_MAX",
     "CLOCK_STEP_S_MAX",

@@ -229,6 +229,15 @@ class RecordState(NamedTuple):
     """Earlier offsets whose keys are unknown after a restore."""
 
 
+class OversizedRequest(NamedTuple):
+    """A Kafka request that was discarded because it exceeds the limit that ``reason`` names."""
+
+    key: int
+    version: int
+    correlation_id: int
+    reason: str
+
+
 class ProduceVerification(NamedTuple):
     """A Produce request that must be checked with its transaction coordinator."""
 

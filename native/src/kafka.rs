@@ -2,7 +2,9 @@
 use crate::access::Grant;
 use crate::codec::released;
 use crate::engine::Engine;
-use crate::named_tuples::{KafkaOffsets, KafkaSearchStep, ProduceVerification, ReadRequest};
+use crate::named_tuples::{
+    KafkaOffsets, KafkaSearchStep, OversizedRequest, ProduceVerification, ReadRequest,
+};
 use crate::reader::{read_request, Page};
 use crate::slice::Slice;
 use crate::socket_io::{commit_buffer, offer_buffer, with_received, write_available};
@@ -61,6 +63,13 @@ impl KafkaConnection {
             }
             .into_py_any(py)?,
             Step::Request(bytes) => PyBytes::new(py, &bytes).into_py_any(py)?,
+            Step::Reject(it) => OversizedRequest {
+                key: it.key,
+                version: it.version,
+                correlation_id: it.correlation_id,
+                reason: it.reason,
+            }
+            .into_py_any(py)?,
             Step::Fetch(inner) => KafkaFetch { engine: self.engine.clone_ref(py), inner }.into_py_any(py)?,
             Step::Close(reason) => reason.into_py_any(py)?,
         };
@@ -111,6 +120,29 @@ impl KafkaConnection {
     #[getter]
     fn buffered(&self) -> usize {
         self.inner.buffered()
+    }
+
+    #[getter]
+    fn is_streaming(&self) -> bool {
+        self.inner.is_streaming()
+    }
+
+    #[getter]
+    fn is_memory_low(&self) -> bool {
+        kafka::is_memory_low(&self.engine.get().lock().edge)
+    }
+
+    #[getter]
+    fn read_bytes_max(&self) -> Option<usize> {
+        self.inner.read_bytes_max(&self.engine.get().lock().edge)
+    }
+
+    fn charge_memory_to_principal(&mut self) {
+        self.inner.requires_credential = true;
+    }
+
+    fn discount_request(&mut self, size: usize) {
+        self.inner.discount_request(&mut self.engine.get().lock().edge, size);
     }
 }
 

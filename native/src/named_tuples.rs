@@ -218,6 +218,13 @@ named_tuples! {
         unreplayed: Vec<u64>,
     }
 
+    OversizedRequest {
+        key: i16,
+        version: i16,
+        correlation_id: i32,
+        reason: String,
+    }
+
     ProduceVerification {
         transactional_id: String,
         producer_id: i64,

@@ -18,7 +18,7 @@ from sprawl.kafka.login import Login
 from sprawl.kafka.reads.fetch import complete_fetch
 from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.kafka.transactions.producer_api import verify_produce
-from sprawl.native_types import ProduceVerification
+from sprawl.native_types import OversizedRequest, ProduceVerification
 from sprawl.security.logins import Credential
 from sprawl.security.rights import forbidden
 
@@ -81,9 +81,13 @@ class Connection(asyncio.BufferedProtocol):
         """Seconds since the last request or response, or -1 if one is in progress."""
         if self._is_closing or self._task is not None or self._commits_pending:
             return -1
-        if self._native.buffered or self._transport.get_write_buffer_size():
+        if self._has_partial_request or self._transport.get_write_buffer_size():
             return -1
         return time.monotonic() - self._active_s
+
+    @property
+    def _has_partial_request(self) -> bool:
+        return bool(self._native.buffered) or self._native.is_streaming
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Apply the connection limits, and authenticate a client certificate."""
@@ -101,13 +105,19 @@ class Connection(asyncio.BufferedProtocol):
             self._direct_write_fd = transport.get_extra_info("socket").fileno()
         self._native = KafkaConnection(services.broker.engine, address)
         self._login = Login(services.sessions, self._native, address, self.abort)
+        if self._login.is_required:
+            self._native.charge_memory_to_principal()
         if name := transport.get_extra_info("client_name"):
             self._start_request_task(self._authenticate_certificate(name))
 
     def get_buffer(self, sizehint: int) -> bytearray | memoryview:  # noqa: ARG002 # required by asyncio
         """Return the buffer for the next socket read."""
-        view = None if self._is_closing else self._native.request_buffer()
+        if self._is_closing:
+            return self._shared_buffer
+        view = self._native.request_buffer()
         self._is_reading_in_place = view is not None
+        if view is None and (size_max := self._native.read_bytes_max):
+            view = memoryview(self._shared_buffer)[:size_max]
         return self._shared_buffer if view is None else view
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -125,7 +135,8 @@ class Connection(asyncio.BufferedProtocol):
         self._has_received |= bool(size)
         self._bytes_since_progress += size
         buffered = self._native.buffered
-        if not (size and buffered) or self._bytes_since_progress >= limits.BODY_PROGRESS_BYTES_MIN:
+        is_continued = size and (buffered or self._native.is_streaming)
+        if not is_continued or self._bytes_since_progress >= limits.BODY_PROGRESS_BYTES_MIN:
             self._active_s, self._bytes_since_progress = time.monotonic(), 0
         data_size = size
         if data is None:
@@ -141,7 +152,7 @@ class Connection(asyncio.BufferedProtocol):
         responses, marks, denial, rejection, step = self._native.receive(
             data, data_size, self._now_ns()
         )
-        if buffered and self._native.buffered < buffered + size:
+        if buffered and self._native.buffered < buffered + size and not self._native.is_streaming:
             # A request was completed.
             self._active_s = time.monotonic()
         listener.schedule_tick()
@@ -206,14 +217,17 @@ class Connection(asyncio.BufferedProtocol):
             timeout_s = limits.FIRST_REQUEST_TIMEOUT_S
         elif unsent:
             timeout_s, reason = limits.KAFKA_WRITE_STALL_TIMEOUT_S, "the client to read"
-        elif self._native.buffered:
+        elif self._has_partial_request and self._native.is_memory_low:
+            # Otherwise only the idle timeout applies, as in Kafka.
             timeout_s, reason = limits.BODY_IDLE_TIMEOUT_S, "the rest of a request"
         if now_s - since_s > timeout_s:
             if reason:
                 self._log_close(self._login.address, f"timed out waiting for {reason}")
             self.abort()
 
-    def _take_step(self, step: int | str | bytes | KafkaFetch | ProduceVerification) -> None:
+    def _take_step(
+        self, step: int | str | bytes | KafkaFetch | OversizedRequest | ProduceVerification
+    ) -> None:
         match step:
             case KafkaFetch():
                 self._start_request_task(
@@ -221,6 +235,8 @@ class Connection(asyncio.BufferedProtocol):
                 )
             case bytes():
                 self._start_request_task(self._dispatcher.respond(step, self._login))
+            case OversizedRequest():
+                self._start_request_task(self._dispatcher.reject(step, self._login))
             case ProduceVerification():
                 self._start_request_task(
                     verify_produce(self._services.broker, self._login, self._native, step)

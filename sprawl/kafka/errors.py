@@ -6,7 +6,7 @@ from kio.schema.errors import ErrorCode
 
 from sprawl.errors import SprawlError
 
-__all__ = ["ErrorCode", "ProtocolError", "error_code"]
+__all__ = ["ErrorCode", "ProtocolError", "TooManyItems", "error_code"]
 
 _BY_CODE: Final = {
     "topic_not_found": ErrorCode.unknown_topic_or_partition,
@@ -25,6 +25,10 @@ _BY_STATUS: Final = {
 
 class ProtocolError(Exception):
     """A request that cannot have a response. Its connection is closed."""
+
+
+class TooManyItems(ProtocolError):
+    """A request exceeds ``KAFKA_REQUEST_ITEMS_MAX``."""
 
 
 def error_code(error: SprawlError) -> ErrorCode:

@@ -3,14 +3,24 @@
 import json
 import re
 import select
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
+from threading import Barrier
 
 import psutil
 import pytest
 
-from sprawl.limits import ACTIVE_REQUEST_BYTES_MAX, GIB, KIB, MIB
+from sprawl.kafka.errors import ErrorCode
+from sprawl.limits import (
+    ACTIVE_REQUEST_BYTES_MAX,
+    BUFFERED_BYTES_MAX,
+    GIB,
+    KAFKA_REQUEST_BYTES_MAX,
+    KIB,
+    MIB,
+)
 from sprawl.testing.ports import reserve_port
 from tests.support.api.calls import call, store
 from tests.support.api.raw_http import Wire, exchange, json_of, request
@@ -53,6 +63,7 @@ def peak_rss_bytes(node):
 @pytest.mark.parametrize("protocol", ["http", "kafka"])
 def test_declared_sizes_use_little_memory_and_exclude_no_other_client(cluster, protocol):
     node, sent_bytes = cluster[-1], 0
+    produce = kafka.frame(kafka.PRODUCE, 8, kafka.produce_request("t", bytes(BODY_BYTES)))
     with ExitStack() as stack:
         for _ in range(100):
             if protocol == "http":
@@ -61,7 +72,7 @@ def test_declared_sizes_use_little_memory_and_exclude_no_other_client(cluster, p
                 start = request("POST", MESSAGES, Content_Length=str(BODY_BYTES))
             else:
                 wire = stack.enter_context(kafka_wire(node))
-                start = BODY_BYTES.to_bytes(4) + bytes(128 * KIB)
+                start = produce[: 128 * KIB]
             wire.socket.sendall(start)
             sent_bytes += len(start)
         until(lambda: metric(node, "sprawl_buffered_bytes") >= sent_bytes / 2)
@@ -101,7 +112,43 @@ def test_large_fetches_beyond_the_budget_are_not_disconnected(cluster):
         count = ACTIVE_REQUEST_BYTES_MAX // MIB + 1
         wires = [stack.enter_context(kafka_wire(cluster[0])) for _ in range(count)]
         for wire in wires:
-            wire.socket.sendall(MIB.to_bytes(4) + fetch[4:].ljust(MIB, b"\0"))
+            wire.socket.sendall(kafka.padded(fetch, MIB))
         assert select.select([wire.socket for wire in wires], [], [], 60)[0]
         store(cluster[0], "t", "1")
         assert not any(wire.is_closed() for wire in wires)
+
+
+@pytest.mark.parametrize(
+    ("producers", "batches", "batch_mib"),
+    [(6, KAFKA_REQUEST_BYTES_MAX // MIB, 1), (12, 2, 16), (200, 1, 1)],
+    ids=["large requests", "large batches", "many producers"],
+)
+def test_concurrent_kafka_producers_stay_within_the_budget(cluster, producers, batches, batch_mib):
+    records = kafka.batch(*[bytes(MIB - KIB)] * batch_mib)
+
+    @cache
+    def request_of(count):
+        return kafka.frame(kafka.PRODUCE, 9, kafka.produce_batches("t", [(0, records)] * count))
+
+    def produce():
+        offsets = []
+        with kafka_wire(cluster[0]) as wire:
+            start.wait()
+            while count := batches - len(offsets):
+                wire.socket.sendall(request_of(count))
+                response = wire.receive(kafka.PRODUCE, 9, 0)
+                # A slow disk rejects batches after five seconds.
+                assert kafka.error_codes(response) <= {ErrorCode.not_enough_replicas}
+                results = response.responses[0].partition_responses
+                offsets += [one.base_offset for one in results if not one.error_code]
+        return offsets
+
+    request_of(batches)
+    start = Barrier(producers, timeout=60)
+    with ThreadPoolExecutor(producers) as pool:
+        futures = [pool.submit(produce) for _ in range(producers)]
+        while wait(futures, 0.1).not_done:
+            assert metric(cluster[0], "sprawl_buffered_bytes") <= BUFFERED_BYTES_MAX
+    offsets = sorted(offset for future in futures for offset in future.result())
+    assert offsets == list(range(1, 1 + producers * batches * batch_mib, batch_mib))
+    until(lambda: not any(metric(node, "sprawl_buffered_bytes") for node in cluster))

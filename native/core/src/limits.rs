@@ -179,8 +179,10 @@ pub const LEADER_PAUSE_NS: i64 = 30_000_000_000;
 pub const FORWARDED_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Forwarded requests in flight per connection. Further requests wait.
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
+/// Bytes of one Kafka request.
+pub const KAFKA_REQUEST_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Topics plus partitions in one Kafka Produce or Fetch request.
-pub const KAFKA_REQUEST_ITEMS_MAX: usize = 16_384;
+pub const KAFKA_REQUEST_ITEMS_MAX: usize = 131_072;
 /// Memory for the Kafka fetch sessions of a node, and separately for its last fetch positions.
 pub const KAFKA_FETCH_STATE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Record bytes, decompressed ones included, that a Kafka connection processes before it yields.

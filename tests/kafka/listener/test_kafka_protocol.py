@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
+from sprawl.limits import KAFKA_REQUEST_BYTES_MAX
 from tests.support.api.keyed_publishes import keyed_batch
 from tests.support.api.tiers import to_disk
 from tests.support.kafka.nodes import connect, http
@@ -199,7 +200,7 @@ MALFORMED = {
     "huge size": b"\x7f\xff\xff\xff",
     "empty": bytes(4),
     "http": b"GET / HTTP/1.1\r\n\r\n",
-    "large metadata": struct.pack(">ih", 2 << 20, METADATA),
+    "large metadata": struct.pack(">ih", KAFKA_REQUEST_BYTES_MAX + 1, METADATA),
     "unknown api": struct.pack(">ihhih", 10, 999, 0, 0, -1),
     "old produce": struct.pack(">ihhih", 10, PRODUCE, 2, 0, -1),
     "truncated fetch": struct.pack(">ihhih", 10, FETCH, 11, 0, -1),

@@ -1,6 +1,7 @@
 """A minimal Kafka client for exact requests. kio and aiokafka encode and decode its messages."""
 
 import socket
+from dataclasses import is_dataclass
 from datetime import timedelta
 from itertools import count
 from uuid import UUID
@@ -10,7 +11,8 @@ from aiokafka.record.memory_records import MemoryRecords
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader
 
-from sprawl.kafka.codec import encode_frame
+from sprawl.kafka.codec import encode_frame, fields_of
+from sprawl.kafka.errors import ErrorCode
 
 PRODUCE, FETCH, LIST_OFFSETS, METADATA = range(4)
 
@@ -56,8 +58,28 @@ def topic_fields(topic):
 
 
 def produce_request(topic, records, partition=0, acks=-1):
-    data = [{**topic_fields(topic), "partition_data": [{"index": partition, "records": records}]}]
-    return {"acks": acks, "timeout": timedelta(seconds=30), "topic_data": data}
+    return produce_batches(topic, [(partition, records)], acks)
+
+
+def produce_batches(topic, batches, acks=-1):
+    """Return a Produce request for pairs of a partition and its batch."""
+    data = [{"index": index, "records": records} for index, records in batches]
+    topics = [{**topic_fields(topic), "partition_data": data}]
+    return {"acks": acks, "timeout": timedelta(seconds=30), "topic_data": topics}
+
+
+def padded(data, size):
+    """Extend a frame to ``size`` bytes after its length. Brokers ignore the added bytes."""
+    return size.to_bytes(4) + data[4:].ljust(size, b"\0")
+
+
+def error_codes(value):
+    """Return the set of error codes anywhere in a response."""
+    if is_dataclass(value):
+        value = tuple(getattr(value, field.name) for field in fields_of(type(value)))
+    if isinstance(value, tuple):
+        return set().union(*map(error_codes, value))
+    return {value} if isinstance(value, ErrorCode) and value else set()
 
 
 def fetch_request(

@@ -7,9 +7,9 @@ import pytest
 from sprawl._native import Engine, KafkaConnection, RemoteReads
 from sprawl.clock import SECOND_NS
 from sprawl.kafka.login import Login
-from sprawl.limits import ACTIVE_REQUEST_BYTES_MAX, MIB
+from sprawl.limits import ACTIVE_REQUEST_BYTES_MAX, BODY_BYTES_MAX, BUFFERED_BYTES_MAX, KIB, MIB
 from tests.support.api.raw_http import request
-from tests.support.kafka.wire import FETCH, fetch_request, frame
+from tests.support.kafka.wire import FETCH, fetch_request, frame, padded
 
 NOW_NS = 1_800_000_000 * SECOND_NS
 DESCRIBE_CONFIGS = 32
@@ -28,9 +28,9 @@ def engine():
 
 
 def test_a_large_body_is_charged_until_its_response_or_disconnect(engine):
-    def start(size=MIB):
+    def start(size=MIB, address="127.0.0.1"):
         """Return the connection of a request that has reached its handler, or None after a 429."""
-        connection = engine.connection(1, True, "127.0.0.1", 0)
+        connection = engine.connection(1, True, address, 0)
         step = connection.receive(request("PUT", "/v1/topics/t", b"{}".ljust(size)), 1)
         if isinstance(step, tuple):
             return connection
@@ -38,37 +38,78 @@ def test_a_large_body_is_charged_until_its_response_or_disconnect(engine):
         assert b"active_request_bytes_max" in step
         return None
 
-    active = [start() for _ in range(ACTIVE_REQUEST_BYTES_MAX // MIB)]
+    active = [start() for _ in range(ACTIVE_REQUEST_BYTES_MAX // MIB // 2)]
     assert all(active)
     assert not start()
     assert start(1_000)
     active[0].resume(1)
     active[1].forget()
     assert [bool(start()) for _ in range(3)] == [True, True, False]
+    assert all(start(address=f"127.0.0.{number}") for number in range(2, 18))
+    assert not start(address="127.0.0.18")
 
 
-def send_padded(engine, data):
-    """Send a Kafka request of 1 MiB on a new connection. Return the connection and its step."""
-    connection = KafkaConnection(engine, "127.0.0.1")
-    Login(None, connection, "127.0.0.1", Mock())
-    padded = MIB.to_bytes(4) + data[4:].ljust(MIB, b"\0")
-    return connection, connection.receive(padded, len(padded), NOW_NS)[-1]
+def send(engine, data, client=1):
+    """Pass input to a new Kafka connection. Return the connection and its step."""
+    connection = KafkaConnection(engine, f"127.0.0.{client}")
+    Login(None, connection, f"127.0.0.{client}", Mock())
+    return connection, connection.receive(data, len(data), NOW_NS)[-1]
+
+
+def resume(connection, after_s=1):
+    return connection.receive(b"", 0, NOW_NS + after_s * SECOND_NS)[-1]
+
+
+def describe(size):
+    return padded(frame(DESCRIBE_CONFIGS, 4, {"resources": []}), size)
 
 
 @pytest.mark.medium
-def test_waiting_fetches_leave_memory_for_other_kafka_requests(engine):
-    half = ACTIVE_REQUEST_BYTES_MAX // MIB // 2
-    fetch = frame(FETCH, 11, fetch_request("t", wait_s=60))
-    fetches = [send_padded(engine, fetch) for _ in range(3 * half)]
-    assert [step.wait_ms for _, step in fetches] == [60_000] * half + [50] * 2 * half
+def test_waiting_fetches_leave_memory_for_other_clients_and_requests(engine):
+    share = ACTIVE_REQUEST_BYTES_MAX // MIB // 4
+    fetch = padded(frame(FETCH, 11, fetch_request("t", wait_s=60)), MIB)
+    waits = [send(engine, fetch)[1].wait_ms for _ in range(3 * share)]
+    assert waits == [60_000] * share + [50] * 2 * share
+    assert send(engine, fetch, client=2)[1].wait_ms == 60_000
+    assert isinstance(send(engine, describe(BODY_BYTES_MAX))[1], bytes)
 
-    describe = frame(DESCRIBE_CONFIGS, 4, {"resources": []})
-    others = [send_padded(engine, describe) for _ in range(half + 2)]
-    assert [type(step) for _, step in others] == [bytes] * half + [int] * 2
-    (admitted, _), (expired, _) = others[half:]
-    fetches[0][0].forget()
-    assert isinstance(admitted.receive(b"", 0, NOW_NS + SECOND_NS)[-1], bytes)
-    assert "active_request_bytes_max" in expired.receive(b"", 0, NOW_NS + 5 * SECOND_NS)[-1]
+
+@pytest.mark.medium
+def test_kafka_requests_beyond_a_clients_share_wait_in_order(engine):
+    connections, steps = zip(*(send(engine, describe(MIB)) for _ in range(5)), strict=True)
+    assert list(map(type, steps)) == [bytes, bytes, int, int, int]
+    other, step = send(engine, describe(BODY_BYTES_MAX), client=2)
+    assert isinstance(step, bytes)
+    other.forget()
+    served, _, disconnected, admitted, expired = connections
+    disconnected.forget()
+    assert resume(served) is None
+    assert isinstance(resume(expired, 59), int)
+    assert isinstance(resume(admitted), bytes)
+    assert "active_request_bytes_max" in resume(expired, 60)
+
+
+@pytest.mark.medium
+def test_small_kafka_requests_cannot_starve_a_large_one(engine):
+    active = [send(engine, describe(MIB), client)[0] for client in (1, 2, 3)]
+    large, _ = send(engine, describe(BODY_BYTES_MAX), client=4)
+    assert isinstance(send(engine, describe(MIB), client=5)[1], int)
+    active[0].forget()
+    assert isinstance(resume(large), bytes)
+
+
+@pytest.mark.medium
+def test_incomplete_kafka_requests_delay_only_their_own_client(engine):
+    data = describe(BODY_BYTES_MAX)
+    stalled = [send(engine, data[: BUFFERED_BYTES_MAX // 8 + KIB]) for _ in range(4)]
+    assert [step for _, step in stalled] == [None] * 4
+    waiting, step = send(engine, data[:KIB])
+    assert isinstance(step, int)
+    assert send(engine, describe(64 * KIB - 4)[:KIB])[1] is None
+    assert send(engine, data[:KIB], client=2)[1] is None
+    for connection, _ in stalled:
+        connection.forget()
+    assert resume(waiting) is None
 
 
 @pytest.mark.medium

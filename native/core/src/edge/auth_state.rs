@@ -77,6 +77,14 @@ impl Session {
         }
     }
 
+    /// Returns the grant of a client that this node has authenticated.
+    pub(super) fn local_grant(&self) -> Option<&Grant> {
+        match &self.verdict {
+            Verdict::Granted(grant) => Some(grant),
+            _ => None,
+        }
+    }
+
     /// Charges input bytes if they belong to a publish of unknown size. Returns the time to wait.
     pub(super) fn charge_upload(&self, bytes: u64, now_ns: i64) -> i64 {
         match &self.verdict {

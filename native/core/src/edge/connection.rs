@@ -1,6 +1,7 @@
 //! The state of one connection, and the steps that it asks the driver to take.
 
 use super::auth_state::{Credential, Denied, Session, Verdict};
+use super::fair_budget::Permit;
 use super::proxy::resume::ResumableStream;
 use super::proxy::split::Split;
 use super::proxy::upstream::Upstream;
@@ -193,7 +194,7 @@ pub struct Connection {
     /// The part of `buffer` that was allocated before its bytes arrived.
     pub(super) preallocated: Reservation,
     /// The body that the driver is serving, if it is large.
-    pub(super) active_request: Reservation,
+    pub(super) active_request: Permit,
     pub(super) publisher: Publisher,
     pub(super) has_continued: bool,
     /// Whether parsing is paused until the client has read earlier responses.
@@ -241,7 +242,7 @@ impl Connection {
             buffer: Vec::new(),
             needed: 0,
             preallocated: Reservation::default(),
-            active_request: Reservation::default(),
+            active_request: Permit::default(),
             publisher: Publisher::default(),
             has_continued: false,
             is_full: false,

@@ -11,7 +11,7 @@
 //! | `handlers` | Publishes and reads that this node serves |
 //! | `routing` | Which node serves a request, and when |
 //! | `state`, `connection`, `auth_state` | Shared and per-connection state |
-//! | `reservation`, `rate_limits`, `throttle` | Memory budgets, and limits on publishers |
+//! | `reservation`, `fair_budget`, `rate_limits`, `throttle` | Memory budgets, and limits on publishers |
 //! | `proxy` | Requests and streams that another node serves |
 //! | `request` | Routes, options and warnings of one request |
 //! | `read` | Reading and encoding messages |
@@ -22,6 +22,7 @@
 mod auth_state;
 mod connection;
 pub mod cors;
+mod fair_budget;
 mod handlers;
 pub mod kafka;
 mod proxy;

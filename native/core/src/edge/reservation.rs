@@ -11,7 +11,7 @@ pub(super) struct Reservation(u64);
 
 impl Reservation {
     /// Adds `bytes` to the reservation. Returns false if they do not fit in the budget.
-    pub fn try_add(&mut self, budget: &mut Credit, bytes: usize) -> bool {
+    fn try_add(&mut self, budget: &mut Credit, bytes: usize) -> bool {
         let fits = budget.left() >= bytes as i64;
         if fits {
             budget.spend(bytes as u64);

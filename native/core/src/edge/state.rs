@@ -2,6 +2,8 @@
 
 use super::connection::{Connection, State};
 use super::cors::Origins;
+use super::fair_budget::FairBudget;
+use super::kafka::RequestBudgets;
 use super::proxy::replica_selection::ReplicaSelector;
 use super::rate_limits::Admission;
 use super::read::encode_cache::EncodeCache;
@@ -58,9 +60,9 @@ pub struct Edge {
     /// Budget for the bytes that are allocated before they arrive.
     pub(super) preallocated: Credit,
     /// Budget for the large HTTP requests that the driver is serving.
-    pub(super) active_http_requests: Credit,
-    /// Budget for the large Kafka requests that the driver is serving.
-    pub(super) active_kafka_requests: Credit,
+    pub(super) active_http_requests: FairBudget,
+    /// Budgets for large Kafka requests.
+    pub(super) kafka_requests: RequestBudgets,
     /// Budget for the bytes of outstanding forwarded requests.
     pub(super) forwarded: Credit,
     /// Batch bytes scanned by reads during the current call.
@@ -98,8 +100,8 @@ impl Edge {
             inflated: Vec::new(),
             bodies: Credit::of(BUFFERED_BYTES_MAX as u64),
             preallocated: Credit::of(PREALLOCATED_BYTES_MAX as u64),
-            active_http_requests: Credit::of(ACTIVE_REQUEST_BYTES_MAX as u64),
-            active_kafka_requests: Credit::of(ACTIVE_REQUEST_BYTES_MAX as u64),
+            active_http_requests: FairBudget::new(ACTIVE_REQUEST_BYTES_MAX),
+            kafka_requests: RequestBudgets::default(),
             forwarded: Credit::of(FORWARDED_BYTES_MAX as u64),
             scanned: 0,
             held_responses: Credit::of(HELD_RESPONSES_BYTES_MAX as u64),
@@ -199,7 +201,7 @@ impl Edge {
         self.bodies.give_back(connection.held() as u64);
         connection.buffer = Vec::new();
         connection.preallocated.release(&mut self.preallocated);
-        connection.active_request.release(&mut self.active_http_requests);
+        self.active_http_requests.release(&mut connection.active_request);
         connection.state = State::Closed;
         connection.split_bytes = 0;
         self.count_forwarded(connection);

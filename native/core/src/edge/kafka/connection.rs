@@ -6,30 +6,33 @@
 use super::fetch::{Consumer, Fetch};
 use super::fetch_response::FetchResponse;
 use super::produce::{self, Caller, Producer, Wait};
+use super::produce_stream::{Parsed, ProduceStream};
+use super::request_memory::{is_memory_low, RequestMemory};
 use super::verification::VerificationRequest;
-use super::wire::{Decoder, Malformed};
+use super::wire::{Decoder, Malformed, TOO_MANY_ITEMS};
 use crate::access::{Denial, Grant};
+use crate::edge::fair_budget::Client;
 use crate::edge::rate_limits::Address;
 use crate::edge::reservation::{Reservation, SMALL_BODY_BYTES};
 use crate::edge::stats::Publishes;
 use crate::edge::throttle::Publisher;
 use crate::edge::Edge;
 use crate::limits::{
-    ACTIVE_REQUEST_BYTES_MAX, BODY_BYTES_MAX, BUFFERED_BYTES_MAX, COLD_BODY_BYTES_MAX, HEAD_BYTES_MAX,
-    WRITE_BUFFER_BYTES_MAX,
+    BODY_BYTES_MAX, HEAD_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, KAFKA_TURN_BYTES_MAX, WRITE_BUFFER_BYTES_MAX,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 const PRODUCE: i16 = 0;
 const FETCH: i16 = 1;
-const PRODUCE_FIRST_FLEXIBLE: i16 = 9;
+const SASL_AUTHENTICATE: i16 = 36;
 const FETCH_FIRST_FLEXIBLE: i16 = 12;
 /// The API key, version, correlation id and length of the client id.
 const HEADER_BYTES_MIN: usize = 10;
-/// How long a large request waits for memory, and the interval at which it is retried.
-const MEMORY_WAIT_NS_MAX: i64 = 5_000_000_000;
-const MEMORY_POLL_NS: i64 = 20_000_000;
+/// The size up to which a SASL message gets a response, as with Kafka's `sasl.server.max.receive.size`.
+const SASL_BYTES_MAX: usize = 512 * 1024;
+/// The size of a socket read while memory is low, unless the current request lacks more.
+const LOW_MEMORY_READ_BYTES: usize = 4 * 1024;
 /// The longest wait of a large Fetch that has no reservation. With 0, its client would busy-poll.
 const UNRESERVED_FETCH_WAIT_MS: usize = 50;
 
@@ -45,10 +48,30 @@ pub enum Step {
     Verify(Box<VerificationRequest>),
     /// Respond to this request, which includes its header.
     Request(Vec<u8>),
+    /// Respond with an error to this request.
+    Reject(Box<OversizedRequest>),
     /// Complete this Fetch.
     Fetch(Fetch),
     /// Close the connection for this reason, after the held responses.
     Close(String),
+}
+
+/// A request that was discarded because it exceeds a limit.
+pub struct OversizedRequest {
+    /// The API key.
+    pub key: i16,
+    /// The API version.
+    pub version: i16,
+    /// The id to repeat in the response.
+    pub correlation_id: i32,
+    /// Names the limit.
+    pub reason: String,
+}
+
+/// A request that is consumed as it arrives.
+enum Stream {
+    Produce(Box<ProduceStream>),
+    Discard { request: Box<OversizedRequest>, remaining: usize },
 }
 
 struct HeldResponse {
@@ -57,22 +80,20 @@ struct HeldResponse {
     publishes: Publishes,
 }
 
-/// Returns the number of bytes that would complete the first request in `input`.
-fn missing_bytes(input: &[u8]) -> Option<usize> {
-    let size = usize::try_from(Decoder::new(input).i32().ok()?).ok()?;
-    (4 + size).checked_sub(input.len()).filter(|missing| *missing > 0)
-}
-
 /// One client connection.
 pub struct Connection {
     caller: Caller,
     producer: Producer,
     consumer: Consumer,
+    /// Whether memory counts against the caller's principal instead of its address.
+    pub requires_credential: bool,
     buffer: Vec<u8>,
+    /// The length that `buffer` must reach before it is parsed again, or 0 if that is unknown.
+    needed: usize,
+    stream: Option<Stream>,
     /// The part of `buffer` that was allocated before its bytes arrived.
     preallocated: Reservation,
-    /// The request that the driver is serving, if it is large.
-    active_request: Reservation,
+    memory: RequestMemory,
     publisher: Publisher,
     /// Whether the throttle has admitted the current request.
     is_admitted: bool,
@@ -91,9 +112,12 @@ impl Connection {
             caller: Caller { address, grant: None, denial: None },
             producer: Producer::default(),
             consumer: Consumer::default(),
+            requires_credential: false,
             buffer: Vec::new(),
+            needed: 0,
+            stream: None,
             preallocated: Reservation::default(),
-            active_request: Reservation::default(),
+            memory: RequestMemory::default(),
             publisher: Publisher::default(),
             is_admitted: false,
             held: VecDeque::new(),
@@ -129,10 +153,31 @@ impl Connection {
         std::mem::take(&mut self.marks)
     }
 
-    /// Returns the number of unprocessed input bytes.
+    /// Returns the bytes of unprocessed input, and of the incomplete response to a streamed request.
     #[must_use]
     pub fn buffered(&self) -> usize {
-        self.buffer.len()
+        match &self.stream {
+            Some(Stream::Produce(stream)) => self.buffer.len() + stream.response.len(),
+            _ => self.buffer.len(),
+        }
+    }
+
+    /// Returns whether a request has been consumed in part.
+    #[must_use]
+    pub fn is_streaming(&self) -> bool {
+        self.stream.is_some()
+    }
+
+    /// Returns the size limit of the next socket read, if any. It keeps a request that will have to
+    /// wait for memory in the socket.
+    #[must_use]
+    pub fn read_bytes_max(&self, edge: &Edge) -> Option<usize> {
+        is_memory_low(edge).then(|| self.missing_bytes().unwrap_or(0).max(LOW_MEMORY_READ_BYTES))
+    }
+
+    /// Records that `bytes` of the request that the driver is serving now count against another budget.
+    pub fn discount_request(&mut self, edge: &mut Edge, bytes: usize) {
+        self.memory.discount_active(edge, bytes);
     }
 
     /// Stores input without processing it.
@@ -144,60 +189,82 @@ impl Connection {
     /// Processes the buffered input and `data`, and appends the responses that are ready to `out`.
     pub fn receive(&mut self, edge: &mut Edge, data: &[u8], now_ns: i64, out: &mut Vec<u8>) -> Step {
         edge.scanned = 0;
-        self.active_request.release(&mut edge.active_kafka_requests);
+        self.memory.release_active(edge);
         // Copy only the bytes that complete a buffered request, and parse the rest in place.
-        let (first, rest) = data.split_at(missing_bytes(&self.buffer).unwrap_or(usize::MAX).min(data.len()));
+        let (first, rest) = data.split_at(self.missing_bytes().unwrap_or(usize::MAX).min(data.len()));
         let step = self.serve_all(edge, first, now_ns, out);
-        match step {
+        let step = match step {
             _ if rest.is_empty() => step,
             Step::More => self.serve_all(edge, rest, now_ns, out),
             _ => {
                 self.buffer(edge, rest);
                 step
             }
+        };
+        if is_memory_low(edge) && matches!(step, Step::More) {
+            return self.reserve_input(edge, now_ns).unwrap_or(step);
         }
+        step
+    }
+
+    /// Reserves the memory to complete a large request, or returns how to wait for it.
+    #[cold]
+    fn reserve_input(&mut self, edge: &mut Edge, now_ns: i64) -> Option<Step> {
+        let total = self.buffered() + self.missing_bytes()?;
+        if total <= SMALL_BODY_BYTES {
+            return None;
+        }
+        self.memory.reserve_input(edge, self.client(), total - self.buffer.len(), now_ns)
+    }
+
+    fn missing_bytes(&self) -> Option<usize> {
+        self.needed.checked_sub(self.buffer.len()).filter(|missing| *missing > 0)
+    }
+
+    fn client(&self) -> Client {
+        Client::new(self.caller.grant.as_deref().filter(|_| self.requires_credential), self.caller.address)
     }
 
     /// Returns the buffered input and the bytes that its first request lacks, if the driver may
     /// append those itself. It then calls [`Edge::count_input`], and [`Connection::receive`] without data.
     pub fn incomplete_request(&mut self, edge: &mut Edge) -> Option<(&mut Vec<u8>, usize)> {
-        let missing = missing_bytes(&self.buffer).filter(|missing| edge.can_buffer(*missing))?;
-        // The declared size may not have been checked yet.
-        self.frame(&self.buffer).ok()?;
+        let missing = self.missing_bytes().filter(|missing| edge.can_buffer(*missing))?;
         self.preallocated.preallocate(&mut edge.preallocated, &mut self.buffer, missing);
         Some((&mut self.buffer, missing))
     }
 
     fn serve_all(&mut self, edge: &mut Edge, data: &[u8], now_ns: i64, out: &mut Vec<u8>) -> Step {
         edge.stats.bytes_in += data.len() as u64;
+        edge.bodies.give_back(self.buffered() as u64);
         let mut buffer = std::mem::take(&mut self.buffer);
-        edge.bodies.give_back(buffer.len() as u64);
         let mut input = if buffer.is_empty() {
             data
         } else {
             buffer.extend_from_slice(data);
             &buffer[..]
         };
+        let (length, needed) = (input.len(), self.needed);
         let step = loop {
             match self.serve(edge, &mut input, now_ns, out) {
                 Ok(None) => {}
                 Ok(Some(step)) => break step,
                 Err(reason) => {
                     edge.stats.malformed_requests += 1;
+                    (self.stream, self.needed) = (None, 0);
                     return Step::Close(reason);
                 }
             }
         };
+        if input.len() < length || self.needed != needed {
+            self.memory.release_input(edge);
+        }
         self.buffer = if input.len() == buffer.len() {
             buffer
         } else {
-            let missing = missing_bytes(input).filter(|_| matches!(step, Step::More));
-            self.preallocated.new_buffer(&mut edge.preallocated, input, missing.unwrap_or(0))
+            let missing = self.needed.saturating_sub(input.len());
+            self.preallocated.new_buffer(&mut edge.preallocated, input, missing)
         };
-        edge.bodies.spend(self.buffer.len() as u64);
-        if matches!(step, Step::More) && self.buffer.len() > HEAD_BYTES_MAX && edge.bodies.is_used_up() {
-            return Step::Close("incomplete requests on this node exceed buffered_bytes_max".into());
-        }
+        edge.bodies.spend(self.buffered() as u64);
         step
     }
 
@@ -224,33 +291,42 @@ impl Connection {
 
     /// Frees the buffers and budgets of a closed connection.
     pub fn forget(&mut self, edge: &mut Edge) {
-        edge.bodies.give_back(self.buffer.len() as u64);
+        edge.bodies.give_back(self.buffered() as u64);
         edge.held_responses.give_back(self.held_bytes as u64);
         self.preallocated.release(&mut edge.preallocated);
-        self.active_request.release(&mut edge.active_kafka_requests);
+        self.memory.release_all(edge);
         self.consumer.forget(edge);
         *self = Self::new(self.caller.address);
     }
 
-    /// Returns the API key and bytes of the first request, or `None` if it is incomplete.
-    fn frame<'a>(&self, input: &'a [u8]) -> Result<Option<(i16, &'a [u8])>, String> {
+    /// Returns the API key and size of the first request, or `None` if they have not arrived.
+    fn frame(&self, input: &[u8]) -> Result<Option<(i16, usize)>, String> {
         let mut fields = Decoder::new(input);
         let Ok(size) = fields.i32() else { return Ok(None) };
-        let key = fields.i16().unwrap_or(PRODUCE);
+        let key = fields.i16().ok();
         let size_max = match key {
-            _ if self.caller.grant.is_none() => HEAD_BYTES_MAX,
-            PRODUCE => BODY_BYTES_MAX,
-            _ => COLD_BODY_BYTES_MAX,
+            _ if self.caller.grant.is_some() => KAFKA_REQUEST_BYTES_MAX,
+            Some(SASL_AUTHENTICATE) | None => SASL_BYTES_MAX,
+            _ => HEAD_BYTES_MAX,
         };
         if let Some(size) = usize::try_from(size).ok().filter(|it| (HEADER_BYTES_MIN..=size_max).contains(it))
         {
-            return Ok(input.get(4..4 + size).map(|request| (key, request)));
+            return Ok(key.map(|key| (key, size)));
         }
         Err(match input[0] {
             0x16 => "the client uses TLS, but this port does not".into(),
             b'A'..=b'Z' => "the client sent HTTP to the Kafka port".into(),
             _ => format!("the request size is {size} bytes, expected {HEADER_BYTES_MIN} to {size_max}"),
         })
+    }
+
+    /// Returns the size above which a request is streamed instead of buffered.
+    fn buffered_size_max(&self, key: i16) -> usize {
+        match key {
+            _ if self.caller.grant.is_none() => HEAD_BYTES_MAX,
+            PRODUCE => KAFKA_TURN_BYTES_MAX,
+            _ => BODY_BYTES_MAX,
+        }
     }
 
     /// Returns how long the throttle delays the first request in `input`, whose size is valid.
@@ -278,73 +354,183 @@ impl Connection {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Result<Option<Step>, String> {
-        let frame = self.frame(input)?;
+        if self.stream.is_some() {
+            return Ok(self.serve_stream(edge, input, now_ns, out)?);
+        }
+        let Some((key, size)) = self.frame(input)? else { return Ok(Some(Step::More)) };
         if edge.throttle.is_active() {
             if let delay_ns @ 1.. = self.throttle_delay_ns(edge, input, now_ns) {
                 return Ok(Some(Step::Pause(delay_ns)));
             }
         }
-        let Some((key, request)) = frame else { return Ok(Some(Step::More)) };
+        let is_streamed = size > self.buffered_size_max(key);
+        // A streamed request starts once the throttle has seen it.
+        let needed = if is_streamed { HEAD_BYTES_MAX } else { 4 + size };
+        let Some(request) = input.get(4..needed) else {
+            self.needed = needed;
+            return Ok(Some(Step::More));
+        };
         if self.held_bytes > if key == PRODUCE { WRITE_BUFFER_BYTES_MAX } else { 0 } {
             return Ok(Some(Step::Blocked));
         }
         if let (Some(grant), None) = (&self.caller.grant, self.started_ns) {
-            let charged = grant.charge_request((key == PRODUCE).then_some(request.len() as u64), now_ns);
+            let charged = grant.charge_request((key == PRODUCE).then_some(size as u64), now_ns);
             if let Err(Denial::RequestRate(wait_ns) | Denial::PublishRate(wait_ns)) = charged {
                 return Ok(Some(Step::Pause(wait_ns)));
             }
         }
         let mut fields = Decoder::new(&request[2..]);
         let (version, correlation_id) = (fields.i16()?, fields.i32()?);
+        let oversized = |reason| Box::new(OversizedRequest { key, version, correlation_id, reason });
+        if is_streamed {
+            self.stream = Some(if let (PRODUCE, 3..=13) = (key, version) {
+                Stream::Produce(Box::new(ProduceStream::new(size)))
+            } else {
+                let size_max = self.buffered_size_max(key);
+                let reason = format!("the request size is {size} bytes, expected at most {size_max}");
+                Stream::Discard { request: oversized(reason), remaining: size }
+            });
+            (self.started_ns, self.needed, *input) = (Some(now_ns), 0, &input[4..]);
+            return Ok(None);
+        }
         fields.string()?; // client id
         let step = match (key, version, &self.caller.grant) {
             (PRODUCE, 3..=13, Some(_)) => {
-                fields.begin_body(version, PRODUCE_FIRST_FLEXIBLE)?;
+                fields.begin_body(version, produce::FIRST_FLEXIBLE_VERSION)?;
                 self.produce(edge, &mut fields, correlation_id, now_ns, out)?
             }
             (FETCH, 4..=18, Some(_)) => {
                 fields.begin_body(version, FETCH_FIRST_FLEXIBLE)?;
-                let mut fetch =
-                    Fetch::parse(edge, &mut fields, correlation_id, &mut self.caller, &mut self.consumer)?;
-                // Consumers wait all the time, so they leave half of the budget to other requests.
-                if !self.try_reserve(edge, request.len(), ACTIVE_REQUEST_BYTES_MAX / 2) {
-                    fetch.wait_ms = fetch.wait_ms.min(UNRESERVED_FETCH_WAIT_MS);
+                match Fetch::parse(edge, &mut fields, correlation_id, &mut self.caller, &mut self.consumer) {
+                    Err(TOO_MANY_ITEMS) => Some(Step::Reject(oversized(TOO_MANY_ITEMS.into()))),
+                    fetch => Some(self.begin_fetch(edge, fetch?, size)),
                 }
-                fetch.prioritize(edge, &mut self.consumer);
-                edge.stats.fetch_requests += 1;
-                Some(Step::Fetch(fetch))
             }
             _ => {
-                if !self.try_reserve(edge, request.len(), ACTIVE_REQUEST_BYTES_MAX) {
-                    return Ok(Some(self.await_memory(edge, now_ns)));
+                if let Some(wait) = self.memory.reserve_active(edge, self.client(), size, now_ns) {
+                    self.started_ns.get_or_insert(now_ns);
+                    return Ok(Some(wait));
                 }
                 edge.stats.cold_requests += 1;
                 Some(Step::Request(request.to_vec()))
             }
         };
         if !matches!(step, Some(Step::Pause(_) | Step::Verify(_))) {
-            (self.started_ns, self.is_admitted) = (None, false);
+            self.end_request();
             *input = &input[4 + request.len()..];
         }
         Ok(step)
     }
 
-    /// Reserves the memory of a large request. Returns false if the total would exceed `total_max`.
-    fn try_reserve(&mut self, edge: &mut Edge, bytes: usize, total_max: usize) -> bool {
-        let budget = &mut edge.active_kafka_requests;
-        bytes <= SMALL_BODY_BYTES
-            || (budget.used() + bytes as u64 <= total_max as u64
-                && self.active_request.try_add(budget, bytes))
+    fn end_request(&mut self) {
+        (self.started_ns, self.is_admitted, self.needed) = (None, false, 0);
     }
 
-    /// Delays a request that has no reservation, unless publishers need the memory of its buffer.
-    fn await_memory(&mut self, edge: &Edge, now_ns: i64) -> Step {
-        let waited_ns = now_ns - *self.started_ns.get_or_insert(now_ns);
-        if waited_ns < MEMORY_WAIT_NS_MAX && edge.bodies.used() < BUFFERED_BYTES_MAX as u64 / 2 {
-            Step::Pause(MEMORY_POLL_NS)
-        } else {
-            Step::Close("requests in progress would exceed active_request_bytes_max".into())
+    fn begin_fetch(&mut self, edge: &mut Edge, mut fetch: Fetch, size: usize) -> Step {
+        if !self.memory.try_reserve_fetch(edge, self.client(), size) {
+            fetch.wait_ms = fetch.wait_ms.min(UNRESERVED_FETCH_WAIT_MS);
         }
+        fetch.prioritize(edge, &mut self.consumer);
+        edge.stats.fetch_requests += 1;
+        Step::Fetch(fetch)
+    }
+
+    /// Consumes as much of the streamed request as `input` allows.
+    #[inline(never)]
+    fn serve_stream(
+        &mut self,
+        edge: &mut Edge,
+        input: &mut &[u8],
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Step>, Malformed> {
+        if input.len() < self.needed {
+            return Ok(Some(Step::More));
+        }
+        let step = match self.stream.take() {
+            Some(Stream::Produce(mut stream)) => {
+                if let Some(step) = self.append_stream(edge, &mut stream, input, now_ns)? {
+                    self.stream = Some(Stream::Produce(stream));
+                    return Ok(Some(step));
+                }
+                let started_ns = self.started_ns.unwrap_or(now_ns);
+                let publishes = Publishes { started_ns, count: stream.has_appended.into() };
+                let respond = |out: &mut Vec<u8>| out.extend_from_slice(&stream.response);
+                self.end_produce(
+                    edge,
+                    publishes,
+                    stream.has_failed,
+                    0,
+                    (stream.acks != 0).then_some(respond),
+                    out,
+                )
+            }
+            Some(Stream::Discard { request, remaining }) if remaining > input.len() => {
+                let remaining = remaining - std::mem::take(input).len();
+                self.stream = Some(Stream::Discard { request, remaining });
+                return Ok(Some(Step::More));
+            }
+            Some(Stream::Discard { request, remaining }) => {
+                *input = &input[remaining..];
+                edge.stats.rejected_requests += 1;
+                Some(Step::Reject(request))
+            }
+            None => None,
+        };
+        self.end_request();
+        Ok(step)
+    }
+
+    /// Appends the complete batches in `input`. Returns what to wait for, unless the request has ended.
+    fn append_stream(
+        &mut self,
+        edge: &mut Edge,
+        stream: &mut ProduceStream,
+        input: &mut &[u8],
+        now_ns: i64,
+    ) -> Result<Option<Step>, Malformed> {
+        loop {
+            let length = input.len();
+            let batches = match stream.parse(input)? {
+                Parsed::Batches(batches) => batches,
+                Parsed::Incomplete(needed) => {
+                    self.needed = needed;
+                    return Ok(Some(Step::More));
+                }
+                Parsed::Complete => return Ok(None),
+            };
+            if input.len() < length {
+                self.needed = 0;
+            }
+            // The time that the client takes to send the request does not count as backpressure.
+            let (request, started_ns) = (stream.request(&edge.log, &batches), now_ns - stream.paused_ns);
+            let appended = self.producer.append(edge, &mut self.caller, &request, started_ns, now_ns);
+            let mark = self.take_mark(edge);
+            if mark != 0 && self.held.back().is_none_or(|last| last.mark != mark) {
+                // The response will queue behind this empty one, and so wait for each of its commits.
+                let publishes = Publishes { started_ns, count: 0 };
+                self.held.push_back(HeldResponse { mark, bytes: Vec::new(), publishes });
+            }
+            match appended {
+                Ok(outcomes) => stream.advance(input, &batches, &outcomes),
+                Err(Wait::Pause(ns)) => {
+                    stream.paused_ns += ns;
+                    return Ok(Some(Step::Pause(ns)));
+                }
+                Err(Wait::Verify(request)) => return Ok(Some(Step::Verify(request))),
+            }
+            self.needed = 0;
+        }
+    }
+
+    /// Returns the commit sequence of the latest appends, and has the driver wait for it.
+    #[inline]
+    fn take_mark(&mut self, edge: &mut Edge) -> u64 {
+        let mark = edge.take_hold();
+        if mark != 0 && self.marks.last() != Some(&mark) {
+            self.marks.push(mark);
+        }
+        mark
     }
 
     fn produce(
@@ -358,26 +544,37 @@ impl Connection {
         let request = produce::Request::parse(&edge.log, fields)?;
         let started_ns = *self.started_ns.get_or_insert(now_ns);
         let appended = self.producer.append(edge, &mut self.caller, &request, started_ns, now_ns);
-        let mark = edge.take_hold();
-        if mark != 0 && self.marks.last() != Some(&mark) {
-            self.marks.push(mark);
-        }
+        let mark = self.take_mark(edge);
         let outcomes = match appended {
             Ok(outcomes) => outcomes,
             Err(Wait::Pause(ns)) => return Ok(Some(Step::Pause(ns))),
             Err(Wait::Verify(request)) => return Ok(Some(Step::Verify(request))),
         };
         let has_failed = outcomes.iter().any(Result::is_err);
+        let publishes = Publishes { started_ns, count: outcomes.iter().any(Result::is_ok).into() };
+        let respond = |out: &mut Vec<u8>| request.respond(correlation_id, &outcomes, out);
+        Ok(self.end_produce(edge, publishes, has_failed, mark, (request.acks != 0).then_some(respond), out))
+    }
+
+    /// Counts a Produce request, and sends or holds its response. With `acks=0`, `respond` is `None`.
+    fn end_produce(
+        &mut self,
+        edge: &mut Edge,
+        publishes: Publishes,
+        has_failed: bool,
+        mark: u64,
+        respond: Option<impl FnOnce(&mut Vec<u8>)>,
+        out: &mut Vec<u8>,
+    ) -> Option<Step> {
         edge.stats.publish_requests += 1;
         edge.stats.rejected_requests += u64::from(has_failed);
-        let publishes = Publishes { started_ns, count: outcomes.iter().any(Result::is_ok).into() };
-        if request.acks == 0 {
+        let Some(respond) = respond else {
             edge.publish_latency.complete_with_tick(publishes);
             // Without a response, only a disconnect makes the client refresh its metadata.
-            return Ok(has_failed.then(|| Step::Close("a Produce request with acks=0 was rejected".into())));
-        }
+            return has_failed.then(|| Step::Close("a Produce request with acks=0 was rejected".into()));
+        };
         let start = out.len();
-        request.respond(correlation_id, &outcomes, out);
+        respond(out);
         edge.stats.bytes_out += (out.len() - start) as u64;
         if mark == 0 && self.held.is_empty() {
             edge.publish_latency.complete_with_tick(publishes);
@@ -388,6 +585,6 @@ impl Connection {
             edge.held_responses.spend(bytes.len() as u64);
             self.held.push_back(HeldResponse { mark, bytes, publishes });
         }
-        Ok(self.producer.is_overflowing().then(|| Step::Close("too many partitions rejected a batch".into())))
+        self.producer.is_overflowing().then(|| Step::Close("too many partitions rejected a batch".into()))
     }
 }

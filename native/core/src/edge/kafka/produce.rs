@@ -10,23 +10,26 @@ use crate::batch::{self, Header, Verified};
 use crate::edge::rate_limits::Address;
 use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
-use crate::limits::{KAFKA_REQUEST_ITEMS_MAX, KAFKA_TURN_BYTES_MAX};
+use crate::limits::KAFKA_TURN_BYTES_MAX;
 use crate::log::Level;
 use crate::log::{Log, Options, VerificationGuard};
 use crate::problem::{Code, Problem};
 use std::collections::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(super) const FIRST_FLEXIBLE_VERSION: i16 = 9;
+/// The rejected batches that one connection tracks.
+const REJECTED_BATCHES_MAX: usize = 16_384;
 const MILLISECOND_NS: i64 = 1_000_000;
 /// The longest time that backpressure delays a request before its batches are rejected.
 const BACKPRESSURE_MS_MAX: i32 = 5_000;
 
 pub(super) struct Request<'a> {
-    format: Format,
-    transactional_id: &'a [u8],
+    pub format: Format,
+    pub transactional_id: &'a [u8],
     pub acks: i16,
-    timeout_ms: i32,
-    topics: Vec<Topic<(i32, &'a [u8])>>,
+    pub timeout_ms: i32,
+    pub topics: Vec<Topic<(i32, &'a [u8])>>,
 }
 
 impl<'a> Request<'a> {
@@ -48,42 +51,59 @@ impl<'a> Request<'a> {
     }
 
     pub fn respond(&self, correlation_id: i32, outcomes: &[Outcome], out: &mut Vec<u8>) {
-        let (format, version) = (self.format, self.format.version);
-        let frame = out.reserve_length();
-        out.put_i32(correlation_id);
-        out.end_struct(format);
-        out.put_length(format, self.topics.len());
+        let format = self.format;
+        let frame = begin_response(format, correlation_id, self.topics.len(), out);
         let mut outcomes = outcomes.iter();
         for (topic, partitions) in &self.topics {
             out.put_topic(format, topic);
             out.put_length(format, partitions.len());
             for ((number, _), outcome) in partitions.iter().zip(&mut outcomes) {
-                let rejection = outcome.as_ref().err();
-                out.put_i32(*number);
-                out.put_i16(rejection.map_or(0, |it| it.code as i16));
-                out.put_i64(outcome.as_ref().map_or(-1, |it| it.base_offset as i64));
-                out.put_i64(outcome.as_ref().map_or(-1, |it| it.append_time_ms));
-                if version >= 5 {
-                    out.put_i64(outcome.as_ref().map_or(-1, |it| it.log_start_offset as i64));
-                }
-                if version >= 8 {
-                    let records = rejection.map_or(&[][..], |it| &it.records);
-                    out.put_length(format, records.len());
-                    for (index, reason) in records {
-                        out.put_i32(*index);
-                        out.put_string(format, Some(reason));
-                        out.end_struct(format);
-                    }
-                    out.put_string(format, rejection.and_then(|it| it.message.as_deref()));
-                }
-                out.end_struct(format);
+                write_outcome(format, *number, outcome, out);
             }
             out.end_struct(format);
         }
-        out.put_i32(0); // throttle time
-        out.end_struct(format);
-        out.end_sized(frame);
+        end_response(format, frame, out);
     }
+}
+
+/// Appends the fields before the first topic, and returns the position of the frame.
+#[inline]
+pub(super) fn begin_response(format: Format, correlation_id: i32, topics: usize, out: &mut Vec<u8>) -> usize {
+    let frame = out.reserve_length();
+    out.put_i32(correlation_id);
+    out.end_struct(format);
+    out.put_length(format, topics);
+    frame
+}
+
+#[inline]
+pub(super) fn write_outcome(format: Format, number: i32, outcome: &Outcome, out: &mut Vec<u8>) {
+    let rejection = outcome.as_ref().err();
+    out.put_i32(number);
+    out.put_i16(rejection.map_or(0, |it| it.code as i16));
+    out.put_i64(outcome.as_ref().map_or(-1, |it| it.base_offset as i64));
+    out.put_i64(outcome.as_ref().map_or(-1, |it| it.append_time_ms));
+    if format.version >= 5 {
+        out.put_i64(outcome.as_ref().map_or(-1, |it| it.log_start_offset as i64));
+    }
+    if format.version >= 8 {
+        let records = rejection.map_or(&[][..], |it| &it.records);
+        out.put_length(format, records.len());
+        for (index, reason) in records {
+            out.put_i32(*index);
+            out.put_string(format, Some(reason));
+            out.end_struct(format);
+        }
+        out.put_string(format, rejection.and_then(|it| it.message.as_deref()));
+    }
+    out.end_struct(format);
+}
+
+#[inline]
+pub(super) fn end_response(format: Format, frame: usize, out: &mut Vec<u8>) {
+    out.put_i32(0); // throttle time
+    out.end_struct(format);
+    out.end_sized(frame);
 }
 
 pub(super) struct Appended {
@@ -256,7 +276,7 @@ impl Producer {
 
     /// Returns true if the connection must close because it tracks too many rejected batches.
     pub fn is_overflowing(&self) -> bool {
-        self.rejected.len() > KAFKA_REQUEST_ITEMS_MAX
+        self.rejected.len() > REJECTED_BATCHES_MAX
     }
 
     #[cold]

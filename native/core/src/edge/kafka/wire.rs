@@ -7,6 +7,9 @@ use xxhash_rust::xxh3::xxh3_128;
 pub(super) type Malformed = &'static str;
 
 const TRUNCATED: Malformed = "a field extends beyond the end of the request";
+pub(super) const TOO_MANY_ITEMS: Malformed =
+    "the number of topics and partitions exceeds kafka_request_items_max";
+const STRING_TOO_LONG: Malformed = "a string is longer than 32,767 bytes";
 /// The first version of Produce and Fetch that identifies topics by UUID.
 const TOPIC_IDS_VERSION: i16 = 13;
 /// The upper half of a topic's UUID. The lower half is its id (`sprawl/kafka/topic_ids.py`).
@@ -27,7 +30,7 @@ impl Format {
 }
 
 /// A topic as a request identifies it.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct TopicRef {
     /// Empty for a UUID that has not been resolved.
     pub name: Box<str>,
@@ -58,11 +61,17 @@ pub(super) struct Decoder<'a> {
     rest: &'a [u8],
     items_left: usize,
     pub format: Format,
+    /// The bytes that a truncated field lacks, after reading it has failed.
+    pub missing: usize,
 }
 
 impl<'a> Decoder<'a> {
     pub fn new(request: &'a [u8]) -> Self {
-        Self { rest: request, items_left: KAFKA_REQUEST_ITEMS_MAX, format: Format::default() }
+        Self { rest: request, items_left: KAFKA_REQUEST_ITEMS_MAX, format: Format::default(), missing: 0 }
+    }
+
+    pub fn remaining(&self) -> usize {
+        self.rest.len()
     }
 
     /// Reads the end of the request header, which follows the client id.
@@ -72,7 +81,10 @@ impl<'a> Decoder<'a> {
     }
 
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.rest.split_at_checked(count).ok_or(TRUNCATED)?;
+        let Some((taken, rest)) = self.rest.split_at_checked(count) else {
+            self.missing = count - self.rest.len();
+            return Err(TRUNCATED);
+        };
         self.rest = rest;
         Ok(taken)
     }
@@ -111,11 +123,11 @@ impl<'a> Decoder<'a> {
     }
 
     /// Reads the length of an array or a byte array, which is -1 for null.
-    fn length(&mut self) -> Result<i64, Malformed> {
+    pub fn length(&mut self) -> Result<i64, Malformed> {
         Ok(if self.format.is_flexible { self.varint()? - 1 } else { self.i32()?.into() })
     }
 
-    fn nullable(&mut self, length: i64) -> Result<&'a [u8], Malformed> {
+    pub fn nullable(&mut self, length: i64) -> Result<&'a [u8], Malformed> {
         if length == -1 {
             return Ok(&[]);
         }
@@ -126,7 +138,7 @@ impl<'a> Decoder<'a> {
     pub fn string(&mut self) -> Result<&'a [u8], Malformed> {
         let length = if self.format.is_flexible { self.varint()? - 1 } else { self.i16()?.into() };
         if length > i16::MAX.into() {
-            return Err("a string is longer than 32,767 bytes");
+            return Err(STRING_TOO_LONG);
         }
         self.nullable(length)
     }
@@ -140,8 +152,7 @@ impl<'a> Decoder<'a> {
     fn charge_items(&mut self, count: i64) -> Result<usize, Malformed> {
         let count = usize::try_from(count).map_err(|_| "an array length is negative")?;
         let left = self.items_left.checked_sub(count);
-        self.items_left =
-            left.ok_or("the number of topics and partitions exceeds kafka_request_items_max")?;
+        self.items_left = left.ok_or(TOO_MANY_ITEMS)?;
         Ok(count)
     }
 
@@ -156,11 +167,27 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
+    /// Reads the length of an array.
+    pub fn count(&mut self) -> Result<usize, Malformed> {
+        let count = self.length()?;
+        self.charge_items(count)
+    }
+
+    /// Reads a topic's name or UUID.
+    #[inline]
+    pub fn topic(&mut self) -> Result<TopicRef, Malformed> {
+        if self.format.has_topic_ids() {
+            return Ok(TopicRef { name: Box::default(), uuid: Some(u128::from_be_bytes(self.fixed()?)) });
+        }
+        let bytes = self.string()?;
+        let name = std::str::from_utf8(bytes).map(Box::from).or_else(|_| replace_invalid_utf8(bytes))?;
+        Ok(TopicRef { name, uuid: None })
+    }
+
     /// Reads an array. It grows as items are parsed, so the declared count allocates nothing.
     fn array<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
-        let count = self.length()?;
         let mut items = Vec::new();
-        for _ in 0..self.charge_items(count)? {
+        for _ in 0..self.count()? {
             items.push(item(self)?);
         }
         Ok(items)
@@ -172,17 +199,19 @@ impl<'a> Decoder<'a> {
         partition: impl Fn(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Vec<Topic<T>>, Malformed> {
         self.array(|fields| {
-            let topic = if fields.format.has_topic_ids() {
-                TopicRef { name: Box::default(), uuid: Some(u128::from_be_bytes(fields.fixed()?)) }
-            } else {
-                let name = std::str::from_utf8(fields.string()?).map_err(|_| "a topic name is not UTF-8")?;
-                TopicRef { name: name.into(), uuid: None }
-            };
+            let topic = fields.topic()?;
             let partitions = fields.array(&partition)?;
             fields.end_struct()?;
             Ok((topic, partitions))
         })
     }
+}
+
+/// Decodes a string as Kafka does. The result must still fit in a response.
+#[cold]
+fn replace_invalid_utf8(bytes: &[u8]) -> Result<Box<str>, Malformed> {
+    let text = String::from_utf8_lossy(bytes);
+    i16::try_from(text.len()).map(|_| text.into()).map_err(|_| STRING_TOO_LONG)
 }
 
 /// Appends the fields of a response.

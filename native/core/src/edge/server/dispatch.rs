@@ -2,6 +2,7 @@
 
 use super::access_check;
 use crate::edge::connection::{Connection, Served, State, Step};
+use crate::edge::fair_budget::Client;
 use crate::edge::handlers::ndjson::{check_lines_count, streams_lines};
 use crate::edge::proxy::retry;
 use crate::edge::read::encode::write_event_id;
@@ -222,12 +223,18 @@ impl Edge {
             self.check_quorum()?;
         }
         // Transactions have their own budget, and long polls release their bodies before they wait.
-        let is_exempt = body.len() <= SMALL_BODY_BYTES || is_transaction(head) || is_long_poll(head);
-        if is_exempt || connection.active_request.try_add(&mut self.active_http_requests, body.len()) {
+        if body.len() <= SMALL_BODY_BYTES || is_transaction(head) || is_long_poll(head) {
             return Ok(());
         }
-        let detail =
-            format!("requests in progress would exceed active_request_bytes_max {ACTIVE_REQUEST_BYTES_MAX}");
+        let client =
+            Client::new(connection.session.as_ref().and_then(|it| it.local_grant()), connection.address);
+        if self.active_http_requests.try_acquire(&mut connection.active_request, client, body.len()) {
+            return Ok(());
+        }
+        let detail = format!(
+            "requests in progress would exceed this client's share of active_request_bytes_max \
+             {ACTIVE_REQUEST_BYTES_MAX}"
+        );
         Err(Problem::of_bytes("bodies", ACTIVE_REQUEST_BYTES_MAX, detail))
     }
 

@@ -135,7 +135,7 @@ impl Edge {
         }
         connection.is_full = false;
         connection.split_bytes = 0;
-        connection.active_request.release(&mut self.active_http_requests);
+        self.active_http_requests.release(&mut connection.active_request);
         self.count_forwarded(connection);
         self.receive(connection, &[], now_ns, out)
     }
