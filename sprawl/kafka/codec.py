@@ -22,7 +22,7 @@ from kio.serial import entity_writer
 from kio.serial.writers import write_unsigned_varint
 from kio.static.primitive import uvarint
 
-from sprawl.kafka.errors import ErrorCode, ProtocolError
+from sprawl.kafka.errors import ErrorCode, ProtocolError, TooManyItems
 from sprawl.limits import KAFKA_REQUEST_ITEMS_MAX
 
 _NUMBER_LAYOUTS: Final = {
@@ -141,10 +141,7 @@ class Decoder:
         if (length := self._read_length("int16" if kind == "string" else "int32")) is None:
             return None
         data = self._read_bytes(length)
-        try:
-            return data.decode() if kind == "string" else data
-        except UnicodeDecodeError:
-            raise ProtocolError("a string is not UTF-8") from None
+        return data.decode(errors="replace") if kind == "string" else data
 
     def _read_length(self, kind: str) -> int | None:
         length: int = self._read_varint() - 1 if self._is_flexible else self._read_number(kind)
@@ -155,7 +152,7 @@ class Decoder:
     def _reserve_items(self, count: int) -> range:
         self._items_left -= count
         if self._items_left < 0:
-            raise ProtocolError(f"arrays exceed kafka_request_items_max {KAFKA_REQUEST_ITEMS_MAX}")
+            raise TooManyItems(f"arrays exceed kafka_request_items_max {KAFKA_REQUEST_ITEMS_MAX}")
         return range(count)
 
     def _skip_tagged_fields(self) -> None:

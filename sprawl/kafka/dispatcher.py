@@ -8,8 +8,10 @@ from sprawl.broker.local_broker import LocalBroker
 from sprawl.kafka.api import Api, Call, Fields
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.codec import Decoder, encode_response
-from sprawl.kafka.errors import ErrorCode, ProtocolError
+from sprawl.kafka.error_responses import failure_response, oversized_response
+from sprawl.kafka.errors import ErrorCode, ProtocolError, TooManyItems
 from sprawl.kafka.login import Login
+from sprawl.native_types import OversizedRequest
 
 _API_VERSIONS: Final = 18
 # Larger requests are decoded, and larger responses encoded, on a thread, so that they do not stall
@@ -54,12 +56,33 @@ class Dispatcher:
             }
             return encode_response(key, 0, correlation_id, fields)
         is_small = len(frame) <= _INLINE_BYTES_MAX
-        request = decoder.body() if is_small else await asyncio.to_thread(decoder.body)
+        try:
+            request = decoder.body() if is_small else await asyncio.to_thread(decoder.body)
+        except TooManyItems as error:
+            return await self.reject(
+                OversizedRequest(key, version, correlation_id, str(error)), login
+            )
+        # No budget covers the frame of a JoinGroup while it waits.
+        del frame, decoder
         call = Call(request, version, client_id, login, self._node, self._brokers)
-        body = await api.handler(call)
-        if not isinstance(body, bytes) and _is_large(body):
-            return await asyncio.to_thread(encode_response, key, version, correlation_id, body)
-        return encode_response(key, version, correlation_id, body)
+        try:
+            body = await api.handler(call)
+            if not isinstance(body, bytes) and _is_large(body):
+                return await asyncio.to_thread(encode_response, key, version, correlation_id, body)
+            return encode_response(key, version, correlation_id, body)
+        except ProtocolError:
+            raise
+        except Exception as error:  # noqa: BLE001 # logged and reported to the client
+            login.has_failed |= api.is_public
+            return await failure_response(request, correlation_id, error)
+
+    async def reject(self, request: OversizedRequest, login: Login) -> bytes:
+        """Return an error response. Raises ProtocolError if the connection must close instead."""
+        api = self._apis.get(request.key)
+        if api is None or not api.version_min <= request.version <= api.version_max:
+            raise ProtocolError(request.reason)
+        login.has_failed |= api.is_public
+        return oversized_response(request)
 
     async def _api_versions(self, _: Call) -> Fields:
         features = {} if self._node.view.cluster.is_upgrading else _FEATURES

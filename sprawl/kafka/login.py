@@ -72,6 +72,10 @@ class Login:
         if self._sessions is not None:
             self._sessions.close(self)
 
+    def discount_request(self, size: int) -> None:
+        """Record that ``size`` bytes of the current request now count against another budget."""
+        self._native.discount_request(size)
+
     def record_denial(self, api: str, reason: str, status: int = 403) -> None:
         """Write a denial to the audit log."""
         user = None if self.principal is None else self.principal.name or None

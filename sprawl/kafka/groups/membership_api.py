@@ -48,6 +48,8 @@ async def join_group(coordinator: GroupCoordinator, call: Call) -> Fields:
             requires_id=call.version >= _REQUIRES_ID_VERSION,
             can_skip_assignment=call.version >= _SKIP_ASSIGNMENT_VERSION,
         )
+        # The group is charged for the metadata, so a long rebalance delays no other request.
+        call.login.discount_request(sum(map(len, member.protocols.values())))
         reply = await coordinator.join(request.group_id, wanted, owner_after_join(call))
         if reply.member_id:
             call.login.group_member = request.group_id, reply.member_id
