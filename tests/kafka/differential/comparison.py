@@ -1,10 +1,11 @@
 """Generate a sequence of requests, and compare the responses of two brokers."""
 
-from tests.kafka.differential import group_requests, record_requests, topic_requests
+from tests.kafka.differential import group_requests, large_requests, record_requests, topic_requests
 from tests.kafka.differential.known_differences import Difference, find_known
 from tests.kafka.differential.request_model import API_KEYS, Request
 
 _GENERATORS = topic_requests.GENERATORS | record_requests.GENERATORS | group_requests.GENERATORS
+_GENERATORS |= large_requests.GENERATORS
 
 
 class StatesDiverged(Exception):
