@@ -51,11 +51,13 @@ class Dispatcher:
             }
             return encode_response(key, 0, correlation_id, fields)
         try:
-            request = decoder.body()
+            request = decoder.body() if api.decode is None else api.decode(frame)
         except TooManyItems as error:
             return await self.reject(
                 OversizedRequest(key, version, correlation_id, str(error)), login
             )
+        # An error response needs the fields of a natively decoded request.
+        unread = None if api.decode is None else decoder
         # No budget covers the frame of a JoinGroup while it waits.
         del frame, decoder
         call = Call(request, version, client_id, login, self._node, self._brokers)
@@ -65,6 +67,7 @@ class Dispatcher:
             raise
         except Exception as error:  # noqa: BLE001 # logged and reported to the client
             login.has_failed |= api.is_public
+            request = request if unread is None else unread.body()
             return await failure_response(request, correlation_id, error)
 
     async def reject(self, request: OversizedRequest, login: Login) -> bytes:
