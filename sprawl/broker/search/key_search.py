@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from sprawl._native import pattern_matches
+from sprawl._native import pattern_covers, pattern_matches
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, StoredMessage
 from sprawl.broker.messages.lookup import (
@@ -205,7 +205,10 @@ class MessageSearch(Struct, frozen=True):
 def _is_requested(request: Search, topic: str) -> bool:
     patterns, names = request.patterns, subscribed_names(topic)
     return topic not in request.excluded and (
-        patterns is None or any(pattern_matches(one, name) for one in patterns for name in names)
+        patterns is None
+        or any(pattern_matches(one, name) for one in patterns for name in names)
+        # The patterns may be a caller's rights, which can end in a prefix.
+        or any(pattern_covers(one, topic) for one in patterns)
     )
 
 
