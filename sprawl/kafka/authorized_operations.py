@@ -23,7 +23,7 @@ def topic_operations(principal: Principal | None, topic: str) -> int:
         rights.may_read(principal, topic) * _READ
         | rights.may_publish(principal, topic) * _WRITE
         | rights.may_describe(principal, topic) * (_DESCRIBE | _DESCRIBE_CONFIGS)
-        | rights.is_admin(principal) * (_CREATE | _DELETE | _ALTER | _ALTER_CONFIGS)
+        | rights.may_manage(principal, topic) * (_CREATE | _DELETE | _ALTER | _ALTER_CONFIGS)
     )
 
 

@@ -69,11 +69,10 @@ class TopicClient:
         self._call: Final = call
         self._name: Final = check_topic_name(name)
 
-    def require_admin(self) -> None:
+    def require_manage(self) -> None:
         """Apply the access rule of a change early, so that it also covers a dry run."""
-        if not rights.is_admin(self._call.principal):
-            action = f"change topic {self._name!r} without the admin right"
-            error = rights.forbidden(self._call.principal, action)
+        if not rights.may_manage(self._call.principal, self._name):
+            error = rights.forbidden(self._call.principal, f"manage {self._name!r}")
             self._call.deny(error.detail)
             raise error
 
@@ -115,7 +114,7 @@ class TopicClient:
         return deleted
 
     async def offsets(self) -> TopicDescription:
-        """Return the offsets that the partition leaders report. The caller must be an admin."""
+        """Return the offsets that the partition leaders report, without an access check."""
         return await leader_offsets(self._router, self._name)
 
     async def purge(self, topic_id: str, below: list[int]) -> None:

@@ -27,8 +27,8 @@ _HEADER: Final = """\
 #   token NAME OPTION... sha256=HASH
 #   certificate NAME OPTION...
 #   jwt CLAIM=VALUE OPTION...
-# Options: admin, monitor, publish=PATTERNS, read=PATTERNS, describe=PATTERNS, subscription=NAMES,
-#   expires=TIME, request-rate=N, publish-rate=BYTES, connections=N
+# Options: admin, monitor, publish=PATTERNS, read=PATTERNS, describe=PATTERNS, manage=PATTERNS,
+#   subscription=NAMES, expires=TIME, request-rate=N, publish-rate=BYTES, connections=N
 """
 
 

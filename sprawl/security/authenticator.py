@@ -118,11 +118,11 @@ class RuleAuthenticator:
             )
         return text, expires_at_s
 
-    def is_read_by_others(self, caller: Principal, topic: str) -> bool:
-        """Return True if a dead-letter topic is in a namespace that another credential reads."""
+    def is_reserved_by_others(self, caller: Principal, topic: str) -> bool:
+        """Return True if a dead-letter topic is among those that another rule reads or manages."""
         own = _rule_key(caller.name)
-        others = (rule for key, rule in self._rules.items() if key != own)
-        return any(reserves(pattern, topic) for rule in others for pattern in rule.principal.read)
+        others = (rule.principal for key, rule in self._rules.items() if key != own)
+        return any(reserves(pattern, topic) for one in others for pattern in one.read + one.manage)
 
     def is_granted_to_others(self, caller: Principal, name: str) -> bool:
         """Return True if a subscription or group name was granted, but not to the caller."""

@@ -8,7 +8,7 @@ from typing import Final
 
 from sprawl.limits import TOPIC_BYTES_MAX
 from sprawl.security.principal import Principal, Quotas
-from sprawl.security.rules import NO_SUBSCRIPTIONS, SUBJECT
+from sprawl.security.rules import NO_SUBSCRIPTIONS, SUBJECT, is_prefix
 
 JWT_PREFIX: Final = "jwt:"
 """Precedes the subject in the name of a JWT's principal."""
@@ -51,13 +51,10 @@ def merge_rights(subject: str, expires_at_s: float, rules: Sequence[Principal]) 
         name=JWT_PREFIX + subject,
         admin=any(rule.admin for rule in rules),
         monitor=any(rule.monitor for rule in rules),
-        publish=_substitute_subject(
-            (pattern for rule in rules for pattern in rule.publish), subject
-        ),
-        read=_substitute_subject((pattern for rule in rules for pattern in rule.read), subject),
-        describe=_substitute_subject(
-            (pattern for rule in rules for pattern in rule.describe), subject
-        ),
+        publish=_merge_topics((rule.publish for rule in rules), subject),
+        read=_merge_topics((rule.read for rule in rules), subject),
+        describe=_merge_topics((rule.describe for rule in rules), subject),
+        manage=_merge_topics((rule.manage for rule in rules), subject),
         subscriptions=(_substitute_subject(subscriptions, subject) or NO_SUBSCRIPTIONS)
         if subscriptions
         else (),
@@ -75,6 +72,16 @@ def _find_claim(claims: object, name: str) -> object:
         return claims[name]
     parent = max((key for key in claims if name.startswith(f"{key}.")), key=len, default=None)
     return None if parent is None else _find_claim(claims[parent], name[len(parent) + 1 :])
+
+
+def _merge_topics(lists: Iterable[Sequence[str]], subject: str) -> tuple[str, ...]:
+    patterns = (one for each in lists for one in each if not _is_ambiguous_prefix(one, subject))
+    return _substitute_subject(patterns, subject)
+
+
+def _is_ambiguous_prefix(pattern: str, subject: str) -> bool:
+    """Return True if the subject contains its delimiter: ``a-b-*`` lies within ``a``'s ``a-*``."""
+    return is_prefix(pattern) and any(rest[0] in subject for rest in pattern.split(SUBJECT)[1:])
 
 
 def _substitute_subject(patterns: Iterable[str], subject: str) -> tuple[str, ...]:

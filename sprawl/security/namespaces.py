@@ -5,7 +5,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from sprawl._native import pattern_covers
-from sprawl.security.rules import SUBJECT
+from sprawl.security.rules import SUBJECT, is_prefix
 
 
 class ReservedNames:
@@ -38,6 +38,6 @@ def reserves(pattern: str, topic: str) -> bool:
     if SUBJECT not in pattern:
         return pattern_covers(pattern, topic)
     granted, tokens = pattern.replace(SUBJECT, "*").split("."), topic.split(".")
-    if granted[-1] == ">":
-        granted[-1], tokens = "*", tokens[: len(granted)]
+    if granted[-1] == ">" or is_prefix(pattern):
+        granted[-1], tokens = granted[-1].replace(">", "*"), tokens[: len(granted)]
     return len(granted) == len(tokens) and all(map(fnmatchcase, tokens, granted))

@@ -35,6 +35,8 @@ class Principal:
     """Patterns of further topics whose names and statistics it may see, but not their messages."""
     jwt_conditions: tuple[str, ...] | None = None
     """The `CLAIM=VALUE` of each rule that its JWT matched. None without a JWT, or if a peer omitted it."""
+    manage: tuple[str, ...] = ()
+    """Patterns of the topics that it may create, configure, purge, delete and restore."""
 
 
 class Authenticator(Protocol):

@@ -43,11 +43,18 @@ def may_read(principal: Principal | None, topic: str) -> bool:
     return principal is None or principal.admin or _covers(principal.read, topic)
 
 
+def may_manage(principal: Principal | None, topic: str) -> bool:
+    """Return True if the caller may create, configure, purge, delete and restore ``topic``."""
+    return principal is None or principal.admin or _covers(principal.manage, topic)
+
+
 def may_describe(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may see the name, settings and statistics of ``topic``."""
     if principal is None or principal.admin:
         return True
-    return _covers(principal.describe + principal.read + principal.publish, topic)
+    return _covers(
+        principal.describe + principal.read + principal.publish + principal.manage, topic
+    )
 
 
 def visible_topics(principal: Principal | None, topics: Iterable[str]) -> list[str]:
@@ -102,6 +109,12 @@ def require_read(principal: Principal | None, *topics: str) -> None:
     for topic in topics:
         if not may_read(principal, topic):
             raise forbidden(principal, f"read {topic[:256]!r}")
+
+
+def require_manage(principal: Principal | None, topic: str) -> None:
+    """Raise NotAllowed unless the caller may manage ``topic``."""
+    if not may_manage(principal, topic):
+        raise forbidden(principal, f"manage {topic[:256]!r}")
 
 
 def _covers(patterns: tuple[str, ...], topic: str) -> bool:

@@ -27,7 +27,7 @@ NO_SUBSCRIPTIONS: Final = ("!",)
 QUOTA_MAX: Final = 2**32 - 1
 NAME_CHARS_MAX: Final = 255
 
-_LIST_OPTIONS: Final = ("publish", "read", "describe", "subscription")
+_LIST_OPTIONS: Final = ("publish", "read", "describe", "manage", "subscription")
 _FLAG_OPTIONS: Final = ("admin", "monitor")
 _QUOTAS: Final = {
     "request-rate": "requests_per_s",
@@ -36,7 +36,8 @@ _QUOTAS: Final = {
 }
 _OPTIONS: Final = (*_FLAG_OPTIONS, *_LIST_OPTIONS, *_QUOTAS, "expires", "sha256")
 _TOKEN_NAME: Final = re.compile(r"\w[\w.@+-]*")
-_TOPIC_PATTERN: Final = re.compile(r"(?:(?:[\w~-]+|\*)\.)*(?:[\w~-]+|\*|>)", re.ASCII)
+_TOPIC_PATTERN: Final = re.compile(r"(?:(?:[\w~-]+|\*)\.)*(?:[\w~-]+\*?|\*|>)", re.ASCII)
+_UNDELIMITED_SUBJECT: Final = re.compile(re.escape(SUBJECT) + "[^._-]")
 _SUBSCRIPTION_PATTERN: Final = re.compile(r"[\w~.*-]+", re.ASCII)
 _SECRET_LIKE_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{40,}")
 # A quoted string, a comment, or a separator with the spaces around it.
@@ -61,7 +62,13 @@ class Rule:
         """Yield the options as they are written in the file, except for the hash."""
         principal = self.principal
         yield from (flag for flag in _FLAG_OPTIONS if getattr(principal, flag))
-        lists = (principal.publish, principal.read, principal.describe, principal.subscriptions)
+        lists = (
+            principal.publish,
+            principal.read,
+            principal.describe,
+            principal.manage,
+            principal.subscriptions,
+        )
         for option, patterns in zip(_LIST_OPTIONS, lists, strict=True):
             if patterns:
                 yield f"{option}={','.join(patterns)}"
@@ -116,19 +123,29 @@ def check_rule(rule: Rule) -> None:
     if rule.kind == "jwt" and not all(rule.name.partition("=")):
         raise ValueError(f"expected CLAIM=VALUE after jwt, not {rule.name!r}")
     subject = "sub" if rule.kind == "jwt" else SUBJECT
-    for pattern in (*rule.principal.publish, *rule.principal.read, *rule.principal.describe):
+    principal = rule.principal
+    for pattern in (*principal.publish, *principal.read, *principal.describe, *principal.manage):
         if not is_topic_pattern(pattern.replace(SUBJECT, subject)):
             raise ValueError(
-                f"{pattern!r} is not a topic or pattern such as orders, orders.* or orders.>"
+                f"{pattern!r} is not a topic or pattern such as orders, orders.*, orders.> or orders-*"
             )
-    for pattern in rule.principal.subscriptions:
+        if is_prefix(pattern) and _UNDELIMITED_SUBJECT.search(pattern):
+            raise ValueError(
+                f"{pattern!r} would match other subjects' topics; put ., - or _ after {SUBJECT}"
+            )
+    for pattern in principal.subscriptions:
         if not _SUBSCRIPTION_PATTERN.fullmatch(pattern.replace(SUBJECT, subject)):
             raise ValueError(f"{pattern!r} is not a subscription name or pattern such as billing-*")
 
 
 def is_topic_pattern(text: str) -> bool:
-    """Return True for a valid topic name or pattern."""
+    """Return True for a valid topic name, pattern or prefix."""
     return len(text) <= TOPIC_BYTES_MAX and _TOPIC_PATTERN.fullmatch(text) is not None
+
+
+def is_prefix(pattern: str) -> bool:
+    """Return True if a granted pattern ends in a prefix, such as ``orders-*``."""
+    return pattern.endswith("*") and pattern.rpartition(".")[2] != "*"
 
 
 def parse_time(text: str) -> int:
@@ -160,7 +177,7 @@ def _parse_rule(words: list[str]) -> Rule:
         raise ValueError("a token needs sha256= with 64 hex digits; use sprawlctl token create")
     if kind != "token" and sha256:
         raise ValueError("sha256 applies only to tokens")
-    publish, read, describe, subscriptions = (
+    publish, read, describe, manage, subscriptions = (
         tuple(sorted({item.strip() for item in options[name].split(",")}))
         if name in options
         else ()
@@ -174,6 +191,7 @@ def _parse_rule(words: list[str]) -> Rule:
         publish=publish,
         read=read,
         describe=describe,
+        manage=manage,
         subscriptions=subscriptions,
         quotas=Quotas(**quotas),
         expires_at_s=parse_time(options["expires"]) if "expires" in options else None,

@@ -219,7 +219,7 @@ def test_overview_theme_and_keyboard(page, node, api):
 def test_a_restricted_token_sees_only_what_it_may_use(page, tmp_path):
     rules = tmp_path / "auth.conf"
     admin = f"token ops admin sha256={hash_token('sprawl_ops')}\n"
-    shop = f"token shop read=shop.> publish=shop.new sha256={hash_token('sprawl_shop')}\n"
+    shop = f"token shop read=shop.> publish=shop.new manage=shop.n* sha256={hash_token('sprawl_shop')}\n"
     rules.write_text(admin + shop)
     with Node(tmp_path, authFile=rules) as node, Api(node, "sprawl_ops") as api:
         for topic in ("shop.orders", "secret.orders"):
@@ -240,6 +240,7 @@ def test_a_restricted_token_sees_only_what_it_may_use(page, tmp_path):
         page.fill(value="1")
         page.click("Publish message")
         page.expect_values(["1"])
+        page.wait(lambda: {"Edit", "Delete", "Purge"} <= set(page.texts("button")))
         page.open(node, "topics/secret.orders")
         page.expect("not allowed")
         page.click("Overview")

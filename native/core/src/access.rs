@@ -7,6 +7,9 @@ const SECOND_NS: i64 = 1_000_000_000;
 
 /// Returns true if every topic that `requested` names or matches also matches the pattern `granted`.
 ///
+/// Unlike a topic pattern, `granted` may end in a prefix such as `orders-*`, which matches the rest
+/// of a name, including further tokens.
+///
 /// `requested` is not validated, so the caller must still reject a malformed name. No pattern covers
 /// an internal topic.
 #[must_use]
@@ -19,7 +22,9 @@ pub fn pattern_covers(granted: &[u8], requested: &[u8]) -> bool {
         match (allowed, tokens.next()) {
             (b">", Some(_)) => return true,
             (_, None | Some(b">")) => return false,
-            (_, Some(token)) if allowed != b"*" && allowed != token => return false,
+            (_, Some(token)) if allowed != b"*" && allowed != token => {
+                return allowed.strip_suffix(b"*").is_some_and(|prefix| token.starts_with(prefix));
+            }
             _ => {}
         }
     }

@@ -77,6 +77,8 @@ class OperationAccess:
                 raise NotAllowed("the leader requires a credential", code="unauthenticated")
             if isinstance(operation, DeleteTopic | PurgeTopic):
                 rights.require_local_host(caller.address)
+        elif isinstance(operation, PutTopic | DeleteTopic | PurgeTopic):
+            rights.require_manage(principal, operation.topic)
         elif isinstance(operation, DescribeTopic):
             if not rights.may_describe(principal, operation.topic):
                 raise rights.forbidden(principal, f"describe {operation.topic[:256]!r}")

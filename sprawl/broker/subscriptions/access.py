@@ -156,7 +156,7 @@ def _require_unclaimed_dead_letter(
     is_granted = rights.owns_subscription(principal, name)
     if is_granted and rights.may_read(principal, target):
         return
-    is_reserved = rules is not None and rules.is_read_by_others(principal, target)
+    is_reserved = rules is not None and rules.is_reserved_by_others(principal, target)
     if is_reserved or (not is_granted and engine.topic_get(target)):
         action = (
             f"send dead letters to {target!r}, which another application may use; "

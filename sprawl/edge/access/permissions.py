@@ -25,15 +25,16 @@ Permission = Literal[
 ]
 """The permission that a route requires. docs/reference/access-control.md defines the values.
 
-``describe``, ``publish`` and ``read`` apply to the path's ``{topic}``. ``describe``, ``consume``,
-``manage`` and ``own`` apply to the subscription in its ``{name}``. Without such a parameter, the
-caller needs the right for at least one topic.
+``describe``, ``publish``, ``read`` and ``manage`` apply to the path's ``{topic}``. ``describe``,
+``consume``, ``manage`` and ``own`` apply to the subscription in its ``{name}``. Without such a
+parameter, the caller needs the right for at least one topic.
 """
 
 _TOPIC_RULES: Final = {
     "describe": rights.may_describe,
     "publish": rights.may_publish,
     "read": rights.may_read,
+    "manage": rights.may_manage,
 }
 _SUBSCRIPTION_RULES: Final = {
     "describe": access.require_describe,

@@ -137,7 +137,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=f"{topic}:undelete",
         name="undelete_topic",
         summary="Restore a deleted topic during its grace period. Host-only without authentication.",
-        permission="admin",
+        permission="manage",
         handler=topics.undelete,
         parameters=(
             Parameter("topic_id", str, "The topic to restore; by default the last one deleted."),
@@ -162,7 +162,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=f"{topic}:purge",
         name="purge_topic",
         summary="Remove a topic's messages, keeping its settings and offsets. Host-only without authentication.",
-        permission="admin",
+        permission="manage",
         handler=topics.purge,
         request=TopicPurge,
         responses={200: responses.Topic, 202: responses.Topic},
@@ -186,7 +186,7 @@ def endpoints() -> Iterator[Endpoint]:
             "Create or update a topic. `replicas` is a minimum: every topic has three, or one per "
             "storage node in a smaller cluster. The response lists them."
         ),
-        permission="admin",
+        permission="manage",
         handler=topics.put,
         parameters=(
             Parameter(
@@ -233,7 +233,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=topic,
         name="delete_topic",
         summary="Delete a topic. Host-only without authentication.",
-        permission="admin",
+        permission="manage",
         handler=topics.delete,
         responses={204: None},
         errors=("invalid_topic", "topic_not_found", "forbidden"),

@@ -43,6 +43,7 @@ class Caller(TypedDict):
     publish: list[str]
     read: list[str]
     describe: list[str]
+    manage: list[str]
     subscriptions: list[str]
     quotas: Quotas
     expires: Time | None

@@ -62,6 +62,7 @@ def whoami(call: Call) -> Response:
             "publish": principal.publish,
             "read": principal.read,
             "describe": principal.describe,
+            "manage": principal.manage,
             "subscriptions": principal.subscriptions,
             "quotas": asdict(principal.quotas),
             "expires": None if expires_s is None else rfc3339(int(expires_s) * SECOND_NS),

@@ -27,6 +27,7 @@ from sprawl.limits import (
     TOPICS_PAGE_DEFAULT,
     TOPICS_PAGE_MAX,
 )
+from sprawl.security import rights
 
 
 async def put(call: Call) -> Response:
@@ -101,7 +102,10 @@ async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Respons
 async def undelete(call: Call) -> Response:
     """Restore a deleted topic and return it."""
     topic_id, rename = call.query.get("topic_id"), flag(call.query, "rename")
-    found = await call.broker.topics.undelete(call.path["topic"], topic_id, rename=rename)
+    name = call.path["topic"]
+    if rename and call.engine.topic_get(name) is not None:
+        rights.require_manage(call.principal, f"{name}~restored-ID")
+    found = await call.broker.topics.undelete(name, topic_id, rename=rename)
     return json_response(await _current_details(call, found))
 
 

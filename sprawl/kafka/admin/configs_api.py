@@ -143,7 +143,7 @@ async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> No
         detail = "topics have no default configs to change; name a topic"
         raise Rejected(ErrorCode.invalid_request, detail)
     topic = TopicClient(call, resource.resource_name)
-    topic.require_admin()
+    topic.require_manage()
     # As in Kafka, an invalid value is reported even if the topic does not exist.
     async for change in paced(resource.configs):
         if _operation(change) == _SET:

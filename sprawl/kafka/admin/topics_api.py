@@ -53,7 +53,7 @@ async def delete_topics(call: Call) -> Fields:
         if name is None and (name := names.get(uuid)) is None:
             raise unknown_id
         topic = _existing_topic(call, name)
-        topic.require_admin()
+        topic.require_manage()
         number = topic_id_of(uuid)
         try:
             # The leader compares the id, because the name may belong to a new topic by now.
@@ -105,7 +105,7 @@ async def _for_each_topic(
         if counts[request.name] > 1:
             raise Rejected(ErrorCode.invalid_request, "the request names the topic more than once")
         topic = open_topic(call, request.name)
-        topic.require_admin()
+        topic.require_manage()
         return await change(call, topic, request)
 
     requests = {topic.name: topic for topic in call.request.topics}

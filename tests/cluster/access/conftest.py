@@ -19,6 +19,7 @@ PRINCIPALS = (
     Principal("unprivileged"),
     Principal("monitor", monitor=True),
     Principal("observer", describe=ORDERS),
+    Principal("manager", manage=ORDERS),
     Principal("producer", publish=ORDERS),
     Principal("consumer", read=ORDERS),
     Principal("owner", read=ORDERS, subscriptions=("team-*",)),

@@ -8,13 +8,13 @@ from websockets.exceptions import InvalidStatus
 from sprawl.edge.endpoints import ENDPOINTS
 
 READERS = {"admin", "consumer", "owner"}
-AUTHENTICATED = READERS | {"unprivileged", "monitor", "observer", "producer", "outsider"}
+AUTHENTICATED = READERS | {"unprivileged", "monitor", "observer", "manager", "producer", "outsider"}
 ALLOWED = {
     "public": AUTHENTICATED | {None, "invalid"},
     "authenticated": AUTHENTICATED,
     "monitor": {"admin", "monitor"},
     "admin": {"admin"},
-    "describe": READERS | {"observer", "producer"},
+    "describe": READERS | {"observer", "manager", "producer"},
     "publish": {"admin", "producer"},
     "read": READERS,
     "consume": READERS,
@@ -31,7 +31,9 @@ class PathValues(dict):
 def expected_denial(endpoint, role):
     allowed = ALLOWED[endpoint.permission]
     if endpoint.permission == "describe" and "{name}" in endpoint.path:
-        allowed = allowed - {"producer"}
+        allowed = allowed - {"manager", "producer"}
+    if endpoint.permission == "manage" and "{topic}" in endpoint.path:
+        allowed = {"admin", "manager"}
     if role in allowed:
         return None
     return 403 if role in AUTHENTICATED else 401
@@ -47,10 +49,13 @@ def test_only_probes_and_the_console_are_public():
     assert api == {("GET", path) for path in ("/health", "/healthz", "/ready", "/status")}
 
 
-def test_routes_that_can_destroy_messages_need_an_admin():
-    names = {"put_topic", "delete_topic", "undelete_topic", "compact_store", "set_store_tier"}
+def test_routes_that_can_destroy_messages_need_an_admin_or_the_topics_manager():
+    managed = {e.name for e in ENDPOINTS if e.permission == "manage" and "{topic}" in e.path}
+    assert managed == {"put_topic", "delete_topic", "undelete_topic", "purge_topic"}
+    names = {"compact_store", "set_store_tier"}
     assert {e.name for e in ENDPOINTS if e.permission == "admin"} >= names
-    assert {e.permission for e in ENDPOINTS if e.guard == "local"} <= {"admin", "own"}
+    host_only = [e for e in ENDPOINTS if e.guard == "local" and e.name not in managed]
+    assert {e.permission for e in host_only} <= {"admin", "own"}
 
 
 @pytest.mark.parametrize("secured", [1, 3], ids=["one-node", "three-nodes"], indirect=True)

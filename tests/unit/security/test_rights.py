@@ -8,6 +8,7 @@ from sprawl._native import pattern_matches, valid_pattern
 from sprawl.edge.access.permissions import authorize
 from sprawl.errors import NotAllowed
 from sprawl.security import rights
+from sprawl.security.claims import merge_rights
 from sprawl.security.principal import Principal
 
 
@@ -26,9 +27,26 @@ def test_a_pattern_is_allowed_exactly_if_all_its_topics_are():
         assert is_allowed == (matches[requested] <= matches[granted]), (granted, requested)
 
 
+@pytest.mark.parametrize("prefix", ["a", "ab", "a.a", "b.ab"])
+def test_a_prefix_allows_a_pattern_exactly_if_all_its_topics_start_with_it(prefix):
+    principal, topics = Principal("p", read=(f"{prefix}*",)), names(("a", "ab", "b"), 4)
+    for requested in filter(valid_pattern, names(("a", "ab", "b", "*", ">"), 3)):
+        matched = [topic for topic in topics if pattern_matches(requested, topic)]
+        is_allowed = rights.may_read(principal, requested)
+        assert is_allowed == all(topic.startswith(prefix) for topic in matched), requested
+
+
+def test_the_prefixes_of_two_jwt_subjects_never_overlap():
+    rules = [Principal("sub=*", manage=("{sub}-*",)), Principal("a=b", manage=("x.{sub}_*",))]
+    assert merge_rights("ann", 1, rules).manage == ("ann-*", "x.ann_*")
+    assert merge_rights("ann-b", 1, rules).manage == ("x.ann-b_*",)
+
+
 @pytest.mark.parametrize("topic", ["$sys.config", "~redrive.1"])
 def test_wildcards_do_not_cover_internal_topics(topic):
-    assert not rights.may_describe(Principal("p", read=(">",), publish=("*.*",)), topic)
+    assert not rights.may_describe(
+        Principal("p", read=(">",), publish=("*.*",), manage=("~*",)), topic
+    )
 
 
 @pytest.mark.parametrize(

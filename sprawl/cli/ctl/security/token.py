@@ -90,6 +90,13 @@ def token() -> None:
     help="Allow seeing these topics and their statistics, but no messages. Repeatable.",
 )
 @click.option(
+    "--manage",
+    multiple=True,
+    callback=_parse_patterns,
+    metavar="PATTERN",
+    help="Allow creating, configuring, purging and deleting these topics. Repeatable.",
+)
+@click.option(
     "--subscription",
     multiple=True,
     callback=_parse_patterns,
@@ -118,6 +125,7 @@ def create(
     publish: tuple[str, ...],
     read: tuple[str, ...],
     describe: tuple[str, ...],
+    manage: tuple[str, ...],
     subscription: tuple[str, ...],
     expires: int | None,
     request_rate: int,
@@ -126,7 +134,7 @@ def create(
 ) -> None:
     """Create a token and print it. Only its hash is stored, so it cannot be shown again.
 
-    Quote patterns such as 'orders.>' to protect them from the shell.
+    Quote patterns such as 'orders.>' and prefixes such as 'orders-*' to protect them from the shell.
     """
     principal = Principal(
         name=clean_value(name),
@@ -135,13 +143,14 @@ def create(
         publish=publish,
         read=read,
         describe=describe,
+        manage=manage,
         subscriptions=subscription,
         quotas=Quotas(request_rate, publish_rate, connections),
         expires_at_s=expires,
     )
     with _warn_if_readers_lose_access(path):
         out.line(create_token(path, principal))
-    if not (admin or monitor or publish or read or describe):
+    if not (admin or monitor or publish or read or describe or manage):
         out.print_stderr(
             "warning: the token has no rights; see --publish, --read, --monitor and --admin"
         )

@@ -7,6 +7,7 @@ function covers(pattern, topic) {
   const [granted, wanted] = [pattern.split("."), topic.split(".")];
   for (const [index, part] of wanted.entries()) {
     if (granted[index] === ">") return true;
+    if (/.\*$/.test(granted[index] ?? "")) return part.startsWith(granted[index].slice(0, -1));
     if (part === ">" || ![part, "*"].includes(granted[index])) return false;
   }
   return granted.length === wanted.length;
@@ -29,5 +30,8 @@ export function useRights() {
     return { consume, manage, own, deadLetters: consume && read(config.dead_letter) };
   }
   const monitor = admin || caller.monitor;
-  return { caller, admin, monitor, read, publish: allows(caller.publish), subscription };
+  // During a rolling upgrade, an older node omits this right.
+  const managed = caller.manage ?? [];
+  const [manage, managesTopics] = [allows(managed), admin || managed.length > 0];
+  return { caller, admin, monitor, read, publish: allows(caller.publish), manage, managesTopics, subscription };
 }

@@ -54,6 +54,7 @@ function Access({ cluster }) {
         ["Read", patterns(caller.read)],
         ["Publish", patterns(caller.publish)],
         ["Describe", patterns(caller.describe)],
+        ["Manage", patterns(caller.manage ?? [])],
         ["Own subscriptions", patterns(caller.subscriptions)],
         ["Expires", caller.expires ? time(caller.expires) : "Never"],
       ]} />

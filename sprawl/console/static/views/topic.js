@@ -82,10 +82,10 @@ export function Topic({ name, tab, query }) {
   ];
   return html`
     <${Header} section="topics" title=${name}>
-      ${rights.admin && data && html`
+      ${rights.manage(name) && data && html`
         <${EditTopic} topic=${data} reload=${reload} />
         <${Actions} topic=${data} reload=${reload} />`}
-      ${rights.admin && error?.status === 404 && html`
+      ${rights.manage(name) && error?.status === 404 && html`
         <a class="button" href=${link("topics") + queryString({ deleted: 1, q: name })}>Look in deleted topics</a>`}
     <//>
     <${Loaded} resource=${resource}>

@@ -51,17 +51,17 @@ const COLUMNS = [
 
 /** @param {{query: Query}} props */
 export function DeletedTopics({ query }) {
-  const { admin } = useRights();
+  const { manage, managesTopics } = useRights();
   const filter = { deleted: true, search: query.q };
   const load = (/** @type {AbortSignal} */ signal) =>
     loadSortedPage(({ limit, page }) => list("topics", { ...filter, limit, page }, signal), query, 50);
   const resource = useResource(load, [query], 5000);
   /** @type {Column<DeletedTopic>} */
-  const action = ["Action", (topic) => html`<${Restore} topic=${topic} />`, "action"];
+  const action = ["Action", (topic) => manage(topic.name) && html`<${Restore} topic=${topic} />`, "action"];
   return html`
     <${Header} section="topics" title="Deleted"><${Search} label="Search deleted topics" value=${query.q} /><//>
     <${Card}>
-      <${SortedTable} columns=${admin ? [...COLUMNS, action] : COLUMNS} resource=${resource} query=${query}>
+      <${SortedTable} columns=${managesTopics ? [...COLUMNS, action] : COLUMNS} resource=${resource} query=${query}>
         <${Empty} title=${query.q ? "No matching deleted topics" : "No deleted topics"}>
           A deleted topic can be restored for 24 hours.
         <//>
