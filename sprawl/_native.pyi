@@ -2940,6 +2940,9 @@ class KafkaConnection:
     def set_grant(self, grant: Grant) -> None:
         """Set the rights and quotas for further requests."""
 
+    def expect_sasl_token(self) -> None:
+        """Make ``receive`` return the next frame unparsed, as a SASL token without a header."""
+
     def receive(
         self, data: bytes | bytearray, size: int, now_ns: int
     ) -> tuple[

@@ -38,6 +38,10 @@ impl KafkaConnection {
         self.inner.set_grant(Arc::clone(&grant.0));
     }
 
+    fn expect_sasl_token(&mut self) {
+        self.inner.expect_sasl_token();
+    }
+
     fn receive<'py>(
         &mut self,
         data: &Bound<'py, PyAny>,

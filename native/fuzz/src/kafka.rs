@@ -10,6 +10,7 @@ use sprawl_core::slot_table::SlotTable;
 use std::sync::Arc;
 
 const NOW: i64 = 1_700_000_000_000_000_000;
+const SASL_HANDSHAKE_V0: &[u8] = &[0, 17, 0, 0];
 const SETUP: Setup = Setup {
     memory_bytes_max: 1 << 20,
     chunk_bytes: 1 << 14,
@@ -49,6 +50,9 @@ fn serve(input: &[u8], chunk_bytes: usize) -> Vec<u8> {
                 Step::Blocked => panic!("nothing waits for a commit without a disk tier"),
                 Step::Pause(ns) => now_ns += ns,
                 Step::Verify(request) => assert!(!request.partitions.is_empty()),
+                Step::Request(request) if request.starts_with(SASL_HANDSHAKE_V0) => {
+                    connection.expect_sasl_token();
+                }
                 Step::Request(request) => assert!(request.len() <= 1 << 20),
                 Step::Fetch(mut fetch) => {
                     assert!(fetch.is_ready(&mut edge) || fetch.wait_ms > 0);

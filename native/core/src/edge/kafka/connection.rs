@@ -43,7 +43,7 @@ pub enum Step {
     Pause(i64),
     /// Check with a transaction coordinator.
     Verify(Box<VerificationRequest>),
-    /// Respond to this request, which includes its header.
+    /// Respond to this request, which includes its header, or to an expected SASL token.
     Request(Vec<u8>),
     /// Complete this Fetch.
     Fetch(Fetch),
@@ -68,6 +68,7 @@ pub struct Connection {
     caller: Caller,
     producer: Producer,
     consumer: Consumer,
+    expects_sasl_token: bool,
     buffer: Vec<u8>,
     /// The part of `buffer` that was allocated before its bytes arrived.
     preallocated: Reservation,
@@ -91,6 +92,7 @@ impl Connection {
             caller: Caller { address, grant: None, denial: None },
             producer: Producer::default(),
             consumer: Consumer::default(),
+            expects_sasl_token: false,
             buffer: Vec::new(),
             preallocated: Reservation::default(),
             active_request: Reservation::default(),
@@ -106,6 +108,24 @@ impl Connection {
     /// Sets the rights and quotas for further requests.
     pub fn set_grant(&mut self, grant: Arc<Grant>) {
         self.caller.grant = Some(grant);
+    }
+
+    /// Treats the next frame as a SASL token without a request header, as after `SaslHandshake` 0.
+    pub fn expect_sasl_token(&mut self) {
+        self.expects_sasl_token = true;
+    }
+
+    /// Removes a length-prefixed SASL token from `input`, if it is complete.
+    #[cold]
+    fn take_sasl_token(&mut self, input: &mut &[u8]) -> Result<Step, String> {
+        let Some((size, rest)) = input.split_first_chunk() else { return Ok(Step::More) };
+        let size = u32::from_be_bytes(*size) as usize;
+        if size > HEAD_BYTES_MAX {
+            return Err(format!("the SASL token has {size} bytes, expected at most {HEAD_BYTES_MAX}"));
+        }
+        let Some((token, rest)) = rest.split_at_checked(size) else { return Ok(Step::More) };
+        (*input, self.expects_sasl_token) = (rest, false);
+        Ok(Step::Request(token.to_vec()))
     }
 
     /// Returns and clears the latest denial.
@@ -278,6 +298,9 @@ impl Connection {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Result<Option<Step>, String> {
+        if self.expects_sasl_token {
+            return self.take_sasl_token(input).map(Some);
+        }
         let frame = self.frame(input)?;
         if edge.throttle.is_active() {
             if let delay_ns @ 1.. = self.throttle_delay_ns(edge, input, now_ns) {
