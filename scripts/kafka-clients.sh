@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds the Java, franz-go and KafkaJS drivers of tests/kafka/clients into build/kafka-clients.
+# Builds the Java, franz-go and KafkaJS drivers of tests/kafka/clients into build/kafka-clients,
+# and installs an old kafka-python there.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
@@ -19,3 +20,6 @@ go build -C "$source/go" -buildvcs=false -o "$target/franz-go"
 cp "$source"/js/{package.json,package-lock.json} "$target"
 (cd "$target" && npm ci --ignore-scripts --no-audit --no-fund)
 cp "$source/js/driver.mjs" "$target"
+scripts/setup.sh dev
+"$VENV/bin/python" -m pip install --disable-pip-version-check --quiet --no-deps --require-hashes \
+  --upgrade --target "$target/kafka-python" -r "$source/kafka-python.txt"

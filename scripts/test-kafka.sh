@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Apache Kafka, six Kafka clients and three stream engines, then runs all tests that use
+# Installs Apache Kafka, seven Kafka clients and three stream engines, then runs all tests that use
 # them. Needs a JDK, Maven, Go, npm and kcat. T='-k franz' passes options to pytest.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
@@ -7,7 +7,6 @@ set -euo pipefail
 scripts/kafka-clients.sh
 scripts/jars.sh install kafka-streams >/dev/null
 scripts/jars.sh install flink >/dev/null
-scripts/setup.sh dev
 scripts/minio.sh build >/dev/null
 "$VENV/bin/python" -m pip install --disable-pip-version-check --quiet --no-deps --require-hashes \
   -r requirements/streams.lock -r requirements/readers.lock

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 from sprawl._native import KafkaConnection, QuotaUsage
@@ -10,14 +11,24 @@ from sprawl.security import audit
 from sprawl.security.logins import Attempt, Credential
 from sprawl.security.principal import Principal
 from sprawl.security.rights import ANONYMOUS, NODE
+from sprawl.security.scram import ScramExchange
 from sprawl.security.sessions import Sessions, grant_for
+
+
+@dataclass(slots=True)
+class SaslExchange:
+    """A SASL exchange in progress. If it ``is_raw``, its tokens have no Kafka headers."""
+
+    mechanism: str
+    is_raw: bool
+    scram: ScramExchange | None = None
 
 
 class Login:
     """Tracks the caller of a connection. ``sessions`` is None if authentication is off.
 
     Attributes:
-        mechanism: The SASL mechanism between a handshake and the authentication.
+        sasl: The SASL exchange between a handshake and the authentication.
         has_failed: The connection must close after the current response.
         group_member: The group and member id that the connection last acted as.
     """
@@ -34,7 +45,7 @@ class Login:
         self._disconnect: Final = disconnect
         self.address: Final = address
         self.principal: Principal | None = None if sessions is None else ANONYMOUS
-        self.mechanism: str | None = None
+        self.sasl: SaslExchange | None = None
         self.has_failed = False
         self.group_member: tuple[str, str] | None = None
         if sessions is None:
@@ -44,6 +55,12 @@ class Login:
     def is_required(self) -> bool:
         """Whether the client has yet to authenticate."""
         return self.principal is ANONYMOUS
+
+    def expect_token(self, exchange: SaslExchange) -> None:
+        """Prepare for the client's next token of ``exchange``."""
+        self.sasl = exchange
+        if exchange.is_raw:
+            self._native.expect_sasl_token()
 
     async def authenticate(self, credential: Credential) -> None:
         """Replace the caller. Raises NotAllowed or RateLimited."""

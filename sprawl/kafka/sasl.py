@@ -1,57 +1,109 @@
-"""SASL PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628). Both carry a token or JWT of the HTTP API."""
+"""Serve SaslHandshake and the SASL tokens that follow it.
+
+PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628) carry a token or JWT of the HTTP API. SCRAM proves a
+password in two round trips.
+"""
 
 import time
 from datetime import timedelta
+from functools import partial
 from typing import Final
 
 from sprawl.errors import NotAllowed, RateLimited
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode, ProtocolError
+from sprawl.kafka.login import Login, SaslExchange
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.logins import Credential
+from sprawl.security.scram import HASH_NAMES, ScramExchange
 
-_MECHANISMS: Final = ("PLAIN", "OAUTHBEARER")
+_BEARER_MECHANISMS: Final = ("PLAIN", "OAUTHBEARER")
 _LIFETIME_S_MAX: Final = 366 * 86_400
 
 
 async def handshake(call: Call) -> Fields:
-    """Select the mechanism of the next SaslAuthenticate request."""
-    error = ErrorCode.none
-    if call.version == 0:
-        # Clients require version 0 to be advertised, but use it only with brokers before 1.0.
-        error = ErrorCode.unsupported_version
-    elif call.request.mechanism not in _MECHANISMS:
+    """Start an exchange. Its tokens are raw after version 0, and otherwise in SaslAuthenticate."""
+    login, error = call.login, ErrorCode.none
+    # With authentication off any token passes, but a SCRAM client also verifies the server.
+    mechanisms = (*_BEARER_MECHANISMS, *(() if login.principal is None else HASH_NAMES))
+    if login.sasl is not None:
+        error = ErrorCode.illegal_sasl_state
+    elif call.request.mechanism not in mechanisms:
         error = ErrorCode.unsupported_sasl_mechanism
-    call.login.mechanism = call.request.mechanism
-    call.login.has_failed = error != ErrorCode.none
-    return {"error_code": error, "mechanisms": _MECHANISMS}
+    else:
+        login.expect_token(SaslExchange(call.request.mechanism, is_raw=call.version == 0))
+    login.has_failed = error != ErrorCode.none
+    return {"error_code": error, "mechanisms": mechanisms}
 
 
 async def authenticate(call: Call) -> Fields:
-    """Authenticate the connection, or renew its credential."""
+    """Serve one step of authenticating the connection, or of renewing its credential."""
     login = call.login
-    mechanism, login.mechanism = login.mechanism, None
-    if mechanism is None:
+    if login.sasl is None:
         login.has_failed = True
         return {
             "error_code": ErrorCode.illegal_sasl_state,
             "error_message": "send SaslHandshake first",
         }
     try:
-        await login.authenticate(Credential("token", _token(mechanism, call.request.auth_bytes)))
+        response = await _serve_token(login, call.node.authenticator, call.request.auth_bytes)
+    except NotAllowed as error:
+        login.has_failed = True
+        return {"error_code": ErrorCode.sasl_authentication_failed, "error_message": error.detail}
+    return {"auth_bytes": response, "session_lifetime": timedelta(seconds=_lifetime_s(login))}
+
+
+async def authenticate_raw(login: Login, rules: RuleAuthenticator | None, token: bytes) -> bytes:
+    """Return the response frame for a raw token. It has no error field, so a failure disconnects."""
+    try:
+        response = await _serve_token(login, rules, token)
+    except NotAllowed as error:
+        raise ProtocolError(error.detail) from error
+    return len(response).to_bytes(4) + response
+
+
+async def _serve_token(login: Login, rules: RuleAuthenticator | None, token: bytes) -> bytes:
+    """Return the server's next token. Audits a failure, and raises NotAllowed or ProtocolError."""
+    exchange, login.sasl = login.sasl, None
+    assert exchange is not None
+    try:
+        if exchange.mechanism in _BEARER_MECHANISMS:
+            await login.authenticate(Credential("token", _bearer_token(exchange.mechanism, token)))
+            return b""
+        assert rules is not None, "SCRAM is offered only with authentication on"
+        return await _serve_scram(login, rules, exchange, token)
     except (NotAllowed, RateLimited) as error:
-        login.record_denial("SaslAuthenticate", error.detail, error.status)
+        reason = error.detail
+        # An unknown name may be a password in the wrong field.
+        if rules and exchange.scram and exchange.scram.user in rules.scram_users:
+            reason = f"{exchange.mechanism} login as {exchange.scram.user!r}: {reason}"
+        login.record_denial("SaslAuthenticate", reason, error.status)
         if isinstance(error, RateLimited):
             # Clients treat a failed authentication as fatal, but retry after a disconnect.
             raise ProtocolError(error.detail) from error
-        login.has_failed = True
-        return {"error_code": ErrorCode.sasl_authentication_failed, "error_message": error.detail}
-    if login.principal is None or login.principal.expires_at_s is None:
-        return {}
-    lifetime_s = min(int(login.principal.expires_at_s - time.time()), _LIFETIME_S_MAX)
-    return {"session_lifetime": timedelta(seconds=max(lifetime_s, 1))}
+        raise
 
 
-def _token(mechanism: str, message: bytes) -> str:
+async def _serve_scram(
+    login: Login, rules: RuleAuthenticator, exchange: SaslExchange, token: bytes
+) -> bytes:
+    if exchange.scram is None:
+        exchange.scram = ScramExchange(token, partial(rules.find_verifier, exchange.mechanism))
+        login.expect_token(exchange)
+        return exchange.scram.server_first
+    stored_key, server_final = exchange.scram.finish(token)
+    await login.authenticate(Credential("scram", stored_key.hex(), exchange.scram.user))
+    return server_final
+
+
+def _lifetime_s(login: Login) -> int:
+    """Return the time within which an authenticated client must re-authenticate, or 0."""
+    if login.sasl is not None or login.principal is None or login.principal.expires_at_s is None:
+        return 0
+    return max(min(int(login.principal.expires_at_s - time.time()), _LIFETIME_S_MAX), 1)
+
+
+def _bearer_token(mechanism: str, message: bytes) -> str:
     text = message.decode("latin-1")
     if mechanism == "OAUTHBEARER":
         for pair in text.split("\x01")[1:]:

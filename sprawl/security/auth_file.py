@@ -18,6 +18,7 @@ from sprawl.limits import MIB
 from sprawl.portable import fsync
 from sprawl.security.principal import Principal
 from sprawl.security.rules import TOKEN_PREFIX, Rule, check_rule, hash_token, parse_rules
+from sprawl.security.scram import HASH_NAMES, Verifier
 from sprawl.text import decode_file
 
 FILE_BYTES_MAX: Final = 4 * MIB
@@ -25,6 +26,7 @@ FILE_BYTES_MAX: Final = 4 * MIB
 _HEADER: Final = """\
 # Sprawl access rules, one per line. Running nodes reload this file.
 #   token NAME OPTION... sha256=HASH
+#   token NAME OPTION... scram-sha-256=VERIFIER scram-sha-512=VERIFIER
 #   certificate NAME OPTION...
 #   jwt CLAIM=VALUE OPTION...
 # Options: admin, monitor, publish=PATTERNS, read=PATTERNS, describe=PATTERNS, manage=PATTERNS,
@@ -61,22 +63,20 @@ def read_rules(path: Path) -> list[Rule]:
     return list(parse_text(path, read_text(path)).values())
 
 
-def create_token(path: Path, principal: Principal) -> str:
-    """Generate a token for ``principal``, store its hash and return it. Creates a missing file."""
+def create_token(path: Path, principal: Principal, *, with_scram: bool = False) -> str:
+    """Generate a token for ``principal``, store its hash and return it. Creates a missing file.
+
+    ``with_scram`` makes the token a SCRAM password too.
+    """
     token = TOKEN_PREFIX + secrets.token_urlsafe(32)
-    rule = Rule("token", principal, hash_token(token))
-    try:
-        check_rule(rule)
-    except ValueError as error:
-        raise InvalidRequest(str(error), code="invalid_parameter") from None
-    with _locked(path) as target:
-        text = read_text(path) if target.exists() else ""
-        if _find_token(path, text, rule.name):
-            raise Conflict(
-                f"token {rule.name!r} already exists in {path}; revoke it or choose another name"
-            )
-        _save(target, f"{(text or _HEADER).rstrip()}\n{rule.line()}\n")
+    verifiers = _derive_verifiers(token) if with_scram else ()
+    _add_rule(path, Rule("token", principal, hash_token(token), verifiers))
     return token
+
+
+def add_password(path: Path, principal: Principal, password: str) -> None:
+    """Store the SCRAM verifiers of a password. It may be guessable, so it gets no ``sha256``."""
+    _add_rule(path, Rule("token", principal, verifiers=_derive_verifiers(password)))
 
 
 def revoke_token(path: Path, name: str) -> None:
@@ -106,6 +106,24 @@ def replace_private(path: Path, data: bytes) -> None:
         Path(name).replace(path)
     finally:
         Path(name).unlink(missing_ok=True)
+
+
+def _derive_verifiers(password: str) -> tuple[Verifier, ...]:
+    return tuple(Verifier.derive(mechanism, password) for mechanism in HASH_NAMES)
+
+
+def _add_rule(path: Path, rule: Rule) -> None:
+    try:
+        check_rule(rule)
+    except ValueError as error:
+        raise InvalidRequest(str(error), code="invalid_parameter") from None
+    with _locked(path) as target:
+        text = read_text(path) if target.exists() else ""
+        if _find_token(path, text, rule.name):
+            raise Conflict(
+                f"token {rule.name!r} already exists in {path}; revoke it or choose another name"
+            )
+        _save(target, f"{(text or _HEADER).rstrip()}\n{rule.line()}\n")
 
 
 def _find_token(path: Path, text: str, name: str) -> int | None:

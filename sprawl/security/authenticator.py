@@ -1,5 +1,6 @@
-"""Authenticate tokens, JWTs, client certificates and tickets against the rules of an auth file."""
+"""Authenticate tokens, passwords, JWTs, client certificates and tickets against an auth file."""
 
+import hmac
 import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
@@ -12,6 +13,7 @@ from sprawl.security.namespaces import ReservedNames, reserves
 from sprawl.security.principal import Principal
 from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_read
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest
+from sprawl.security.scram import Verifier
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
 
 if TYPE_CHECKING:
@@ -27,7 +29,8 @@ class RuleAuthenticator:
     """Implements ``principal.Authenticator`` and issues tickets.
 
     ``ticket_keys`` returns the keys that verify tickets, starting with the one that signs them.
-    ``digest`` is equal on nodes with the same rules, JWT issuer and audience.
+    ``digest`` is equal on nodes with the same rules, JWT issuer and audience. ``scram_users`` has
+    the verifiers of each user that can log in with SCRAM.
     """
 
     def __init__(
@@ -47,7 +50,8 @@ class RuleAuthenticator:
     def use_rules(self, rules: Collection[Rule]) -> None:
         """Replace all rules."""
         self._rules = {(rule.kind, rule.name): rule for rule in rules}
-        self._rules_by_token_hash = {rule.sha256: rule for rule in rules if rule.kind == "token"}
+        self._rules_by_token_hash = {rule.sha256: rule for rule in rules if rule.sha256}
+        self.scram_users = {rule.name: rule.verifiers for rule in rules if rule.verifiers}
         self._jwt_conditions = [rule.name for rule in rules if rule.kind == "jwt"]
         self._reserved = ReservedNames(
             pattern for rule in rules for pattern in rule.principal.subscriptions
@@ -69,6 +73,18 @@ class RuleAuthenticator:
         """Authenticate a bearer token or JWT."""
         identity = self._identify(token)
         return None if identity is None else self._resolve_principal(identity)
+
+    def find_verifier(self, mechanism: str, user: str) -> Verifier:
+        """Return a user's SCRAM verifier, or a mock that hides that there is none."""
+        found = (one for one in self.scram_users.get(user, ()) if one.mechanism == mechanism)
+        return next(found, Verifier.mock(mechanism, user, self._ticket_keys()[0]))
+
+    def authenticate_scram(self, user: str, stored_key: bytes) -> Principal | None:
+        """Authenticate the StoredKey that was computed from a client's SCRAM proof."""
+        rule = self._active_rule("token", user)
+        if rule and any(hmac.compare_digest(one.stored_key, stored_key) for one in rule.verifiers):
+            return rule.principal
+        return None
 
     def authenticate_certificate(self, name: str) -> Principal | None:
         """Authenticate the name in a verified client certificate."""

@@ -22,10 +22,14 @@ from sprawl.security.principal import Authenticator, Principal
 
 
 class Credential(NamedTuple):
-    """A bearer token, a ticket, or the name in a verified client certificate."""
+    """A bearer token, a ticket, the name in a verified client certificate, or a SCRAM proof.
 
-    kind: Literal["token", "ticket", "certificate"]
+    For SCRAM, ``value`` is the StoredKey in hex that the proof of ``user`` yields.
+    """
+
+    kind: Literal["token", "ticket", "certificate", "scram"]
     value: str
+    user: str = ""
 
     def __repr__(self) -> str:
         return f"Credential({self.kind})"
@@ -46,7 +50,8 @@ def has_expired(principal: Principal) -> bool:
 
 def invalid_credential(credential: Credential) -> NotAllowed:
     """Build the 401 error for a credential that was not accepted."""
-    detail = f"the {credential.kind} is unknown, revoked or expired"
+    subject = "user name or password" if credential.kind == "scram" else credential.kind
+    detail = f"the {subject} is unknown, revoked or expired"
     return NotAllowed(detail, code="unauthenticated")
 
 
@@ -100,6 +105,10 @@ class Logins:
     def _verify(self, credential: Credential, *, redeemed: bool = False) -> Principal | None:
         if credential.kind == "ticket":
             return self._authenticator.authenticate_ticket(credential.value, redeemed=redeemed)
+        if credential.kind == "scram":
+            # Never cached: a correct guess of a password would bypass the queue of its address.
+            stored_key = bytes.fromhex(credential.value)
+            return self._authenticator.authenticate_scram(credential.user, stored_key)
         if credential.kind == "token":
             principal = self._authenticator.authenticate_token(credential.value)
         else:

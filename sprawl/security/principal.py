@@ -50,6 +50,9 @@ class Authenticator(Protocol):
     def authenticate_token(self, token: str) -> Principal | None:
         """Authenticate a bearer token or JWT."""
 
+    def authenticate_scram(self, user: str, stored_key: bytes) -> Principal | None:
+        """Authenticate the StoredKey that was computed from a client's SCRAM proof."""
+
     def authenticate_certificate(self, name: str) -> Principal | None:
         """Authenticate the name in a client certificate that TLS has already verified."""
 

@@ -1,7 +1,7 @@
 """Parse and format the rules of an auth file.
 
 Each line is ``KIND NAME OPTION...``; see ``docs/reference/authentication.md``. Errors name the
-line but never quote a token or its hash.
+line but never quote a token, a hash or a verifier.
 """
 
 import hashlib
@@ -15,6 +15,7 @@ from typing import Final
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.limits import TOPIC_BYTES_MAX
 from sprawl.security.principal import Principal, Quotas
+from sprawl.security.scram import HASH_NAMES, Verifier
 from sprawl.text import BOOLEANS, BYTE_ORDER_MARK
 from sprawl.units import parse_bytes, parse_integer
 
@@ -34,8 +35,11 @@ _QUOTAS: Final = {
     "publish-rate": "publish_bytes_per_s",
     "connections": "connections",
 }
-_OPTIONS: Final = (*_FLAG_OPTIONS, *_LIST_OPTIONS, *_QUOTAS, "expires", "sha256")
+_SCRAM_OPTIONS: Final = {mechanism.lower(): mechanism for mechanism in HASH_NAMES}
+_OPTIONS: Final = (*_FLAG_OPTIONS, *_LIST_OPTIONS, *_QUOTAS, "expires", *_SCRAM_OPTIONS, "sha256")
 _TOKEN_NAME: Final = re.compile(r"\w[\w.@+-]*")
+# Kafka allows more characters. The excluded prefixes are those of other kinds of principal.
+_SCRAM_USER_NAME: Final = re.compile(r"(?!cert:|jwt:)\w[\w.@+/:=,-]*(?<![=,])")
 _TOPIC_PATTERN: Final = re.compile(r"(?:(?:[\w~-]+|\*)\.)*(?:[\w~-]+\*?|\*|>)", re.ASCII)
 _UNDELIMITED_SUBJECT: Final = re.compile(re.escape(SUBJECT) + "[^._-]")
 _SUBSCRIPTION_PATTERN: Final = re.compile(r"[\w~.*-]+", re.ASCII)
@@ -48,18 +52,22 @@ _RULE_TOKEN_PATTERN: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """The rights of one token, certificate name or JWT claim. Only a token has a ``sha256``."""
+    """The rights of one token, certificate name or JWT claim.
+
+    A token has a ``sha256``, SCRAM ``verifiers`` or both. A chosen password has only verifiers.
+    """
 
     kind: str
     principal: Principal
     sha256: str = ""
+    verifiers: tuple[Verifier, ...] = ()
 
     @property
     def name(self) -> str:
         return self.principal.name
 
     def options(self) -> Iterator[str]:
-        """Yield the options as they are written in the file, except for the hash."""
+        """Yield the options as they are written in the file, except for the hash and verifiers."""
         principal = self.principal
         yield from (flag for flag in _FLAG_OPTIONS if getattr(principal, flag))
         lists = (
@@ -78,9 +86,10 @@ class Rule:
             yield f"expires={rfc3339(int(principal.expires_at_s) * SECOND_NS)}"
 
     def line(self) -> str:
-        """Format the rule. The hash comes last, so a truncated line cannot lose a restriction."""
+        """Format the rule. Credentials come last, so a truncated line cannot lose a restriction."""
+        verifiers = [f"{one.mechanism.lower()}={one.format()}" for one in self.verifiers]
         digest = [f"sha256={self.sha256}"] if self.sha256 else []
-        return " ".join([self.kind, shlex.quote(self.name), *self.options(), *digest])
+        return " ".join([self.kind, shlex.quote(self.name), *self.options(), *verifiers, *digest])
 
 
 def hash_token(token: str) -> str:
@@ -118,7 +127,12 @@ def check_rule(rule: Rule) -> None:
     """Raise ValueError if the rule's name or one of its patterns is invalid."""
     if not (0 < len(rule.name) <= NAME_CHARS_MAX and rule.name.isprintable()):
         raise ValueError(f"a name must have 1 to {NAME_CHARS_MAX} printable characters")
-    if rule.kind == "token" and not _TOKEN_NAME.fullmatch(rule.name):
+    if rule.verifiers and not _SCRAM_USER_NAME.fullmatch(rule.name):
+        raise ValueError(
+            f"user name {rule.name!r} may contain only letters, digits and _.@+-, with /:=, "
+            "between them, and may not start with cert: or jwt:"
+        )
+    if rule.kind == "token" and not rule.verifiers and not _TOKEN_NAME.fullmatch(rule.name):
         raise ValueError(f"token name {rule.name!r} may contain only letters, digits and _.@+-")
     if rule.kind == "jwt" and not all(rule.name.partition("=")):
         raise ValueError(f"expected CLAIM=VALUE after jwt, not {rule.name!r}")
@@ -173,10 +187,15 @@ def _parse_rule(words: list[str]) -> Rule:
         raise ValueError("expected token NAME, certificate NAME or jwt CLAIM=VALUE")
     options = _parse_options(words[2:])
     sha256 = options.get("sha256", "").lower()
-    if kind == "token" and not re.fullmatch("[0-9a-f]{64}", sha256):
+    verifiers = tuple(
+        Verifier.parse(mechanism, options[option])
+        for option, mechanism in _SCRAM_OPTIONS.items()
+        if option in options
+    )
+    if kind == "token" and (sha256 or not verifiers) and not re.fullmatch("[0-9a-f]{64}", sha256):
         raise ValueError("a token needs sha256= with 64 hex digits; use sprawlctl token create")
-    if kind != "token" and sha256:
-        raise ValueError("sha256 applies only to tokens")
+    if kind != "token" and (sha256 or verifiers):
+        raise ValueError("sha256 and SCRAM verifiers apply only to tokens")
     publish, read, describe, manage, subscriptions = (
         tuple(sorted({item.strip() for item in options[name].split(",")}))
         if name in options
@@ -196,7 +215,7 @@ def _parse_rule(words: list[str]) -> Rule:
         quotas=Quotas(**quotas),
         expires_at_s=parse_time(options["expires"]) if "expires" in options else None,
     )
-    rule = Rule(kind, principal, sha256)
+    rule = Rule(kind, principal, sha256, verifiers)
     check_rule(rule)
     return rule
 

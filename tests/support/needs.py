@@ -113,6 +113,11 @@ def kafkajs() -> str | None:
     return _kafka_driver("driver.mjs")
 
 
+def kafka_python() -> str | None:
+    """Directory of kafka-python 2.0.2."""
+    return _kafka_driver("kafka-python")
+
+
 def kcat() -> str | None:
     """Path of kcat."""
     return shutil.which("kcat")
@@ -438,6 +443,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "kafka-java": (kafka_java, "no driver for Kafka's Java client (scripts/kafka-clients.sh)"),
     "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),
     "kafkajs": (kafkajs, "no KafkaJS driver (scripts/kafka-clients.sh)"),
+    "kafka-python": (kafka_python, "no kafka-python 2.0.2 (scripts/kafka-clients.sh)"),
     "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
     "kubernetes": (kubernetes, "no Kubernetes control plane (scripts/kubernetes.sh install)"),
     "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),

@@ -1,12 +1,15 @@
-"""Answer the ACL, quota and SCRAM APIs. Sprawl keeps rights and quotas in the auth file instead."""
+"""Answer the ACL, quota and SCRAM APIs. Rights, quotas and credentials are in the auth file."""
 
+from collections import Counter
 from dataclasses import asdict
 from typing import Final
 
-from sprawl.kafka.admin.cluster_access import cluster_denial
+from sprawl.kafka.admin.cluster_access import cluster_denial, deny
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import error_fields
+from sprawl.security import rights
+from sprawl.security.scram import Verifier
 
 _NO_ACLS: Final = error_fields(
     ErrorCode.security_disabled, "Sprawl has no Kafka ACLs; grant rights with `sprawlctl token`"
@@ -15,13 +18,14 @@ _NO_QUOTAS: Final = error_fields(
     ErrorCode.invalid_request,
     "Sprawl has no Kafka client quotas; set quotas with `sprawlctl token`",
 )
-_NO_SCRAM: Final = error_fields(
-    ErrorCode.unsupported_sasl_mechanism,
-    "Sprawl does not support SCRAM; use a token with SASL PLAIN or OAUTHBEARER",
+_READ_ONLY_SCRAM: Final = error_fields(
+    ErrorCode.invalid_request,
+    "SCRAM credentials are in the auth file; change them with `sprawlctl token`",
 )
 _NO_CREDENTIAL: Final = error_fields(
     ErrorCode.resource_not_found, "the user has no SCRAM credential"
 )
+_MECHANISM_IDS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 _SUCCESS: Final = error_fields(ErrorCode.none)
 
 
@@ -58,14 +62,35 @@ async def alter_client_quotas(call: Call) -> Fields:
 
 
 async def describe_scram_credentials(call: Call) -> Fields:
-    """Report that no user has a SCRAM credential."""
-    users = dict.fromkeys(one.name for one in call.request.users or ())
-    return {**_SUCCESS, "results": [{"user": user} | _NO_CREDENTIAL for user in users]}
+    """List the mechanisms of the named users, or of all SCRAM users in this node's auth file."""
+    if not rights.may_monitor(call.principal):
+        return deny(call, "describe SCRAM credentials without the monitor right")
+    known = _scram_users(call)
+    counts = Counter([one.name for one in call.request.users or ()] or sorted(known))
+
+    def describe(user: str) -> Fields:
+        if counts[user] > 1:
+            detail = "the request names the user more than once"
+            return error_fields(ErrorCode.duplicate_resource, detail)
+        infos = [
+            {"mechanism": _MECHANISM_IDS[one.mechanism], "iterations": one.iterations}
+            for one in known.get(user, ())
+        ]
+        return {**_SUCCESS, "credential_infos": infos} if infos else _NO_CREDENTIAL
+
+    return {**_SUCCESS, "results": [{"user": user} | describe(user) for user in counts]}
 
 
 async def alter_scram_credentials(call: Call) -> Fields:
-    """Reject each change."""
-    denial = cluster_denial(call, "change credentials")
-    errors = {one.name: denial or _NO_CREDENTIAL for one in call.request.deletions}
-    errors |= {one.name: denial or _NO_SCRAM for one in call.request.upsertions}
-    return {"results": [{"user": user} | error for user, error in errors.items()]}
+    """Reject each change, because nodes never write the auth file."""
+    denial, known = cluster_denial(call, "change credentials"), _scram_users(call)
+    errors = {
+        one.name: _READ_ONLY_SCRAM if one.name in known else _NO_CREDENTIAL
+        for one in call.request.deletions
+    }
+    errors |= {one.name: _READ_ONLY_SCRAM for one in call.request.upsertions}
+    return {"results": [{"user": user} | (denial or error) for user, error in errors.items()]}
+
+
+def _scram_users(call: Call) -> dict[str, tuple[Verifier, ...]]:
+    return {} if call.node.authenticator is None else call.node.authenticator.scram_users

@@ -125,7 +125,7 @@ def test_acls_quotas_and_scram_credentials_are_never_stored(client):
     assert client.ask(DESCRIBE_QUOTAS).entries == ()
     users = [{"name": "alice"}]
     results = client.ask(ALTER_SCRAM, upsertions=users).results
-    assert codes(results) == [ErrorCode.unsupported_sasl_mechanism]
+    assert codes(results) == [ErrorCode.invalid_request]
     assert codes(client.ask(DESCRIBE_SCRAM, users=users).results) == [ErrorCode.resource_not_found]
 
 

@@ -70,7 +70,10 @@ def run_tool(
 
 @contextmanager
 def apache_kafka(
-    directory: Path, settings: Mapping[str, object] | None = None, jvm: Sequence[str] = QUICK_JVM
+    directory: Path,
+    settings: Mapping[str, object] | None = None,
+    jvm: Sequence[str] = QUICK_JVM,
+    format_options: Sequence[str] = (),
 ) -> Iterator[Broker]:
     """Run a single broker on loopback. ``settings`` are added to ``server.properties``."""
     port, controller_port = free_ports(2)
@@ -89,7 +92,15 @@ def apache_kafka(
     directory.mkdir(parents=True, exist_ok=True)
     config, log_path = directory / "server.properties", directory / "kafka.log"
     config.write_text("".join(f"{name}={value}\n" for name, value in properties.items()))
-    run_tool("storage", "format", "--cluster-id", "c3ByYXdsLXRlc3QtcGVlcg", "--config", config)
+    run_tool(
+        "storage",
+        "format",
+        "--cluster-id",
+        "c3ByYXdsLXRlc3QtcGVlcg",
+        "--config",
+        config,
+        *format_options,
+    )
     with log_path.open("wb") as log:
         command = java_command("kafka.Kafka", config, jvm=jvm)
         process = subprocess.Popen(command, stdout=log, stderr=log)

@@ -100,6 +100,13 @@ class Wire:
     def call(self, key, version, fields):
         return self.receive(*self.send(key, version, fields))
 
+    def exchange_raw(self, token):
+        """Send a SASL token without a Kafka header, and return the broker's."""
+        self.socket.sendall(len(token).to_bytes(4) + token)
+        if not (size := self._input.read(4)):
+            raise ConnectionResetError
+        return self._input.read(int.from_bytes(size))
+
     def is_closed(self):
         """Wait for a response or the end of the connection."""
         try:

@@ -1,5 +1,7 @@
 """The auth file format, and the ``token`` commands that edit it."""
 
+import hashlib
+import hmac
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -71,6 +73,10 @@ def test_equivalent_spellings_give_the_same_rule(file, data):
         ("certificate x connections=-1", "not between"),
         ("certificate x admin=maybe", "true or false"),
         ("certificate 'x", "quotation"),
+        (f"token x scram-sha-512=4096:{HASH}:{HASH}:{HASH}", "keys of 128 hex digits"),
+        (f"token x scram-sha-256=1:{HASH}:{HASH}:{HASH}", "4096 to 16384 iterations"),
+        (f"token jwt:x scram-sha-256=4096:{HASH}:{HASH}:{HASH}", "may not start with"),
+        (f"certificate x scram-sha-256=4096:{HASH}:{HASH}:{HASH}", "only to tokens"),
         ("jwt billing admin", "CLAIM=VALUE"),
     ],
 )
@@ -124,6 +130,35 @@ def test_a_rejected_command_changes_nothing(file, token, words, cause):
     status, out, err = token(words)
     assert status and not out and cause in err
     assert file.read_text() == LINE
+
+
+def test_a_password_is_stored_only_as_salted_verifiers(file, token, tmp_path):
+    (source := tmp_path / "password").write_bytes(" pässword \r\n".encode("utf-8-sig"))
+    for name in ("a", "b"):
+        status, out, err = token(f"create {name} --manage a-* --scram --password-file {source}")
+        assert (status, out, err) == (0, f"created SCRAM user {name}\n", "")
+    first, second = read_rules(file)
+    assert (first.sha256, first.principal.manage) == ("", ("a-*",))
+    assert len({one.salt for one in first.verifiers + second.verifiers}) == 4
+    verifier = first.verifiers[0]
+    salted = hashlib.pbkdf2_hmac("sha256", " pässword ".encode(), verifier.salt, 4096)
+    assert verifier.server_key == hmac.digest(salted, b"Server Key", "sha256")
+    listed = token("list -o json")[1]
+    assert json.loads(listed)[0]["scram"] == ["SCRAM-SHA-256", "SCRAM-SHA-512"]
+    assert verifier.stored_key.hex() not in listed + token("list")[1]
+
+
+@pytest.mark.parametrize("data", [b"", b"\n", b"a\nb", b"\xff", b"a" * 5000], ids=len)
+def test_a_password_file_must_have_one_line(file, token, tmp_path, data):
+    (source := tmp_path / "password").write_bytes(data)
+    status, _, err = token(f"create x --password-file {source}")
+    assert status and "one line" in err and not file.exists()
+
+
+def test_a_token_has_verifiers_only_on_request(file, token):
+    token("create plain --admin")
+    token("create both --admin --scram")
+    assert [(len(one.sha256), len(one.verifiers)) for one in read_rules(file)] == [(64, 0), (64, 2)]
 
 
 def test_edits_keep_comments_and_symbolic_links(file, token, tmp_path):

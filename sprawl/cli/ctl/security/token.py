@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import click
 
@@ -15,12 +15,13 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import SettingOption, Size, output_option
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.limits import TTL_S_MAX
-from sprawl.security.auth_file import create_token, read_rules, revoke_token
+from sprawl.security.auth_file import add_password, create_token, read_rules, revoke_token
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.rules import QUOTA_MAX, Rule, parse_time
-from sprawl.text import clean_path, clean_value
+from sprawl.text import clean_path, clean_secret, clean_value, decode_file
 from sprawl.units import parse_seconds
 
+_PASSWORD_BYTES_MAX: Final = 4_096
 _QUOTA_RANGE: Final = click.IntRange(0, QUOTA_MAX)
 _file_option: Final = click.option(
     "--file",
@@ -56,6 +57,22 @@ def _parse_expiry(
     if not 0 < at_s - now_s <= TTL_S_MAX:
         raise click.BadParameter(f"{text!r} must be in the future, by at most 100 years")
     return math.ceil(at_s)
+
+
+def _read_password(
+    _context: click.Context, _parameter: click.Parameter, file: BinaryIO | None
+) -> str | None:
+    if file is None:
+        return None
+    if file.isatty():
+        return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
+    with file:
+        data = file.read(_PASSWORD_BYTES_MAX + 1)
+    with suppress(UnicodeDecodeError):
+        password = clean_secret(decode_file(data))
+        if password and "\n" not in password and len(data) <= _PASSWORD_BYTES_MAX:
+            return password
+    raise click.BadParameter(f"expected one line of UTF-8 with 1 to {_PASSWORD_BYTES_MAX} bytes")
 
 
 @click.group()
@@ -117,6 +134,15 @@ def token() -> None:
     help="Limit published bytes/s on each node.",
 )
 @click.option("--connections", type=_QUOTA_RANGE, default=0, help="Limit connections to each node.")
+@click.option("--scram", is_flag=True, help="Also accept the token as NAME's SASL/SCRAM password.")
+@click.option(
+    "--password-file",
+    "password",
+    type=click.File("rb"),
+    callback=_read_password,
+    metavar="PATH",
+    help="Use an existing SASL/SCRAM password instead of a new token. - reads standard input.",
+)
 def create(
     name: str,
     path: Path,
@@ -131,6 +157,8 @@ def create(
     request_rate: int,
     publish_rate: int,
     connections: int,
+    scram: bool,
+    password: str | None,
 ) -> None:
     """Create a token and print it. Only its hash is stored, so it cannot be shown again.
 
@@ -149,7 +177,11 @@ def create(
         expires_at_s=expires,
     )
     with _warn_if_readers_lose_access(path):
-        out.line(create_token(path, principal))
+        if password is None:
+            out.line(create_token(path, principal, with_scram=scram))
+        else:
+            add_password(path, principal, password)
+            out.line(f"created SCRAM user {principal.name}")
     if not (admin or monitor or publish or read or describe or manage):
         out.print_stderr(
             "warning: the token has no rights; see --publish, --read, --monitor and --admin"
@@ -195,7 +227,8 @@ def _row(rule: Rule, *, is_table: bool) -> out.Row:
         "kind": rule.kind,
         "status": "active" if expires_at_s is None or time.time() < expires_at_s else "expired",
     }
+    mechanisms = [one.mechanism for one in rule.verifiers]
     if is_table:
-        return row | {"options": " ".join(rule.options())}
+        return row | {"options": " ".join([*rule.options(), *map(str.lower, mechanisms)])}
     expires = None if expires_at_s is None else rfc3339(expires_at_s * SECOND_NS)
-    return row | fields | {"expires": expires}
+    return row | fields | {"expires": expires, "scram": mechanisms}
