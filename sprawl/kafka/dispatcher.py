@@ -10,6 +10,7 @@ from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.codec import Decoder, encode_response
 from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.login import Login
+from sprawl.kafka.sasl import authenticate_raw
 
 _API_VERSIONS: Final = 18
 # Larger requests are decoded, and larger responses encoded, on a thread, so that they do not stall
@@ -37,11 +38,13 @@ class Dispatcher:
 
     async def respond(self, frame: bytes, login: Login) -> bytes:
         """Return the response frame. Raises ProtocolError if the connection must close instead."""
+        if login.sasl is not None and login.sasl.is_raw:
+            return await authenticate_raw(login, self._node.authenticator, frame)
         decoder = Decoder(frame)
         key, version, correlation_id, client_id = decoder.header
         api = self._apis.get(key)
         if login.is_required and not (api and api.is_public):
-            reason = "this node requires a credential; use SASL PLAIN or OAUTHBEARER"
+            reason = "this node requires a credential; use SASL PLAIN, SCRAM or OAUTHBEARER"
             login.record_denial("-", reason, 401)
             raise ProtocolError(reason)
         if api is None or api.handler is None or not api.version_min <= version <= api.version_max:
