@@ -1,6 +1,7 @@
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.IOException;
+import java.io.StringReader;
 import java.io.UncheckedIOException;
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -11,12 +12,12 @@ import org.apache.kafka.streams.kstream.Materialized;
 /**
  * A Kafka Streams job that publishes two running totals for every paid order: the units of its
  * product, and the number of orders with its quantity. The second needs a repartition topic.
- * Arguments: Kafka addresses, state directory.
+ * Arguments: Kafka addresses, state directory, and optionally further properties.
  */
 public class RunningTotals {
   private static final ObjectMapper JSON = new ObjectMapper();
 
-  public static void main(String[] args) {
+  public static void main(String[] args) throws IOException {
     var builder = new StreamsBuilder();
     var quantities =
         builder.<String, String>stream("orders")
@@ -44,6 +45,9 @@ public class RunningTotals {
     config.put("statestore.cache.max.bytes", 0);
     config.put("commit.interval.ms", 3000);
     config.put("session.timeout.ms", 10_000);
+    if (args.length > 2) {
+      config.load(new StringReader(args[2]));
+    }
     var streams = new KafkaStreams(builder.build(), config);
     streams.setStateListener(
         (state, previous) -> {

@@ -29,9 +29,9 @@ class Output(NamedTuple):
 class Pipeline:
     """The job's input and output. Tests pause mid-window, so there is always state to lose."""
 
-    def __init__(self, cluster, client, directory, output):
+    def __init__(self, cluster, client, directory, output, brokers=None):
         self.cluster, self.client, self.directory, self.output = cluster, client, directory, output
-        self.brokers = bootstrap_servers(cluster)
+        self.brokers = brokers or bootstrap_servers(cluster)
         client.topics().put(output.topic, partitions=PARTITIONS)
         self.shop = Shop(client)
         self.shop.advance(25)
