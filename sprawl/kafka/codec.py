@@ -11,21 +11,15 @@ version has.
 import dataclasses
 from collections.abc import Mapping
 from functools import cache
-from io import BytesIO
 from types import UnionType
 from typing import Any, Final, NamedTuple, get_args, get_origin
 
 from kio.index import load_request_schema, load_response_schema
-from kio.serial.writers import write_unsigned_varint
-from kio.static.primitive import uvarint
 
 from sprawl._hot.kafka_codec import FieldLayout, Reader, StructLayout
 from sprawl.kafka.errors import ProtocolError, TooManyItems
 from sprawl.limits import KAFKA_REQUEST_ITEMS_MAX
 
-PADDING: Final = "padding_bytes"
-"""The key of the number of bytes to add to a flexible response, as a tagged field that clients skip."""
-_PADDING_TAG: Final = 127
 _response_schema: Final = cache(load_response_schema)
 
 
@@ -123,15 +117,4 @@ def encode_struct(struct: Any, values: Mapping[str, Any]) -> bytes:
 
     A nested struct is a mapping, or the bytes that this function returned for it.
     """
-    data = _layout_of(struct).encode(values)
-    if (size := values.get(PADDING)) and struct.__flexible__:
-        # The last byte is the count of tagged fields, which is 0.
-        return data[:-1] + _padding_field(size)
-    return data
-
-
-def _padding_field(size: int) -> bytes:
-    out = BytesIO()
-    for number in (1, _PADDING_TAG, size):
-        write_unsigned_varint(out, uvarint(number))
-    return out.getvalue() + bytes(size)
+    return _layout_of(struct).encode(values)

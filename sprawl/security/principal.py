@@ -35,6 +35,8 @@ class Principal:
     """Patterns of further topics whose names and statistics it may see, but not their messages."""
     jwt_conditions: tuple[str, ...] | None = None
     """The `CLAIM=VALUE` of each rule that its JWT matched. None without a JWT, or if a peer omitted it."""
+    manage: tuple[str, ...] = ()
+    """Patterns of the topics that it may create, configure, purge, delete and restore."""
 
 
 class Authenticator(Protocol):
@@ -47,6 +49,9 @@ class Authenticator(Protocol):
 
     def authenticate_token(self, token: str) -> Principal | None:
         """Authenticate a bearer token or JWT."""
+
+    def authenticate_scram(self, user: str, stored_key: bytes) -> Principal | None:
+        """Authenticate the StoredKey that was computed from a client's SCRAM proof."""
 
     def authenticate_certificate(self, name: str) -> Principal | None:
         """Authenticate the name in a client certificate that TLS has already verified."""

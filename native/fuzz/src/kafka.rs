@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 const LIST_OFFSETS: [u8; 2] = [0, 2];
 const NOW: i64 = 1_700_000_000_000_000_000;
+const SASL_HANDSHAKE_V0: &[u8] = &[0, 17, 0, 0];
 const SETUP: Setup = Setup {
     memory_bytes_max: 1 << 20,
     chunk_bytes: 1 << 14,
@@ -84,6 +85,9 @@ fn serve<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
                 Step::Blocked => panic!("nothing waits for a commit without a disk tier"),
                 Step::Pause(ns) => now_ns += ns,
                 Step::Verify(request) => assert!(!request.partitions.is_empty()),
+                Step::Request(request) if request.starts_with(SASL_HANDSHAKE_V0) => {
+                    connection.expect_sasl_token();
+                }
                 Step::Request(request) => assert!(request.len() <= BODY_BYTES_MAX),
                 Step::Reject(request) => assert!(!request.reason.is_empty()),
                 Step::Fetch(mut fetch) => {
