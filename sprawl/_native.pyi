@@ -1571,6 +1571,9 @@ class Engine:
     def ask_quorum(self) -> bool:
         """Return whether ``quorum`` is enabled. If it is not, set ``Replicas.misses_quorum``."""
 
+    def set_topic_defaults(self, retention_age_s: int, retention_bytes: int) -> None:
+        """Set the retention of new topics, except for compacted and private ones. 0 is unlimited."""
+
     def topic_put(
         self, name: str, config: dict[str, object]
     ) -> Literal["created", "updated", "same"]:

@@ -291,6 +291,25 @@ class Settings:
     auto_create_topics: bool = _option(
         True, "boolean", "create a topic on its first publish", "SPRAWL_AUTO_CREATE_TOPICS"
     )
+    default_retention_age_s: float = _option(
+        0,
+        "duration",
+        "retention time of new topics that are not compacted; 0 is unlimited",
+        "SPRAWL_DEFAULT_RETENTION_AGE_S",
+        flag="defaultRetentionAge",
+        unit="seconds",
+        low=0,
+        high=limits.TTL_S_MAX,
+    )
+    default_retention_bytes: int = _option(
+        0,
+        "size",
+        "retention size per partition of new topics that are not compacted; 0 is unlimited",
+        "SPRAWL_DEFAULT_RETENTION_BYTES",
+        unit="bytes",
+        low=0,
+        high=2**53 - 1,
+    )
     push_allow: tuple[str, ...] = _option(
         (),
         "hosts",

@@ -3,7 +3,7 @@ use super::Engine;
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use sprawl_core::log::{CleanupPolicy, Config, Level, Log, PutOutcome};
+use sprawl_core::log::{CleanupPolicy, Config, Level, Log, PutOutcome, TopicDefaults};
 use sprawl_core::partitioner::Partitioner;
 use sprawl_core::problem::{Code, Problem};
 
@@ -13,10 +13,15 @@ impl Engine {
         self.lock().edge.log.require_upgraded_cluster(what).map_err(to_py)
     }
 
+    fn set_topic_defaults(&self, retention_age_s: u64, retention_bytes: u64) {
+        self.lock().edge.log.topic_defaults = TopicDefaults { retention_age_s, retention_bytes };
+    }
+
     fn topic_put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<&'static str> {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
-        let old = log.topic(name.as_bytes()).map_or_else(Config::default, |t| log.topics().get(t).config());
+        let index = log.topic(name.as_bytes());
+        let mut old = index.map_or_else(Config::default, |t| log.topics().get(t).config());
         let retention = match config.get_item("retention")? {
             Some(value) if !value.is_none() => value.cast_into::<PyDict>()?,
             _ => PyDict::new(config.py()),
@@ -39,6 +44,9 @@ impl Engine {
         };
         let cleanup_policy =
             choice(config, "cleanup_policy", &CleanupPolicy::ALL, CleanupPolicy::as_str, implied_policy)?;
+        if index.is_none() {
+            old = log.topic_defaults.config_for(name.as_bytes(), cleanup_policy);
+        }
         let mut new = Config {
             partitions: member(config, "partitions", old.partitions)?,
             level: if asked_level == kept_level {

@@ -12,6 +12,7 @@ from sprawl.kafka.admin.config_definitions import (
     Definition,
 )
 from sprawl.kafka.admin.placement import replicas_count
+from sprawl.kafka.admin.topic_defaults import configured_defaults, inherited_defaults
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import Broker
 from sprawl.security import rights
@@ -26,31 +27,42 @@ _TYPES: Final = {bool: ConfigType.BOOLEAN, int: ConfigType.INT, str: ConfigType.
 _Synonym = tuple[str, str, int]
 
 
-def topic_entries(overrides: Mapping[str, str], replicas: int) -> list[Fields]:
+def topic_entries(call: Call, overrides: Mapping[str, str], replicas: int) -> list[Fields]:
     """Describe every topic config."""
-    return _resource_entries(_topic_definitions(replicas), overrides, _TOPIC_SOURCE)
+    configured = inherited_defaults(call, overrides)
+    return _resource_entries(_topic_definitions(replicas), configured, overrides, _TOPIC_SOURCE)
 
 
 def group_entries(overrides: Mapping[str, str]) -> list[Fields]:
     """Describe every group config."""
-    return _resource_entries(GROUP_DEFINITIONS, overrides, _GROUP_SOURCE)
+    return _resource_entries(GROUP_DEFINITIONS, {}, overrides, _GROUP_SOURCE)
 
 
 def _resource_entries(
-    definitions: Mapping[str, Definition], overrides: Mapping[str, str], source: int
+    definitions: Mapping[str, Definition],
+    configured: Mapping[str, str],
+    overrides: Mapping[str, str],
+    source: int,
 ) -> list[Fields]:
     """Describe the configs of one resource. Synonyms are in order of precedence."""
     entries = []
     for name, definition in definitions.items():
         own = [(name, overrides[name], source)] if name in overrides else []
-        inherited = []
-        if definition.default is not None:
-            inherited.append((definition.synonym or name, definition.default, _DEFAULT_SOURCE))
+        inherited = _broker_synonyms(name, definition, configured)
         if own or inherited:
             entry = _entry(name, definition.type, (own + inherited)[0])
             synonyms = _synonyms(own + inherited if definition.synonym else own)
             entries.append(entry | {"read_only": False, "synonyms": synonyms})
     return entries
+
+
+def _broker_synonyms(
+    name: str, definition: Definition, configured: Mapping[str, str]
+) -> list[_Synonym]:
+    """Return the broker's values for a config, in order of precedence."""
+    values = (configured.get(name), _STATIC_BROKER_SOURCE), (definition.default, _DEFAULT_SOURCE)
+    synonym = definition.synonym or name
+    return [(synonym, value, source) for value, source in values if value is not None]
 
 
 def broker_entries(call: Call, broker: Broker) -> list[Fields]:
@@ -83,9 +95,11 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         for source, values in ((_DEFAULT_SOURCE, fixed), (_STATIC_BROKER_SOURCE, configured))
         for name, value in values.items()
     ]
-    for kind, _, default, synonym in (_topic_definitions(replicas) | GROUP_DEFINITIONS).values():
-        if default is not None and synonym:
-            entries.append(_entry(synonym, kind, (synonym, default, _DEFAULT_SOURCE)))
+    defaults = configured_defaults(call)
+    for name, definition in (_topic_definitions(replicas) | GROUP_DEFINITIONS).items():
+        if definition.synonym and (synonyms := _broker_synonyms(name, definition, defaults)):
+            entry = _entry(definition.synonym, definition.type, synonyms[0])
+            entries.append(entry | {"synonyms": _synonyms(synonyms)})
     return sorted(entries, key=lambda entry: entry["name"])
 
 

@@ -22,7 +22,8 @@ from sprawl.kafka.admin.group_configs import (
     require_group_admin,
 )
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
-from sprawl.kafka.admin.topic_configs import overrides_of, supported_settings, to_settings
+from sprawl.kafka.admin.topic_configs import overrides_of, supported_settings
+from sprawl.kafka.admin.topic_defaults import own_configs, settings_with_defaults
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
@@ -119,7 +120,7 @@ def _resource(request: Any) -> _Resource:
 async def _describe(call: Call, resource: _Resource, wanted: Collection[str] | None) -> Fields:
     if resource.resource_type == _RESOURCE_TYPE_TOPIC:
         settings = await TopicClient(call, resource.resource_name).config()
-        entries = topic_entries(overrides_of(settings), settings["replicas"])
+        entries = topic_entries(call, own_configs(call, settings), settings["replicas"])
     elif resource.resource_type == _RESOURCE_TYPE_GROUP:
         entries = group_entries(await group_overrides(call, resource.resource_name))
     elif resource.resource_type != _RESOURCE_TYPE_BROKER:
@@ -152,7 +153,8 @@ async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> No
     changes: dict[str, str | None] = {} if is_incremental else dict.fromkeys(overrides)
     async for change in paced(resource.configs):
         changes[change.name] = _new_value(change, overrides)
-    await topic.put("update", supported_settings(call, to_settings(overrides, changes)))
+    settings = settings_with_defaults(call, overrides, changes)
+    await topic.put("update", supported_settings(call, settings))
 
 
 async def _alter_group(call: Call, resource: Any, *, is_incremental: bool) -> None:

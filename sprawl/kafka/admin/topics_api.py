@@ -14,7 +14,8 @@ from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
-from sprawl.kafka.admin.topic_configs import supported_settings, to_settings
+from sprawl.kafka.admin.topic_configs import supported_settings
+from sprawl.kafka.admin.topic_defaults import configured_defaults, settings_with_defaults
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
@@ -122,7 +123,8 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     # The last value of a repeated config counts, but a null is invalid wherever it is.
     texts |= {one.name: None for one in request.configs if one.value is None}
     configs = {name: parse_config(name, text) for name, text in texts.items()}
-    settings = supported_settings(call, to_settings({}, configs))
+    changes = dict.fromkeys(configured_defaults(call)) | configs
+    settings = supported_settings(call, settings_with_defaults(call, {}, changes))
     replicas, factor = replicas_count(call), request.replication_factor
     if request.assignments and (factor, request.num_partitions) != (_USE_DEFAULT, _USE_DEFAULT):
         detail = "with an assignment, the partition count and replication factor must be -1"
@@ -143,7 +145,7 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
         "topic_id": topic_id and topic_uuid(topic_id),
         "num_partitions": partitions,
         "replication_factor": replicas,
-        "configs": topic_entries(configs, replicas),
+        "configs": topic_entries(call, configs, replicas),
     }
 
 

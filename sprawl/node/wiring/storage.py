@@ -1,5 +1,6 @@
 """Build the engine and recover the local log."""
 
+import math
 import os
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -59,6 +60,9 @@ def open_storage(
         storage = _memory_only(new_engine(), clock)
     else:
         storage = _open_log(context, new_engine, time, clock, on_failure)
+    storage.engine.set_topic_defaults(
+        math.ceil(settings.default_retention_age_s), settings.default_retention_bytes
+    )
     clock.report_lead_to(storage.engine.set_clock_lead)
     return storage
 

@@ -91,7 +91,7 @@ pub use retention::Retention;
 pub use setup::Setup;
 pub use storage::Storage;
 pub use topic_admin::PutOutcome;
-pub use topics::config::{check_config, CleanupPolicy, Config};
+pub use topics::config::{check_config, CleanupPolicy, Config, TopicDefaults};
 pub use topics::internal::{
     key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, LEASES, MANIFESTS_ID, PROGRESS, PROGRESS_PAGE,
     SHARD_PROGRESS, SUBSCRIPTIONS_ID,
@@ -128,6 +128,8 @@ pub struct Log {
     pub activity: Activity,
     /// Recent lookups of topics by name.
     pub routes: RouteCache,
+    /// The settings of the topics that this node creates.
+    pub topic_defaults: TopicDefaults,
     /// The batches that are being built in this tick.
     pending: Vec<OpenBatch>,
     /// Empty builders, kept for their allocations.
@@ -145,6 +147,7 @@ impl Log {
             remote: RemotePartitions::default(),
             activity: Activity::default(),
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
+            topic_defaults: TopicDefaults::default(),
             pending: Vec::new(),
             spare: Vec::new(),
             random: setup.seed,

@@ -9,7 +9,7 @@
 use super::clock::seconds;
 use super::partitions::partition::NOT_PENDING;
 use super::replication::leadership::SlotLeader;
-use super::topics::config::{check_config, Config};
+use super::topics::config::{check_config, CleanupPolicy, Config};
 use super::topics::internal::INTERNAL_ID_MAX;
 use super::topics::{name_hash, PartitionHandles, Topic};
 use super::Log;
@@ -42,7 +42,7 @@ impl Log {
     pub fn topic_to_publish(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
         match self.resolve_publish_topic(name)? {
             Some(topic) => Ok(topic),
-            None => self.create(name, None, now_ns),
+            None => self.auto_create(name, now_ns),
         }
     }
 
@@ -62,6 +62,13 @@ impl Log {
             return Err(Problem::new(Code::TopicNotFound, detail));
         }
         Ok(None)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn auto_create(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
+        let config = self.topic_defaults.config_for(name, CleanupPolicy::Delete);
+        self.create(name, (config != Config::default()).then(|| Box::new(config)), now_ns)
     }
 
     fn create(&mut self, name: &[u8], config: Option<Box<Config>>, now_ns: i64) -> Result<u32, Problem> {

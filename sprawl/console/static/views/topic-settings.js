@@ -58,9 +58,18 @@ const SETTINGS = [
 /** @type {Setting[]} */
 const CREATION_SETTINGS = [
   { path: "/name", label: "Name", isRequired: true, isWide: true, placeholder: "orders.created" },
-  // The default of `discard` depends on the node's tiers.
-  ...SETTINGS.map((one) => (one.path === "/discard" ? { ...one, choices: { "": "Default", ...one.choices } } : one)),
+  ...SETTINGS.map(withNodeDefault),
 ];
+
+/**
+ * Label the empty value of a setting whose default depends on the node.
+ * @param {Setting} setting
+ * @returns {Setting}
+ */
+function withNodeDefault(setting) {
+  if (setting.path === "/discard") return { ...setting, choices: { "": "Default", ...setting.choices } };
+  return ["/retention/age_s", "/retention/bytes"].includes(setting.path) ? { ...setting, zero: "Default" } : setting;
+}
 
 /** @param {Changes} fields */
 async function create(fields) {

@@ -330,6 +330,9 @@ impl Log {
                 // The topic may have been undeleted and deleted again.
                 (_, deleted) => self.storage.topics.get_mut(index).deleted_ns = deleted,
             }
+            if record.config.has_retention() {
+                self.retention.add_topic(index);
+            }
         } else {
             let at = self.storage.topics.next_index();
             let handles = self.storage.add_partitions(at, &record.name, 0..record.config.partitions);
@@ -348,6 +351,9 @@ impl Log {
                 deleted_ns: 0,
             };
             self.storage.topics.insert(topic);
+            if record.config.has_retention() {
+                self.retention.add_new_topic(at);
+            }
             if record.deleted_ns != 0 {
                 self.storage.topics.mark_deleted(at, record.deleted_ns);
                 self.storage.topics.add_deleted(at);
@@ -355,9 +361,6 @@ impl Log {
         }
         let index = self.storage.topics.find_id(record.id).expect("it was just inserted");
         self.storage.topics.restore_ttl_history(index, &record.ttl_history, &mut self.storage.clock);
-        if record.config.has_retention() {
-            self.retention.add_topic(index);
-        }
     }
 }
 

@@ -157,6 +157,28 @@ impl Config {
     }
 }
 
+/// The retention limits of a topic that is created without its own. Zero means unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TopicDefaults {
+    /// Maximum message age in seconds.
+    pub retention_age_s: u64,
+    /// Bytes kept per partition.
+    pub retention_bytes: u64,
+}
+
+impl TopicDefaults {
+    /// Returns the settings that a new topic starts from. Compacted topics and the private topics of
+    /// subscriptions store state, so they get no limits.
+    #[must_use]
+    pub fn config_for(self, name: &[u8], policy: CleanupPolicy) -> Config {
+        if policy.compacts() || crate::ids::redrive_slot(name).is_some() {
+            return Config::default();
+        }
+        let Self { retention_age_s, retention_bytes } = self;
+        Config { retention_age_s, retention_bytes, ..Config::default() }
+    }
+}
+
 /// Validates a topic configuration.
 ///
 /// # Errors
