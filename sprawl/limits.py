@@ -351,6 +351,8 @@ BODY_PROGRESS_BYTES_MIN: Final = 4 * KIB
 WRITE_STALL_TIMEOUT_S: Final = 10
 # Time without a request after which a Kafka connection is closed.
 KAFKA_IDLE_TIMEOUT_S: Final = 600
+# Idle time after which a producer is disconnected if it has announced offsets but not sent them.
+KAFKA_STALLED_PRODUCER_TIMEOUT_S: Final = 5
 # Time without progress after which a Kafka connection with unread responses is closed.
 KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
 # Bytes of disk pages that a node prefetches for Kafka consumers, and how long it keeps an unused page.

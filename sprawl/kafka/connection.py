@@ -208,6 +208,8 @@ class Connection(asyncio.BufferedProtocol):
             timeout_s, reason = limits.KAFKA_WRITE_STALL_TIMEOUT_S, "the client to read"
         elif self._native.buffered:
             timeout_s, reason = limits.BODY_IDLE_TIMEOUT_S, "the rest of a request"
+        elif self._login.is_stalled is not None and self._login.is_stalled():
+            timeout_s, reason = limits.KAFKA_STALLED_PRODUCER_TIMEOUT_S, "TxnOffsetCommit"
         if now_s - since_s > timeout_s:
             if reason:
                 self._log_close(self._login.address, f"timed out waiting for {reason}")

@@ -20,6 +20,7 @@ class Login:
         mechanism: The SASL mechanism between a handshake and the authentication.
         has_failed: The connection must close after the current response.
         group_member: The group and member id that the connection last acted as.
+        is_stalled: Returns whether a transactional producer has to reconnect in order to continue.
     """
 
     def __init__(
@@ -37,6 +38,7 @@ class Login:
         self.mechanism: str | None = None
         self.has_failed = False
         self.group_member: tuple[str, str] | None = None
+        self.is_stalled: Callable[[], bool] | None = None
         if sessions is None:
             native.set_grant(grant_for(NODE, QuotaUsage()))
 
