@@ -24,6 +24,8 @@ __all__ = ["application", "kafka_config"]
 _DISCOVERY_TIMEOUT_S: Final = 10
 # A crashed instance keeps its partitions for this long. librdkafka's default is 45 s.
 _SESSION_TIMEOUT_MS: Final = 10_000
+# After a node failure, librdkafka may look up the new group coordinator only when a connection closes.
+_IDLE_TIMEOUT_MS: Final = 10_000
 
 
 def application(
@@ -79,6 +81,7 @@ def application(
         # Quix Streams would use a bare UUID, which tells an operator nothing.
         options["producer_extra_config"] = {
             "transactional.id": f"{consumer_group}-{uuid.uuid4().hex[:12]}",
+            "connections.max.idle.ms": _IDLE_TIMEOUT_MS,
             **(options.get("producer_extra_config") or {}),
         }
     connection = ConnectionConfig.from_librdkafka_dict(config)

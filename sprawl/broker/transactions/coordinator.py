@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from sprawl.broker.operations.requests import Participants
 from sprawl.broker.pacing import paced
@@ -94,6 +95,7 @@ class Coordinator:
         # The commit sequence of each id's last write, until it is known to be durable.
         self._unsynced_marks: Final[dict[str, int]] = {}
         self._change_waiters: Final[dict[str, asyncio.Event]] = {}
+        self._offset_watches: Final = WeakValueDictionary[str, asyncio.Event]()
         self._totals: Final = Counter[str]()
 
     def start(self) -> None:
@@ -167,6 +169,12 @@ class Coordinator:
             )
 
         await self._apply(name, verify, may_be_stale=True)
+        if wanted.groups and (watch := self._offset_watches.pop(name, None)) is not None:
+            watch.set()
+
+    def watch_offsets(self, name: str) -> asyncio.Event:
+        """Return an event that is set when a group next verifies offsets of this transactional id."""
+        return self._offset_watches.setdefault(name, asyncio.Event())
 
     async def end_transaction(
         self,

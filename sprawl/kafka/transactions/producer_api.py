@@ -22,6 +22,7 @@ from sprawl.kafka.transactions.errors import (
     require_valid_id,
     verification_error,
 )
+from sprawl.kafka.transactions.stalled_producer import expect_offset_commit
 from sprawl.native_types import ProduceVerification
 from sprawl.security import rights
 
@@ -107,6 +108,7 @@ async def add_offsets_to_txn(call: Call) -> Fields:
         await coordinator.add_participants(
             name, producer, Participants((), (group,)), call.principal
         )
+        expect_offset_commit(call)
 
     return await coordinator_outcome(call, add(), knows_fenced_code=call.version >= _FENCED_VERSION)
 
@@ -114,6 +116,7 @@ async def add_offsets_to_txn(call: Call) -> Fields:
 async def end_txn(call: Call) -> Fields:
     """Commit or abort a transaction. As in Kafka, the response does not wait for the markers."""
     request, name = call.request, call.request.transactional_id
+    call.login.is_stalled = None
 
     async def end() -> Fields:
         _require_usable(call, name)
