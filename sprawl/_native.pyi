@@ -1609,6 +1609,9 @@ class Engine:
     def led_slots(self) -> list[int]:
         """Return the slots that this node serves as leader, in ascending order."""
 
+    def unused_slots(self, slots: Sequence[int]) -> list[int]:
+        """Return those of ``slots`` that have no partition of a live topic."""
+
     def leads_slot(self, slot: int) -> bool:
         """Return whether ``led_slots`` includes a slot."""
 

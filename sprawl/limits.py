@@ -1148,6 +1148,8 @@ BALANCE_COOLDOWN_S: Final = 120.0
 BALANCE_FORCED_S: Final = 300.0
 # Slots that one step moves; each takes no publishes for a moment.
 BALANCE_SLOTS_MAX: Final = 256
+# Longest time for which new partitions wait for the leadership transfers that spread them.
+LEADER_SPREAD_TIMEOUT_S: Final = 2.0
 # Busiest slots in a load report. With the forecast slots they fill one datagram.
 LOAD_SLOTS_MAX: Final = 256
 # Ticks between an idle follower's position reports: soon after a change, which the leader may learn

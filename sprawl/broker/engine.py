@@ -195,6 +195,9 @@ class Engine(Protocol):
     def ask_quorum(self) -> bool:
         """Request that the cluster enable ``quorum`` durability. Return True if it is enabled."""
 
+    def unused_slots(self, slots: Sequence[int]) -> list[int]:
+        """Return those of ``slots`` that have no partition of a live topic."""
+
     def topic_put(
         self, name: str, config: dict[str, object]
     ) -> Literal["created", "updated", "same"]:

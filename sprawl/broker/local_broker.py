@@ -114,7 +114,7 @@ class LocalBroker:
         )
         self.operations: Final = router
         self.topics: Final = TopicAdmin(
-            engine, view, router, self.wait_propagated, partitions, tiers.disk
+            engine, view, router, self.wait_propagated, partitions, tiers.disk, peers
         )
         self.pulls: Final = Pulls(self.delivery, self.disk_waits, engine.mark)
         self.acks: Final = Acks(self.delivery, self.disk_waits, engine.mark)

@@ -1,6 +1,6 @@
 """The cluster operations that handlers use. ``sprawl.node`` supplies the implementations."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from sprawl.cluster.balance import Plan
@@ -26,6 +26,9 @@ class Peers(Protocol):
 
     async def topics(self) -> tuple[int, Sequence[str]]:
         """Return the cluster's topic count and up to ``TOPIC_NAMES_LISTED_MAX`` topic names."""
+
+    async def spread_leaders(self, slots: Sequence[int], unused: Collection[int]) -> None:
+        """Even out the leaders of a topic's ``slots`` by moving ``unused`` ones. Best effort."""
 
     async def propagate_metadata(self) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""

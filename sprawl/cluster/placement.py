@@ -3,9 +3,10 @@
 Every node computes the same result, so a learner knows its slots without being told.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache, lru_cache
 from itertools import starmap
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from sprawl._native import HashRing
@@ -13,6 +14,8 @@ from sprawl.limits import REPLICAS_WANTED_COUNT, RING_WEIGHT, SLOTS_COUNT
 
 # No node is assigned more than 10% above its fair share, unless failure domains require it.
 _EPSILON_PERMILLE: Final = 100
+
+NO_OVERRIDES: Final[Mapping[int, str]] = MappingProxyType({})
 
 
 class PlacedNode(NamedTuple):
@@ -48,11 +51,21 @@ class Placement:
             self._slots[node_id] = frozenset(found)
         return self._slots[node_id]
 
-    def by_target(self, slots: Iterable[int]) -> dict[tuple[str, ...], list[int]]:
+    def target(self, slot: int, overrides: Mapping[int, str]) -> tuple[str, ...]:
+        """Return a slot's replicas, starting with its leader in ``overrides`` if that is one."""
+        target, leader = self.targets[slot], overrides.get(slot, "")
+        if leader not in target:
+            return target
+        return (leader, *(name for name in target if name != leader))
+
+    def by_target(
+        self, slots: Iterable[int], overrides: Mapping[int, str] = NO_OVERRIDES
+    ) -> dict[tuple[str, ...], list[int]]:
         """Group slots by their target replicas."""
         groups: dict[tuple[str, ...], list[int]] = {}
         for slot in slots:
-            groups.setdefault(self.targets[slot], []).append(slot)
+            target = self.target(slot, overrides) if slot in overrides else self.targets[slot]
+            groups.setdefault(target, []).append(slot)
         return groups
 
 

@@ -5,7 +5,7 @@ node itself, with no leader unless it runs standalone.
 """
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -78,6 +78,7 @@ class ClusterView:
     term: int = 0
     table: "SlotTable | None" = None
     placement: tuple[PlacedNode, ...] = ()
+    leader_overrides: Mapping[int, str] = field(default_factory=dict)
     pending_replicas: tuple[str, ...] = ()
     """Nodes that must become replicas before this node first reports ready."""
     first_epoch: int = 1
@@ -148,6 +149,18 @@ class ClusterView:
             for at in indexes:
                 held[names[at]] += len(equal)
         return leads, held
+
+    def preferred_counts(self) -> Counter[str | None]:
+        """Count the slots that prefer each node as their leader. Slot 0 counts for its leader."""
+        if self.table is None or not self.placement:
+            return self.slot_counts()[0]
+        counts = Counter([self.table.leader_id(0)])
+        groups = placement_of(self.placement).by_target(
+            range(1, SLOTS_COUNT), self.leader_overrides
+        )
+        for target, slots in groups.items():
+            counts[target[0]] += len(slots)
+        return counts
 
     def reassignment(self) -> Reassignment:
         """Compare the slot table with the placement."""

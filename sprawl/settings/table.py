@@ -146,7 +146,10 @@ class Settings:
         high=_BYTES_MAX,
     )
     spread_leaders: bool = _option(
-        True, "boolean", "return slots to their preferred leaders", "SPRAWL_SPREAD_LEADERS"
+        True,
+        "boolean",
+        "spread the leaders of new topics, and return slots to their preferred leaders",
+        "SPRAWL_SPREAD_LEADERS",
     )
 
     # Identity and directory.

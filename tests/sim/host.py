@@ -300,6 +300,7 @@ class Host(ReplicaNode):
                 self._stuck,
                 self.state.placement,
             )
+            self.replicator.override_leaders(self.state.leader_overrides)
             self._turn_after_input()
 
     membership_changed = learn

@@ -15,6 +15,7 @@ from sprawl.cluster.control.commands import (
     Leave,
     Mark,
     Member,
+    OverrideLeaders,
     PutKey,
     SetFeatureLevel,
     SetInSync,
@@ -53,6 +54,7 @@ COMMANDS: tuple[Command, ...] = (
     Barrier(),
     ChangePlacement((("node-a", 3),), ("node-b",)),
     Decommission("node-a"),
+    OverrideLeaders(((7, "node-a"),)),
 )
 FRAMES: tuple[Frame, ...] = (
     VoteRequest(5, 6, 4),

@@ -32,6 +32,21 @@ impl Engine {
         slots.filter(|slot| log.leadership().leader_of(*slot) == sprawl_core::log::SlotLeader::Here).collect()
     }
 
+    fn unused_slots(&self, slots: Vec<u16>) -> Vec<u16> {
+        let log = &self.lock().edge.log;
+        let mut unused: std::collections::BTreeSet<u16> = slots.into_iter().collect();
+        for topic in log.topics().created_after(None).filter(|topic| topic.deleted_ns == 0) {
+            for handle in topic.handles.as_slice() {
+                unused.remove(&log.partition(*handle).slot);
+            }
+            // About 40,000 partitions use every slot, which bounds the scan.
+            if unused.is_empty() {
+                break;
+            }
+        }
+        unused.into_iter().collect()
+    }
+
     fn leads_slot(&self, slot: u16) -> bool {
         usize::from(slot) < sprawl_core::limits::SLOTS_COUNT
             && self.lock().edge.log.leadership().leader_of(slot) == sprawl_core::log::SlotLeader::Here

@@ -8,10 +8,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from sprawl._native import slot_of
 from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.peers import Peers
 from sprawl.broker.tiers import Disk
 from sprawl.broker.topics.config import (
     check_remote_ttls,
@@ -31,7 +33,7 @@ from sprawl.errors import (
     SprawlError,
     Unavailable,
 )
-from sprawl.limits import PUBLISH_TIMEOUT_S
+from sprawl.limits import PARTITIONS_MAX, PUBLISH_TIMEOUT_S
 
 _REMOVAL_WAIT_S: Final = 10
 _REMOVAL_POLL_S: Final = 0.1
@@ -52,6 +54,7 @@ class TopicAdmin:
         wait_propagated: Callable[[], Awaitable[None]],
         partitions: Partitions | None,
         disk: Disk | None,
+        peers: Peers | None,
     ) -> None:
         self._engine: Final = engine
         self._node_view: Final = view
@@ -59,6 +62,7 @@ class TopicAdmin:
         self._wait_propagated: Final = wait_propagated
         self._remote_partitions: Final = partitions
         self._disk_tier: Final = disk
+        self._peers: Final = peers
 
     async def put(
         self, name: str, config: Mapping[str, object], mode: PutMode
@@ -67,6 +71,7 @@ class TopicAdmin:
 
         Raises like ``put_topic``, and NotFound or PreconditionFailed if ``mode`` does not apply.
         """
+        await self._spread_new_partitions(name, config.get("partitions"), mode)
         if requests_compaction(config) and mode != "create":
             await check_remote_ttls(self._engine, self._remote_partitions, name)
         if mode == "update":
@@ -139,6 +144,18 @@ class TopicAdmin:
         topic = self._engine.topic_purge_deleted(check_topic_name(name), topic_id)
         await self._wait_propagated()
         return topic
+
+    async def _spread_new_partitions(self, name: str, count: object, mode: PutMode) -> None:
+        """Choose leaders before a topic gets ``count`` partitions, so that no client sees a move."""
+        if self._peers is None or not self._node_view.cluster.placement:
+            return
+        topic = self._engine.topic_get(check_topic_name(name))
+        if mode == ("update" if topic is None else "create"):
+            return
+        current = 1 if topic is None else len(topic["partitions"])
+        if isinstance(count, int) and current < count <= PARTITIONS_MAX:
+            slots = [slot_of(name, number) for number in range(count)]
+            await self._peers.spread_leaders(slots, self._engine.unused_slots(slots))
 
     async def _is_purged(self, name: str, below: Sequence[int]) -> bool:
         """Return True if this node and the partition leaders have applied a purge."""

@@ -55,6 +55,8 @@ FEATURE_EXTRA_HEADERS: Final = 9
 FEATURE_ENVELOPE_FLAGS: Final = 9
 # Progress pages, and the subscription options that 0.3.0 would drop.
 FEATURE_QUEUES: Final = 10
+# The command `OverrideLeaders`.
+FEATURE_LEADER_OVERRIDES: Final = 10
 # The peer requests of `sprawlctl tier compact`.
 FEATURE_FULL_COMPACTION: Final = 10
 # The `pause` step of a backup.
@@ -215,6 +217,12 @@ class ForceRemove(Struct, frozen=True, array_like=True, tag=15):
     node_ids: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)]
 
 
+class OverrideLeaders(Struct, frozen=True, array_like=True, tag=16):
+    """Replaces the preferred leaders that the placement gives to slots."""
+
+    leaders: Annotated[tuple[tuple[SlotNumber, NodeId], ...], Meta(max_length=SLOTS_COUNT)]
+
+
 Command = (
     CreateCluster
     | Join
@@ -231,6 +239,7 @@ Command = (
     | ChangePlacement
     | Decommission
     | ForceRemove
+    | OverrideLeaders
 )
 
 

@@ -349,6 +349,7 @@ class Consensus:
                 "placement": metadata.placement,
                 "decommissioned": metadata.decommissioned,
                 "force_removed": metadata.force_removed,
+                "leader_overrides": metadata.leader_overrides,
             }
         state = dataclasses.replace(
             last,

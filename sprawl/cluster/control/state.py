@@ -39,6 +39,7 @@ class ClusterState:
     placement: tuple[PlacedNode, ...] = ()
     decommissioned: tuple[str, ...] = ()
     force_removed: tuple[str, ...] = ()
+    leader_overrides: Mapping[int, str] = field(default_factory=dict)
 
     @property
     def is_leader(self) -> bool:

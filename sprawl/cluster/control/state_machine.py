@@ -17,6 +17,7 @@ from msgspec import Struct, structs
 from sprawl.cluster.control.commands import (
     FEATURE_ENVELOPE_FLAGS,
     FEATURE_FORCED_REMOVAL,
+    FEATURE_LEADER_OVERRIDES,
     FEATURE_SHARDING,
     FEATURE_STORAGE_NODES,
     Barrier,
@@ -32,6 +33,7 @@ from sprawl.cluster.control.commands import (
     Leave,
     Mark,
     Member,
+    OverrideLeaders,
     PutKey,
     SetFeatureLevel,
     SetInSync,
@@ -98,6 +100,8 @@ class State(Struct, array_like=True):
     decommissioned: tuple[str, ...] = ()
     force_removed: tuple[str, ...] = ()
     """Former members that may still form a majority of their own, and so must not connect."""
+    leader_overrides: dict[int, str] = {}
+    """The preferred leader of each slot that was moved to spread a topic."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -236,6 +240,8 @@ class Machine:
                 return self._decommission(command)
             case ForceRemove(node_ids):
                 return self._force_remove(node_ids)
+            case OverrideLeaders(leaders):
+                return self._override_leaders(dict(leaders))
 
     def _bootstrap(self, command: CreateCluster) -> Outcome:
         state = self.state
@@ -347,6 +353,17 @@ class Machine:
         self.state.placement = placement
         return self._advance_epochs()
 
+    def _override_leaders(self, leaders: dict[int, str]) -> Outcome:
+        state = self.state
+        for name, member in state.members.items():
+            if member.feature_level < FEATURE_LEADER_OVERRIDES:
+                return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
+        for name in leaders.values():
+            if name not in state.members:
+                return _unknown_member_outcome(name)
+        state.leader_overrides = state.leader_overrides | leaders
+        return Outcome("ok")
+
     def _fence_all_slots(self, node_id: str) -> int:
         """Start a new epoch in all slots when a node that replicates none joins; return the count.
 
@@ -436,6 +453,8 @@ class Machine:
         state.members = {name: kept for name, kept in state.members.items() if name not in gone}
         state.nodes = ["" if name in gone else name for name in state.nodes]
         state.decommissioned = tuple(name for name in state.decommissioned if name not in gone)
+        overrides = state.leader_overrides.items()
+        state.leader_overrides = {slot: name for slot, name in overrides if name not in gone}
         self._set_table(slots)
         if state.placement:
             self._set_placement(self._placed_ids().difference(gone))

@@ -6,7 +6,7 @@ The engine routes only by committed slot tables, and has no routes until the nod
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from random import Random
 from typing import Final
@@ -300,6 +300,11 @@ class Cluster:
         """Return the members' most recent load reports without contacting them."""
         return self._monitor.latest(self._links.node_ids)
 
+    async def spread_leaders(self, slots: Sequence[int], unused: Collection[int]) -> None:
+        """Even out the leaders of a topic's ``slots`` by moving ``unused`` ones. Best effort."""
+        if self._replication is not None:
+            await self._replication.leader_spread.spread(slots, unused)
+
     async def propagate_metadata(self) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""
         if self._replication is not None:
@@ -589,6 +594,7 @@ class Cluster:
                 term=state.term,
                 table=state.table,
                 placement=state.placement,
+                leader_overrides=state.leader_overrides,
                 pending_replicas=tuple(sorted(self._pending_replicas)),
             )
         )

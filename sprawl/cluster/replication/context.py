@@ -26,6 +26,7 @@ class Context:
         """Whether all Raft commands committed before this process started have been applied."""
         self.table: SlotTable | None = None
         self.placed: tuple[PlacedNode, ...] = ()
+        self.leader_overrides: Mapping[int, str] = {}
         self.assignments = Assignments(node_id)
         self.raft_leader: str | None = None
         self.voters: frozenset[str] = frozenset()

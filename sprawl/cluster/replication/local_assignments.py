@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, Self
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import SlotPlan
-from sprawl.cluster.placement import PlacedNode, Placement, placement_of
+from sprawl.cluster.placement import NO_OVERRIDES, PlacedNode, Placement, placement_of
 from sprawl.cluster.replication.failover import Vacancy
 from sprawl.limits import REPLICAS_WANTED_COUNT
 
@@ -83,7 +83,13 @@ class Assignments:
     _led_groups: Mapping[int, SlotGroup] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, table: SlotTable, me: str, placed: tuple[PlacedNode, ...] = ()) -> Self:
+    def of(
+        cls,
+        table: SlotTable,
+        me: str,
+        placed: tuple[PlacedNode, ...] = (),
+        leader_overrides: Mapping[int, str] = NO_OVERRIDES,
+    ) -> Self:
         """Build the summary of ``table`` and the ``placed`` storage nodes, for the node ``me``."""
         names = table.members
         groups = tuple(
@@ -113,7 +119,7 @@ class Assignments:
             LedSlots(group, *item)
             for group in assigned
             if group.leader == me
-            for item in placement.by_target(group.slots).items()
+            for item in placement.by_target(group.slots, leader_overrides).items()
         )
         return cls(
             me,

@@ -219,6 +219,18 @@ class Replicator:
         if context.is_active:
             self._elections.advance()
 
+    def override_leaders(self, overrides: Mapping[int, str]) -> None:
+        """Apply Raft's overrides of preferred leaders. Call it after ``update``."""
+        context = self.context
+        if context.table is None or overrides == context.leader_overrides:
+            return
+        context.leader_overrides = overrides
+        context.assignments = Assignments.of(context.table, context.me, context.placed, overrides)
+        if context.is_active and context.is_participating:
+            # The creation of a topic waits for these transfers.
+            self._transfers.end_pause()
+            self.preferred.tick()
+
     def metadata_caught_up(self) -> None:
         """Resume replication after a restart, now that the local Raft state has caught up."""
         context = self.context
@@ -367,7 +379,9 @@ class Replicator:
         Routes are published before roles are applied, so that the log knows the new epochs first.
         """
         context, served = self.context, self._served
-        assignments = context.assignments = Assignments.of(table, context.me, context.placed)
+        assignments = context.assignments = Assignments.of(
+            table, context.me, context.placed, context.leader_overrides
+        )
         context.table_age_ticks = 0
         self._elections.table_changed()
         if assignments.is_replicated and not context.is_active:

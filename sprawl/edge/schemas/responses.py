@@ -290,6 +290,7 @@ class Member(TypedDict):
     """A cluster member. `starts` counts process starts.
 
     `leads` and `replicas` count slots. `incoming` and `outgoing` count those yet to move.
+    `preferred_leads` counts the slots whose preferred leader it is.
     """
 
     node_id: str
@@ -302,6 +303,7 @@ class Member(TypedDict):
     voter: bool
     starts: Count
     leads: Count
+    preferred_leads: Count
     replicas: Count
     incoming: Count
     outgoing: Count

@@ -66,6 +66,7 @@ def _describe_members(
     cluster: ClusterView, moves: Reassignment, loads: Mapping[str, Load] | None, scheme: str
 ) -> list[dict[str, object]]:
     leads, replicas = cluster.slot_counts()
+    preferred = cluster.preferred_counts()
     members: list[dict[str, object]] = [
         {
             "node_id": member.node_id,
@@ -78,6 +79,7 @@ def _describe_members(
             "voter": member.is_voter,
             "starts": start_of(member.boot_count),
             "leads": leads[member.node_id],
+            "preferred_leads": preferred[member.node_id],
             "replicas": replicas[member.node_id],
             "incoming": moves.incoming[member.node_id],
             "outgoing": moves.outgoing[member.node_id],

@@ -1,5 +1,6 @@
 """Handle the requests that create, grow, truncate and delete topics."""
 
+import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -26,6 +27,8 @@ from sprawl.limits import PARTITIONS_MAX
 
 _USE_DEFAULT: Final = -1
 _END_OFFSET: Final = -1
+# Topics that change together share the leadership transfers of their new partitions.
+_CONCURRENT_TOPICS_MAX: Final = 32
 
 
 async def create_topics(call: Call) -> Fields:
@@ -109,12 +112,16 @@ async def _for_each_topic(
         topic.require_admin()
         return await change(call, topic, request)
 
-    requests = {topic.name: topic for topic in call.request.topics}
+    async def result_of(request: Any) -> Fields:
+        return {"name": request.name} | await retried_outcome(partial(apply, request), deadline_s)
+
+    requests = list({topic.name: topic for topic in call.request.topics}.values())
     deadline_s = retry_deadline_s(call)
-    return [
-        {"name": name} | await retried_outcome(partial(apply, one), deadline_s)
-        async for name, one in paced(requests.items())
-    ]
+    results: list[Fields] = []
+    for start in range(0, len(requests), _CONCURRENT_TOPICS_MAX):
+        batch = requests[start : start + _CONCURRENT_TOPICS_MAX]
+        results += await asyncio.gather(*map(result_of, batch))
+    return results
 
 
 async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:

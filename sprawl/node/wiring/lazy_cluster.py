@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -307,6 +307,11 @@ class LazyCluster:
         now_ns = self._view.now_ns()
         found = self._engine.transactions.open_transactions()
         return (now_ns - min((one.started_ns for one in found), default=now_ns)) / 1e9
+
+    async def spread_leaders(self, slots: Sequence[int], unused: Collection[int]) -> None:
+        """Even out the leaders of a topic's ``slots`` by moving ``unused`` ones. Best effort."""
+        if self._cluster is not None:
+            await self._cluster.spread_leaders(slots, unused)
 
     async def propagate_metadata(self) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""

@@ -42,7 +42,10 @@ def until_settled(cluster: Sequence[NodeProcess], headers: dict | None = None) -
             return False
         placed = tuple(PlacedNode(m["node_id"], m["zone"], m["host_label"]) for m in members)
         preferred = [target[0] for target in placement_of(placed).targets[1:]]
-        is_spread = all(m["leads"] >= preferred.count(m["node_id"]) for m in members)
+        # Releases without `preferred_leads` have no leader overrides either.
+        is_spread = all(
+            m["leads"] >= m.get("preferred_leads", preferred.count(m["node_id"])) for m in members
+        )
         return is_spread and sum(m["leads"] for m in members) == 4_096
 
     for node in cluster:

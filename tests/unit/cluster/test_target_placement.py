@@ -7,6 +7,7 @@ import pytest
 import xxhash
 
 from sprawl.cluster.control.commands import (
+    FEATURE_LEADER_OVERRIDES,
     FEATURE_SHARDING,
     Boot,
     ChangePlacement,
@@ -15,6 +16,7 @@ from sprawl.cluster.control.commands import (
     Join,
     Leave,
     Member,
+    OverrideLeaders,
     SigningKey,
     encode_request,
 )
@@ -134,3 +136,21 @@ def test_decommissioning_survives_restarts_and_keeps_three_nodes():
     cluster.run(Decommission("d", is_cancelled=True))
     cluster.admit("d")
     assert cluster.placed == "abcd"
+
+
+def test_leader_overrides_need_upgraded_members_and_are_removed_with_their_node():
+    cluster, command = Cluster(), OverrideLeaders(((1, "b"), (2, "c")))
+    for name in "abcde":
+        assert cluster.run(command) == "unsupported"
+        cluster.run(Boot(member(name, 2, FEATURE_LEADER_OVERRIDES)))
+    assert cluster.run(command) == "ok"
+    assert cluster.run(OverrideLeaders(((1, "a"), (3, "z")))) == "unknown_member"
+    cluster.run(Leave("c"))
+    cluster.restore(cluster.encode())
+    assert cluster.state.leader_overrides == {1: "b"}
+
+
+def test_a_leader_override_outside_the_target_is_ignored():
+    placement = Placement(placed(4))
+    (outsider,) = placement.node_ids.difference(placement.targets[1])
+    assert placement.target(1, {1: outsider}) == placement.targets[1]

@@ -26,6 +26,7 @@ from sprawl.cluster.replication.drivers.admission import Admission
 from sprawl.cluster.replication.drivers.admission_rpc import AdmissionRpc
 from sprawl.cluster.replication.drivers.catch_up import CatchUp
 from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog, Routes
+from sprawl.cluster.replication.drivers.leader_spread import LeaderSpread
 from sprawl.cluster.replication.drivers.redundancy import RedundancyFlag
 from sprawl.cluster.replication.drivers.snapshots import SnapshotDriver
 from sprawl.cluster.replication.effects import ReadRange
@@ -105,6 +106,9 @@ class Replication:
         self._inviting: asyncio.Task[None] | None = None
         self._invited_s = 0.0
         self._state = ClusterState(node_id)
+        self.leader_spread: Final = LeaderSpread(
+            self._replicator, lambda: self._state, propose_command
+        )
         self._deferred: Final[set[str]] = set()
         # The last reason logged for each subject.
         self._last_warning_by_subject: dict[str, str] = {}
@@ -211,6 +215,7 @@ class Replication:
                 stalled,
                 state.placement,
             )
+            self._replicator.override_leaders(state.leader_overrides)
             if not self._replicator.context.assignments.stored:
                 self._suspend_retention()
             self._redundancy.update()

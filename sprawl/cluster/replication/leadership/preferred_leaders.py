@@ -12,7 +12,7 @@ from sprawl.model import COORDINATOR_SLOT
 
 
 class PreferredLeaders:
-    """Transfers the led slots for which the placement names another leader.
+    """Transfers the led slots for which the placement or an override names another leader.
 
     Slot 0 and slots that load balancing moved here stay. A slot always leaves a node that is no
     longer among its target replicas, even unless ``is_enabled``.
@@ -44,7 +44,7 @@ class PreferredLeaders:
     def tick(self) -> None:
         """Start a transfer to the preferred leaders that are healthy and have caught up."""
         context, assignments = self._context, self._context.assignments
-        fit = self._fit_nodes()
+        fit = self.fit_nodes()
         if not (assignments.is_placed and self._transfers.is_step_due):
             return
         wanted: dict[str, list[int]] = {}
@@ -70,7 +70,7 @@ class PreferredLeaders:
             }
         )
 
-    def _fit_nodes(self) -> set[str]:
+    def fit_nodes(self) -> set[str]:
         """Return the peers that can lead and were not recently down, draining or partitioned."""
         context, health = self._context, self._health
         fit = health.transfer_candidates() - context.stalled - context.without_bucket

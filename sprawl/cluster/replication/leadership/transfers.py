@@ -76,6 +76,10 @@ class Transfers:
         is_busy = self.is_running or self._proposals.is_pending
         return not is_busy and self._context.ticks >= self._next_step_tick
 
+    def end_pause(self) -> None:
+        """Let the next background change start without the usual pause between steps."""
+        self._next_step_tick = 0
+
     def transfer_leadership(self, slots_by_target: Mapping[str, Collection[int]]) -> bool:
         """Start moving the leadership of led slots to other replicas. Return whether it started.
 
