@@ -111,7 +111,6 @@ def test_quix_continues_when_its_coordinator_is_killed(pipeline, tmp_path):
 
 
 @pytest.mark.needs("quixstreams")
-@pytest.mark.unstable  # librdkafka can hang after its transaction coordinator is killed.
 def test_quix_publishes_each_result_exactly_once(pipeline, tmp_path):
     with closing(SupervisedQuix(tmp_path / "quix", pipeline.cluster.urls, "exactly-once")) as quix:
         pipeline.assert_matches_duckdb(quix)
