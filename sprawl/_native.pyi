@@ -1575,6 +1575,9 @@ class Engine:
     def ask_quorum(self) -> bool:
         """Return whether ``quorum`` is enabled. If it is not, set ``Replicas.misses_quorum``."""
 
+    def set_topic_defaults(self, retention_age_s: int, retention_bytes: int) -> None:
+        """Set the retention of new topics, except for compacted and private ones. 0 is unlimited."""
+
     def topic_put(
         self, name: str, config: dict[str, object]
     ) -> Literal["created", "updated", "same"]:
@@ -1619,6 +1622,9 @@ class Engine:
 
     def led_slots(self) -> list[int]:
         """Return the slots that this node serves as leader, in ascending order."""
+
+    def unused_slots(self, slots: Sequence[int]) -> list[int]:
+        """Return those of ``slots`` that have no partition of a live topic."""
 
     def leads_slot(self, slot: int) -> bool:
         """Return whether ``led_slots`` includes a slot."""

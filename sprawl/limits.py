@@ -354,6 +354,8 @@ BODY_PROGRESS_BYTES_MIN: Final = 4 * KIB
 WRITE_STALL_TIMEOUT_S: Final = 10
 # Time without a request after which a Kafka connection is closed.
 KAFKA_IDLE_TIMEOUT_S: Final = 600
+# Idle time after which a producer is disconnected if it has announced offsets but not sent them.
+KAFKA_STALLED_PRODUCER_TIMEOUT_S: Final = 5
 # Time without progress after which a Kafka connection with unread responses is closed.
 KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
 # Bytes of disk pages that a node prefetches for Kafka consumers, and how long it keeps an unused page.
@@ -1158,6 +1160,8 @@ BALANCE_COOLDOWN_S: Final = 120.0
 BALANCE_FORCED_S: Final = 300.0
 # Slots that one step moves; each takes no publishes for a moment.
 BALANCE_SLOTS_MAX: Final = 256
+# Longest time for which new partitions wait for the leadership transfers that spread them.
+LEADER_SPREAD_TIMEOUT_S: Final = 2.0
 # Busiest slots in a load report. With the forecast slots they fill one datagram.
 LOAD_SLOTS_MAX: Final = 256
 # Ticks between an idle follower's position reports: soon after a change, which the leader may learn

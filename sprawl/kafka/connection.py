@@ -225,6 +225,8 @@ class Connection(asyncio.BufferedProtocol):
         elif self._has_partial_request and self._native.is_memory_low:
             # Otherwise only the idle timeout applies, as in Kafka.
             timeout_s, reason = limits.BODY_IDLE_TIMEOUT_S, "the rest of a request"
+        elif self._login.is_stalled is not None and self._login.is_stalled():
+            timeout_s, reason = limits.KAFKA_STALLED_PRODUCER_TIMEOUT_S, "TxnOffsetCommit"
         if now_s - since_s > timeout_s:
             if reason:
                 self._log_close(self._login.address, f"timed out waiting for {reason}")

@@ -350,6 +350,7 @@ class Consensus:
                 "decommissioned": metadata.decommissioned,
                 "force_removed": metadata.force_removed,
                 "broker_ids": metadata.broker_ids,
+                "leader_overrides": metadata.leader_overrides,
             }
         state = dataclasses.replace(
             last,

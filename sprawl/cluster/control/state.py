@@ -40,6 +40,7 @@ class ClusterState:
     decommissioned: tuple[str, ...] = ()
     force_removed: tuple[str, ...] = ()
     broker_ids: Mapping[str, int] = field(default_factory=dict)
+    leader_overrides: Mapping[int, str] = field(default_factory=dict)
 
     @property
     def is_leader(self) -> bool:

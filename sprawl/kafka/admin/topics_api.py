@@ -1,5 +1,6 @@
 """Handle the requests that create, grow, truncate and delete topics."""
 
+import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -14,7 +15,8 @@ from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
-from sprawl.kafka.admin.topic_configs import supported_settings, to_settings
+from sprawl.kafka.admin.topic_configs import supported_settings
+from sprawl.kafka.admin.topic_defaults import configured_defaults, settings_with_defaults
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
@@ -25,6 +27,8 @@ from sprawl.limits import PARTITIONS_MAX
 
 _USE_DEFAULT: Final = -1
 _END_OFFSET: Final = -1
+# Topics that change together share the leadership transfers of their new partitions.
+_CONCURRENT_TOPICS_MAX: Final = 32
 
 
 async def create_topics(call: Call) -> Fields:
@@ -108,12 +112,16 @@ async def _for_each_topic(
         topic.require_manage()
         return await change(call, topic, request)
 
-    requests = {topic.name: topic for topic in call.request.topics}
+    async def result_of(request: Any) -> Fields:
+        return {"name": request.name} | await retried_outcome(partial(apply, request), deadline_s)
+
+    requests = list({topic.name: topic for topic in call.request.topics}.values())
     deadline_s = retry_deadline_s(call)
-    return [
-        {"name": name} | await retried_outcome(partial(apply, one), deadline_s)
-        async for name, one in paced(requests.items())
-    ]
+    results: list[Fields] = []
+    for start in range(0, len(requests), _CONCURRENT_TOPICS_MAX):
+        batch = requests[start : start + _CONCURRENT_TOPICS_MAX]
+        results += await asyncio.gather(*map(result_of, batch))
+    return results
 
 
 async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
@@ -122,7 +130,8 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     # The last value of a repeated config counts, but a null is invalid wherever it is.
     texts |= {one.name: None for one in request.configs if one.value is None}
     configs = {name: parse_config(name, text) for name, text in texts.items()}
-    settings = supported_settings(call, to_settings({}, configs))
+    changes = dict.fromkeys(configured_defaults(call)) | configs
+    settings = supported_settings(call, settings_with_defaults(call, {}, changes))
     replicas, factor = replicas_count(call), request.replication_factor
     if request.assignments and (factor, request.num_partitions) != (_USE_DEFAULT, _USE_DEFAULT):
         detail = "with an assignment, the partition count and replication factor must be -1"
@@ -143,7 +152,7 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
         "topic_id": topic_id and topic_uuid(topic_id),
         "num_partitions": partitions,
         "replication_factor": replicas,
-        "configs": topic_entries(configs, replicas),
+        "configs": topic_entries(call, configs, replicas),
     }
 
 
