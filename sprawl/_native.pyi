@@ -24,6 +24,7 @@ from sprawl.native_types import (
     KafkaSearchStep,
     LastBatch,
     LogEntry,
+    OversizedRequest,
     PartitionOverRetention,
     PartitionTransaction,
     PendingDeadLetter,
@@ -1574,6 +1575,9 @@ class Engine:
     def ask_quorum(self) -> bool:
         """Return whether ``quorum`` is enabled. If it is not, set ``Replicas.misses_quorum``."""
 
+    def set_topic_defaults(self, retention_age_s: int, retention_bytes: int) -> None:
+        """Set the retention of new topics, except for compacted and private ones. 0 is unlimited."""
+
     def topic_put(
         self, name: str, config: dict[str, object]
     ) -> Literal["created", "updated", "same"]:
@@ -1582,6 +1586,8 @@ class Engine:
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return a topic's configuration and partitions, or None if it does not exist."""
 
+    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
+        """Return a topic's id and partition count in constant time, or None if it does not exist."""
     def topic_entry(self, name: str) -> tuple[str, str, int, int] | None:
         """Return a topic's name, id, creation time and partition count, or None."""
 
@@ -1616,6 +1622,9 @@ class Engine:
 
     def led_slots(self) -> list[int]:
         """Return the slots that this node serves as leader, in ascending order."""
+
+    def unused_slots(self, slots: Sequence[int]) -> list[int]:
+        """Return those of ``slots`` that have no partition of a live topic."""
 
     def leads_slot(self, slot: int) -> bool:
         """Return whether ``led_slots`` includes a slot."""
@@ -2954,6 +2963,9 @@ class KafkaConnection:
     def set_grant(self, grant: Grant) -> None:
         """Set the rights and quotas for further requests."""
 
+    def expect_sasl_token(self) -> None:
+        """Make ``receive`` return the next frame unparsed, as a SASL token without a header."""
+
     def receive(
         self, data: bytes | bytearray, size: int, now_ns: int
     ) -> tuple[
@@ -2961,14 +2973,33 @@ class KafkaConnection:
         list[int],
         tuple[str, str] | None,
         str | None,
-        int | str | bytes | KafkaFetch | ProduceVerification | None,
+        int | str | bytes | KafkaFetch | OversizedRequest | ProduceVerification | None,
     ]:
         """Process ``data[:size]``. Return responses, commit sequences, denial, rejection and step.
 
         A denial is an action and a topic, and a rejection describes an invalid batch. The step is
         None to wait for input, True to wait for a commit, nanoseconds to pause, a request or Fetch
-        to respond to, a check to make with a transaction coordinator, or the reason to close.
+        to respond to or reject, a check to make with a transaction coordinator, or the reason to
+        close.
         """
+
+    def charge_memory_to_principal(self) -> None:
+        """Count large requests against the grant's principal instead of the client's address."""
+
+    def discount_request(self, size: int) -> None:
+        """Record that ``size`` bytes of the current request now count against another budget."""
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether a request has been consumed in part."""
+
+    @property
+    def is_memory_low(self) -> bool:
+        """Whether the node's large requests must reserve memory before they are read."""
+
+    @property
+    def read_bytes_max(self) -> int | None:
+        """The size limit of the next read into the shared buffer, if any."""
 
     def reject_verification(self, code: int, message: str) -> None:
         """Fail the batches of the last check with a coordinator. Otherwise it counts as passed."""
@@ -3008,8 +3039,17 @@ class KafkaFetch:
     def handles(self) -> list[int]:
         """The partitions to watch."""
 
+    @property
+    def rack(self) -> str:
+        """The consumer's ``client.rack``, which is empty if it has none."""
+
+    def select_replicas(
+        self, connection: KafkaConnection, candidates: Sequence[tuple[int, int]], now_ns: int
+    ) -> None:
+        """Redirect partitions to in-sync followers, given as (peer number, broker id)."""
+
     def is_ready(self) -> bool:
-        """Return True if there is enough data, a gap or an error to respond with."""
+        """Return True if there is enough data, a gap, a redirect or an error to respond with."""
 
     def is_past_end(self) -> bool:
         """Return True if an offset is beyond the local log."""

@@ -113,12 +113,12 @@ READ_SCAN_S_MAX: Final = 1
 FETCH_WAIT_S_MAX: Final = 300
 # Bytes of a request body that is not a publish (topics, subscriptions, administration).
 COLD_BODY_BYTES_MAX: Final = 1 * MIB
-# Buffered bytes of incomplete requests on all connections; more is 429.
+# Buffered bytes of incomplete requests on all connections; more is 429, or delays a Kafka request.
 BUFFERED_BYTES_MAX: Final = 64 * MIB
 # Bytes allocated in advance for incomplete requests; further buffers grow as their bytes arrive.
 PREALLOCATED_BYTES_MAX: Final = 32 * MIB
-# Bytes of the requests above 64 KiB, other than publishes, that are in progress for one protocol;
-# more is 429, or delays a Kafka request for up to 5 s and then closes its connection.
+# Bytes of the requests above 64 KiB, other than publishes, that are in progress for one protocol.
+# One client gets at most half; more is 429, or delays a Kafka request.
 ACTIVE_REQUEST_BYTES_MAX: Final = 32 * MIB
 # Bytes of forwarded requests that await a response; further requests with a body get 429.
 FORWARDED_BYTES_MAX: Final = 128 * MIB
@@ -186,8 +186,10 @@ SHARD_RESPONSE_BYTES_MAX: Final = 8 * MIB
 UNKNOWN_TOPIC_GRACE_S: Final = 60
 # Outstanding forwarded requests per connection; further ones wait.
 FORWARDED_REQUESTS_MAX: Final = 1_024
-# Array items, such as topics and partitions, in one Kafka request; more close the connection.
-KAFKA_REQUEST_ITEMS_MAX: Final = 16_384
+# Bytes of one Kafka request; more close the connection. Only Produce can exceed `BODY_BYTES_MAX`.
+KAFKA_REQUEST_BYTES_MAX: Final = 100 * MIB
+# Array items, such as topics and partitions, in one Kafka request.
+KAFKA_REQUEST_ITEMS_MAX: Final = 131_072
 # Memory for the Kafka fetch sessions of a node, and separately for its last fetch positions.
 KAFKA_FETCH_STATE_BYTES_MAX: Final = 32 * MIB
 # Record bytes in a Kafka Fetch response, or appended for one connection before others are served.
@@ -195,6 +197,7 @@ KAFKA_TURN_BYTES_MAX: Final = 4 * MIB
 
 SHARED: Final = (
     "KAFKA_FETCH_STATE_BYTES_MAX",
+    "KAFKA_REQUEST_BYTES_MAX",
     "KAFKA_REQUEST_ITEMS_MAX",
     "KAFKA_TURN_BYTES_MAX",
     "CLOCK_STEP_S_MAX",
@@ -351,6 +354,8 @@ BODY_PROGRESS_BYTES_MIN: Final = 4 * KIB
 WRITE_STALL_TIMEOUT_S: Final = 10
 # Time without a request after which a Kafka connection is closed.
 KAFKA_IDLE_TIMEOUT_S: Final = 600
+# Idle time after which a producer is disconnected if it has announced offsets but not sent them.
+KAFKA_STALLED_PRODUCER_TIMEOUT_S: Final = 5
 # Time without progress after which a Kafka connection with unread responses is closed.
 KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
 # Bytes of disk pages that a node prefetches for Kafka consumers, and how long it keeps an unused page.
@@ -469,6 +474,8 @@ EXPLAIN_SEARCH_S: Final = 5
 KEY_MATCHES_MAX: Final = 16
 # Time that a search for an idempotency key may spend reading the cloud tier.
 KEY_SCAN_S_MAX: Final = 10
+# Interrupted scans whose progress a node keeps, so that a repeated request continues them.
+KEY_SCANS_SAVED_MAX: Final = 64
 # Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
 # WebSocket commands processed and fsynced as one group.
@@ -522,6 +529,9 @@ GROUP_REGEX_WORK_MAX: Final = 5_000_000
 GROUP_REGEX_SCANS_MAX: Final = 4
 # Time that an empty Kafka group waits for further members before its first rebalance.
 GROUP_INITIAL_DELAY_S: Final = 0.5
+# Members from which a Kafka group stores and assigns changes in batches, and a batch's longest delay.
+GROUP_BATCHING_MEMBERS_MIN: Final = 32
+GROUP_BATCHING_DELAY_S_MAX: Final = 0.25
 # Time after which a Kafka group with neither members nor offsets is deleted.
 GROUP_IDLE_S: Final = 600
 # Bytes of a Kafka consumer's subscription, and of its assignment.
@@ -537,6 +547,10 @@ GROUPS_RESERVE_BYTES: Final = 32 * MIB
 GROUPS_RESERVE_SHARE_BYTES: Final = 2 * MIB
 # Bytes of the metadata that a Kafka consumer commits with one offset.
 OFFSET_METADATA_BYTES_MAX: Final = 4 * KIB
+# While this many Kafka connections commit offsets in quick succession, a commit waits up to this long
+# to share a sync with the others.
+OFFSET_COMMIT_BATCH_REQUESTS: Final = 8
+OFFSET_COMMIT_LINGER_S: Final = 0.005
 # Bytes of a transactional id.
 TRANSACTIONAL_ID_LENGTH_MAX: Final = KIB
 # Transactional ids that a node coordinates, and separately its recent HTTP transactions.
@@ -1146,6 +1160,8 @@ BALANCE_COOLDOWN_S: Final = 120.0
 BALANCE_FORCED_S: Final = 300.0
 # Slots that one step moves; each takes no publishes for a moment.
 BALANCE_SLOTS_MAX: Final = 256
+# Longest time for which new partitions wait for the leadership transfers that spread them.
+LEADER_SPREAD_TIMEOUT_S: Final = 2.0
 # Busiest slots in a load report. With the forecast slots they fill one datagram.
 LOAD_SLOTS_MAX: Final = 256
 # Ticks between an idle follower's position reports: soon after a change, which the leader may learn
@@ -1169,6 +1185,8 @@ DISK_STUCK_S: Final = 2.5
 REPLICA_DISCONNECTED_TICKS: Final = 50
 # Ticks that an election waits for silent replicas when most others may have lost unsynced data.
 REPLICA_ELECTION_WAIT_TICKS: Final = 50
+# Ticks after a change of the slot table during which open elections are retried on every tick.
+REPLICA_ELECTION_EAGER_TICKS: Final = 20
 # Interval at which a leader checks for slots that commit nothing, and isolates them.
 REPLICA_STALLED_TICKS: Final = 30
 # Ticks after which a leadership transfer to a lagging replica is cancelled.

@@ -2,7 +2,9 @@
 use crate::access::Grant;
 use crate::codec::released;
 use crate::engine::Engine;
-use crate::named_tuples::{KafkaOffsets, KafkaSearchStep, ProduceVerification, ReadRequest};
+use crate::named_tuples::{
+    KafkaOffsets, KafkaSearchStep, OversizedRequest, ProduceVerification, ReadRequest,
+};
 use crate::reader::{read_request, Page};
 use crate::slice::Slice;
 use crate::socket_io::{commit_buffer, offer_buffer, with_received, write_available};
@@ -38,6 +40,10 @@ impl KafkaConnection {
         self.inner.set_grant(Arc::clone(&grant.0));
     }
 
+    fn expect_sasl_token(&mut self) {
+        self.inner.expect_sasl_token();
+    }
+
     fn receive<'py>(
         &mut self,
         data: &Bound<'py, PyAny>,
@@ -61,6 +67,13 @@ impl KafkaConnection {
             }
             .into_py_any(py)?,
             Step::Request(bytes) => PyBytes::new(py, &bytes).into_py_any(py)?,
+            Step::Reject(it) => OversizedRequest {
+                key: it.key,
+                version: it.version,
+                correlation_id: it.correlation_id,
+                reason: it.reason,
+            }
+            .into_py_any(py)?,
             Step::Fetch(inner) => KafkaFetch { engine: self.engine.clone_ref(py), inner }.into_py_any(py)?,
             Step::Close(reason) => reason.into_py_any(py)?,
         };
@@ -112,6 +125,29 @@ impl KafkaConnection {
     fn buffered(&self) -> usize {
         self.inner.buffered()
     }
+
+    #[getter]
+    fn is_streaming(&self) -> bool {
+        self.inner.is_streaming()
+    }
+
+    #[getter]
+    fn is_memory_low(&self) -> bool {
+        kafka::is_memory_low(&self.engine.get().lock().edge)
+    }
+
+    #[getter]
+    fn read_bytes_max(&self) -> Option<usize> {
+        self.inner.read_bytes_max(&self.engine.get().lock().edge)
+    }
+
+    fn charge_memory_to_principal(&mut self) {
+        self.inner.requires_credential = true;
+    }
+
+    fn discount_request(&mut self, size: usize) {
+        self.inner.discount_request(&mut self.engine.get().lock().edge, size);
+    }
 }
 
 #[pyclass(module = "sprawl._native")]
@@ -135,6 +171,29 @@ impl KafkaFetch {
     #[classattr]
     fn awaited() -> Vec<String> {
         Vec::new()
+    }
+
+    #[getter]
+    fn rack(&self) -> &str {
+        &self.inner.rack
+    }
+
+    fn select_replicas(
+        &mut self,
+        connection: &mut KafkaConnection,
+        candidates: Vec<(u16, i32)>,
+        now_ns: i64,
+    ) {
+        let candidates: Vec<_> = candidates
+            .into_iter()
+            .map(|(peer, broker_id)| kafka::ReplicaCandidate { peer, broker_id })
+            .collect();
+        connection.inner.select_replicas(
+            &mut self.engine.get().lock().edge,
+            &mut self.inner,
+            &candidates,
+            now_ns,
+        );
     }
 
     fn is_ready(&self) -> bool {

@@ -185,6 +185,9 @@ class Engine(Protocol):
     def kept_until(self, since_ns: int, until_ns: int) -> int:
         """Return the expiry time ``until_ns``, extended by any downtime after ``since_ns``."""
 
+    def is_dirty(self) -> bool:
+        """Return True if the end of the current tick has work to do."""
+
     def mark(self) -> int:
         """Return the commit sequence that covers all writes so far, or 0 without a disk tier.
 
@@ -194,6 +197,9 @@ class Engine(Protocol):
 
     def ask_quorum(self) -> bool:
         """Request that the cluster enable ``quorum`` durability. Return True if it is enabled."""
+
+    def unused_slots(self, slots: Sequence[int]) -> list[int]:
+        """Return those of ``slots`` that have no partition of a live topic."""
 
     def topic_put(
         self, name: str, config: dict[str, object]
@@ -207,6 +213,9 @@ class Engine(Protocol):
 
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return the topic, or None if it does not exist."""
+
+    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
+        """Return a topic's id and partition count in constant time, or None if it does not exist."""
 
     def topic_entry(self, name: str) -> tuple[str, str, int, int] | None:
         """Return a topic's name, id, creation time and partition count, or None."""

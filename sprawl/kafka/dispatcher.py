@@ -1,6 +1,5 @@
 """Decode a request, run its handler and encode the response."""
 
-import asyncio
 from collections.abc import Iterable
 from typing import Final
 
@@ -8,14 +7,13 @@ from sprawl.broker.local_broker import LocalBroker
 from sprawl.kafka.api import Api, Call, Fields
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.codec import Decoder, encode_response
-from sprawl.kafka.errors import ErrorCode, ProtocolError
+from sprawl.kafka.error_responses import failure_response, oversized_response
+from sprawl.kafka.errors import ErrorCode, ProtocolError, TooManyItems
 from sprawl.kafka.login import Login
+from sprawl.kafka.sasl import authenticate_raw
+from sprawl.native_types import OversizedRequest
 
 _API_VERSIONS: Final = 18
-# Larger requests are decoded, and larger responses encoded, on a thread, so that they do not stall
-# the event loop.
-_INLINE_BYTES_MAX: Final = 4_096
-_INLINE_ITEMS_MAX: Final = 256
 # Makes clients use a new epoch for each transaction, and add its partitions implicitly (KIP-890).
 _FEATURES: Final[Fields] = {
     "supported_features": [{"name": "transaction.version", "min_version": 1, "max_version": 2}],
@@ -37,11 +35,13 @@ class Dispatcher:
 
     async def respond(self, frame: bytes, login: Login) -> bytes:
         """Return the response frame. Raises ProtocolError if the connection must close instead."""
+        if login.sasl is not None and login.sasl.is_raw:
+            return await authenticate_raw(login, self._node.authenticator, frame)
         decoder = Decoder(frame)
         key, version, correlation_id, client_id = decoder.header
         api = self._apis.get(key)
         if login.is_required and not (api and api.is_public):
-            reason = "this node requires a credential; use SASL PLAIN or OAUTHBEARER"
+            reason = "this node requires a credential; use SASL PLAIN, SCRAM or OAUTHBEARER"
             login.record_denial("-", reason, 401)
             raise ProtocolError(reason)
         if api is None or api.handler is None or not api.version_min <= version <= api.version_max:
@@ -53,16 +53,33 @@ class Dispatcher:
                 "api_keys": self._versions(),
             }
             return encode_response(key, 0, correlation_id, fields)
-        is_small = len(frame) <= _INLINE_BYTES_MAX
-        if api.decode is not None:
-            request = api.decode(frame)
-        else:
-            request = decoder.body() if is_small else await asyncio.to_thread(decoder.body)
+        try:
+            request = decoder.body() if api.decode is None else api.decode(frame)
+        except TooManyItems as error:
+            return await self.reject(
+                OversizedRequest(key, version, correlation_id, str(error)), login
+            )
+        # An error response needs the fields of a natively decoded request.
+        unread = None if api.decode is None else decoder
+        # No budget covers the frame of a JoinGroup while it waits.
+        del frame, decoder
         call = Call(request, version, client_id, login, self._node, self._brokers)
-        body = await api.handler(call)
-        if not isinstance(body, bytes) and _is_large(body):
-            return await asyncio.to_thread(encode_response, key, version, correlation_id, body)
-        return encode_response(key, version, correlation_id, body)
+        try:
+            return encode_response(key, version, correlation_id, await api.handler(call))
+        except ProtocolError:
+            raise
+        except Exception as error:  # noqa: BLE001 # logged and reported to the client
+            login.has_failed |= api.is_public
+            request = request if unread is None else unread.body()
+            return await failure_response(request, correlation_id, error)
+
+    async def reject(self, request: OversizedRequest, login: Login) -> bytes:
+        """Return an error response. Raises ProtocolError if the connection must close instead."""
+        api = self._apis.get(request.key)
+        if api is None or not api.version_min <= request.version <= api.version_max:
+            raise ProtocolError(request.reason)
+        login.has_failed |= api.is_public
+        return oversized_response(request)
 
     async def _api_versions(self, _: Call) -> Fields:
         features = {} if self._node.view.cluster.is_upgrading else _FEATURES
@@ -80,14 +97,3 @@ class Dispatcher:
                     {"api_key": key, "min_version": api.version_min, "max_version": last}
                 )
         return versions
-
-
-def _is_large(fields: Fields) -> bool:
-    """Return True if a response has too many array items, at any depth, to encode inline."""
-    count, structs = 0, [fields]
-    while structs:
-        for array in (one for one in structs.pop().values() if isinstance(one, list)):
-            if (count := count + len(array)) > _INLINE_ITEMS_MAX:
-                return True
-            structs += (item for item in array if isinstance(item, dict))
-    return False

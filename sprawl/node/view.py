@@ -5,6 +5,7 @@ from typing import Final
 
 from sprawl.broker.node_view import ClockState, NodeState
 from sprawl.clock import SECOND_NS, Clock
+from sprawl.cluster.broker_ids import assign_broker_id
 from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.limits import SAMPLE_INTERVAL_S
@@ -39,7 +40,8 @@ class LiveView:
         self.bind_port = settings.bind_port
         self.http_port = ports.http_port
         self.health_port = ports.health_port or None
-        self.kafka_address = ports.kafka_address
+        self.kafka_listeners = tuple(ports.kafka)
+        self.kafka_address = next((one.advertised for one in ports.kafka if not one.name), "")
         self.auto_create_topics = settings.auto_create_topics
         self.started_ns = clock.now_ns()
         self.disk_path = str(directory.path)
@@ -50,6 +52,7 @@ class LiveView:
         self.address = ports.address
         self._cluster_id = directory.identity.cluster_id
         self.first_epoch = read_first_epoch(directory.path)
+        self.initial_broker_ids = assign_broker_id(directory.identity.broker_ids, self.node_id)
         self.cluster = self.alone(leads=True)
         self._logged_term = 0
 
@@ -64,13 +67,16 @@ class LiveView:
             is_voter=leads,
         )
         if not leads:
-            return ClusterView(members=(member,), leader_id=None)
+            return ClusterView(
+                members=(member,), leader_id=None, assigned_broker_ids=self.initial_broker_ids
+            )
         return ClusterView(
             members=(member,),
             leader_id=self.node_id,
             cluster_id=self._cluster_id,
             term=1,
             first_epoch=self.first_epoch,
+            assigned_broker_ids=self.initial_broker_ids,
         )
 
     def set_cluster(self, cluster: ClusterView) -> None:

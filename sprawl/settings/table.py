@@ -87,8 +87,29 @@ class Settings:
     kafka_advertise_addr: str = _option(
         "",
         "endpoint",
-        "host or host:port advertised to Kafka clients",
+        "host or host:port advertised to the clients of -kafkaPort",
         "SPRAWL_KAFKA_ADVERTISE_ADDR",
+    )
+    kafka_listeners: tuple[str, ...] = _option(
+        (), "list", "named Kafka listeners, as NAME://[HOST]:PORT,...", "SPRAWL_KAFKA_LISTENERS"
+    )
+    kafka_advertised_listeners: tuple[str, ...] = _option(
+        (),
+        "list",
+        "addresses that the named listeners advertise, as NAME://HOST[:PORT],...",
+        "SPRAWL_KAFKA_ADVERTISED_LISTENERS",
+    )
+    kafka_listener_protocols: tuple[str, ...] = _option(
+        (),
+        "list",
+        "security protocols, as NAME:SASL_SSL,... (default: the security of the HTTP port)",
+        "SPRAWL_KAFKA_LISTENER_PROTOCOLS",
+    )
+    kafka_anonymous_listeners: tuple[str, ...] = _option(
+        (),
+        "list",
+        "listeners whose clients have all rights without a credential",
+        "SPRAWL_KAFKA_ANONYMOUS_LISTENERS",
     )
     kafka_num_partitions: int = _option(
         1,
@@ -146,7 +167,10 @@ class Settings:
         high=_BYTES_MAX,
     )
     spread_leaders: bool = _option(
-        True, "boolean", "return slots to their preferred leaders", "SPRAWL_SPREAD_LEADERS"
+        True,
+        "boolean",
+        "spread the leaders of new topics, and return slots to their preferred leaders",
+        "SPRAWL_SPREAD_LEADERS",
     )
 
     # Identity and directory.
@@ -290,6 +314,25 @@ class Settings:
     # Serving.
     auto_create_topics: bool = _option(
         True, "boolean", "create a topic on its first publish", "SPRAWL_AUTO_CREATE_TOPICS"
+    )
+    default_retention_age_s: float = _option(
+        0,
+        "duration",
+        "retention time of new topics that are not compacted; 0 is unlimited",
+        "SPRAWL_DEFAULT_RETENTION_AGE_S",
+        flag="defaultRetentionAge",
+        unit="seconds",
+        low=0,
+        high=limits.TTL_S_MAX,
+    )
+    default_retention_bytes: int = _option(
+        0,
+        "size",
+        "retention size per partition of new topics that are not compacted; 0 is unlimited",
+        "SPRAWL_DEFAULT_RETENTION_BYTES",
+        unit="bytes",
+        low=0,
+        high=2**53 - 1,
     )
     push_allow: tuple[str, ...] = _option(
         (),

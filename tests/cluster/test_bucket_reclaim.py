@@ -121,7 +121,7 @@ def test_a_full_pass_erases_every_removed_payload(nodes, cloud, count):
 
     publish_lines(node, "state", [{"key": "a", "payload": "new"}])
     call(node, "POST", "topics/purged:purge")
-    call(node, "PUT", "topics/orders", retention={"count": 2})
+    call(node, "POST", "topics/orders:purge", below=[read(node, "orders")[2][0]])
     call(node, "DELETE", "topics/undeleted")
     call(node, "DELETE", "topics/deleted")
     call(node, "POST", "topics/deleted:purge")

@@ -349,6 +349,8 @@ class Consensus:
                 "placement": metadata.placement,
                 "decommissioned": metadata.decommissioned,
                 "force_removed": metadata.force_removed,
+                "broker_ids": metadata.broker_ids,
+                "leader_overrides": metadata.leader_overrides,
             }
         state = dataclasses.replace(
             last,

@@ -14,9 +14,12 @@ from typing import Final, Literal
 import msgspec
 from msgspec import Struct, structs
 
+from sprawl.cluster.broker_ids import assign_broker_id
 from sprawl.cluster.control.commands import (
+    FEATURE_BROKER_IDS,
     FEATURE_ENVELOPE_FLAGS,
     FEATURE_FORCED_REMOVAL,
+    FEATURE_LEADER_OVERRIDES,
     FEATURE_SHARDING,
     FEATURE_STORAGE_NODES,
     Barrier,
@@ -32,6 +35,7 @@ from sprawl.cluster.control.commands import (
     Leave,
     Mark,
     Member,
+    OverrideLeaders,
     PutKey,
     SetFeatureLevel,
     SetInSync,
@@ -98,6 +102,10 @@ class State(Struct, array_like=True):
     decommissioned: tuple[str, ...] = ()
     force_removed: tuple[str, ...] = ()
     """Former members that may still form a majority of their own, and so must not connect."""
+    broker_ids: dict[str, int] = {}
+    """The Kafka broker ids of current and former members. Any other member has a derived one."""
+    leader_overrides: dict[int, str] = {}
+    """The preferred leader of each slot that was moved to spread a topic."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -236,6 +244,8 @@ class Machine:
                 return self._decommission(command)
             case ForceRemove(node_ids):
                 return self._force_remove(node_ids)
+            case OverrideLeaders(leaders):
+                return self._override_leaders(dict(leaders))
 
     def _bootstrap(self, command: CreateCluster) -> Outcome:
         state = self.state
@@ -248,6 +258,7 @@ class Machine:
         state.slots = [(0, command.epoch, [0], 1)] * SLOTS_COUNT
         state.table_epoch += 1
         state.keys = (command.key,)
+        state.broker_ids = command.broker_ids
         return Outcome("ok")
 
     def _apply_join_or_boot(self, member: Member, *, is_new: bool) -> Outcome:
@@ -289,6 +300,8 @@ class Machine:
             known
         ):
             return Outcome("stale_boot", f"{member.node_id} runs at {known.host}:{known.port}")
+        if known is None:
+            self._record_broker_id(member.node_id)
         started = structs.replace(member, state="active")
         state.members = {**state.members, member.node_id: started}
         state.force_removed = tuple(name for name in state.force_removed if name != member.node_id)
@@ -299,6 +312,12 @@ class Machine:
         # A learner that lost its log must be admitted again. Any other node may have new labels.
         lost = {member.node_id} if is_new and not has_replicas else set()
         return Outcome("ok", count=self._set_placement(self._placed_ids() - lost))
+
+    def _record_broker_id(self, node_id: str) -> None:
+        """Store the id of a node that joins or leaves, unless a member can only derive ids."""
+        state = self.state
+        if all(member.feature_level >= FEATURE_BROKER_IDS for member in state.members.values()):
+            state.broker_ids = assign_broker_id(state.broker_ids, node_id, state.members)
 
     def _placed_ids(self) -> set[str]:
         return {node.node_id for node in self.state.placement} or set(self._assigned_nodes())
@@ -346,6 +365,17 @@ class Machine:
             return 0
         self.state.placement = placement
         return self._advance_epochs()
+
+    def _override_leaders(self, leaders: dict[int, str]) -> Outcome:
+        state = self.state
+        for name, member in state.members.items():
+            if member.feature_level < FEATURE_LEADER_OVERRIDES:
+                return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
+        for name in leaders.values():
+            if name not in state.members:
+                return _unknown_member_outcome(name)
+        state.leader_overrides = state.leader_overrides | leaders
+        return Outcome("ok")
 
     def _fence_all_slots(self, node_id: str) -> int:
         """Start a new epoch in all slots when a node that replicates none joins; return the count.
@@ -433,9 +463,13 @@ class Machine:
     def _drop_members(self, gone: Collection[str], slots: list[Entry]) -> None:
         """Forget members, and install a slot table that does not name them."""
         state = self.state
+        for node_id in sorted(gone):
+            self._record_broker_id(node_id)
         state.members = {name: kept for name, kept in state.members.items() if name not in gone}
         state.nodes = ["" if name in gone else name for name in state.nodes]
         state.decommissioned = tuple(name for name in state.decommissioned if name not in gone)
+        overrides = state.leader_overrides.items()
+        state.leader_overrides = {slot: name for slot, name in overrides if name not in gone}
         self._set_table(slots)
         if state.placement:
             self._set_placement(self._placed_ids().difference(gone))

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from sprawl import limits
+from sprawl.cluster.addresses import format_address
 from sprawl.kafka.admin.config_definitions import (
     DEFINITIONS,
     GROUP_DEFINITIONS,
@@ -12,6 +13,7 @@ from sprawl.kafka.admin.config_definitions import (
     Definition,
 )
 from sprawl.kafka.admin.placement import replicas_count
+from sprawl.kafka.admin.topic_defaults import configured_defaults, inherited_defaults
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import Broker
 from sprawl.security import rights
@@ -26,31 +28,42 @@ _TYPES: Final = {bool: ConfigType.BOOLEAN, int: ConfigType.INT, str: ConfigType.
 _Synonym = tuple[str, str, int]
 
 
-def topic_entries(overrides: Mapping[str, str], replicas: int) -> list[Fields]:
+def topic_entries(call: Call, overrides: Mapping[str, str], replicas: int) -> list[Fields]:
     """Describe every topic config."""
-    return _resource_entries(_topic_definitions(replicas), overrides, _TOPIC_SOURCE)
+    configured = inherited_defaults(call, overrides)
+    return _resource_entries(_topic_definitions(replicas), configured, overrides, _TOPIC_SOURCE)
 
 
 def group_entries(overrides: Mapping[str, str]) -> list[Fields]:
     """Describe every group config."""
-    return _resource_entries(GROUP_DEFINITIONS, overrides, _GROUP_SOURCE)
+    return _resource_entries(GROUP_DEFINITIONS, {}, overrides, _GROUP_SOURCE)
 
 
 def _resource_entries(
-    definitions: Mapping[str, Definition], overrides: Mapping[str, str], source: int
+    definitions: Mapping[str, Definition],
+    configured: Mapping[str, str],
+    overrides: Mapping[str, str],
+    source: int,
 ) -> list[Fields]:
     """Describe the configs of one resource. Synonyms are in order of precedence."""
     entries = []
     for name, definition in definitions.items():
         own = [(name, overrides[name], source)] if name in overrides else []
-        inherited = []
-        if definition.default is not None:
-            inherited.append((definition.synonym or name, definition.default, _DEFAULT_SOURCE))
+        inherited = _broker_synonyms(name, definition, configured)
         if own or inherited:
             entry = _entry(name, definition.type, (own + inherited)[0])
             synonyms = _synonyms(own + inherited if definition.synonym else own)
             entries.append(entry | {"read_only": False, "synonyms": synonyms})
     return entries
+
+
+def _broker_synonyms(
+    name: str, definition: Definition, configured: Mapping[str, str]
+) -> list[_Synonym]:
+    """Return the broker's values for a config, in order of precedence."""
+    values = (configured.get(name), _STATIC_BROKER_SOURCE), (definition.default, _DEFAULT_SOURCE)
+    synonym = definition.synonym or name
+    return [(synonym, value, source) for value, source in values if value is not None]
 
 
 def broker_entries(call: Call, broker: Broker) -> list[Fields]:
@@ -68,7 +81,7 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         "offsets.retention.minutes": INT_MAX,
     }
     configured: dict[str, object] = {
-        "advertised.listeners": _listener_url(call, broker),
+        "advertised.listeners": _advertised_listeners(call, broker),
         "auto.create.topics.enable": view.auto_create_topics,
         "broker.id": broker.id,
         "default.replication.factor": replicas,
@@ -76,6 +89,8 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         "num.partitions": view.settings.kafka_num_partitions,
         "offsets.topic.replication.factor": replicas,
     }
+    if broker.rack is not None:
+        configured["broker.rack"] = broker.rack
     if broker == call.brokers.local and rights.may_monitor(call.principal):
         configured["log.dirs"] = view.disk_path
     entries = [
@@ -83,19 +98,20 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
         for source, values in ((_DEFAULT_SOURCE, fixed), (_STATIC_BROKER_SOURCE, configured))
         for name, value in values.items()
     ]
-    for kind, _, default, synonym in (_topic_definitions(replicas) | GROUP_DEFINITIONS).values():
-        if default is not None and synonym:
-            entries.append(_entry(synonym, kind, (synonym, default, _DEFAULT_SOURCE)))
+    defaults = configured_defaults(call)
+    for name, definition in (_topic_definitions(replicas) | GROUP_DEFINITIONS).items():
+        if definition.synonym and (synonyms := _broker_synonyms(name, definition, defaults)):
+            entry = _entry(definition.synonym, definition.type, synonyms[0])
+            entries.append(entry | {"synonyms": _synonyms(synonyms)})
     return sorted(entries, key=lambda entry: entry["name"])
 
 
-def _listener_url(call: Call, broker: Broker) -> str:
-    """Return a broker's address with its security protocol, which is the same on every node."""
-    protocol = "SSL" if call.node.view.settings.tls_cert else "PLAINTEXT"
-    if call.node.authenticator is not None:
-        protocol = f"SASL_{protocol}"
-    host = f"[{broker.host}]" if ":" in broker.host else broker.host
-    return f"{protocol}://{host}:{broker.port}"
+def _advertised_listeners(call: Call, broker: Broker) -> str:
+    """Return all listeners of this node, or another broker's address on the caller's listener."""
+    addresses = {call.brokers.listener: format_address(broker.host, broker.port)}
+    if broker == call.brokers.local:
+        addresses = {one: one.advertised for one in call.node.view.kafka_listeners}
+    return ",".join(f"{one.name or one.protocol}://{address}" for one, address in addresses.items())
 
 
 def _topic_definitions(replicas: int) -> dict[str, Definition]:

@@ -2,12 +2,12 @@
 
 import asyncio
 import time
-from contextlib import suppress
 from typing import Final
 
 from sprawl._native import KafkaConnection, KafkaFetch, KafkaFetchResponse
 from sprawl.edge.services import Services
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
+from sprawl.kafka.reads.replica_selector import ReplicaSelector
 
 # Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
 # a slow check keeps it from being repeated for every publish.
@@ -17,9 +17,15 @@ _PAUSE_S_MAX: Final = 0.1
 
 
 async def complete_fetch(
-    services: Services, pages: ReadAhead, connection: KafkaConnection, fetch: KafkaFetch
+    services: Services,
+    pages: ReadAhead,
+    replicas: ReplicaSelector,
+    connection: KafkaConnection,
+    fetch: KafkaFetch,
 ) -> KafkaFetchResponse:
     """Return the response once it has enough data or its wait has expired."""
+    if (rack := fetch.rack) and (candidates := replicas.candidates(rack)):
+        fetch.select_replicas(connection, candidates, time.monotonic_ns())
     if not fetch.is_ready():
         await _wait(services, fetch)
     if fetch.is_past_end():
@@ -41,17 +47,30 @@ async def complete_fetch(
 
 
 async def _wait(services: Services, fetch: KafkaFetch) -> None:
-    changed = asyncio.Event()
-    services.listener.watch(fetch, changed.set)
+    loop = asyncio.get_running_loop()
+    # True for new data, and False for the timeout. An Event with asyncio.timeout costs far more.
+    woken: asyncio.Future[bool] = loop.create_future()
+    is_expired = False
+
+    def wake(is_timeout: bool = False) -> None:
+        nonlocal is_expired
+        is_expired |= is_timeout
+        if not woken.done():
+            woken.set_result(not is_timeout)
+
+    timer = loop.call_later(fetch.wait_ms / 1000, wake, True)
+    deadline_s = time.monotonic() + fetch.wait_ms / 1000
+    services.listener.watch(fetch, wake)
     try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(fetch.wait_ms / 1000):
-                while await changed.wait():
-                    started_s = time.monotonic()
-                    if fetch.is_ready():
-                        break
-                    changed.clear()
-                    if (check_s := time.monotonic() - started_s) > _CHEAP_CHECK_S:
-                        await asyncio.sleep(min(check_s * _PAUSE_FACTOR, _PAUSE_S_MAX))
+        while await woken and not is_expired:
+            started_s = time.monotonic()
+            if fetch.is_ready():
+                break
+            woken = loop.create_future()
+            if (check_s := time.monotonic() - started_s) > _CHEAP_CHECK_S:
+                await asyncio.sleep(
+                    min(check_s * _PAUSE_FACTOR, _PAUSE_S_MAX, deadline_s - started_s)
+                )
     finally:
+        timer.cancel()
         services.listener.unwatch(fetch)

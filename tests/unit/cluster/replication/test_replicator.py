@@ -1,8 +1,12 @@
 """Replication between real logs: every leader has all acknowledged messages."""
 
+from unittest.mock import patch
+
 import pytest
 
 from sprawl._native import slot_of
+from sprawl.cluster.replication.failover import Failover
+from sprawl.cluster.replication.messages import LogPosition, encode_positions
 from tests.support.fakes import replication_nodes
 from tests.support.fakes.replication_nodes import Node, World
 
@@ -43,6 +47,31 @@ def test_acked_messages_survive_the_loss_of_the_leader(
     world.heal()
     assert len(world.acked) == before + 1
     check_replicas(world)
+
+
+@pytest.mark.medium
+def test_a_blocked_election_is_retried_once_a_second() -> None:
+    world = World(1)
+    coordinator = world.heal()
+    with patch.object(Failover, "elect", return_value=[]) as elect:
+        world.kill(coordinator)
+        for _ in range(40):
+            world.turn()
+        elect.reset_mock()
+        for _ in range(30):
+            world.turn()
+    # In each of three seconds, the Raft leader tries on its own timer and after one peer's report.
+    assert elect.call_count == 6
+    assert world.heal() != coordinator
+
+
+def test_a_backlog_of_equal_position_reports_is_recorded_once() -> None:
+    world = World(1)
+    world.heal()
+    with patch.object(Failover, "record") as record:
+        for end in [5] * 20 + [6]:
+            world.nodes["a"].replicator.receive("b", encode_positions([LogPosition(0, 9, 1, end)]))
+    assert [call.args[1][0].end for call in record.call_args_list] == [5, 6]
 
 
 def test_replica_knows_whether_its_log_is_redundant() -> None:

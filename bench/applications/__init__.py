@@ -1,0 +1,1 @@
+"""Workloads of many small Kafka applications, through real clients. ``bench.sustained`` runs them."""
