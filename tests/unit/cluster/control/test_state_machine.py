@@ -153,9 +153,10 @@ def test_snapshot_contains_every_field() -> None:
     machine.state.feature_level = 7
     machine.state.placement, machine.state.decommissioned = (PlacedNode("a", "z"),), ("b",)
     machine.state.force_removed = ("c",)
+    machine.state.leader_overrides = {1: "a"}
     given = msgspec.structs.asdict(decode_state(machine.encode()))
     default = msgspec.structs.asdict(State())
-    assert len(given) == 11
+    assert len(given) == 12
     assert [name for name in given if given[name] == default[name]] == []
     copy = Machine()
     copy.restore(machine.encode())
