@@ -148,7 +148,8 @@ def is_spread(port: int, nodes: int) -> bool:
     placement = placement_of(tuple(PlacedNode(m["node_id"]) for m in members))
     # The coordinator keeps slot 0.
     preferred = Counter(target[0] for target in placement.targets[1:])
-    return all(m["leads"] >= preferred[m["node_id"]] for m in members)
+    # Releases without `preferred_leads` have no leader overrides either.
+    return all(m["leads"] >= m.get("preferred_leads", preferred[m["node_id"]]) for m in members)
 
 
 @contextmanager

@@ -6,9 +6,14 @@ from datetime import timedelta
 from itertools import count
 
 import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
 
+from bench.nodes import is_spread
 from sprawl._native import slot_of
-from tests.support.kafka.nodes import KafkaNodes, connect, http
+from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.transactions.records import slot_of_transaction
+from tests.support.kafka.deployment import TIMEOUT_S
+from tests.support.kafka.nodes import KafkaNodes, address, connect, http
 from tests.support.kafka.wire import METADATA, batch
 from tests.support.nodes.sharded import leader_first, slot_rows, start_sharded, until_settled
 
@@ -90,3 +95,43 @@ def test_the_slot_of_an_existing_partition_keeps_its_leader(cluster):
     after = leaders(cluster, name)
     assert after[:2] == before[:2]
     assert after[2] != before[2]
+
+
+def name_in(slot, slot_of_name):
+    return next(name for name in map("name{}".format, count()) if slot_of_name(name) == slot)
+
+
+def test_a_group_and_an_open_transaction_continue_when_their_slots_move(cluster):
+    put(cluster[0], "input", 1)
+    name = next(unspread_names(cluster[0], "moving"))
+    _, group_slot, transaction_slot = slots_of(name)
+    servers = {"bootstrap.servers": address(cluster[0])}
+    group = {"group.id": name_in(group_slot, slot_of_group), "enable.auto.commit": False}
+    transactional_id = name_in(transaction_slot, slot_of_transaction)
+    with connect(leader_first(cluster, "input")[0]) as wire:
+        assert wire.produce("input", batch(b"first")).error_code == 0
+    with closing(Consumer(servers | group | {"auto.offset.reset": "earliest"})) as consumer:
+        consumer.subscribe(["input"])
+        assert consumer.poll(TIMEOUT_S).value() == b"first"
+        generation = consumer.consumer_group_metadata()
+        producer = Producer(servers | {"transactional.id": transactional_id})
+        producer.init_transactions(TIMEOUT_S)
+        producer.begin_transaction()
+        producer.produce("input", b"second")
+        assert producer.flush(TIMEOUT_S) == 0
+
+        put(cluster[0], name, 3)
+        assert len(set(leaders(cluster, name))) == 3
+
+        producer.send_offsets_to_transaction([TopicPartition("input", 0, 1)], generation, TIMEOUT_S)
+        producer.commit_transaction(TIMEOUT_S)
+        assert consumer.poll(TIMEOUT_S).value() == b"second"
+    # librdkafka reports NOT_COORDINATOR from `committed` until it has looked up the new coordinator.
+    with closing(Consumer(servers | group)) as consumer:
+        assert consumer.committed([TopicPartition("input", 0)], TIMEOUT_S)[0].offset == 1
+
+
+def test_benchmarks_see_a_cluster_with_overrides_as_settled(cluster):
+    put(cluster[0], next(unspread_names(cluster[0], "measured")), 3)
+    until_settled(cluster)
+    assert is_spread(cluster[0].port, len(cluster))
