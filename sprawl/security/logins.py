@@ -127,7 +127,9 @@ class Logins:
         error = invalid_credential(credential)
         if self._is_throttled(source):
             return RateLimited(f"too many failed logins; {error.detail}", retry_after_s=1)
-        if len(self._rejected) < LOGIN_CACHE_MAX:
+        # A wrong SCRAM proof yields the same key again only for an unknown user, so a cached
+        # rejection would reveal which users exist.
+        if credential.kind != "scram" and len(self._rejected) < LOGIN_CACHE_MAX:
             self._rejected.add(credential)
         recovered_s = max(self._burst_refilled_at_s.pop(source, 0), self._loop.time())
         if len(self._burst_refilled_at_s) >= LOGIN_CACHE_MAX:
