@@ -63,9 +63,10 @@ async def alter_client_quotas(call: Call) -> Fields:
 
 async def describe_scram_credentials(call: Call) -> Fields:
     """List the mechanisms of the named users, or of all SCRAM users in this node's auth file."""
-    if not rights.may_monitor(call.principal):
-        return deny(call, "describe SCRAM credentials without the monitor right")
     known = _scram_users(call)
+    # Version 0.3.0 gives any caller the empty list, and an upgrade must not remove that access.
+    if known and not rights.may_monitor(call.principal):
+        return deny(call, "describe SCRAM credentials without the monitor right")
     counts = Counter([one.name for one in call.request.users or ()] or sorted(known))
 
     def describe(user: str) -> Fields:

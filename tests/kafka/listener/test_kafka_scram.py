@@ -49,6 +49,14 @@ def test_a_user_gets_the_rights_of_its_rule(secured, version):
         assert wire.call(50, 0, {}).error_code == ErrorCode.cluster_authorization_failed
 
 
+def test_any_caller_may_describe_an_empty_list_of_users(tmp_path):
+    token = create_token(tmp_path / "auth", Principal("app"))
+    with kafka_node(tmp_path, authFile=tmp_path / "auth") as node, connect(node) as wire:
+        assert not wire.login(token).error_code
+        response = wire.call(50, 0, {})
+        assert not response.error_code and not response.results
+
+
 def test_failures_do_not_reveal_which_users_exist(secured):
     responses = set()
     for user, password in (
