@@ -120,8 +120,11 @@ class RecordFeed:
         """Apply every committed record once, before incremental updates begin."""
         while (found := self._replicas.unsealed_subscriptions()) is None:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
-        # The pending commits are already included in ``found``.
-        self._replicas.take_subscription_records()
+        # The scan covers the pending commits, unless they have been deleted since. Their slots
+        # still count as used, because the engine reports only the first offset of each slot.
+        for key, _ in self._replicas.take_subscription_records():
+            if (slot := split_key(key)[0]) is not None:
+                self._mark_used(slot)
         self._commits_during_scan = dict(found)
         known: dict[bytes, bytes | None] = {**await self._reader.read_sealed([b""])}
         time_slice = TimeSlice()
@@ -160,11 +163,14 @@ class RecordFeed:
                 self._apply_unprefixed(key, value)
             # The engine writes these, also to slots that have not been migrated yet.
             elif not key.startswith(_ENGINE_KEY_PREFIXES):
-                if slot not in self.used_slots:
-                    self.used_slots.add(slot)
-                    for superseded in self._migration.supersede(slot):
-                        self._apply_to_registry_and_holds(superseded, None)
+                self._mark_used(slot)
                 self._apply_to_registry_and_holds(key, value, slot)
+
+    def _mark_used(self, slot: int) -> None:
+        if slot not in self.used_slots:
+            self.used_slots.add(slot)
+            for superseded in self._migration.supersede(slot):
+                self._apply_to_registry_and_holds(superseded, None)
 
     def _apply_unprefixed(self, key: bytes, value: bytes | None) -> None:
         if key == ACK_KEYS_KEY:
