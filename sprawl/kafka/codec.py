@@ -38,6 +38,7 @@ _NUMBER_LAYOUTS: Final = {
 }
 # Clients send the largest int64 for "forever", which a timedelta cannot hold.
 _DURATION_MS_MAX: Final = 2**50
+_STRING_BYTES_MAX: Final = 2**15 - 1
 
 PADDING: Final = "padding_bytes"
 """The key of the number of bytes to add to a flexible response, as a tagged field that clients skip."""
@@ -141,11 +142,11 @@ class Decoder:
         if (length := self._read_length("int16" if kind == "string" else "int32")) is None:
             return None
         data = self._read_bytes(length)
-        return data.decode(errors="replace") if kind == "string" else data
+        return _decode_string(data) if kind == "string" else data
 
     def _read_length(self, kind: str) -> int | None:
         length: int = self._read_varint() - 1 if self._is_flexible else self._read_number(kind)
-        if length < -1 or (kind == "int16" and length >= 2**15):
+        if length < -1 or (kind == "int16" and length > _STRING_BYTES_MAX):
             raise ProtocolError(f"the length {length} is out of range")
         return None if length == -1 else length
 
@@ -178,6 +179,17 @@ class Decoder:
         if self._position > len(self._frame):
             raise ProtocolError("a field extends beyond the end of the request")
         return self._frame[start : self._position]
+
+
+def _decode_string(data: bytes) -> str:
+    """Replace invalid UTF-8, as Kafka does. The result must still fit in a response."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        text = data.decode(errors="replace")
+    if len(text.encode()) > _STRING_BYTES_MAX:
+        raise ProtocolError(f"a string is longer than {_STRING_BYTES_MAX:,} bytes as UTF-8")
+    return text
 
 
 def encode_response(

@@ -78,12 +78,12 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def idle_s(self) -> float:
-        """Seconds since the last request or response, or -1 if one is in progress."""
+        """Seconds since the last request or response, or -1 if one is making progress."""
         if self._is_closing or self._task is not None or self._commits_pending:
             return -1
-        if self._has_partial_request or self._transport.get_write_buffer_size():
-            return -1
-        return time.monotonic() - self._active_s
+        idle_s = time.monotonic() - self._active_s
+        is_receiving = self._has_partial_request and idle_s <= limits.BODY_IDLE_TIMEOUT_S
+        return -1 if is_receiving or self._transport.get_write_buffer_size() else idle_s
 
     @property
     def _has_partial_request(self) -> bool:

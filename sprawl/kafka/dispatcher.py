@@ -14,6 +14,7 @@ from sprawl.kafka.login import Login
 from sprawl.native_types import OversizedRequest
 
 _API_VERSIONS: Final = 18
+_SASL_AUTHENTICATE: Final = 36
 # Larger requests are decoded, and larger responses encoded, on a thread, so that they do not stall
 # the event loop.
 _INLINE_BYTES_MAX: Final = 4_096
@@ -78,6 +79,8 @@ class Dispatcher:
 
     async def reject(self, request: OversizedRequest, login: Login) -> bytes:
         """Return an error response. Raises ProtocolError if the connection must close instead."""
+        if request.key == _SASL_AUTHENTICATE:
+            login.record_denial("SaslAuthenticate", request.reason, 401)
         api = self._apis.get(request.key)
         if api is None or not api.version_min <= request.version <= api.version_max:
             raise ProtocolError(request.reason)

@@ -10,6 +10,7 @@ import pytest
 from sprawl import limits
 from tests.contract.outside.running_node import RunningNode
 from tests.support.api.raw_socket import Wire
+from tests.support.kafka.wire import METADATA, frame
 from tests.support.kafka.wire import Wire as KafkaWire
 from tests.support.polling import until
 from tests.support.ports import free_ports
@@ -131,3 +132,22 @@ def test_idle_connections_make_room_at_the_limit(tmp_path, stack):
     until(is_admitted, "an idle connection is evicted")
     assert kafka.is_closed()
     assert stream.until(b"late").endswith(b"late")
+
+
+@pytest.mark.long
+def test_a_stalled_kafka_request_makes_room_at_the_limit(tmp_path, stack):
+    node = start(stack, tmp_path, SPRAWL_CONNECTIONS_MAX="3")
+
+    def stall():
+        wire = stack.enter_context(KafkaWire(node.kafka_port))
+        wire.socket.sendall(frame(METADATA, 9, {}) + b"\0")
+        return not wire.is_closed()
+
+    def is_admitted():
+        with Wire(node.port) as wire:
+            wire.send(PUBLISH + b"Content-Length: 1\r\n\r\nx")
+            return wire.answer().status == 201
+
+    for _ in range(3):
+        until(stall, "a Kafka connection is admitted")
+    until(is_admitted, "a stalled connection is evicted")

@@ -60,6 +60,13 @@ def secured(tmp_path_factory):
         assert not any(token in node.log + audit.read_text() for token in tokens.values())
 
 
+@pytest.mark.medium
+def test_an_oversized_credential_is_audited(secured):
+    with connect(secured.node) as wire:
+        assert wire.login("x" * 100_000).error_code
+    until(lambda: "the request size is" in secured.audit.read_text())
+
+
 def test_requests_require_a_valid_credential(secured):
     for request in (
         (METADATA, 9, {}),

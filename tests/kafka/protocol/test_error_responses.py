@@ -75,6 +75,17 @@ def test_a_name_that_is_not_utf8_gets_an_error_code(client):
             assert error_codes(wire.receive(key, 9, 0))
 
 
+@pytest.mark.medium
+def test_a_string_that_no_response_can_hold_is_not_stored(client):
+    name = "?" * 20_000
+    data = frame(API_KEYS["join_group"], 3, client.join() | {"protocols": [{"name": name}]})
+    with connect(client.coordinator()) as wire:
+        wire.socket.sendall(data.replace(name.encode(), b"\xff" * len(name)))
+        assert wire.is_closed()
+    (group,) = client.call("describe_groups", 4, {"groups": [client.name]}).groups
+    assert not group.members
+
+
 async def respond_after(error, api, version, fields):
     """Return the response to a request whose handler raises ``error``."""
     key = API_KEYS[api]
