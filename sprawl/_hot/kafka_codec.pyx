@@ -185,7 +185,13 @@ cdef class Reader:
 
     cdef str read_string(self, bint is_compact):
         cdef int64_t length = self.read_length(is_compact, 2)
-        return None if length < 0 else PyUnicode_DecodeUTF8(self.take(length), length, "replace")
+        if length < 0:
+            return None
+        cdef str text = PyUnicode_DecodeUTF8(self.take(length), length, "replace")
+        # A replacement character has three bytes, and the result must still fit in a response.
+        if 3 * length > INT16_MAX and len(text.encode()) > INT16_MAX:
+            raise ValueError(f"a string is longer than {INT16_MAX:,} bytes as UTF-8")
+        return text
 
     cdef bytes read_bytes(self, int64_t length):
         return PyBytes_FromStringAndSize(self.take(length), length)

@@ -14,6 +14,7 @@ from sprawl.kafka.sasl import authenticate_raw
 from sprawl.native_types import OversizedRequest
 
 _API_VERSIONS: Final = 18
+_SASL_AUTHENTICATE: Final = 36
 # Makes clients use a new epoch for each transaction, and add its partitions implicitly (KIP-890).
 _FEATURES: Final[Fields] = {
     "supported_features": [{"name": "transaction.version", "min_version": 1, "max_version": 2}],
@@ -75,6 +76,8 @@ class Dispatcher:
 
     async def reject(self, request: OversizedRequest, login: Login) -> bytes:
         """Return an error response. Raises ProtocolError if the connection must close instead."""
+        if request.key == _SASL_AUTHENTICATE:
+            login.record_denial("SaslAuthenticate", request.reason, 401)
         api = self._apis.get(request.key)
         if api is None or not api.version_min <= request.version <= api.version_max:
             raise ProtocolError(request.reason)
