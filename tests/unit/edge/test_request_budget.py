@@ -113,6 +113,18 @@ def test_incomplete_kafka_requests_delay_only_their_own_client(engine):
 
 
 @pytest.mark.medium
+def test_a_slow_kafka_request_loses_its_permit_before_the_next_one_times_out(engine):
+    data = describe(BODY_BYTES_MAX)
+    *_, slow = (send(engine, data[: BUFFERED_BYTES_MAX // 8 + KIB])[0] for _ in range(4))
+    waiting, _ = send(engine, data[: BUFFERED_BYTES_MAX // 8 + KIB])
+    assert isinstance(resume(waiting, 29), int)
+    assert slow.receive(bytes(KIB), KIB, NOW_NS + 29 * SECOND_NS)[-1] is None
+    assert "too slowly" in slow.receive(bytes(KIB), KIB, NOW_NS + 30 * SECOND_NS)[-1]
+    slow.forget()
+    assert resume(waiting, 31) is None
+
+
+@pytest.mark.medium
 def test_a_publish_is_not_throttled_again_after_a_leadership_check(engine):
     engine.topic_put("t", {"partitions": 1})
     engine.is_replaceable = True

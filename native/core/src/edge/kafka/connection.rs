@@ -27,6 +27,7 @@ use std::sync::Arc;
 const PRODUCE: i16 = 0;
 const FETCH: i16 = 1;
 const SASL_AUTHENTICATE: i16 = 36;
+const TOO_MANY_REJECTIONS: &str = "too many partitions rejected a batch";
 const FETCH_FIRST_FLEXIBLE: i16 = 12;
 /// The API key, version, correlation id and length of the client id.
 const HEADER_BYTES_MIN: usize = 10;
@@ -548,6 +549,7 @@ impl Connection {
                 self.held.push_back(HeldResponse { mark, bytes: Vec::new(), publishes });
             }
             match appended {
+                Ok(_) if self.producer.is_overflowing() => return Err(TOO_MANY_REJECTIONS),
                 Ok(outcomes) => stream.advance(input, &batches, &outcomes),
                 Err(Wait::Pause(ns)) => {
                     stream.paused_ns += ns;
@@ -621,6 +623,6 @@ impl Connection {
             edge.held_responses.spend(bytes.len() as u64);
             self.held.push_back(HeldResponse { mark, bytes, publishes });
         }
-        self.producer.is_overflowing().then(|| Step::Close("too many partitions rejected a batch".into()))
+        self.producer.is_overflowing().then(|| Step::Close(TOO_MANY_REJECTIONS.into()))
     }
 }

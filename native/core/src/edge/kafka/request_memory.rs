@@ -11,6 +11,8 @@ use crate::limits::{ACTIVE_REQUEST_BYTES_MAX, BUFFERED_BYTES_MAX};
 const DECODED_SIZE_FACTOR: usize = 16;
 /// Twice the request timeout of most clients. A connection that is not read cannot detect a disconnect.
 const WAIT_NS_MAX: i64 = 60_000_000_000;
+/// How long a request may hold an input permit. Other requests wait for longer than this.
+const INPUT_PERMIT_NS_MAX: i64 = WAIT_NS_MAX / 2;
 /// A request polls less often the further back it is in the queue.
 const POLL_NS_MIN: i64 = 10_000_000;
 const POLL_NS_PER_POSITION: i64 = 2_000_000;
@@ -51,6 +53,7 @@ pub(super) struct RequestMemory {
     /// The size of the large request that the driver is serving, or 0.
     active_bytes: usize,
     waiting_since_ns: Option<i64>,
+    input_granted_ns: Option<i64>,
 }
 
 impl RequestMemory {
@@ -62,13 +65,16 @@ impl RequestMemory {
         bytes: usize,
         now_ns: i64,
     ) -> Option<Step> {
-        let position = edge.kafka_requests.input.acquire(&mut self.input, client, bytes).err()?;
-        Some(self.wait(edge, position, "buffered_bytes_max", now_ns))
+        if let Err(position) = edge.kafka_requests.input.acquire(&mut self.input, client, bytes) {
+            return Some(self.wait(edge, position, "buffered_bytes_max", now_ns));
+        }
+        let is_overdue = now_ns - *self.input_granted_ns.get_or_insert(now_ns) >= INPUT_PERMIT_NS_MAX;
+        is_overdue.then(|| Step::Close("a large request arrives too slowly while memory is short".into()))
     }
 
     pub fn release_input(&mut self, edge: &mut Edge) {
         edge.kafka_requests.input.release(&mut self.input);
-        self.waiting_since_ns = None;
+        (self.waiting_since_ns, self.input_granted_ns) = (None, None);
     }
 
     /// Reserves the memory to serve a request of `size` bytes, or returns how to wait for it.
