@@ -1,6 +1,7 @@
 """A failed start leaves the log unchanged, and a node stops if a file that it writes is deleted."""
 
 import hashlib
+import time
 from contextlib import contextmanager, suppress
 
 import httpx
@@ -113,6 +114,8 @@ def test_a_missing_sealed_file_is_reported_until_it_is_put_back(nodes):
         until(lambda: tiers(node)["disk"]["state"] == "damaged", timeout_s=45)
         assert ctl(node, "doctor").returncode != 0
         store(node, "t", "later")
+        # Maintenance runs every second, and must not take the unreadable window for obsolete.
+        time.sleep(3)
         assert node.stop() == 0
     node.start()
     assert payloads(node, "t") == [*_MESSAGES, "later"]

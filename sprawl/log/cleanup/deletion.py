@@ -274,10 +274,14 @@ class ObsoleteWindowScan:
         """Return the expiry time of the batch at ``lsn``, or None if it never expires.
 
         An unreadable batch returns 0, unless it is corrupt and must be kept because other nodes
-        may have it.
+        may have it. A batch in a missing file expires as usual, because the file may be put back.
         """
         (data,) = self._store.payloads.read_entries([(lsn, length)])
-        if isinstance(data, Pruned):
+        if isinstance(data, Pruned) or (
+            isinstance(data, Corruption)
+            and not self._must_keep_corrupt_batches()
+            and self._store.files.has_missing_file(lsn, lsn + length)
+        ):
             topic_id, partition, end = blocker
             batch = next(self._windows.batches_in(window, topic_id, partition, end - 1), None)
             if batch is None:
