@@ -90,7 +90,7 @@ async def respond_after(error, api, version, fields):
     """Return the response to a request whose handler raises ``error``."""
     key = API_KEYS[api]
     dispatcher = Dispatcher([Api(key, version, version, AsyncMock(side_effect=error))], None, None)
-    login = Mock(is_required=False, has_failed=False)
+    login = Mock(is_required=False, has_failed=False, sasl=None)
     data = await dispatcher.respond(frame(key, version, fields)[4:], login)
     assert not login.has_failed
     schema = load_response_schema(key, version)

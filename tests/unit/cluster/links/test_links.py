@@ -59,6 +59,9 @@ async def make() -> AsyncIterator[Make]:
     yield new
     for node in nodes:
         await node.links.stop()
+    # A connection that was being accepted needs a few iterations to see that its peer has closed.
+    for _ in range(10):
+        await asyncio.sleep(0)
 
 
 @pytest.fixture
