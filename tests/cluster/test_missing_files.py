@@ -13,7 +13,8 @@ from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.store.log_store import LogStore
 from tests.faults.stored_log import log_files
 from tests.support.api.calls import call, payloads, publish, store
-from tests.support.api.tiers import tiers, to_disk
+from tests.support.api.tiers import post, tiers, to_disk
+from tests.support.cloud.tier import settings_of, to_cloud
 from tests.support.nodes.process import READY_S, StartFailed
 from tests.support.nodes.sharded import leader_first, start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl
@@ -119,6 +120,26 @@ def test_a_missing_sealed_file_is_reported_until_it_is_put_back(nodes):
         assert node.stop() == 0
     node.start()
     assert payloads(node, "t") == [*_MESSAGES, "later"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_put_back", [True, False])
+def test_uploads_wait_until_a_missing_file_is_replaced(nodes, tmp_path, is_put_back):
+    node = nodes.start("only", **settings_of(f"file://{tmp_path}/objects", "missing"))
+    _publish_messages(node)
+    to_disk(node, "t")
+    node.kill()
+    with _removed(path := _file(node)):
+        node.start()
+        store(node, "t", "later")
+        post(node, "/store/tiers", {"topic": "t", "tier": "cloud"})
+        until(lambda: f"log files are missing: {path}" in str(tiers(node)["cloud"]))
+        assert node.stop() == 0
+    if not is_put_back:
+        path.write_bytes(b"")
+    node.start()
+    to_cloud(node, "t")
+    assert payloads(node, "t") == [*(_MESSAGES if is_put_back else ()), "later"]
 
 
 @pytest.mark.medium

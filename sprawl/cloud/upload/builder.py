@@ -191,9 +191,17 @@ class SegmentBuilder:
         """Fetch the batches of a corrupt LSN range from other replicas, in log order.
 
         Replicas drop their copies after the upload, so this raises Unavailable if a peer that may
-        have a batch does not respond.
+        have a batch does not respond. It also does if a single node lacks a log file.
         """
         peers, stored = self._peers(), self._find_window(window)
+        has_missing_file = self._log_store.files.has_missing_file
+        if not self._disk.is_replica and await asyncio.to_thread(has_missing_file, start, end):
+            paths = ", ".join(map(str, self._log_store.missing_files()))
+            raise Unavailable(
+                f"log files are missing: {paths}; put them back, or create empty files with these "
+                "names to accept the loss, and restart the node",
+                retry_after_s=1,
+            )
         if peers is None or stored is None:
             return b""
         entries = await asyncio.to_thread(
