@@ -25,7 +25,7 @@ from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import GroupType, Member, Membership
 from sprawl.delivery.groups.offsets import group_subscription_name
-from sprawl.errors import SprawlError
+from sprawl.errors import RateLimited, SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
 from sprawl.kafka.groups.commit_batcher import CommitBatcher
@@ -241,6 +241,14 @@ class GroupCoordinator:
         """Set the owner of a group that has members."""
         with self._mutate_group(self._group(name)) as group:
             group.set_owner(owner)
+
+    def create_if_missing(self, name: str) -> None:
+        """Store an empty group, unless the node is at its limit. It expires if it stays unused."""
+        if not self._node.groups.exists(name):
+            with suppress(RateLimited):
+                self._node.groups.require_capacity(name)
+                self._store.save(Membership(name))
+                self.load(self._store.stored(name))
 
     def load(self, stored: Membership) -> None:
         """Resume a group, giving each member a full session to find this node."""

@@ -80,6 +80,9 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
             coordinator.require_serving(name)
             _check_sender(coordinator, call, identity)
         call.node.groups.store_offsets(name, commits)
+        if not commits and ErrorCode.offset_metadata_too_large in errors.values():
+            # Kafka creates the group before it checks the metadata.
+            coordinator.create_if_missing(name)
         if changes:
             await wait_and_audit(coordinator, call, "reset_offsets", name, {"offsets": changes})
         else:
@@ -167,6 +170,8 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
                     groups.delete_offset((name, *place))
                     deleted.append(f"{topic.name}:{place[1]}")
         if deleted:
+            # As in Kafka, a group outlives its last offset.
+            coordinator.create_if_missing(name)
             details = {"partitions": ",".join(deleted)}
             await wait_and_audit(coordinator, call, "delete_offsets", name, details)
         return {"topics": _partition_results(topics, errors, ErrorCode.none)}

@@ -7,7 +7,7 @@ from tests.kafka.differential import (
     record_requests,
     topic_requests,
 )
-from tests.kafka.differential.known_differences import Difference, find_known
+from tests.kafka.differential.known_differences import Difference, find_known, is_position_reset
 from tests.kafka.differential.request_model import API_KEYS, Request
 
 _GENERATORS = topic_requests.GENERATORS | record_requests.GENERATORS | group_requests.GENERATORS
@@ -35,6 +35,8 @@ def compare(request, kafka, sprawl, prefix):
     A listing is compared only for the names that start with ``prefix``. Raises StatesDiverged.
     """
     expected, actual = kafka.send(request), sprawl.send(request)
+    if is_position_reset(request, expected, actual, kafka):
+        actual = sprawl.send(request)
     paths = sorted(expected.keys() | actual.keys())
     if request.api == "list_groups" or (
         request.api == "metadata" and request.fields["topics"] is None

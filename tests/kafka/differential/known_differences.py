@@ -156,6 +156,19 @@ KNOWN_DIFFERENCES = (
 )
 
 
+def is_position_reset(request, kafka_response, sprawl_response, kafka_session):
+    """Return True if only Sprawl rejected a fetch offset in a recreated topic.
+
+    It does so once if the connection may have that position from the deleted topic. The response
+    to a repeated request must match Kafka's.
+    """
+    return request.api == "fetch" and any(
+        (kafka_response.get(path), value) == ("none", "offset_out_of_range")
+        and kafka_session.is_recreated(path.removeprefix("responses[").partition("]")[0])
+        for path, value in sprawl_response.items()
+    )
+
+
 def find_known(difference):
     """Return the entry that allows a difference, or None."""
     for known in KNOWN_DIFFERENCES:

@@ -7,6 +7,7 @@ import pytest
 from tests.kafka.differential.comparison import StatesDiverged, compare, random_requests
 from tests.kafka.differential.metadata_requests import metadata_requests
 from tests.kafka.differential.request_model import Choices
+from tests.kafka.differential.scenarios import SCENARIOS
 from tests.kafka.differential.sessions import ApacheSession, Session
 from tests.support.kafka.apache import apache_kafka
 from tests.support.kafka.brokers import kafka_cluster
@@ -36,9 +37,10 @@ def sprawl(tmp_path_factory):
         yield Session(wire)
 
 
-def test_metadata_matches_apache_kafka_in_every_version(kafka, sprawl):
-    choose = Choices(0, prefix="metadata-")
-    for request in metadata_requests(choose):
+@pytest.mark.parametrize("generate", [metadata_requests, *SCENARIOS])
+def test_fixed_sequence_matches_apache_kafka(kafka, sprawl, generate):
+    choose = Choices(0, prefix=f"{generate.__name__}-")
+    for request in generate(choose):
         differences = compare(request, kafka, sprawl, choose.prefix)
         assert not [(one.path, one.kafka, one.sprawl) for one in differences], request
 
