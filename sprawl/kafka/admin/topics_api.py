@@ -172,14 +172,15 @@ def _check_partitions(count: int, minimum: int) -> None:
 
 
 async def _delete_records(call: Call, topic: TopicClient, request: Any) -> Fields:
-    if (await topic.config())["cleanup_policy"] == "compact":
-        raise Rejected(ErrorCode.policy_violation)
+    is_compact_only = (await topic.config())["cleanup_policy"] == "compact"
     table_epoch = call.node.view.cluster.table_epoch
     current = await topic.offsets()
     below, results = [0] * len(current.partitions), []
     for number, wanted in {one.partition_index: one.offset for one in request.partitions}.items():
         if not 0 <= number < len(below):
             results.append(_delete_records_result(number, ErrorCode.unknown_topic_or_partition))
+        elif is_compact_only:
+            results.append(_delete_records_result(number, ErrorCode.policy_violation))
         elif not _END_OFFSET <= wanted <= (known := current.partitions[number]).end_offset:
             results.append(_delete_records_result(number, ErrorCode.offset_out_of_range))
         else:

@@ -56,4 +56,18 @@ def fetch_from_recreated_topic(choose):
         yield Request("delete_topics", 5, {"topic_names": choose.topics, "timeout": _TIMEOUT})
 
 
-SCENARIOS = rejected_first_commit, deleted_last_offset, fetch_from_recreated_topic
+def delete_compacted_records(choose):
+    fields = valid_topics(choose)
+    fields["topics"][0]["configs"] = [{"name": "cleanup.policy", "value": "compact"}]
+    yield Request("create_topics", 7, fields)
+    partitions = [{"partition_index": at, "offset": at} for at in range(3)]
+    topics = [{"name": choose.topics[0], "partitions": partitions}]
+    yield Request("delete_records", 2, {"topics": topics, "timeout": _TIMEOUT})
+
+
+SCENARIOS = (
+    rejected_first_commit,
+    deleted_last_offset,
+    fetch_from_recreated_topic,
+    delete_compacted_records,
+)
