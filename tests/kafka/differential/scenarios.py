@@ -33,6 +33,8 @@ def _inspect_and_delete_group(choose):
 def rejected_first_commit(choose):
     yield Request("create_topics", 7, valid_topics(choose))
     yield Request("offset_commit", 7, _offset_fields(choose, "m" * (OFFSET_METADATA_BYTES_MAX + 1)))
+    # Kafka writes no record for the new group, and lists it only after its next write.
+    yield Request("offset_commit", 7, _offset_fields(choose) | {"group_id": choose.groups[1]})
     yield from _inspect_and_delete_group(choose)
 
 
@@ -54,4 +56,18 @@ def fetch_from_recreated_topic(choose):
         yield Request("delete_topics", 5, {"topic_names": choose.topics, "timeout": _TIMEOUT})
 
 
-SCENARIOS = rejected_first_commit, deleted_last_offset, fetch_from_recreated_topic
+def delete_compacted_records(choose):
+    fields = valid_topics(choose)
+    fields["topics"][0]["configs"] = [{"name": "cleanup.policy", "value": "compact"}]
+    yield Request("create_topics", 7, fields)
+    partitions = [{"partition_index": at, "offset": at} for at in range(3)]
+    topics = [{"name": choose.topics[0], "partitions": partitions}]
+    yield Request("delete_records", 2, {"topics": topics, "timeout": _TIMEOUT})
+
+
+SCENARIOS = (
+    rejected_first_commit,
+    deleted_last_offset,
+    fetch_from_recreated_topic,
+    delete_compacted_records,
+)
