@@ -8,6 +8,7 @@ from tests.support.api import jobs
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.queues import Queue
+from tests.support.api.tiers import to_disk
 from tests.support.cloud.tier import cloud, minio_place, node_in_directory, restored, to_cloud
 from tests.support.polling import until
 
@@ -79,3 +80,22 @@ def test_job_queue_runs_from_the_cloud_tier_and_continues_from_the_bucket(start,
         restored(cloud, new.directory, new.bind_port)
         new.start()
         workload.check_restored(new)
+
+
+@pytest.mark.parametrize("kind", ["folder"])
+def test_removed_jobs_stay_removed_after_retention_is_lifted_and_a_crash(start, cloud):
+    node = start(**cloud)
+    call(node, "PUT", "topics/jobs", retention={"acknowledged": True})
+    queue = Queue(node, "jobs", topics=["jobs"])
+    for move in (to_cloud, to_disk):
+        jobs.publish(node, "jobs", "done")
+        move(node, "jobs")
+    for payload in ("done", "waiting"):
+        jobs.publish(node, "jobs", payload)
+    queue.respond("ack", queue.take(3))
+    until(lambda: payloads(node, "jobs") == ["waiting"])
+    call(node, "PUT", "topics/jobs", retention={"acknowledged": False})
+    node.kill()
+    node.start()
+    assert payloads(node, "jobs") == ["waiting"]
+    assert ask(node, "/v1/topics/jobs")["messages"] == 1

@@ -393,7 +393,7 @@ impl DiskTier {
         }
         let start_offset_of = |handle: u32| {
             let partition = &partitions[handle];
-            (topics.get(partition.topic).id, partition.number, partition.retained_start)
+            (topics.get(partition.topic).id, partition.number, partition.start_offset())
         };
         taken.into_iter().map(start_offset_of).collect()
     }

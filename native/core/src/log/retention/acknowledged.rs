@@ -38,6 +38,10 @@ impl Log {
                 &mut storage.disk,
             );
         } else {
+            // No record holds this offset, and removal from the older tiers takes several rounds.
+            if offset > storage.partitions[handle].start_offset() {
+                storage.disk.mark_start_dirty(handle);
+            }
             self.retention.commit_start(handle, offset, storage, replication);
         }
     }
