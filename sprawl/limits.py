@@ -547,10 +547,6 @@ GROUPS_RESERVE_BYTES: Final = 32 * MIB
 GROUPS_RESERVE_SHARE_BYTES: Final = 2 * MIB
 # Bytes of the metadata that a Kafka consumer commits with one offset.
 OFFSET_METADATA_BYTES_MAX: Final = 4 * KIB
-# While this many Kafka connections commit offsets in quick succession, a commit waits up to this long
-# to share a sync with the others.
-OFFSET_COMMIT_BATCH_REQUESTS: Final = 8
-OFFSET_COMMIT_LINGER_S: Final = 0.005
 # Bytes of a transactional id.
 TRANSACTIONAL_ID_LENGTH_MAX: Final = KIB
 # Transactional ids that a node coordinates, and separately its recent HTTP transactions.

@@ -28,7 +28,6 @@ from sprawl.delivery.groups.offsets import group_subscription_name
 from sprawl.errors import RateLimited, SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
-from sprawl.kafka.groups.commit_batcher import CommitBatcher
 from sprawl.kafka.groups.consumer_group import ConsumerGroup, Heartbeat, HeartbeatReply
 from sprawl.kafka.groups.members import Identity
 from sprawl.kafka.groups.topics import look_up_topics
@@ -80,7 +79,6 @@ class GroupCoordinator:
     """Owns the state machines of active groups. Call ``require_serving`` before each operation."""
 
     def __init__(self, node: LocalBroker) -> None:
-        self.commit_batcher: Final = CommitBatcher()
         self._node: Final = node
         self._store: Final = node.groups.memberships
         self._loop: Final = asyncio.get_running_loop()

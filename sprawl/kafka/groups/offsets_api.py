@@ -57,7 +57,6 @@ _IMPLICIT_ADD_VERSION: Final = 5
 
 async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Store offsets, and respond once they are synced on a majority."""
-    await coordinator.commit_batcher.wait(id(call.login))
     request, name = call.request, call.request.group_id
     topics = _topics_with_names(call, request.topics)
     errors: _Errors = {}
