@@ -58,6 +58,9 @@ def test_boundary_values_cause_no_internal_error(brokers, api):
                 if api == "join_group" and fields["group_id"]:
                     # A second member would wait for the first.
                     fields["group_id"] = Client(brokers).name + fields["group_id"][:2_000]
+                if api == "describe_transactions":
+                    # Other cases initialize these ids, and kio cannot parse their start time of -1.
+                    fields["transactional_ids"] = list(map(str.upper, fields["transactional_ids"]))
                 wire = stack.enter_context(connect(client.node))
                 pending.append((wire, wire.send(key, version, fields), fields))
             for wire, sent, fields in pending:

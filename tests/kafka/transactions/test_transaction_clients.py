@@ -136,7 +136,8 @@ def test_java_producer_and_transactions_tool(sprawl, reader):
         --transaction-duration-ms 100 --transactional-id {name} --bootstrap-server {sprawl.address()}"""
     run_tool("producer-perf-test", *arguments.split())
     assert sum(len(reader.read(topic, number)) for number in range(4)) == 3000
-    producer = Transactor(reader.ports, name=name)
+    # The transaction stays open while five JVMs start.
+    producer = Transactor(reader.ports, name=name, timeout_s=600)
     assert producer.describe().producer_epoch > 1, "each transaction has its own epoch"
 
     assert not producer.started().send(topic, "open")
