@@ -90,20 +90,26 @@ def test_all_ports_use_tcp_keepalive(shared, stack):
 def test_silent_and_stalled_connections_are_closed(shared, stack):
     ports = shared.port, shared.health_port, shared.kafka_port, shared.bind_port
     silent = [stack.enter_context(Wire(port, timeout_s=120)) for port in ports]
-    trickling = stack.enter_context(Wire(shared.kafka_port))
-    trickling.send(limits.BODY_BYTES_MAX.to_bytes(4) + bytes(2))
     lines = PUBLISH + b"Content-Type: application/x-ndjson\r\nTransfer-Encoding: chunked\r\n\r\n"
     line = b'{"payload":"' + b"x" * (limits.BUFFERED_BYTES_MAX // 7)
     idle, *stalled = (stack.enter_context(Wire(shared.port, timeout_s=120)) for _ in range(5))
     idle.send(lines)
     for wire in stalled:
         wire.send(lines + b"%x\r\n%b\r\n" % (len(line), line))
-    # At 100 bytes per second, the request makes too little progress.
-    until(lambda: not trickling.send(b"x"), "the Kafka connection is closed")
     for wire in (*silent, stalled[0]):
         assert b"receipt" not in wire.rest()
     idle.send(b'10\r\n{"payload":"x"}\n\r\n0\r\n\r\n')
     assert b'"offset"' in idle.answer().body
+
+
+@pytest.mark.long
+def test_a_slow_kafka_request_is_closed_while_memory_is_short(tmp_path, stack):
+    node, size = start(stack, tmp_path), limits.BUFFERED_BYTES_MAX // 8
+    wires = [stack.enter_context(Wire(node.kafka_port)) for _ in range(3)]
+    for wire in wires:
+        assert wire.send((size + limits.MIB).to_bytes(4) + METADATA.to_bytes(2) + bytes(size))
+    until(lambda: not all(wire.send(b"x") for wire in wires), "a connection is closed")
+    until(lambda: "timed out waiting for the rest of a request" in node.log)
 
 
 @pytest.mark.long
