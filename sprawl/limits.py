@@ -474,8 +474,8 @@ EXPLAIN_SEARCH_S: Final = 5
 KEY_MATCHES_MAX: Final = 16
 # Time that a search for an idempotency key may spend reading the cloud tier.
 KEY_SCAN_S_MAX: Final = 10
-# Interrupted scans whose progress a node keeps, so that a repeated request continues them.
-KEY_SCANS_SAVED_MAX: Final = 64
+# Scanned ranges that a node keeps, one per key and partition, so that a repeated request continues.
+KEY_SCAN_RANGES_MAX: Final = 50_000
 # Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
 # WebSocket commands processed and fsynced as one group.

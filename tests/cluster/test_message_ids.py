@@ -216,8 +216,17 @@ def test_a_repeated_cancel_continues_a_search_that_reached_its_time_limit(tmp_pa
             restored(cloud, node.directory, node.bind_port)
             node.program = "short-key-scan"
             node.start()
-            for key in ("first", "last", "absent"):
-                assert rejected(node, key)["code"] == "search_limit_exceeded"
-                until(lambda key=key: rejected(node, key).get("code") != "search_limit_exceeded")
+            keys = ["first", "last", *(f"absent-{number}" for number in range(70))]
+
+            def retry_each():
+                keys[:] = [
+                    key
+                    for key in keys
+                    if rejected(node, key).get("code") == "search_limit_exceeded"
+                ]
+                return len(keys)
+
+            assert retry_each() == 72
+            until(lambda: retry_each() == 0, timeout_s=240)
             found = [states(node, one)[0] for one in ids.values()]
             assert found == ["cancelled", "waiting", "cancelled"]

@@ -1,15 +1,16 @@
 """Find an idempotency key in the uploaded messages that the local key index no longer covers.
 
 That index has a disk budget, and a restore from the bucket lacks it. To bound the cost, the scan reads
-only from the oldest message that a subscription has not settled. A scan that reaches the time limit
-saves its progress, which stays valid because an offset never gets another message.
+only from the oldest message that a subscription has not settled. A scan saves its progress after each
+page, which stays valid because an offset never gets another message.
 """
 
 import asyncio
 import time
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
@@ -19,7 +20,7 @@ from sprawl.broker.topics.subscribers import SubscriberIndex
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict
-from sprawl.limits import KEY_SCAN_S_MAX, KEY_SCANS_SAVED_MAX
+from sprawl.limits import KEY_SCAN_RANGES_MAX, KEY_SCAN_S_MAX
 from sprawl.native_types import ReadRequest
 
 
@@ -39,7 +40,7 @@ class CloudKeyScan(Struct, frozen=True):
     disk: DiskWaits
     delivery: Subscriptions
     indexed_since_ns: Callable[[], Awaitable[int]] | None
-    _saved: dict[str, dict[Partition, _Scanned]] = {}
+    _saved: OrderedDict[tuple[str, Partition], _Scanned] = field(default_factory=OrderedDict)
 
     async def find(self, key: str, is_wanted: TopicFilter) -> list[Position]:
         """Return the positions of the matches. Raises Conflict at the time limit, or Unavailable."""
@@ -47,14 +48,13 @@ class CloudKeyScan(Struct, frozen=True):
             return []
         deadline_s, since_ns = time.monotonic() + KEY_SCAN_S_MAX, await self.indexed_since_ns()
         found: list[Position] = []
-        progress, has_read = self._saved.get(key, {}), False
+        has_read = False
         async for partition, start, end in self._unsettled_ranges(since_ns, is_wanted):
-            scanned = progress.get(partition)
+            scanned = self._saved.get((key, partition))
             if scanned is None or not scanned.start <= start <= scanned.end:
-                scanned = progress[partition] = _Scanned(start, start)
+                scanned = _Scanned(start, start)
             while scanned.end < end and scanned.newest_ns <= since_ns:
                 if has_read and time.monotonic() >= deadline_s:
-                    self._save_progress(key, progress)
                     raise Conflict(
                         f"the search for id {key[:64]!r} in the cloud tier took more than "
                         f"{KEY_SCAN_S_MAX} s; repeat the request to continue it, name its topic, "
@@ -64,14 +64,15 @@ class CloudKeyScan(Struct, frozen=True):
                 page = await self.disk.page(ReadRequest(*partition, scanned.end, 0, end, 0))
                 scanned.matches.update(await asyncio.to_thread(page.find_key, key))
                 scanned.end, scanned.newest_ns, has_read = page.end, page.newest_ns, True
+                self._save_progress((key, partition), scanned)
             found += [(*partition, offset) for offset in sorted(scanned.matches)]
         return found
 
-    def _save_progress(self, key: str, progress: dict[Partition, _Scanned]) -> None:
-        self._saved.pop(key, None)
-        self._saved[key] = progress
-        if len(self._saved) > KEY_SCANS_SAVED_MAX:
-            del self._saved[next(iter(self._saved))]
+    def _save_progress(self, search: tuple[str, Partition], scanned: _Scanned) -> None:
+        self._saved[search] = scanned
+        self._saved.move_to_end(search)
+        if len(self._saved) > KEY_SCAN_RANGES_MAX:
+            self._saved.popitem(last=False)
 
     async def _unsettled_ranges(
         self, until_ns: int, is_wanted: TopicFilter
