@@ -46,6 +46,8 @@ def test_padded_requests_wait_without_their_bodies(nodes, size, kind):
         probe, wires = stack.enter_context(Wire(entry.port)), []
         for _ in range(COUNT):
             wires.append(wire := stack.enter_context(Wire(entry.port)))
+            # A shutdown closes a connection that the node has not started to read.
+            assert exchange(wire, request("POST", PULL, b"{}")).status == 200
             assert wire.send(request("POST", path, body, **headers))
             # An equally large request paces the client, so that few bodies are incomplete at once.
             assert exchange(probe, request("POST", PULL, b"{}".ljust(BODY_BYTES))).status == 200

@@ -194,7 +194,14 @@ impl Connection {
     /// wait for memory in the socket.
     #[must_use]
     pub fn read_bytes_max(&self, edge: &Edge) -> Option<usize> {
-        is_memory_low(edge).then(|| self.missing_bytes().unwrap_or(0).max(LOW_MEMORY_READ_BYTES))
+        is_memory_low(edge).then(|| self.readable_bytes(edge).unwrap_or(0).max(LOW_MEMORY_READ_BYTES))
+    }
+
+    /// Returns the bytes that the first request lacks, unless it must reserve them first.
+    fn readable_bytes(&self, edge: &Edge) -> Option<usize> {
+        let may_read =
+            !is_memory_low(edge) || self.needed <= SMALL_BODY_BYTES || self.memory.has_input_permit();
+        self.missing_bytes().filter(|_| may_read)
     }
 
     /// Records that `bytes` of the request that the driver is serving now count against another budget.
@@ -250,7 +257,7 @@ impl Connection {
     /// Returns the buffered input and the bytes that its first request lacks, if the driver may
     /// append those itself. It then calls [`Edge::count_input`], and [`Connection::receive`] without data.
     pub fn incomplete_request(&mut self, edge: &mut Edge) -> Option<(&mut Vec<u8>, usize)> {
-        let missing = self.missing_bytes().filter(|missing| edge.can_buffer(*missing))?;
+        let missing = self.readable_bytes(edge).filter(|missing| edge.can_buffer(*missing))?;
         self.preallocated.preallocate(&mut edge.preallocated, &mut self.buffer, missing);
         Some((&mut self.buffer, missing))
     }

@@ -72,6 +72,10 @@ impl RequestMemory {
         is_overdue.then(|| Step::Close("a large request arrives too slowly while memory is short".into()))
     }
 
+    pub fn has_input_permit(&self) -> bool {
+        self.input_granted_ns.is_some()
+    }
+
     pub fn release_input(&mut self, edge: &mut Edge) {
         edge.kafka_requests.input.release(&mut self.input);
         (self.waiting_since_ns, self.input_granted_ns) = (None, None);
