@@ -150,7 +150,7 @@ def _expected_states(
 ) -> frozenset[str]:
     message = delivery.message
     if delivery.state == "pending":
-        return _pending_states(model, subscription, delivery, now_s)
+        return pending_states(model, subscription, delivery, now_s)
     if delivery.state == "cancelled":
         return frozenset({"cancelled"})
     states = PENDING_STATES if subscription.may_repeat(delivery) else frozenset()
@@ -158,7 +158,7 @@ def _expected_states(
     letters = {one.state for one in subscription.dead_letters if one.message is message}
     copies = _pending_copies(subscription, message)
     for copy in copies:
-        states |= _pending_states(model, subscription, copy, now_s)
+        states |= pending_states(model, subscription, copy, now_s)
     if "listed" in letters:
         return states | {"dead_lettered"}
     if copies:
@@ -171,12 +171,12 @@ def _pending_copies(subscription: Subscription, message: Message) -> list[Delive
     return [one for one in subscription.active if one.is_copy and one.message is message]
 
 
-def _pending_states(
+def pending_states(
     model: Model, subscription: Subscription, delivery: Delivery, now_s: float
 ) -> frozenset[str]:
     if model.is_valid(delivery.lease, now_s):
         return frozenset({"leased"})
-    if delivery.message.is_postponed:
+    if delivery.is_postponed:
         return frozenset({"delayed"})
     may_be_leased = delivery.lease is not None or subscription.has_unknown_leases
     return PENDING_STATES if may_be_leased else PENDING_STATES - {"leased"}

@@ -189,7 +189,7 @@ class Context:
         is_replaced = delivery.state == "removed" and delivery.message.removed_by == "compaction"
         if is_replaced or subscription.may_repeat(delivery):
             delivery.state = "pending"
-        if not delivery.is_active or delivery.message.is_postponed:
+        if not delivery.is_active or delivery.is_postponed:
             raise Violation(f"{subscription.name} must not get {delivery}")
         if self.model.is_valid(delivery.lease, time.time()):
             raise Violation(f"{subscription.name} got {delivery.message} while it was leased")
@@ -232,7 +232,7 @@ class Context:
             ]:
                 for one in dict.fromkeys(leased):
                     self.settle(subscription, one, "ack")
-            return all(one.message.is_postponed for one in subscription.active)
+            return all(one.is_postponed for one in subscription.active)
 
         self.wait_until(f"{subscription.name} delivers its pending messages", is_drained)
         if self.model.live_topics == self.model.topics:

@@ -92,6 +92,11 @@ class Delivery:
     lease: Lease | None = None
     follows_removed: bool = False
     """Whether an earlier keyed message of its partition was removed while it was pending."""
+    is_promoted: bool = False
+
+    @property
+    def is_postponed(self) -> bool:
+        return self.message.is_postponed and not (self.is_promoted or self.is_copy)
 
     @property
     def is_active(self) -> bool:
@@ -220,7 +225,7 @@ class Subscription:
 
     def seek(self, delivery: Delivery, *, is_skipped: bool) -> None:
         """Move the position after a message, or to or before it."""
-        delivery.lease, delivery.follows_removed = None, False
+        delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
         self.lost.deferred = 0
         if is_skipped:
             delivery.state = "skipped"

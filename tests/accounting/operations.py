@@ -201,6 +201,27 @@ def _cancel_results(context: Context, subscription: Subscription, delivery: Deli
     return {"cancelled", "leased"} if may_be_leased else {"cancelled"}
 
 
+@operation(2)
+def promote(context: Context) -> None:
+    """Make a delayed message due in one subscription. It must stay delayed in the others."""
+    model, deployment = context.model, context.deployment
+    context.publish(context.choose(model.live_topics), delay_s=3_600)
+    subscription, delivery = context.choose(
+        [
+            (subscription, one)
+            for subscription in model.subscriptions
+            for one in subscription.active
+            if one.is_postponed and not one.message.removable_by
+        ]
+    )
+    body = {"subscription": subscription.name}
+    found = deployment.call("POST", f"/v1/messages/{delivery.message.id}:promote", body)
+    context.log(f"{delivery.message}: {found}")
+    if not (found["promoted"] or deployment.was_retried):
+        raise Violation(f"{delivery.message} was not promoted in {subscription.name}")
+    delivery.is_promoted = True
+
+
 @operation(1)
 def drain(context: Context) -> None:
     context.drain(context.choose(context.model.subscriptions))

@@ -8,7 +8,7 @@ from datetime import datetime
 from itertools import islice
 from pathlib import Path
 
-from tests.accounting import checks, kafka_view
+from tests.accounting import checks, kafka_view, listings
 from tests.accounting.context import TOPIC_CONFIGS, Context, NotApplicable
 from tests.accounting.deployment import Deployment
 from tests.accounting.model import Message, Model, Subscription, Violation
@@ -104,6 +104,7 @@ class Runner:
                 raise Violation("\n".join(problems))
             problems = checks.differences(model, snapshot)
             problems += kafka_view.differences(context.deployment, model)
+            problems += listings.differences(context.deployment, model)
             if not problems:
                 self._explained = states
                 _adopt(model, snapshot)
@@ -163,7 +164,9 @@ def _summary(model: Model, message: Message) -> object:
     states: list[object] = [message.removed_by, message.topic.is_deleted]
     for subscription in model.subscriptions:
         deliveries = subscription.deliveries.values()
-        states += [(one.state, one.lease) for one in deliveries if one.message is message]
+        states += [
+            (one.state, one.lease, one.is_promoted) for one in deliveries if one.message is message
+        ]
         states += [one.state for one in subscription.dead_letters if one.message is message]
     return states
 
