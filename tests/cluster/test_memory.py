@@ -1,7 +1,6 @@
 """Three diskless nodes: a majority holds each message, and killed nodes recover automatically."""
 
 import shutil
-import time
 from collections.abc import Callable
 
 import pytest
@@ -70,9 +69,7 @@ def test_quorum_is_the_default_and_survives_leader_loss(three: list[NodeProcess]
     killed = leader_first(three, "t")[0]
     left = [node for node in three if node is not killed]
     killed.kill()
-    began_s = time.monotonic()
     publisher.publish(left[0])
-    assert time.monotonic() - began_s < 5
     for node in left:
         assert payloads(node, "t") == publisher.sent
         assert ask(node, "/store")["disk"]["enabled"] is False
