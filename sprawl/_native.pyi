@@ -17,12 +17,14 @@ from sprawl.native_types import (
     CloudSpan,
     CompactedPartition,
     DeliveryGap,
+    DeliverySummary,
     Extent,
     KafkaOffsets,
     KafkaPartition,
     KafkaPendingSearch,
     KafkaSearchStep,
     LastBatch,
+    ListingStep,
     LogEntry,
     OversizedRequest,
     PartitionOverRetention,
@@ -2528,11 +2530,17 @@ class Subscription:
         """Acknowledge every record leased to a consumer."""
 
     def acknowledge(
-        self, verb: str, ack_ids: Sequence[str], ns: int | None, now_ns: int
+        self,
+        verb: str,
+        ack_ids: Sequence[str],
+        ns: int | None,
+        now_ns: int,
+        accepts_late: bool = False,
     ) -> list[str]:
         """Apply ``ack``, ``nack``, ``defer``, ``extend`` or ``term`` to each ack id.
 
         ``ns`` is the new lease or the redelivery delay; for ``nack``, None uses the retry schedule.
+        ``accepts_late`` also accepts an expired lease whose message was not delivered again.
         Each result is ``ok``, ``stale``, ``forged``, ``foreign`` or ``elsewhere``.
         """
 
@@ -2556,25 +2564,50 @@ class Subscription:
 
     def message_state(
         self,
-        partition_id: tuple[int, int],
-        offset: int,
+        position: tuple[int, int, int],
         key: bytes | None,
-        *,
-        is_delayed: bool = False,
-    ) -> RecordState | None:
+        due_ns: int | None,
+        reasons: FailureReasons,
+        now_ns: int,
+    ) -> tuple[RecordState, list[int]] | None:
         """Return a message's delivery state, or None if its partition is not served here.
 
         Its name is ``unread``, ``full`` (unread, and the partition is at its limit), ``ready``,
-        ``leased``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
+        ``leased``, ``delayed``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
         ``cancelled``, ``retry_limit`` (unread, behind too many retries), ``invalid_progress``, or
         with fair delivery ``turn`` or ``key_limit``.
+
+        The list has the earlier offsets that may block it, whose keys are unknown after a restore.
         """
 
-    def count_unread_delayed(self, now_ns: int) -> int:
-        """Count the delayed messages that no pull has scanned, within a small part of memory."""
+    def list_messages(
+        self,
+        state: str | None,
+        start: tuple[int, int, int],
+        count_max: int,
+        page: Page | None,
+        reasons: FailureReasons,
+        now_ns: int,
+    ) -> ListingStep:
+        """List the unsettled messages from ``start`` on, within the scan budget of one pull."""
 
-    def is_delayed(self, partition_id: tuple[int, int], offset: int, due_ns: int) -> bool:
-        """Return True if a delayed message is pending, which ``message_state`` reports as settled."""
+    def summarize(
+        self,
+        partitions: tuple[int, int],
+        consumers_max: int,
+        leases_max: int,
+        reasons: FailureReasons,
+        now_ns: int,
+    ) -> DeliverySummary:
+        """Count the unsettled messages by state, in a half-open range of partition indexes."""
+
+    def promote(
+        self, partition_id: tuple[int, int], offset: int, due_ns: int | None, now_ns: int
+    ) -> bool:
+        """Make a delayed or retrying message due now. Return False if it is neither."""
+
+    has_members_below_level_10: bool
+    """Whether a member of the cluster runs a version before 0.4.0."""
 
     def settle_dead(self, topic_id: int, partition: int, offset: int) -> None:
         """Settle a record whose dead letter is stored. Ignored unless it is dead."""

@@ -470,6 +470,12 @@ SCHEDULE_DEDUP_WINDOW_S_MIN: Final = 60
 EXPLAIN_SUBSCRIPTIONS_MAX: Final = 100
 # Time that an explanation may spend searching a dead-letter topic.
 EXPLAIN_SEARCH_S: Final = 5
+# Messages in one page of a subscription's listing, and the time that a leader searches for them.
+MESSAGE_LIST_PAGE_MAX: Final = 1_000
+MESSAGE_LIST_SCAN_S: Final = 0.5
+# Consumers in a subscription's statistics, and the leases that are described for each.
+STATS_CONSUMERS_MAX: Final = 1_024
+STATS_LEASES_MAX: Final = 100
 # Messages with the same idempotency key that a cancellation considers, per partition.
 KEY_MATCHES_MAX: Final = 16
 # Time that a search for an idempotency key may spend reading the cloud tier.

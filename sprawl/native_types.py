@@ -218,15 +218,59 @@ class DeliveryGap(NamedTuple):
 class RecordState(NamedTuple):
     """The state of one message in a subscription."""
 
+    position: tuple[int, int, int]
+    """The topic id, partition and offset."""
     name: str
     """One of the states that ``Subscription.message_state`` lists."""
     attempts: int
     until_ns: int
     """The end of the lease or delay, or 0."""
+    leased_ns: int
+    """The start of the lease, or 0."""
     blocker: int | None
     """The offset of the message that blocks this one."""
-    unreplayed: list[int]
-    """Earlier offsets whose keys are unknown after a restore."""
+    last_error: str
+    """Why an attempt failed, or empty."""
+
+
+class ListedRecord(NamedTuple):
+    """An unsettled message of a subscription."""
+
+    state: RecordState
+    topic: str
+    timestamp_ms: int
+    key: bytes | None
+
+
+class ListingStep(NamedTuple):
+    """The result of ``Subscription.list_messages``."""
+
+    records: list[ListedRecord]
+    next_position: tuple[int, int, int] | None
+    """Where the next step starts, or None at the end."""
+    want: ReadRequest | None
+    """The page that the next step needs."""
+    is_complete: bool
+    """False if some states are unknown until restored progress is replayed."""
+
+
+class DeliverySummary(NamedTuple):
+    """The numbers of unsettled messages by state, in some partitions of a subscription."""
+
+    waiting: int
+    delayed: int
+    retrying: int
+    blocked: int
+    leased: int
+    dead_lettered: int
+    unread_delayed: int
+    """The delayed messages that no pull has scanned."""
+    is_exact: bool
+    next_due_ns: int | None
+    blocker: tuple[RecordState, int] | None
+    """The message that blocks the most others, and their number."""
+    consumers: list[tuple[int, int, list[RecordState]]]
+    """Each consumer's id, number of leases and oldest leases."""
 
 
 class OversizedRequest(NamedTuple):

@@ -211,11 +211,41 @@ named_tuples! {
     }
 
     RecordState {
+        position: (u64, u16, u64),
         name: &'static str,
         attempts: u16,
         until_ns: i64,
+        leased_ns: i64,
         blocker: Option<u64>,
-        unreplayed: Vec<u64>,
+        last_error: String,
+    }
+
+    ListedRecord {
+        state: RecordState,
+        topic: String,
+        timestamp_ms: i64,
+        key: Option<Vec<u8>>,
+    }
+
+    ListingStep {
+        records: Vec<ListedRecord>,
+        next_position: Option<(u64, u16, u64)>,
+        want: Option<ReadRequest>,
+        is_complete: bool,
+    }
+
+    DeliverySummary {
+        waiting: u64,
+        delayed: u64,
+        retrying: u64,
+        blocked: u64,
+        leased: u64,
+        dead_lettered: u64,
+        unread_delayed: u64,
+        is_exact: bool,
+        next_due_ns: Option<i64>,
+        blocker: Option<(RecordState, u64)>,
+        consumers: Vec<(u32, u64, Vec<RecordState>)>,
     }
 
     OversizedRequest {

@@ -1,6 +1,7 @@
 //! Python bindings for subscriptions. Each call handles a batch of messages or acknowledgements.
 mod acks;
 mod dead_letters;
+mod inspect;
 pub mod progress_records;
 
 pub use acks::ForwardedAcks;
@@ -8,7 +9,7 @@ pub use dead_letters::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep, Failur
 
 use crate::engine::Engine;
 use crate::errors::to_py;
-use crate::named_tuples::{DeliveryGap, PendingDeadLetter, RecordState};
+use crate::named_tuples::{DeliveryGap, PendingDeadLetter};
 use crate::reader::{read_request, Page};
 use crate::record_read::{LoadedRecords, RecordRead};
 use progress_records::{append, ProgressWrite};
@@ -410,6 +411,15 @@ impl Subscription {
         })
     }
 
+    fn promote(&self, partition_id: PartitionId, offset: u64, due_ns: Option<i64>, now_ns: i64) -> bool {
+        self.lock().subscription.promote(partition_id, offset, due_ns, now_ns)
+    }
+
+    #[getter]
+    fn has_members_below_level_10(&self) -> bool {
+        self.engine.get().lock().edge.log.replication.features.has_members_below_level_10
+    }
+
     fn save_leases(&self, now_ns: i64) -> PyResult<()> {
         let mut inner = self.engine.get().lock();
         let log = &mut inner.edge.log;
@@ -560,13 +570,14 @@ impl Subscription {
         self.lock().delivered.more
     }
 
-    #[pyo3(signature = (verb, ack_ids, ns, now_ns))]
+    #[pyo3(signature = (verb, ack_ids, ns, now_ns, accepts_late = false))]
     fn acknowledge(
         &self,
         verb: &str,
         ack_ids: Vec<PyBackedStr>,
         ns: Option<i64>,
         now_ns: i64,
+        accepts_late: bool,
     ) -> PyResult<Vec<&'static str>> {
         let action = match (verb, ns) {
             ("ack", None) => AckAction::Ack,
@@ -579,8 +590,10 @@ impl Subscription {
             }
         };
         let (mut state, keys) = (self.lock(), self.seal.get().lock());
+        let apply =
+            if accepts_late { core::Subscription::acknowledge_late } else { core::Subscription::acknowledge };
         let mut acknowledge =
-            |id: &PyBackedStr| outcome(state.subscription.acknowledge(&keys, id.as_bytes(), action, now_ns));
+            |id: &PyBackedStr| outcome(apply(&mut state.subscription, &keys, id.as_bytes(), action, now_ns));
         Ok(ack_ids.iter().map(&mut acknowledge).collect())
     }
 
@@ -603,33 +616,6 @@ impl Subscription {
             is_terminated: dead.cause == Cause::Terminated,
         };
         dead.into_iter().map(tuple).collect()
-    }
-
-    #[pyo3(signature = (partition_id, offset, key, *, is_delayed = false))]
-    fn message_state(
-        &self,
-        partition_id: PartitionId,
-        offset: u64,
-        key: Option<&[u8]>,
-        is_delayed: bool,
-    ) -> Option<RecordState> {
-        let state = self.lock().subscription.state_of(partition_id, offset, key, is_delayed)?;
-        Some(RecordState {
-            name: state.name,
-            attempts: state.attempts,
-            until_ns: state.until_ns,
-            blocker: state.blocker,
-            unreplayed: state.unreplayed,
-        })
-    }
-
-    fn count_unread_delayed(&self, now_ns: i64) -> u64 {
-        let inner = self.engine.get().lock();
-        self.lock().subscription.count_unread_delayed(&inner.edge.log, now_ns)
-    }
-
-    fn is_delayed(&self, partition_id: PartitionId, offset: u64, due_ns: i64) -> bool {
-        self.lock().subscription.is_delayed(partition_id, offset, due_ns)
     }
 
     fn settle_dead(&self, topic_id: u64, partition: u16, offset: u64) {

@@ -4,7 +4,6 @@ The node that gets the request asks each subscription's owner, which asks the le
 partition. Every step can be repeated.
 """
 
-import asyncio
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -20,15 +19,15 @@ from sprawl.broker.explain.message_state import (
     state_of,
 )
 from sprawl.broker.messages.lookup import message_not_found, parse_message_id
+from sprawl.broker.operations.fan_out import run_in_subscriptions
 from sprawl.broker.operations.requests import CancelDelivery, CancelResult, ExplainDelivery
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.delivery.rpc.messages import Cancel, MessageState
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict, Expired, NotFound, SprawlError, Timeout
+from sprawl.errors import Conflict, Expired, NotFound
 
-_REQUESTS_AT_ONCE: Final = 16
 _UNSETTLED_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased"})
 _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
     "cancelled": "cancelled",
@@ -52,25 +51,8 @@ class Cancellation(Struct, frozen=True):
         Raises NotAvailable during an upgrade, and Timeout if only some of them may have responded.
         """
         self.engine.require_upgraded_cluster("a cancellation")
-        limiter = asyncio.Semaphore(_REQUESTS_AT_ONCE)
-        results: dict[str, CancelResult] = {}
-        errors: list[SprawlError] = []
-
-        async def cancel_in(name: str) -> None:
-            try:
-                async with limiter:
-                    results[name] = await self.router.run(CancelDelivery(name, message_id))
-            except SprawlError as error:
-                if error.code != "subscription_not_found":
-                    errors.append(error)
-
-        await asyncio.gather(*map(cancel_in, names))
-        if not errors:
-            return dict(sorted(results.items()))
-        if errors[0].retryable and "cancelled" in results.values():
-            detail = f"the message is cancelled in only some subscriptions: {errors[0].detail}"
-            raise Timeout(f"{detail}; retry the request", code="leader_lost")
-        raise errors[0]
+        operations = {name: CancelDelivery(name, message_id) for name in names}
+        return await run_in_subscriptions(self.router, operations, "cancelled")
 
     async def is_unsettled(self, message_id: str, names: Sequence[str]) -> bool:
         """Return True if one of the named subscriptions has yet to settle the message."""

@@ -17,6 +17,7 @@ from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.disk_waits import DiskCallbacks, DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.explain.delivery import DeliveryExplainer
+from sprawl.broker.explain.listing import list_local_messages
 from sprawl.broker.explain.message_state import inspect_message
 from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.broker.groups.lag import GroupLag
@@ -29,6 +30,7 @@ from sprawl.broker.operations.access import Change, OperationAccess
 from sprawl.broker.operations.requests import AnyOperation, Caller, DeliveryStatus
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
+from sprawl.broker.promotion import Promotion
 from sprawl.broker.replies import ReplyStore
 from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.broker.schedules.publisher import SchedulePublisher
@@ -50,7 +52,16 @@ from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Groups, group_subscription_name
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.rpc.messages import Cancel, CursorEntry, Inspect, MessageState, RejectedLetter
+from sprawl.delivery.rpc.messages import (
+    Cancel,
+    CursorEntry,
+    Inspect,
+    ListMessages,
+    MessagePage,
+    MessageState,
+    Promote,
+    RejectedLetter,
+)
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.watcher import Watcher
@@ -127,6 +138,7 @@ class LocalBroker:
         )
         self.search: Final = MessageSearch(engine, self.disk_waits, view, partitions, cloud_scan)
         self.cancellation: Final = Cancellation(engine, self.disk_waits, self.delivery, router)
+        self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
         self.schedules: Final = ScheduleAdmin(
             engine, view, router, self.delivery, self.wait_durable
         )
@@ -258,6 +270,14 @@ class LocalBroker:
         """Durably cancel a message in a local partition. Raises Unavailable or Timeout."""
         return await self.cancellation.cancel_as_leader(live, request)
 
+    async def promote_message(self, live: LiveSubscription, request: Promote) -> MessageState:
+        """Durably promote a message in a local partition. Raises Unavailable or Timeout."""
+        return await self.promotion.promote_as_leader(live, request)
+
+    async def list_messages(self, live: LiveSubscription, request: ListMessages) -> MessagePage:
+        """List the unsettled messages of the local partitions. Raises Unavailable."""
+        return await list_local_messages(self.disk_waits, live, request)
+
     async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
         """Return the diverged entries of local partitions, rewound. Raises Unavailable."""
         return await rewind_cursor(self.engine, self.disk_waits, entries, self.view.now_ns())
@@ -293,6 +313,8 @@ class LocalBroker:
                 result = await self.explain_delivery(subscription, message_id)
             case requests.CancelDelivery():
                 result = await self.cancellation.cancel_as_owner(operation)
+            case requests.PromoteDelivery():
+                result = await self.promotion.promote_as_owner(operation)
             case (
                 requests.PutSchedule()
                 | requests.DescribeSchedule()

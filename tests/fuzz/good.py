@@ -153,6 +153,8 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.GetStats(),
         shard_rpc.FlushDeadLetters(),
         shard_rpc.AwaitDeadLetters(),
+        shard_rpc.Promote(last, 3, 9),
+        shard_rpc.ListMessages("delayed", (last, 3, 9), 100),
         shard_rpc.Seek([((last, 3), 9, 1_700_000_000_000_000_000)]),
         shard_rpc.NextChunk(1),
         shard_rpc.Resolve(last, "work", ("jobs.>",), "work.dead", [("jobs.eu", 3, 9)]),

@@ -80,10 +80,14 @@ def watched_subscriptions(at: "Delivery", *args: Any, **kwargs: Any) -> Subscrip
             ack_ids: Sequence[str],
             seconds: float | None,
             reason: str,
+            *,
+            accepts_late: bool = False,
         ) -> "tuple[list[str], asyncio.Future[None] | None]":
             assert isinstance(live, _WatchedLive)
             live.is_judged = True
-            outcome, written = super().apply_local(live, verb, ack_ids, seconds, reason)
+            outcome, written = super().apply_local(
+                live, verb, ack_ids, seconds, reason, accepts_late=accepts_late
+            )
             live.is_judged = False
             at.ledger.judged(at, live, verb, ack_ids, outcome)
             live.wake_unblocked_consumers()

@@ -86,7 +86,7 @@ class DeliveryExplainer(Struct, frozen=True):
         if state.name == "expired":
             raise Expired(f"message {message_id} has expired", code="message_expired")
         if state.name != "settled" or not state.has_dead_letters:
-            return self._describe_state(state)
+            return describe_state(self.live, state)
         try:
             async with asyncio.timeout(EXPLAIN_SEARCH_S):
                 return await self._explain_settled(state)
@@ -102,27 +102,6 @@ class DeliveryExplainer(Struct, frozen=True):
         inspect = partial(inspect_message, self.engine, self.disk, self.live, request)
         return await at_partition_leader(self.engine, self.live, request, inspect)
 
-    def _describe_state(self, state: MessageState) -> DeliveryStatus:
-        # Subscriptions from older versions have no record of their position.
-        positioned = self.live.positioned or LastSeek(NEVER_NS)
-        may_be_skipped = state.name == "settled" and state.append_ns < positioned.at_ns
-        name, reason = _STATE_EXPLANATIONS[
-            "skipped" if may_be_skipped and positioned.skipped_all else state.name
-        ]
-        reason = reason.format(blocker=state.blocker)
-        if name == "waiting" and self.live.is_paused:
-            reason = "the subscription is paused"
-        elif state.name in {"unread", "ready"} and self.live.is_throttled:
-            reason = f"the subscription is at its max_rate of {self.live.config.max_rate:g}/s"
-        elif name == "acknowledged" and may_be_skipped:
-            reason += ", or skipped by the start position or a seek"
-        elif name == "acknowledged" and self.live.config.on_full == "drop_oldest":
-            reason += ", or dropped by on_full"
-        elif state.detail and name != "acknowledged":
-            reason += f": {state.detail}" if name == "filtered" else f"; last error: {state.detail}"
-        attempts = None if name in {"acknowledged", "skipped", "cancelled"} else state.attempts
-        return DeliveryStatus(name, reason, attempts, state.until_ns or None, state.blocker)
-
     async def _explain_settled(self, state: MessageState) -> DeliveryStatus:
         """Explain a settled message by its dead letters and copies. A seek can leave several."""
         live = self.live
@@ -136,7 +115,7 @@ class DeliveryExplainer(Struct, frozen=True):
         if ledger.job is not None and (pending := await self._explain_pending_copy(state)):
             return pending
         if not letters:
-            found = self._describe_state(state)
+            found = describe_state(self.live, state)
             if found.state == "skipped" or await self._has_all_dead_letters():
                 return found
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
@@ -155,7 +134,7 @@ class DeliveryExplainer(Struct, frozen=True):
         return None
 
     def _describe_copy(self, state: MessageState, letter_id: str) -> DeliveryStatus:
-        found = self._describe_state(state)
+        found = describe_state(self.live, state)
         reason = f"after a redrive, {found.reason}"
         return replace(found, reason=reason, dead_letter=letter_id, redriven=True)
 
@@ -197,6 +176,29 @@ class DeliveryExplainer(Struct, frozen=True):
                     # A new leader has not made all of its messages visible yet.
                     await asyncio.sleep(_LAG_POLL_S)
                 start = page.next_offset
+
+
+def describe_state(live: LiveSubscription, state: MessageState) -> DeliveryStatus:
+    """Translate a partition leader's state of a message to its public state and a reason."""
+    # Subscriptions from older versions have no record of their position.
+    positioned = live.positioned or LastSeek(NEVER_NS)
+    may_be_skipped = state.name == "settled" and state.append_ns < positioned.at_ns
+    name, reason = _STATE_EXPLANATIONS[
+        "skipped" if may_be_skipped and positioned.skipped_all else state.name
+    ]
+    reason = reason.format(blocker=state.blocker)
+    if name == "waiting" and live.is_paused:
+        reason = "the subscription is paused"
+    elif state.name in {"unread", "ready"} and live.is_throttled:
+        reason = f"the subscription is at its max_rate of {live.config.max_rate:g}/s"
+    elif name == "acknowledged" and may_be_skipped:
+        reason += ", or skipped by the start position or a seek"
+    elif name == "acknowledged" and live.config.on_full == "drop_oldest":
+        reason += ", or dropped by on_full"
+    elif state.detail and name != "acknowledged":
+        reason += f": {state.detail}" if name == "filtered" else f"; last error: {state.detail}"
+    attempts = None if name in {"acknowledged", "skipped", "cancelled"} else state.attempts
+    return DeliveryStatus(name, reason, attempts, state.until_ns or None, state.blocker)
 
 
 def _describe_letter(letter: Message, *, is_purged: bool) -> DeliveryStatus:

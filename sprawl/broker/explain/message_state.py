@@ -13,6 +13,7 @@ from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Expired, NotFound
+from sprawl.native_types import RecordState
 
 
 async def at_partition_leader(
@@ -67,22 +68,21 @@ async def state_of(
     prefix = f"{topic_id_text(request.topic_id)}-{request.partition}"
     key = ordering_key(found)
     live.expire_leases()
-    is_delayed = found.stored["due_ns"] is not None
-    native = live.native.message_state(place, request.offset, key, is_delayed=is_delayed)
-    if native is None:
+
+    def look_up(offset: int, due_ns: int | None = None) -> tuple[RecordState, list[int]] | None:
+        reasons, now_ns = live.failure_reasons, live.now_ns()
+        return live.native.message_state((*place, offset), key, due_ns, reasons, now_ns)
+
+    if (result := look_up(request.offset, found.stored["due_ns"])) is None:
         return MessageState("missing")
+    native, unreplayed = result
     name, until_ns, blocker = native.name, native.until_ns, native.blocker
     if (header := _missing_header(live, found)) is not None:
         return MessageState("filtered", detail=header)
-    if (due_ns := found.stored["due_ns"]) is not None:
-        if live.native.is_delayed(place, request.offset, due_ns):
-            name = "unread"
-        if name in {"unread", "full", "retry_limit", "retry"} and due_ns > live.now_ns():
-            name, until_ns = "delayed", due_ns
-    for offset in native.unreplayed:
+    for offset in unreplayed:
         if await _has_key(engine, disk, f"{prefix}-{offset}", key):
-            earlier = live.native.message_state(place, offset, key)
-            if earlier is not None and earlier.name != "settled":
+            earlier = look_up(offset)
+            if earlier is not None and earlier[0].name != "settled":
                 name, blocker = "held", offset
                 break
             name = "unread"
@@ -91,7 +91,7 @@ async def state_of(
         attempts=native.attempts,
         until_ns=until_ns,
         blocker=None if blocker is None else f"{prefix}-{blocker}",
-        detail=live.failure_reasons.get((*place, request.offset)),
+        detail=native.last_error,
         origin=origin_of(found)[0],
         append_ns=found.stored["append_ns"],
         has_dead_letters=live.native.dead_count > 0,

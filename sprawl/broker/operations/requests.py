@@ -48,6 +48,9 @@ DeliveryState = Literal[
 CancelResult = Literal["cancelled", "leased", "settled"]
 """A cancellation comes too late for a message that is ``leased`` or ``settled``."""
 
+PromoteResult = Literal["promoted", "waiting", "blocked", "leased", "settled"]
+"""Either ``promoted``, or the state of a message that was not delayed."""
+
 ActivityScope = Literal["cluster", "topics", "subscriptions"]
 """The kind of object that each series of an activity report describes."""
 
@@ -408,6 +411,15 @@ class CancelDelivery(Operation[CancelResult], tag=12, frozen=True):
     message_id: str
 
 
+class PromoteDelivery(Operation[PromoteResult], tag=41, frozen=True):
+    """Make a delayed or retrying message due now in one subscription."""
+
+    is_write: ClassVar[bool] = True
+    is_delivery: ClassVar[bool] = True
+    subscription: str
+    message_id: str
+
+
 class PutSchedule(Operation[tuple[ScheduleStatus, bool]], tag=13, frozen=True):
     """Create or replace a schedule that the sender has validated. Return it and whether it is new."""
 
@@ -622,6 +634,7 @@ AnyOperation = (
     | DescribeGroupConfig
     | ConfigureGroup
     | CancelDelivery
+    | PromoteDelivery
     | ScheduleOperation
     | AppendTransaction
     | AwaitStableOffsets
@@ -650,6 +663,7 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
         case (
             ExplainDelivery(name)
             | CancelDelivery(name)
+            | PromoteDelivery(name)
             | PutSchedule(name)
             | DescribeSchedule(name)
             | DeleteSchedule(name)

@@ -16,12 +16,14 @@ class AckCommand(NamedTuple):
 
     ``seconds`` is the new lease or the redelivery delay; None uses the subscription's retry
     schedule. ``reason`` is recorded in the dead letter, if the message becomes one.
+    ``accepts_late`` also accepts an expired lease whose message was not delivered again.
     """
 
     verb: Verb
     ack_ids: Sequence[str]
     seconds: float | None = None
     reason: str = ""
+    accepts_late: bool = False
 
 
 Applied = tuple[list[str], asyncio.Future[None] | None]
@@ -53,7 +55,10 @@ class Acks:
 
     def apply(self, name: str, command: AckCommand) -> Applied:
         """Apply a command without waiting for durability. Pass the result to ``wait_until_durable``."""
-        return self._subscriptions.acks.apply_nowait(name, *command)
+        verb, ack_ids, seconds, reason, accepts_late = command
+        return self._subscriptions.acks.apply_nowait(
+            name, verb, ack_ids, seconds, reason, accepts_late=accepts_late
+        )
 
     async def wait_until_durable(self, applied: Sequence[Applied]) -> list[list[str] | SprawlError]:
         """Wait for several applied commands with one sync. Return each one's results or error."""

@@ -10,15 +10,19 @@ from typing import Annotated, Final, Literal, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.errors import LinkBroken
 from sprawl.limits import (
-    LEASE_S_MAX,
+    DELAY_S_MAX,
+    MESSAGE_LIST_PAGE_MAX,
     PULL_MESSAGES_MAX,
     REASON_LENGTH_MAX,
     SHARD_POSITIONS_MAX,
     SLOTS_COUNT,
+    STATS_LEASES_MAX,
 )
+from sprawl.native_types import ListedRecord
 
 Verb = Literal["ack", "nack", "defer", "extend", "term"]
 """Ack actions. ``defer`` is a nack that does not count as a delivery attempt."""
@@ -101,8 +105,9 @@ class Acknowledge(_Request, tag=2):
 
     verb: Verb
     ack_ids: Annotated[list[str], Meta(max_length=PULL_MESSAGES_MAX)]
-    seconds: Annotated[float, Meta(ge=0, le=2 * LEASE_S_MAX)] | None
+    seconds: Annotated[float, Meta(ge=0, le=DELAY_S_MAX)] | None
     reason: Annotated[str, Meta(max_length=REASON_LENGTH_MAX)]
+    accepts_late: bool = False
 
     def __post_init__(self) -> None:
         is_timed = self.seconds is not None
@@ -122,6 +127,8 @@ class Poll(_Request, tag=4):
 
 class GetStats(_Request, tag=5):
     """Return the subscription's backlog statistics for the receiver's partitions."""
+
+    leases_max: Annotated[int, Meta(ge=0, le=STATS_LEASES_MAX)] = 1
 
 
 class FlushDeadLetters(_Request, tag=6):
@@ -191,6 +198,18 @@ class AwaitDeadLetters(_Request, tag=16):
     """Wait briefly for the dead letters being stored. Sent only after ``is_storing_dead_letters``."""
 
 
+class Promote(Inspect, tag=17):
+    """Make a delayed or retrying message due now, and return ``promoted`` or else its state."""
+
+
+class ListMessages(_Request, tag=18):
+    """List unsettled messages from a (topic id, partition, offset) on, as a ``MessagePage``."""
+
+    state: UnsettledState | None
+    start: tuple[_U64, _U16, _I63]
+    limit: Annotated[int, Meta(ge=1, le=MESSAGE_LIST_PAGE_MAX)]
+
+
 Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
@@ -205,13 +224,15 @@ Request = (
     | NextChunk
     | Inspect
     | Cancel
+    | Promote
+    | ListMessages
     | AwaitDeadLetters
     | Query
 )
 
 
 class MessageState(Struct, frozen=True, array_like=True):
-    """The response to ``Inspect`` and ``Cancel``.
+    """The response to ``Inspect``, ``Cancel`` and ``Promote``.
 
     - ``name``: a state of ``Subscription.message_state``, ``filtered``, ``expired``, ``missing``,
       or the message's ``hidden_by``.
@@ -228,6 +249,14 @@ class MessageState(Struct, frozen=True, array_like=True):
     origin: str = ""
     append_ns: int = 0
     has_dead_letters: bool = False
+
+
+class MessagePage(Struct, frozen=True, array_like=True):
+    """All matching messages before ``next_position``. It is MessagePack in ``Response.data``."""
+
+    records: list[ListedRecord]
+    next_position: tuple[_U64, _U16, _I63] | None
+    is_complete: bool
 
 
 class RejectedLetter(Struct, frozen=True, array_like=True):

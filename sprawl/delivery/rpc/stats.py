@@ -4,12 +4,18 @@ Collection yields to the event loop between batches, so the result is not an ato
 """
 
 import asyncio
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
-from sprawl._native import PartitionStats, Subscription
-from sprawl.limits import PARTITION_STATS_AT_ONCE, PARTITION_STATS_LISTED_MAX, SHARD_READ_WAIT_S
+from sprawl._native import FailureReasons, PartitionStats, Subscription
+from sprawl.delivery.rpc.states import StateSummary
+from sprawl.limits import (
+    PARTITION_STATS_AT_ONCE,
+    PARTITION_STATS_LISTED_MAX,
+    SHARD_READ_WAIT_S,
+    STATS_CONSUMERS_MAX,
+)
 from sprawl.predictor.loss import Loss
 
 
@@ -18,6 +24,7 @@ class StatsSource(Protocol):
 
     native: Subscription
     loss: Loss | None
+    failure_reasons: FailureReasons
 
     def now_ns(self) -> int:
         """Return the node time."""
@@ -89,6 +96,7 @@ class SubscriptionStats:
     dropped: int = 0
     blocked: int = 0
     partitions: list[PartitionSummary] = field(default_factory=list)
+    states: StateSummary = field(default_factory=StateSummary)
 
     @property
     def estimated(self) -> list[str]:
@@ -115,16 +123,31 @@ class SubscriptionStats:
         if is_listed and len(self.partitions) < PARTITION_STATS_LISTED_MAX:
             self.partitions.append(PartitionSummary(*_get_summary_fields(one)))
 
-    def join(self, other: "SubscriptionStats") -> None:
+    def join(self, other: "SubscriptionStats", leases_max: int = 1) -> None:
         """Merge in the same subscription's statistics from another partition leader."""
         for name in _SUMMED_FIELDS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self._merge_times(other)
+        self.states.join(other.states, leases_max)
         both = (*self.partitions, *other.partitions)
         is_few = self.partitions_count <= PARTITION_STATS_LISTED_MAX
         self.partitions = sorted(one for one in both if is_few or one.backlog)[
             :PARTITION_STATS_LISTED_MAX
         ]
+
+    def estimate_states(self) -> None:
+        """Derive the counts by state from the other fields, which every version reports."""
+        others = self.delayed + self.held + self.in_flight + self.dead
+        self.states = replace(
+            self.states,
+            waiting=max(0, self.backlog - others),
+            delayed=self.delayed,
+            retrying=0,
+            blocked=self.held,
+            leased=self.in_flight,
+            dead_lettered=self.dead,
+            is_exact=False,
+        )
 
     def _merge_times(self, one: "PartitionStats | SubscriptionStats") -> None:
         self.oldest_ns = _earlier(self.oldest_ns, one.oldest_ns)
@@ -133,7 +156,7 @@ class SubscriptionStats:
         self.is_counted &= one.is_counted
 
 
-async def collect_stats(live: StatsSource) -> SubscriptionStats:
+async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionStats:
     """Collect statistics for the local partitions, yielding to the event loop between batches."""
     native = live.native
     stats = SubscriptionStats(partitions_count=native.partitions_count)
@@ -144,8 +167,13 @@ async def collect_stats(live: StatsSource) -> SubscriptionStats:
         await live.count_removed_messages(first, first + PARTITION_STATS_AT_ONCE, until)
         for one in native.partition_stats(first, PARTITION_STATS_AT_ONCE):
             stats.add(one)
+        indexes = first, first + PARTITION_STATS_AT_ONCE
+        summary = native.summarize(
+            indexes, STATS_CONSUMERS_MAX, leases_max, live.failure_reasons, live.now_ns()
+        )
+        stats.states.join(StateSummary.from_native(summary), leases_max)
+        stats.delayed += summary.unread_delayed
     live.persist_losses()
-    stats.delayed += native.count_unread_delayed(live.now_ns())
     if live.loss is not None and stats.backlog:
         stats.until_ns = _earlier(stats.until_ns, live.loss.at_ns)
     stats.dead_letters, stats.lost = native.dead_count, native.lost

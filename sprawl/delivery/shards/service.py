@@ -3,7 +3,7 @@
 Invariants:
 
 - A request has no effect unless the shard serves every slot that it names.
-- Acks, cancellations and seeks are committed before the response is sent.
+- Acks, cancellations, promotions and seeks are committed before the response is sent.
 """
 
 import asyncio
@@ -25,7 +25,9 @@ from sprawl.delivery.rpc.messages import (
     GetStats,
     Inspect,
     ListHolds,
+    ListMessages,
     NextChunk,
+    Promote,
     Pull,
     Query,
     ReadStarts,
@@ -204,9 +206,9 @@ class LocalShards:
                 follow_directive(native, directive)
                 await self._handle_pull(live, request, response)
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
-            case Acknowledge(verb, ack_ids, seconds, reason):
+            case Acknowledge(verb, ack_ids, seconds, reason, accepts_late):
                 response.outcome, written = delivery.acks.apply_local(
-                    live, verb, ack_ids, seconds, reason
+                    live, verb, ack_ids, seconds, reason, accepts_late=accepts_late
                 )
                 # Dead letters may be stored during the commit, which unblocks messages too.
                 response.has_more = native.take_freed() or bool(native.dead(1))
@@ -227,10 +229,15 @@ class LocalShards:
             case Cancel():
                 response.inspected = await self._broker.cancel_message(live, request)
                 response.has_more = True
+            case Promote():
+                response.inspected = await self._broker.promote_message(live, request)
+                response.has_more = True
+            case ListMessages():
+                response.data = encode(await self._broker.list_messages(live, request))
             case Inspect():
                 response.inspected = await self._broker.inspect_message(live, request)
-            case GetStats():
-                response.stats = await collect_stats(live)
+            case GetStats(leases_max):
+                response.stats = await collect_stats(live, leases_max)
                 response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
             case _:
                 live.expire_leases()

@@ -13,7 +13,7 @@ from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import ELSEWHERE, RemoteShards, remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
-from sprawl.limits import REASON_LENGTH_MAX
+from sprawl.limits import LEASE_S_MAX, REASON_LENGTH_MAX
 
 
 class AckHandler:
@@ -59,20 +59,29 @@ class AckHandler:
         ack_ids: Sequence[str],
         seconds: float | None = None,
         reason: str = "",
+        *,
+        accepts_late: bool = False,
     ) -> "tuple[list[str], asyncio.Future[None] | None]":
         """Like ``apply``, but return at once with the results and the pending write, if any.
 
         The future is shared, so await it through ``asyncio.shield``. Results for remote partitions
         are filled in when it completes, and it may raise Unavailable or Timeout.
+        ``accepts_late`` also accepts an expired lease whose message was not delivered again.
         """
         live = self._table.get(name)
+        if verb != "extend" and seconds is not None and seconds > LEASE_S_MAX:
+            live.require_upgraded_cluster(f"a delay_s above {LEASE_S_MAX}")
         reason = reason[:REASON_LENGTH_MAX]
-        outcome, written = self.apply_local(live, verb, ack_ids, seconds, reason)
+        outcome, written = self.apply_local(
+            live, verb, ack_ids, seconds, reason, accepts_late=accepts_late
+        )
         if live.shards is None or ELSEWHERE not in outcome:
             return outcome, written
         acks = ForwardedAcks(live.native, ack_ids, outcome)
         shards = cast("RemoteShards", live.shards)
-        return outcome, shards.forward_acks(acks, written, verb, seconds, reason, outcome)
+        return outcome, shards.forward_acks(
+            acks, written, verb, seconds, reason, outcome, accepts_late=accepts_late
+        )
 
     def apply_local(
         self,
@@ -81,6 +90,8 @@ class AckHandler:
         ack_ids: Sequence[str],
         seconds: float | None,
         reason: str,
+        *,
+        accepts_late: bool = False,
     ) -> "tuple[list[str], asyncio.Future[None] | None]":
         """Like ``apply_nowait``, but only for the partitions that this node serves.
 
@@ -90,7 +101,7 @@ class AckHandler:
         live.mark_busy()
         ns = None if seconds is None else int(seconds * SECOND_NS)
         live.expire_leases()
-        outcome = live.native.acknowledge(verb, ack_ids, ns, self._now_ns())
+        outcome = live.native.acknowledge(verb, ack_ids, ns, self._now_ns(), accepts_late)
         if verb == "ack" and live.failure_reasons:
             live.failure_reasons.record(live.native, ack_ids, outcome, "")
         elif verb != "ack" and reason:

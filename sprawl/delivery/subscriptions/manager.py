@@ -22,7 +22,10 @@ from sprawl.delivery.rpc.messages import (
     CursorEntry,
     Form,
     Inspect,
+    ListMessages,
+    MessagePage,
     MessageState,
+    Promote,
     RejectedLetter,
 )
 from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
@@ -85,6 +88,12 @@ class Broker(Protocol):
 
     async def cancel_message(self, live: LiveSubscription, request: Cancel) -> MessageState:
         """Durably cancel a message in a local partition. Raises Unavailable or Timeout."""
+
+    async def promote_message(self, live: LiveSubscription, request: Promote) -> MessageState:
+        """Durably promote a message in a local partition. Raises Unavailable or Timeout."""
+
+    async def list_messages(self, live: LiveSubscription, request: ListMessages) -> MessagePage:
+        """List the unsettled messages of the local partitions. Raises Unavailable."""
 
     async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
         """Return the diverged entries of local partitions, rewound. Raises Unavailable."""
@@ -155,10 +164,15 @@ class Subscriptions:
     def __iter__(self) -> Iterator[LiveSubscription]:
         return iter(self.table.by_name.values())
 
-    async def stats(self, live: LiveSubscription) -> SubscriptionStats:
-        """Collect a subscription's statistics from the leaders of all of its partitions."""
+    async def stats(self, live: LiveSubscription, leases_max: int = 1) -> SubscriptionStats:
+        """Collect a subscription's statistics from the leaders of all of its partitions.
+
+        They describe up to ``leases_max`` leases of each consumer.
+        """
         shards = remote_shards_of(live)
-        return await (collect_stats(live) if shards is None else shards.stats())
+        return await (
+            collect_stats(live, leases_max) if shards is None else shards.stats(leases_max)
+        )
 
     async def flush_remote_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
         """Make the other partition leaders publish a subscription's pending dead letters.

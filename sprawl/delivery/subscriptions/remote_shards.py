@@ -25,6 +25,8 @@ from sprawl.delivery.rpc.messages import (
     FlushDeadLetters,
     GetStats,
     Inspect,
+    ListMessages,
+    MessagePage,
     MessageState,
     Poll,
     Position,
@@ -35,6 +37,7 @@ from sprawl.delivery.rpc.messages import (
     Seek,
     Sent,
     Verb,
+    decode_result,
 )
 from sprawl.delivery.rpc.router import (
     ShardRouter,
@@ -319,6 +322,8 @@ class RemoteShards:
         seconds: float | None = None,
         reason: str = "",
         outcome: list[str] | None = None,
+        *,
+        accepts_late: bool = False,
     ) -> "asyncio.Future[None]":
         """Forward the acks of remote partitions to their leaders, and add the results to ``acks``.
 
@@ -330,7 +335,7 @@ class RemoteShards:
 
         async def forward_to(node_id: str | None, led: Slots) -> None:
             bits = slot_bits(led)
-            request = Acknowledge(verb, acks.ids_in(bits), seconds, reason)
+            request = Acknowledge(verb, acks.ids_in(bits), seconds, reason, accepts_late)
             acks.complete(bits, (await self._request(node_id, led, request)).outcome)
 
         async def forward() -> None:
@@ -378,9 +383,25 @@ class RemoteShards:
         return [letter for response in responses for letter in response.rejected]
 
     async def inspect(self, slot: int, request: Inspect) -> MessageState:
-        """Inspect or cancel a message on the leader of its slot. Raises Unavailable or Timeout."""
+        """Inspect, cancel or promote a message on its slot's leader. Raises Unavailable or Timeout."""
         (response,) = await self._request_all_leaders(slots_of([slot]), request)
         return response.inspected or MessageState("missing")
+
+    async def list_messages(self, request: ListMessages) -> list[MessagePage]:
+        """Return the page of each partition leader, including this node. Raises Unavailable."""
+        pages = []
+
+        async def list_at(node_id: str | None, led: Slots) -> None:
+            response = await self._request(node_id, led, request)
+            await read_chunks(self._router, node_id, response)
+            pages.append(decode_result(response.data, MessagePage))
+
+        slots = self._remote_slots | slots_of(self._live.native.slots)
+        try:
+            await at_all_leaders(self._router, slots, list_at, SHARD_LEADER_WAIT_S)
+        except Timeout as error:
+            raise unreachable_error(error) from error
+        return pages
 
     async def seek(self, sought: Sequence[tuple[int, Position]]) -> None:
         """Seek to each (slot, position) on that slot's leader, and wait for the commit.
@@ -411,23 +432,27 @@ class RemoteShards:
                 raise unknown_outcome_error(error) from error
             raise
 
-    async def stats(self) -> SubscriptionStats:
+    async def stats(self, leases_max: int = 1) -> SubscriptionStats:
         """Sum the subscription's statistics over the partition leaders that respond in time."""
         found = SubscriptionStats(partitions_count=0)
         # A response covers all of a node's slots, so a retry must replace the earlier one.
         by_node: dict[str | None, SubscriptionStats] = {}
 
         async def stats_at(node_id: str | None, led: Slots) -> None:
-            if (stats := (await self._request(node_id, led, GetStats())).stats) is not None:
+            if (
+                stats := (await self._request(node_id, led, GetStats(leases_max))).stats
+            ) is not None:
                 by_node[node_id] = stats
 
         try:
             slots = self._remote_slots | slots_of(self._live.native.slots)
             await at_all_leaders(self._router, slots, stats_at, OFFSET_WAIT_S)
         except (Unavailable, Timeout):
-            found.is_whole = False
+            found.is_whole = found.states.is_exact = False
         for stats in by_node.values():
-            found.join(stats)
+            found.join(stats, leases_max)
+        if self._live.native.has_members_below_level_10:
+            found.estimate_states()
         return found
 
     def check_leases(self, done: Callable[[int], None]) -> None:

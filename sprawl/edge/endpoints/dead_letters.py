@@ -1,8 +1,9 @@
-"""The ``/v1`` endpoints that explain or cancel messages and handle dead letters."""
+"""The ``/v1`` endpoints that list, explain, cancel or promote messages, and handle dead letters."""
 
 from collections.abc import Iterator
 from typing import Final
 
+from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.schemas.dead_letters import DeadLetterJob, DeadLetterPage, DeadLetterRequest
 from sprawl.edge.schemas.explain import (
@@ -10,9 +11,12 @@ from sprawl.edge.schemas.explain import (
     CancelRequest,
     DeliveryExplanation,
     Explanation,
+    PromoteRequest,
+    Promotion,
+    UnsettledMessagePage,
 )
-from sprawl.edge.v1 import dead_letters, messages
-from sprawl.limits import READ_LIMIT_MAX
+from sprawl.edge.v1 import dead_letters, messages, subscription_messages
+from sprawl.limits import MESSAGE_LIST_PAGE_MAX, READ_LIMIT_MAX
 
 _JOB_ERRORS: Final = (
     "bad_json",
@@ -21,6 +25,16 @@ _JOB_ERRORS: Final = (
     "subscription_conflict",
 )
 _LOOKUP_ERRORS: Final = ("message_not_found", "message_expired", "subscription_not_found")
+_CHANGE_ERRORS: Final = (
+    *_LOOKUP_ERRORS,
+    "bad_json",
+    "invalid_member",
+    "invalid_parameter",
+    "not_available",
+    "ambiguous_message_id",
+    "invalid_topic",
+    "search_limit_exceeded",
+)
 
 
 def endpoints() -> Iterator[Endpoint]:
@@ -49,18 +63,36 @@ def endpoints() -> Iterator[Endpoint]:
         handler=messages.cancel,
         request=CancelRequest,
         responses={200: Cancellation},
-        errors=(
-            *_LOOKUP_ERRORS,
-            "bad_json",
-            "invalid_member",
-            "invalid_parameter",
-            "not_available",
-            "ambiguous_message_id",
-            "invalid_topic",
-            "search_limit_exceeded",
-            "subscription_conflict",
-        ),
+        errors=(*_CHANGE_ERRORS, "subscription_conflict"),
         since="0.3.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/messages/{id}:promote",
+        name="promote_message",
+        summary="Make a delayed or retrying message due now.",
+        permission="read",
+        handler=messages.promote,
+        request=PromoteRequest,
+        responses={200: Promotion},
+        errors=_CHANGE_ERRORS,
+        since="0.4.0",
+    )
+    yield Endpoint(
+        method="GET",
+        path=f"{one}/messages",
+        name="list_subscription_messages",
+        summary="List unsettled messages with their state, attempts, last error and due time.",
+        permission="consume",
+        handler=subscription_messages.page,
+        parameters=(
+            Parameter("state", UnsettledState, "List only the messages in this state."),
+            Parameter("limit", integer(1, MESSAGE_LIST_PAGE_MAX), "Maximum number of messages."),
+            Parameter("page_token", str, "The `next_page_token` of the previous page."),
+        ),
+        responses={200: UnsettledMessagePage},
+        errors=("subscription_not_found", "invalid_parameter", "not_available"),
+        since="0.4.0",
     )
     yield Endpoint(
         method="GET",

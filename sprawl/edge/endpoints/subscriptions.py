@@ -166,5 +166,11 @@ def endpoints() -> Iterator[Endpoint]:
             handler=handler,
             request=requests.ACK_REQUESTS[verb],
             responses={200: responses.Verdicts},
-            errors=("bad_json", "invalid_member", "missing_member", "subscription_not_found"),
+            errors=(
+                "bad_json",
+                "invalid_member",
+                "missing_member",
+                "subscription_not_found",
+                *(("not_available",) if verb == "nack" else ()),
+            ),
         )

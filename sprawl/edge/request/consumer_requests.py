@@ -46,14 +46,16 @@ def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckC
     if isinstance(request, Nack):
         delay_s = None if request.delay_s is UNSET else request.delay_s
         if request.untried:
-            return AckCommand("defer", ack_ids, delay_s or 0, request.reason)
-        return AckCommand("nack", ack_ids, delay_s, request.reason)
+            return AckCommand(
+                "defer", ack_ids, delay_s or 0, request.reason, accepts_late=request.late
+            )
+        return AckCommand("nack", ack_ids, delay_s, request.reason, accepts_late=request.late)
     if isinstance(request, Extend):
         lease_s = default_lease_s if request.lease_s is UNSET else request.lease_s
-        return AckCommand("extend", ack_ids, lease_s)
+        return AckCommand("extend", ack_ids, lease_s, accepts_late=request.late)
     if isinstance(request, Term):
-        return AckCommand("term", ack_ids, reason=request.reason)
-    return AckCommand("ack", ack_ids)
+        return AckCommand("term", ack_ids, reason=request.reason, accepts_late=request.late)
+    return AckCommand("ack", ack_ids, accepts_late=request.late)
 
 
 def encode_pull_response(

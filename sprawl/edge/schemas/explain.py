@@ -1,12 +1,13 @@
-"""Bodies of the requests that explain or cancel a message."""
+"""Bodies of the requests that list, explain, cancel or promote messages."""
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl.broker.engine import HiddenBy
 from sprawl.broker.explain.message import ExpiryCause
-from sprawl.broker.operations.requests import CancelResult, DeliveryState
+from sprawl.broker.operations.requests import CancelResult, DeliveryState, PromoteResult
+from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import TOPIC_BYTES_MAX
 
@@ -69,3 +70,52 @@ class Cancellation(TypedDict):
     id: str
     cancelled: bool
     subscriptions: list[SubscriptionCancellation]
+
+
+class PromoteRequest(CancelRequest):
+    """The message's topic, and the subscription in which to promote it instead of in all."""
+
+
+class SubscriptionPromotion(TypedDict):
+    """The result in one subscription: `promoted`, or the state of a message that was not delayed."""
+
+    name: str
+    result: PromoteResult
+
+
+class Promotion(TypedDict):
+    """`promoted` is true if the message was promoted in at least one subscription."""
+
+    id: str
+    promoted: bool
+    subscriptions: list[SubscriptionPromotion]
+
+
+class UnsettledMessage(TypedDict):
+    """A message that a subscription has yet to settle. `until` is the end of its lease or delay."""
+
+    id: str
+    topic: str
+    partition: Count
+    offset: Count
+    timestamp: Time
+    key: str | None
+    key_base64: NotRequired[str]
+    state: UnsettledState
+    reason: str
+    attempts: Count
+    last_error: str | None
+    until: Time | None
+    blocked_by: str | None
+    leased_at: Time | None
+
+
+class UnsettledMessagePage(TypedDict):
+    """A page, which can be empty although it has a `next_page_token`.
+
+    `complete` is false while the states of some messages are unknown after a restart or a seek.
+    """
+
+    messages: list[UnsettledMessage]
+    next_page_token: str | None
+    complete: bool

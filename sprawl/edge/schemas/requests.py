@@ -157,15 +157,19 @@ class Seek(_Strict):
 
 
 class Ack(_Strict):
-    """Messages to acknowledge. `ack_ids` is required."""
+    """Messages to acknowledge. `ack_ids` is required.
+
+    With `late`, an expired lease is accepted unless its message was delivered again or dead-lettered.
+    """
 
     ack_ids: _AckIds | UnsetType = UNSET
+    late: bool = False
 
 
 class Nack(Ack):
     """Messages to redeliver. With `untried`, the delivery does not count as an attempt."""
 
-    delay_s: _Delay | UnsetType = UNSET
+    delay_s: Annotated[float, Meta(ge=0, le=limits.DELAY_S_MAX)] | UnsetType = UNSET
     reason: _Reason = ""
     untried: bool = False
 

@@ -165,6 +165,21 @@ class PushStatus(TypedDict):
     next_try_s: float
 
 
+class StateCounts(TypedDict):
+    """The numbers of unsettled messages by state. `retrying` is the part of `delayed` that was nacked.
+
+    Unless `exact` is true, messages that were not examined count as `waiting`.
+    """
+
+    waiting: Count
+    delayed: Count
+    blocked: Count
+    leased: Count
+    dead_lettered: Count
+    retrying: Count
+    exact: bool
+
+
 class Subscription(TypedDict):
     """The configuration, backlog and delivery counters of a subscription."""
 
@@ -176,6 +191,7 @@ class Subscription(TypedDict):
     backlog_s: Seconds
     oldest_unacked: Time | None
     time_to_loss_s: Seconds | None
+    states: StateCounts
     in_flight: Count
     waiting: Count
     delayed: Count

@@ -1,7 +1,7 @@
 """Decide which message an id in a request refers to.
 
-A publisher's id can match several messages. A lookup takes the newest one. A cancellation cannot be
-undone, so it is rejected unless the caller can have meant only one of them.
+A publisher's id can match several messages. A lookup takes the newest one. A cancellation or a
+promotion cannot be undone, so it is rejected unless the caller can have meant only one of them.
 """
 
 from collections.abc import Sequence
@@ -106,5 +106,5 @@ async def _no_match(*_: object) -> None:
 
 def _ambiguous(message_id: str, problem: str, matches: list[KeyMatch]) -> Conflict:
     listed = [{"id": one.message_id, "topic": one.topic} for one in matches[:_LISTED_MAX]]
-    detail = f"nothing was cancelled, because id {message_id[:64]!r} matches {problem}"
+    detail = f"nothing was changed, because id {message_id[:64]!r} matches {problem}"
     return Conflict(detail, code="ambiguous_message_id", members={"matches": listed})

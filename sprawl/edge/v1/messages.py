@@ -1,4 +1,4 @@
-"""Handlers that look up, explain or cancel a message, and HEAD on a topic. Publish and read are native."""
+"""Handlers that look up, explain, cancel or promote a message, and HEAD on a topic."""
 
 import asyncio
 from base64 import b64encode
@@ -17,6 +17,7 @@ from sprawl.broker.schedules.message import NAME_HEADER
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
 from sprawl.client.timestamps import format_timestamp
+from sprawl.cluster.control.commands import FEATURE_QUEUES
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
@@ -27,6 +28,8 @@ from sprawl.edge.schemas.explain import (
     CancelRequest,
     DeliveryExplanation,
     Explanation,
+    PromoteRequest,
+    Promotion,
 )
 from sprawl.edge.v1.message_ids import (
     choose_unsettled,
@@ -34,7 +37,7 @@ from sprawl.edge.v1.message_ids import (
     search_scope,
     subscription_not_found,
 )
-from sprawl.errors import SprawlError
+from sprawl.errors import NotAvailable, SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
 from sprawl.security import rights
 
@@ -153,18 +156,7 @@ async def explain_delivery(call: Call) -> Response:
 
 async def cancel(call: Call) -> Response:
     """Cancel a message in all of its subscriptions or in one, and report where it was too late."""
-    request = decode(call.body, CancelRequest)
-    topic = None if request.topic is UNSET else request.topic
-    wanted = None if request.subscription is UNSET else request.subscription
-    candidates = await find_candidates(call, search_scope(call, topic, wanted))
-    subscribers = await _subscriptions(call, candidates[0].topic, wanted)
-    if not all(_may_cancel(call, one) for one in subscribers):
-        action = "cancel the message in that subscription"
-        if wanted is None:
-            action = "cancel the message in all of its subscriptions; name one in `subscription`"
-        raise rights.forbidden(call.principal, action)
-    names = [one.name for one in subscribers]
-    message_id = await choose_unsettled(call, candidates, names)
+    message_id, names = await _authorize_change(call, decode(call.body, CancelRequest), "cancel")
     results = await call.broker.cancellation.cancel(message_id, names)
     document: Cancellation = {
         "id": message_id,
@@ -174,7 +166,37 @@ async def cancel(call: Call) -> Response:
     return json_response(document)
 
 
-def _may_cancel(call: Call, subscription: SubscriptionInfo) -> bool:
+async def promote(call: Call) -> Response:
+    """Make a delayed or retrying message due now, in all of its subscriptions or in one."""
+    request = decode(call.body, PromoteRequest)
+    if call.view.cluster.members_below(FEATURE_QUEUES):
+        raise NotAvailable("promoting a message requires version 0.4.0 or later on every node")
+    message_id, names = await _authorize_change(call, request, "promote")
+    results = await call.broker.promotion.promote(message_id, names)
+    document: Promotion = {
+        "id": message_id,
+        "promoted": "promoted" in results.values(),
+        "subscriptions": [{"name": name, "result": result} for name, result in results.items()],
+    }
+    return json_response(document)
+
+
+async def _authorize_change(call: Call, request: CancelRequest, verb: str) -> tuple[str, list[str]]:
+    """Return the broker id of the message to change, and the subscriptions in which to do so."""
+    topic = None if request.topic is UNSET else request.topic
+    wanted = None if request.subscription is UNSET else request.subscription
+    candidates = await find_candidates(call, search_scope(call, topic, wanted))
+    subscribers = await _subscriptions(call, candidates[0].topic, wanted)
+    if not all(_may_change(call, one) for one in subscribers):
+        action = f"{verb} the message in that subscription"
+        if wanted is None:
+            action = f"{verb} the message in all of its subscriptions; name one in `subscription`"
+        raise rights.forbidden(call.principal, action)
+    names = [one.name for one in subscribers]
+    return await choose_unsettled(call, candidates, names), names
+
+
+def _may_change(call: Call, subscription: SubscriptionInfo) -> bool:
     """Return True if the caller could also pull the message and acknowledge it."""
     if subscription.config.push is not None:
         return rights.is_admin(call.principal)

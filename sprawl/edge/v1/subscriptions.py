@@ -22,6 +22,7 @@ from sprawl.broker.subscriptions.default_start import default_start_of_put
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.cluster.control.commands import FEATURE_QUEUES
 from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
@@ -319,6 +320,8 @@ def _details(
         "backlog_s": 0 if oldest_ns is None else _seconds(now_ns - oldest_ns),
         "oldest_unacked": rfc3339_or_none(oldest_ns),
         "time_to_loss_s": None if until_ns is None else _seconds(until_ns - now_ns),
+        "states": {name: getattr(stats.states, name) for name in COUNT_FIELDS}
+        | {"exact": stats.states.is_exact},
         "in_flight": stats.in_flight,
         "waiting": stats.waiting,
         "delayed": stats.delayed,

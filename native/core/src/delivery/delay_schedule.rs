@@ -37,6 +37,23 @@ impl Schedule {
         self.index.len() as u64 + self.unloaded_count
     }
 
+    /// Returns the number of pending records that are not known to be due, and a lower bound for their
+    /// due times.
+    pub fn count_after(&self, now_ns: i64) -> (u64, i64) {
+        let (count, due_ns) = self.index.count_after(now_ns);
+        (count as u64 + self.unloaded_count, due_ns.min(self.unloaded_due_ns()))
+    }
+
+    /// Iterates over the loaded records at or above offset `from`, in offset order.
+    pub fn loaded_from(&self, from: u64) -> impl Iterator<Item = Due> + '_ {
+        self.index.iter_from(from).map(|(due, ())| due)
+    }
+
+    /// Returns the restored ranges that are still to be read.
+    pub fn unloaded(&self) -> &[Range<u64>] {
+        &self.unloaded
+    }
+
     /// Returns a lower bound for the pending offsets; `None` if there are none.
     pub fn floor(&self) -> Option<u64> {
         self.ranges.first().into_iter().chain(self.unloaded.first()).map(|range| range.start).min()

@@ -68,6 +68,25 @@ impl<T: Copy> DueIndex<T> {
         found.into_sorted_vec()
     }
 
+    /// Returns the number of entries that are due after `now_ns`, and the earliest of their due times or
+    /// [`i64::MAX`]. This visits only the blocks that have a due entry.
+    pub fn count_after(&self, now_ns: i64) -> (usize, i64) {
+        let (mut count, mut next_ns) = (self.len, i64::MAX);
+        for first in &self.earliest {
+            if first.ns > now_ns {
+                return (count, next_ns.min(first.ns));
+            }
+            for (due, _) in &self.blocks[&self.block_of(first.offset).expect("it is in a block")].entries {
+                if due.ns > now_ns {
+                    next_ns = next_ns.min(due.ns);
+                } else {
+                    count -= 1;
+                }
+            }
+        }
+        (count, next_ns)
+    }
+
     pub fn get(&self, offset: u64) -> Option<(Due, T)> {
         let (_, block) = self.blocks.range(..=offset).next_back()?;
         let at = block.entries.binary_search_by_key(&offset, |(due, _)| due.offset).ok()?;

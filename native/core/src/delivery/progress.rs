@@ -18,11 +18,13 @@
 
 mod age;
 mod attempts;
+mod by_state;
 mod cancellation;
 mod compression;
 mod cross_partition_waits;
 mod delayed;
 mod encoding;
+mod expired_leases;
 mod inspect;
 mod invalid;
 mod invariants;
@@ -34,14 +36,17 @@ mod paged_record;
 mod pages;
 mod parking;
 mod policy;
+mod promotion;
 mod replay;
 mod rescan;
 mod turns;
 mod upcoming;
 
+pub use by_state::StateCounts;
 pub use cancellation::CancelOutcome;
 pub(crate) use cross_partition_waits::Timeout;
-pub use inspect::RecordState;
+pub use expired_leases::LEASE_EXPIRED_REASON;
+pub use inspect::{DeliveryState, RecordState};
 pub use open_record::{Attempts, Cause};
 pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
 pub use pages::PageWrites;
@@ -52,6 +57,7 @@ use super::due_index::DueIndex;
 use crate::limits::{
     SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
 };
+use expired_leases::ExpiredLeases;
 use hashbrown::HashMap;
 use key_queues::KeyQueues;
 use open_record::{Open, Status};
@@ -134,6 +140,9 @@ pub struct Progress {
     cancelled_ahead: Cell<Option<(u64, u64)>>,
     /// The start and end of the last run of cancelled offsets that was measured.
     cancelled_run: Cell<(u64, u64)>,
+    /// Offsets whose delay no longer applies.
+    promoted: BTreeSet<u64>,
+    expired_leases: ExpiredLeases,
     /// The stored progress, if it could not be decoded.
     invalid: Option<Box<[u8]>>,
     resumed: Resumed,
@@ -199,6 +208,8 @@ impl Progress {
             cancelled: BTreeSet::new(),
             cancelled_ahead: Cell::new(None),
             cancelled_run: Cell::new((0, 0)),
+            promoted: BTreeSet::new(),
+            expired_leases: ExpiredLeases::default(),
             invalid: None,
             resumed: Resumed::default(),
             since_ns: 0,
@@ -208,7 +219,7 @@ impl Progress {
     }
 
     /// Restarts at `next`, skipping records appended before `since_ns`. Earlier ack ids become
-    /// stale, and cancellations are forgotten.
+    /// stale, and cancellations and promotions are forgotten.
     pub fn seek(&mut self, next: u64, since_ns: i64) {
         self.release_leases();
         let (released, pages) = (std::mem::take(&mut self.released), self.pages.cleared());

@@ -13,6 +13,7 @@ mod crash_isolation;
 mod in_flight;
 mod inspect;
 mod lag;
+mod listing;
 mod local_partition;
 mod page_reader;
 mod partition_growth;
@@ -26,15 +27,18 @@ mod requests_and_stats;
 mod retention_hold;
 mod scan;
 mod seek;
+mod summary;
 
 pub use super::shard_scope::PartitionId;
 pub use lag::Lag;
+pub use listing::{ListRequest, ListStep, ListedRecord};
 pub use page_reader::Read;
 pub use partition_growth::KeyReport;
 pub use removed_records::Reconciled;
 pub use requests_and_stats::{
     AckAction, AckError, Counts, Dead, PartitionStats, Position, PullRequest, Pulled, RecordKind, Unsaved,
 };
+pub use summary::{Blocker, ConsumerLeases, Summary};
 
 use super::progress::{Policy, Progress, Totals};
 use super::ready_queue::ReadyQueue;

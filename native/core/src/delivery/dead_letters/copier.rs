@@ -9,6 +9,7 @@ use super::letter::{Letter, Sender};
 use super::path::Path;
 use super::{FailureReasons, RecordId};
 use crate::batch::{self, Builder, RecordRef};
+use crate::delivery::progress::LEASE_EXPIRED_REASON;
 use crate::delivery::subscription::{Dead, PartitionId, Subscription};
 use crate::edge::read::encode::write_id;
 use crate::edge::read::page::{Page, Want};
@@ -331,13 +332,14 @@ impl Context<'_> {
             .target
             .and_then(|topic| log.topics().partition_for(topic, &keys, &Options::default()).ok()?);
         let number = handle.map_or(0, |handle| log.partition(handle).number);
+        let has_timed_out = self.subscription.has_timed_out(pending.partition_id(), pending.dead.offset);
         let letter = Letter {
             record,
             dead: &pending.dead,
             message_id: &message_id,
             topic,
             path: &path,
-            reason: self.reasons.get(pending.record_id()),
+            reason: self.reasons.get(pending.record_id()).or(has_timed_out.then_some(LEASE_EXPIRED_REASON)),
             subscription: self.sender.name,
             idempotency_key: &key,
         };

@@ -21,14 +21,15 @@ impl Progress {
 
     /// Stores the encoded size of a record that was just delivered.
     pub fn set_size(&mut self, offset: u64, size: usize) {
-        self.record_delivery(offset, size, 0);
+        self.record_delivery(offset, size, 0, 0);
     }
 
-    /// Like [`Progress::set_size`], and also stores the position of the delivery among all deliveries of the subscription.
-    pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64) {
+    /// Like [`Progress::set_size`], and also stores the time of the delivery and its position among all
+    /// deliveries of the subscription.
+    pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64, now_ns: i64) {
         let open = self.open.get_mut(&offset).expect("a delivered record is open");
         open.size = u32::try_from(size).unwrap_or(u32::MAX);
-        (open.sequence, open.is_in_order) = (sequence, true);
+        (open.sequence, open.leased_ns, open.is_in_order) = (sequence, now_ns, true);
     }
 
     /// Sets when the TTL of a record ends. No retry delay lasts longer, so an expired record does not block its key.
@@ -250,6 +251,7 @@ impl Progress {
         self.timeouts.append(&mut restored);
         for (offset, is_lease) in &over {
             if *is_lease {
+                self.note_expired_lease(*offset);
                 self.fail(policy, *offset, now_ns, now_ns);
             } else {
                 self.set_status(*offset, Status::Ready);

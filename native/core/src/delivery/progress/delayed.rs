@@ -16,7 +16,9 @@ impl Progress {
         now_ns: i64,
     ) -> Offer {
         // The reload finds pending records below `resumed.end`. `drop_oldest` must see every record.
-        let is_new = offset >= self.resumed.end;
+        let is_promoted = self.is_promoted(offset);
+        let is_new = offset >= self.resumed.end && !is_promoted;
+        let due_ns = if is_promoted { due_ns.min(now_ns) } else { due_ns };
         if is_new && (due_ns > now_ns && !policy.drops_oldest || self.has_delayed()) {
             let is_acked = self.resumed.listed.contains_key(&offset);
             if self.schedule.get_or_insert_with(Box::default).add(
@@ -78,6 +80,7 @@ impl Progress {
     #[must_use]
     pub fn is_delayed(&self, offset: u64, due_ns: i64) -> bool {
         !self.is_cancelled(offset)
+            && !self.is_promoted(offset)
             && self.schedule.as_ref().is_some_and(|schedule| schedule.is_pending(Due { ns: due_ns, offset }))
     }
 
@@ -128,7 +131,8 @@ impl Progress {
 
     /// Registers a delayed record in [`Progress::reload_range`].
     pub(crate) fn reload_delayed(&mut self, offset: u64, due_ns: i64) {
-        if let Some(schedule) = self.schedule.as_mut().filter(|_| !self.cancelled.contains(&offset)) {
+        let is_pending = !self.is_cancelled(offset) && !self.is_promoted(offset);
+        if let Some(schedule) = self.schedule.as_mut().filter(|_| is_pending) {
             schedule.reload(Due { ns: due_ns, offset });
         }
     }

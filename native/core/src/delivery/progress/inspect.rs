@@ -1,11 +1,25 @@
 //! Reports the delivery state of one record without changing it.
 
-use super::parking::OVERDUE_NS;
-use super::{Attempts, Policy, Progress, Saved, Status};
+use super::{Attempts, Policy, Progress, Status};
 use crate::limits::{SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX};
 
+/// The state of an unsettled record, as the API reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeliveryState {
+    /// Due, and not leased yet.
+    Waiting,
+    /// Waits for the end of a delay or for a retry.
+    Delayed,
+    /// Waits for an earlier record with its key.
+    Blocked,
+    /// A consumer has it.
+    Leased,
+    /// Its dead letter is not stored yet.
+    Dead,
+}
+
 /// The delivery state of one record.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordState {
     /// The state's name. `Subscription.message_state` in `sprawl/_native.pyi` lists them.
     pub name: &'static str,
@@ -13,11 +27,14 @@ pub struct RecordState {
     pub attempts: u16,
     /// End of the lease or delay in Unix nanoseconds; 0 if there is none.
     pub until_ns: i64,
+    /// Start of the lease; 0 if there is none, or if it was restored.
+    pub leased_ns: i64,
     /// Offset of the open record that blocks this one.
     pub blocker: Option<u64>,
-    /// Earlier restored records whose keys are unknown until a pull replays them. If one has this
-    /// record's key, this record is unsettled and follows it.
-    pub unreplayed: Vec<u64>,
+    /// See [`Progress::has_timed_out`].
+    pub has_timed_out: bool,
+    /// Whether the record has no state of its own, so that a replay may still find a blocker.
+    pub is_inferred: bool,
 }
 
 impl RecordState {
@@ -25,39 +42,101 @@ impl RecordState {
         Self { name, ..Self::default() }
     }
 
-    fn open(name: &'static str, attempts: Attempts, until_ns: i64) -> Self {
-        Self { attempts: attempts.count(), until_ns, ..Self::named(name) }
+    /// Returns the state that the API reports; `None` if the record is settled.
+    #[must_use]
+    pub fn delivery_state(&self) -> Option<DeliveryState> {
+        Some(match self.name {
+            "settled" | "cancelled" => return None,
+            "delayed" | "retry" => DeliveryState::Delayed,
+            "held" | "fenced" | "invalid_progress" => DeliveryState::Blocked,
+            "leased" => DeliveryState::Leased,
+            "dead" => DeliveryState::Dead,
+            _ => DeliveryState::Waiting,
+        })
+    }
+}
+
+impl Status {
+    pub(super) fn is_waiting_at(self, now_ns: i64) -> bool {
+        matches!(self, Self::Waiting { until_ns } if until_ns > now_ns)
     }
 
-    fn of_status(status: Status, attempts: Attempts) -> Self {
-        let (name, until_ns) = match status {
-            Status::Ready => ("ready", 0),
-            Status::InFlight { until_ns, .. } => ("leased", until_ns),
-            Status::Waiting { until_ns } => ("retry", until_ns),
-            Status::Fenced => ("fenced", 0),
-            Status::Suspect => ("suspect", 0),
-            Status::Dead(_) => ("dead", 0),
-        };
-        Self::open(name, attempts, until_ns)
-    }
-
-    fn of_saved(saved: Saved) -> Self {
-        match saved {
-            Saved::Settled => Self::named("settled"),
-            Saved::Dead(attempts, _) => Self::open("dead", attempts, 0),
-            Saved::Open { attempts, until_ns: 0, .. } => Self::open("ready", attempts, 0),
-            Saved::Open { attempts, is_in_flight, until_ns } => {
-                Self::open(if is_in_flight { "leased" } else { "retry" }, attempts, until_ns)
-            }
+    pub(super) fn delivery_state(self, now_ns: i64) -> DeliveryState {
+        match self {
+            _ if self.is_waiting_at(now_ns) => DeliveryState::Delayed,
+            Self::Ready | Self::Suspect | Self::Waiting { .. } => DeliveryState::Waiting,
+            Self::InFlight { .. } => DeliveryState::Leased,
+            Self::Fenced => DeliveryState::Blocked,
+            Self::Dead(_) => DeliveryState::Dead,
         }
     }
 }
 
 impl Progress {
-    /// Returns the state of the record at `offset`. `key` is its key hash or 0, and `None` if it was
-    /// published with a delay.
+    /// Returns the state of the record at `offset`. `key` is its key hash or 0, and `due_ns` the end of
+    /// the delay that it was published with.
     #[must_use]
-    pub fn state_of(&self, policy: &Policy, offset: u64, key: Option<u64>) -> RecordState {
+    pub fn state_of(
+        &self,
+        policy: &Policy,
+        offset: u64,
+        key: u64,
+        due_ns: Option<i64>,
+        now_ns: i64,
+    ) -> RecordState {
+        let mut state = self.state_without_delay(policy, offset, due_ns.is_none().then_some(key), now_ns);
+        if let Some(due_ns) = due_ns.filter(|_| !self.is_promoted(offset)) {
+            if state.is_inferred && self.is_delayed(offset, due_ns) {
+                state.name = "unread";
+            }
+            if due_ns > now_ns && matches!(state.name, "unread" | "full" | "retry_limit" | "retry") {
+                (state.name, state.until_ns) = ("delayed", due_ns);
+            }
+        }
+        state
+    }
+
+    /// Returns the status of an unsettled record that is listed or parked.
+    pub(super) fn status_of(&self, offset: u64) -> Option<(Status, Attempts)> {
+        if let Some(open) = self.open.get(&offset).or_else(|| self.early.get(&offset)) {
+            return Some((open.status, open.attempts));
+        }
+        let parked = self.parked.get(offset).map(|(due, parked)| (Status::of_parked(due), parked.attempts));
+        parked.or_else(|| self.resumed.listed.get(&offset).filter(|_| offset >= self.next)?.status())
+    }
+
+    /// Returns when an open record was last delivered; 0 if that is unknown.
+    pub(super) fn leased_ns(&self, offset: u64) -> i64 {
+        self.open.get(&offset).map_or(0, |open| open.leased_ns)
+    }
+
+    /// Returns the restored records whose keys are unknown, and which may block the one at `offset`.
+    pub(crate) fn unreplayed(&self, policy: &Policy, offset: u64) -> impl Iterator<Item = u64> + '_ {
+        let end = if policy.by_key && offset >= self.keyed_from { offset.max(self.next) } else { self.next };
+        self.resumed.listed.range(self.next..end).map(|(offset, _)| *offset)
+    }
+
+    fn describe(&self, offset: u64, (status, attempts): (Status, Attempts), now_ns: i64) -> RecordState {
+        let (name, until_ns, leased_ns) = match status {
+            Status::InFlight { until_ns, .. } => ("leased", until_ns, self.leased_ns(offset)),
+            Status::Waiting { until_ns } if until_ns > now_ns => ("retry", until_ns, 0),
+            Status::Ready | Status::Waiting { .. } => ("ready", 0, 0),
+            Status::Fenced => ("fenced", 0, 0),
+            Status::Suspect => ("suspect", 0, 0),
+            Status::Dead(_) => ("dead", 0, 0),
+        };
+        let (attempts, has_timed_out) = (attempts.count(), self.has_timed_out(offset));
+        RecordState { attempts, until_ns, leased_ns, has_timed_out, ..RecordState::named(name) }
+    }
+
+    /// `key` is `None` for a record that was published with a delay.
+    fn state_without_delay(
+        &self,
+        policy: &Policy,
+        offset: u64,
+        key: Option<u64>,
+        now_ns: i64,
+    ) -> RecordState {
         if self.is_invalid() {
             return RecordState::named("invalid_progress");
         }
@@ -65,25 +144,22 @@ impl Progress {
             return RecordState::named("cancelled");
         }
         if let Some(open) = self.open.get(&offset) {
-            return RecordState::of_status(open.status, open.attempts);
+            return self.describe(offset, (open.status, open.attempts), now_ns);
         }
         if let Some(saved) = self.resumed.listed.get(&offset).filter(|_| offset >= self.next) {
-            return RecordState::of_saved(*saved);
+            return saved
+                .status()
+                .map_or(RecordState::named("settled"), |it| self.describe(offset, it, now_ns));
         }
         let is_held =
             self.early.contains_key(&offset) || key.is_some_and(|key| self.is_in_backlog(offset, key));
         let key = key.unwrap_or(0);
-        let is_keyed = policy.by_key && key != 0;
         let blocker = self.blockers.get(&key).filter(|at| **at < offset);
-        if let Some((due, parked)) = self.parked.get(offset).filter(|_| blocker.is_none()) {
-            let status = if matches!(due.ns, 0 | OVERDUE_NS) {
-                Status::Ready
-            } else {
-                Status::Waiting { until_ns: due.ns }
-            };
-            return RecordState::of_status(status, parked.attempts);
+        let parked = self.parked.get(offset);
+        if let Some((due, parked)) = parked.filter(|_| blocker.is_none()) {
+            return self.describe(offset, (Status::of_parked(due), parked.attempts), now_ns);
         }
-        let is_unsettled = is_held || self.parked.get(offset).is_some() || self.is_unscanned(offset, key);
+        let is_unsettled = is_held || parked.is_some() || self.is_unscanned(offset, key);
         let name = match blocker {
             _ if !is_unsettled => "settled",
             Some(at) => return RecordState { blocker: Some(*at), ..RecordState::named("held") },
@@ -104,11 +180,7 @@ impl Progress {
             }
             None => "full",
         };
-        let mut state = RecordState::named(name);
-        if is_keyed && offset >= self.next.max(self.keyed_from) {
-            state.unreplayed.extend(self.resumed.listed.range(self.next..offset).map(|(at, _)| *at));
-        }
-        state
+        RecordState { is_inferred: true, ..RecordState::named(name) }
     }
 
     /// Returns `true` if a replay would reject an ack that can still arrive. That is the case while

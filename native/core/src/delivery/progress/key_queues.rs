@@ -71,6 +71,8 @@ struct Indexed {
     starved: Option<u64>,
     /// Held records after the first.
     trimmable: usize,
+    /// Records of the backlog that are behind a blocker.
+    blocked: u64,
 }
 
 impl KeyQueue {
@@ -107,13 +109,15 @@ impl KeyQueue {
         // Keys that have had no turn come first, in offset order.
         let age = |offset: u64| if self.last_turn == 0 { offset } else { 1 << 63 | self.last_turn };
         let is_starved = self.held.is_empty() && !self.is_blocked;
+        let backlog = self.backlog();
         Indexed {
-            backlog: self.backlog(),
+            backlog,
             is_stored: self.is_stored,
             turn: self.next_offset().map(|offset| (self.active_count, age(offset), key)),
             loading: self.overflow.filter(|rest| rest.is_loading).map(|rest| rest.from),
             starved: self.overflow.filter(|rest| is_starved && !rest.is_loading).map(|rest| rest.from),
             trimmable: self.held.len().saturating_sub(1),
+            blocked: backlog.filter(|_| self.is_blocked).map_or(0, |backlog| backlog.count),
         }
     }
 }
@@ -131,6 +135,7 @@ pub(super) struct KeyQueues {
     /// The keys whose backlog is stored.
     stored: BTreeSet<u64>,
     backlog_count: u64,
+    blocked_count: u64,
     trimmable_count: usize,
     /// The keys whose stored backlog has changed; `None` while the progress has no pages.
     pub changed: Option<BTreeSet<u64>>,
@@ -183,6 +188,7 @@ impl KeyQueues {
         };
         queue.push(record);
         self.backlog_count += 1;
+        self.blocked_count += u64::from(is_blocked);
         self.trimmable_count += usize::from(queue.overflow.is_none());
         if let Some(changed) = self.changed.as_mut().filter(|_| queue.is_stored) {
             changed.insert(key);
@@ -200,6 +206,7 @@ impl KeyQueues {
         replace(&mut self.starved, with_key(before.starved), with_key(after.starved));
         replace(&mut self.stored, stored(before).map(|_| key), stored(after).map(|_| key));
         self.backlog_count = self.backlog_count - count(before) + count(after);
+        self.blocked_count = self.blocked_count - before.blocked + after.blocked;
         self.trimmable_count = self.trimmable_count - before.trimmable + after.trimmable;
         if let Some(changed) = self.changed.as_mut().filter(|_| stored(before) != stored(after)) {
             changed.insert(key);
@@ -209,6 +216,11 @@ impl KeyQueues {
     /// Returns the number of records in all backlogs.
     pub fn backlog_count(&self) -> u64 {
         self.backlog_count
+    }
+
+    /// Returns the number of records in the backlogs of keys that have a blocker.
+    pub fn blocked_count(&self) -> u64 {
+        self.blocked_count
     }
 
     /// Returns the number of held records in memory, except the first of each key.

@@ -73,6 +73,8 @@ pub(super) struct Open {
     pub expiry_ns: i64,
     /// Position of its last delivery among all deliveries of the subscription.
     pub sequence: u64,
+    /// The time of that delivery; 0 if it preceded a restore.
+    pub leased_ns: i64,
     /// Whether it no longer has to wait for other partitions.
     pub is_in_order: bool,
     /// Whether it already got its last attempt back after a timeout.
@@ -95,6 +97,7 @@ impl Open {
             since_ns: origin.since_ns,
             expiry_ns: origin.expiry_ns,
             sequence: 0,
+            leased_ns: 0,
             is_in_order: false,
             is_refunded: false,
             was_delayed: origin.was_delayed,

@@ -1,5 +1,5 @@
-//! The format of a progress page: a list of changes to parked records, cancellations and backlogs.
-//! See `docs/design/formats.md`.
+//! The format of a progress page: a list of changes to parked records, cancellations, promotions and
+//! backlogs. See `docs/design/formats.md`.
 
 use super::key_queues::Backlog;
 use super::parking::Parked;
@@ -16,6 +16,7 @@ const HAS_KEY: u64 = 4;
 pub(super) enum EntryId {
     Parked(u64),
     Cancelled(u64),
+    Promoted(u64),
     Backlog(u64),
 }
 
@@ -25,6 +26,7 @@ pub(super) enum Change {
     /// The offset, and the due time with the record.
     Parked(u64, Option<(i64, Parked)>),
     Cancelled(u64, bool),
+    Promoted(u64, bool),
     /// The key, and its backlog.
     Backlog(u64, Option<Backlog>),
 }
@@ -34,6 +36,7 @@ impl Change {
         match *self {
             Self::Parked(offset, _) => EntryId::Parked(offset),
             Self::Cancelled(offset, _) => EntryId::Cancelled(offset),
+            Self::Promoted(offset, _) => EntryId::Promoted(offset),
             Self::Backlog(key, _) => EntryId::Backlog(key),
         }
     }
@@ -74,6 +77,9 @@ pub(super) fn encode(changes: impl Iterator<Item = Change>) -> Vec<u8> {
             Change::Parked(offset, None) => write_tag(&mut out, 0, &mut previous, offset),
             Change::Cancelled(offset, is_present) => {
                 write_tag(&mut out, 1 + u64::from(is_present), &mut previous, offset);
+            }
+            Change::Promoted(offset, is_present) => {
+                write_tag(&mut out, 5 + u64::from(is_present), &mut previous, offset);
             }
             Change::Backlog(key, None) => {
                 out.push(3);
@@ -121,6 +127,7 @@ pub(super) fn decode(page: &[u8], mut apply: impl FnMut(Change)) -> Option<()> {
         apply(match tag {
             0 => Change::Parked(offset, None),
             1 | 2 => Change::Cancelled(offset, tag == 2),
+            5 | 6 => Change::Promoted(offset, tag == 6),
             4 => {
                 let (key, last) = (read_u64(rest)?, offset.checked_add(leb128::read(rest)?)?);
                 let count = leb128::read(rest)?.min(last - offset + 1);

@@ -1,7 +1,7 @@
 //! Stores the parts of the progress that can grow large, at a cost that depends only on the changes.
 //!
-//! Parked records, cancellations and stored backlogs form the *paged state*. Its changes are appended
-//! as immutable, numbered pages. The progress record names the range of pages in effect, and has the
+//! Parked records, cancellations, promotions and stored backlogs form the *paged state*. Its changes are
+//! appended as immutable, numbered pages. The progress record names the range of pages in effect, and has the
 //! latest changes until they fill a page. Pages are written before the record that names them and
 //! deleted after the one that drops them, so every prefix of the log is consistent.
 //!
@@ -68,6 +68,12 @@ impl Pages {
         }
     }
 
+    pub fn note_promoted(&mut self, offset: u64) {
+        if !self.range.is_empty() {
+            self.changed.insert(EntryId::Promoted(offset));
+        }
+    }
+
     /// Returns a state without pages, which remembers to delete the current ones.
     pub fn cleared(&mut self) -> Self {
         let mut obsolete = std::mem::take(&mut self.obsolete);
@@ -85,23 +91,25 @@ impl Progress {
     /// Returns the number of entries in the paged state.
     pub(super) fn paged_count(&self) -> usize {
         let cancelled = if self.pages.has_cancellations { self.cancelled.len() } else { 0 };
-        self.parked.len() + cancelled + self.queues.stored_keys().len()
+        self.parked.len() + cancelled + self.promoted.len() + self.queues.stored_keys().len()
     }
 
     /// Iterates over the paged state, starting at an entry.
     pub(super) fn entries_from(&self, from: EntryId) -> impl Iterator<Item = Change> + '_ {
-        let (parked, cancelled, key) = match from {
-            EntryId::Parked(offset) => (offset, 0, 0),
-            EntryId::Cancelled(offset) => (u64::MAX, offset, 0),
-            EntryId::Backlog(key) => (u64::MAX, u64::MAX, key),
+        let (parked, cancelled, promoted, key) = match from {
+            EntryId::Parked(offset) => (offset, 0, 0, 0),
+            EntryId::Cancelled(offset) => (u64::MAX, offset, 0, 0),
+            EntryId::Promoted(offset) => (u64::MAX, u64::MAX, offset, 0),
+            EntryId::Backlog(key) => (u64::MAX, u64::MAX, u64::MAX, key),
         };
         let cancelled = if self.pages.has_cancellations { cancelled } else { u64::MAX };
         let parked = self.parked.iter_from(parked).map(|(due, record)| {
             Change::Parked(due.offset, Some((if due.ns == OVERDUE_NS { 0 } else { due.ns }, record)))
         });
         let cancelled = self.cancelled.range(cancelled..).map(|offset| Change::Cancelled(*offset, true));
+        let promoted = self.promoted.range(promoted..).map(|offset| Change::Promoted(*offset, true));
         let backlogs = self.queues.stored_keys().range(key..).map(|key| self.entry(EntryId::Backlog(*key)));
-        parked.chain(cancelled).chain(backlogs)
+        parked.chain(cancelled).chain(promoted).chain(backlogs)
     }
 
     fn entry(&self, id: EntryId) -> Change {
@@ -111,6 +119,7 @@ impl Progress {
                 Change::Parked(offset, self.parked.get(offset).map(|(due, record)| (due_ns(due), record)))
             }
             EntryId::Cancelled(offset) => Change::Cancelled(offset, self.cancelled.contains(&offset)),
+            EntryId::Promoted(offset) => Change::Promoted(offset, self.is_promoted(offset)),
             EntryId::Backlog(key) => {
                 // A replay has yet to find the rest of the backlog.
                 let unseen = if self.is_replaying() { self.resumed.end - 1 } else { 0 };
@@ -131,6 +140,7 @@ impl Progress {
     /// together with the next output of [`Progress::encode_record`].
     pub fn take_page_writes(&mut self, policy: &Policy) -> PageWrites {
         self.forget_cancellations();
+        self.forget_promotions();
         let has_many = self.cancelled.len() > policy.listed_cancellations_max();
         if has_many && !self.pages.has_cancellations {
             self.pages.has_cancellations = true;
@@ -138,7 +148,8 @@ impl Progress {
         }
         let mut added = Vec::new();
         let changed_count = self.queues.changed.as_ref().map(|keys| keys.len() + self.pages.changed.len());
-        if !has_many && self.parked.len() + self.queues.stored_keys().len() <= policy.listed_retries_max {
+        let others_count = self.parked.len() + self.promoted.len() + self.queues.stored_keys().len();
+        if !has_many && others_count <= policy.listed_retries_max {
             self.pages = self.pages.cleared();
             self.queues.changed = None;
         } else if changed_count.is_none_or(|count| count > policy.listed_retries_max) {
@@ -217,6 +228,8 @@ impl Progress {
             }
             Change::Cancelled(offset, true) => _ = self.cancelled.insert(offset),
             Change::Cancelled(offset, false) => _ = self.cancelled.remove(&offset),
+            Change::Promoted(offset, true) => _ = self.promoted.insert(offset),
+            Change::Promoted(offset, false) => _ = self.promoted.remove(&offset),
             Change::Backlog(key, backlog) => self.queues.update(key, |queue| {
                 queue.is_stored = true;
                 queue.overflow = backlog.map(|Backlog { first, last, count }| Overflow {
@@ -239,6 +252,7 @@ impl Progress {
         }
         self.cancelled.split_off(&end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
         self.cancelled_ahead.set(None);
+        self.promoted.split_off(&end).into_iter().for_each(|offset| self.pages.note_promoted(offset));
         let is_cut = |key: &u64| self.queues.stored_backlog(*key).is_some_and(|backlog| backlog.last >= end);
         for key in self.queues.stored_keys().iter().copied().filter(is_cut).collect::<Vec<_>>() {
             self.queues.update(key, |queue| {

@@ -35,6 +35,16 @@ impl Parked {
     }
 }
 
+impl Status {
+    pub(super) fn of_parked(due: Due) -> Self {
+        if matches!(due.ns, 0 | OVERDUE_NS) {
+            Self::Ready
+        } else {
+            Self::Waiting { until_ns: due.ns }
+        }
+    }
+}
+
 impl Progress {
     /// Returns the number of parked records.
     #[must_use]
@@ -87,7 +97,7 @@ impl Progress {
         self.enter(offset, Open { is_refunded, is_detached: true, ..open });
     }
 
-    fn set_parked_due(&mut self, offset: u64, ns: i64) -> Parked {
+    pub(super) fn set_parked_due(&mut self, offset: u64, ns: i64) -> Parked {
         let (_, parked) = self.parked.remove(offset).expect("the record is parked");
         self.parked.insert(Due { ns, offset }, parked);
         parked

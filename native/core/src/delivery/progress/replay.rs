@@ -1,6 +1,6 @@
 //! Restored state, which is matched against the log to find the keys of the open records.
 
-use super::{Attempts, Cause, Policy, Progress, Status};
+use super::{Attempts, Cause, Policy, Progress, Status, RESTORED_CONSUMER};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The persisted state of one record.
@@ -27,6 +27,19 @@ impl Saved {
             Status::Ready | Status::Fenced | Status::Suspect => (false, 0),
         };
         Self::Open { attempts, is_in_flight, until_ns }
+    }
+
+    /// Returns the status and the attempts of an unsettled record.
+    pub(super) fn status(self) -> Option<(Status, Attempts)> {
+        Some(match self {
+            Self::Settled => return None,
+            Self::Dead(attempts, cause) => (Status::Dead(cause), attempts),
+            Self::Open { attempts, until_ns: 0, .. } => (Status::Ready, attempts),
+            Self::Open { attempts, is_in_flight: true, until_ns } => {
+                (Status::InFlight { until_ns, consumer: RESTORED_CONSUMER }, attempts)
+            }
+            Self::Open { attempts, until_ns, .. } => (Status::Waiting { until_ns }, attempts),
+        })
     }
 
     /// Returns the end of the retry delay; 0 if there is none.

@@ -24,6 +24,29 @@ impl Subscription {
         action: AckAction,
         now_ns: i64,
     ) -> Result<(), AckError> {
+        self.apply_action(keys, ack_id, action, false, now_ns)
+    }
+
+    /// Like [`Subscription::acknowledge`], but also accepts a lease that has expired; see
+    /// [`Progress::restore_lease`].
+    pub fn acknowledge_late(
+        &mut self,
+        keys: &AckKeys,
+        ack_id: &[u8],
+        action: AckAction,
+        now_ns: i64,
+    ) -> Result<(), AckError> {
+        self.apply_action(keys, ack_id, action, true, now_ns)
+    }
+
+    fn apply_action(
+        &mut self,
+        keys: &AckKeys,
+        ack_id: &[u8],
+        action: AckAction,
+        accepts_late: bool,
+        now_ns: i64,
+    ) -> Result<(), AckError> {
         let id = keys.open(ack_id).map_err(|invalid| match invalid {
             InvalidAckId::Forged => AckError::Forged,
             InvalidAckId::Stale => AckError::Stale,
@@ -46,6 +69,10 @@ impl Subscription {
         self.has_freed |= self.has_suspects() || !self.fences.is_empty();
         let progress = &mut self.sources[at as usize].progress;
         let AckId { offset, attempt, .. } = id;
+        if accepts_late {
+            let keeps_lease = matches!(action, AckAction::Extend(_));
+            progress.restore_lease(&self.policy, offset, attempt, keeps_lease, now_ns);
+        }
         let done = match action {
             AckAction::Ack => {
                 let until_ns = (id.until_ms as i64).saturating_mul(MS_NS);
@@ -95,6 +122,27 @@ impl Subscription {
             self.changed(at, Unwritten::Settled);
         }
         Some(outcome)
+    }
+
+    /// Makes a delayed or retrying record due now; see [`Progress::promote`]. Returns `true` if it did.
+    pub fn promote(
+        &mut self,
+        partition_id: PartitionId,
+        offset: u64,
+        due_ns: Option<i64>,
+        now_ns: i64,
+    ) -> bool {
+        let Some(&at) = self.by_partition_id.get(&partition_id) else { return false };
+        let source = &mut self.sources[at as usize];
+        let is_promoted = source.progress.promote(offset, due_ns, now_ns);
+        if is_promoted {
+            if offset >= source.progress.unread_from() {
+                source.unread.due_ns = source.unread.due_ns.min(now_ns);
+            }
+            self.has_freed = true;
+            self.changed(at, Unwritten::Settled);
+        }
+        is_promoted
     }
 
     /// Acknowledges every record leased to a consumer.

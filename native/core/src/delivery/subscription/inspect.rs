@@ -1,62 +1,69 @@
 //! Looks up the delivery state of messages without changing it.
 
+use super::local_partition::Source;
+use super::scan::key_hash;
 use super::{PartitionId, Subscription};
-use crate::batch;
-use crate::delivery::progress::RecordState;
-use crate::limits::{PARTITIONS_MAX, READ_SCAN_BYTES_MAX};
-use crate::log::Log;
+use crate::batch::{self, RecordRef};
+use crate::delivery::progress::{DeliveryState, RecordState};
+use crate::log::{expiry_ns, given_ttl_s, Batch, Log};
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Subscription {
-    /// Counts the records that are not due and that no pull has scanned yet. Reads only from memory,
-    /// and within the budget of one pull.
-    #[must_use]
-    pub fn count_unread_delayed(&self, log: &Log, now_ns: i64) -> u64 {
-        let (mut count, mut scanned_bytes, mut scratch) = (0, 0, Vec::new());
-        let sources = self.sources.iter().take(PARTITIONS_MAX as usize).filter(|_| !self.policy.drops_oldest);
-        for source in sources.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id)) {
-            let partition = log.partition(source.handle);
-            let from =
-                source.progress.unread_from().max(partition.retained_start).max(partition.memory_start());
-            for batch in log.partitions().committed_batches(source.handle, from, &log.storage.memory) {
-                if scanned_bytes >= READ_SCAN_BYTES_MAX {
-                    return count;
-                }
-                for record in batch::records(batch.bytes, &mut scratch).into_iter().flatten().flatten() {
-                    let is_delayed =
-                        log.storage.clock.due_ns(record.headers, batch.envelope.append_ns) > Some(now_ns);
-                    let offset = record.offset as u64;
-                    let is_pending = is_delayed && offset >= from && !source.progress.is_cancelled(offset);
-                    count += u64::from(is_pending && self.filter.takes(&record));
-                }
-                scanned_bytes += batch.bytes.len() + scratch.len();
-                scratch.clear();
-            }
-        }
-        count
-    }
-
-    /// Returns `true` if a record with this due time is pending. [`Subscription::state_of`] cannot
-    /// tell that from a settled record.
-    #[must_use]
-    pub fn is_delayed(&self, partition_id: PartitionId, offset: u64, due_ns: i64) -> bool {
-        self.by_partition_id
-            .get(&partition_id)
-            .is_some_and(|at| self.sources[*at as usize].progress.is_delayed(offset, due_ns))
-    }
-
-    /// Returns the state of a record with this key, or `None` if its partition is not served here.
-    /// `is_delayed` means that it was published with a delay.
+    /// Returns the state of a record with this key and due time, or `None` if its partition is not served
+    /// here.
+    ///
+    /// Also returns the earlier restored records whose keys are unknown until a pull replays them. If one
+    /// has this record's key, this record is unsettled and follows it.
     #[must_use]
     pub fn state_of(
         &self,
         partition_id: PartitionId,
         offset: u64,
         key: Option<&[u8]>,
-        is_delayed: bool,
-    ) -> Option<RecordState> {
-        let source = &self.sources[*self.by_partition_id.get(&partition_id)? as usize];
-        let key = key.map_or(0, |key| xxh3_64(key).max(1));
-        Some(source.progress.state_of(&self.policy, offset, (!is_delayed).then_some(key)))
+        due_ns: Option<i64>,
+        now_ns: i64,
+    ) -> Option<(RecordState, Vec<u64>)> {
+        let progress = &self.sources[*self.by_partition_id.get(&partition_id)? as usize].progress;
+        let hash = key.map_or(0, |key| xxh3_64(key).max(1));
+        let state = progress.state_of(&self.policy, offset, hash, due_ns, now_ns);
+        let may_follow = key.is_some() && due_ns.is_none() && state.is_inferred;
+        Some((state, progress.unreplayed(&self.policy, offset).take_while(|_| may_follow).collect()))
+    }
+
+    /// Returns `true` if the last attempt of a record that has ended was ended by a lease timeout.
+    #[must_use]
+    pub fn has_timed_out(&self, partition_id: PartitionId, offset: u64) -> bool {
+        let at = self.by_partition_id.get(&partition_id);
+        at.is_some_and(|at| self.sources[*at as usize].progress.has_timed_out(offset))
+    }
+
+    /// Passes each unsettled record of a batch at or above `from` to `visit`. The state is `None` if the
+    /// record has expired or does not match the filter. Returns the number of bytes decoded.
+    pub(super) fn visit_unsettled(
+        &self,
+        (log, source): (&Log, &Source),
+        batch: &Batch<'_>,
+        from: u64,
+        now_ns: i64,
+        mut visit: impl FnMut(&RecordRef<'_>, Option<RecordState>),
+    ) -> usize {
+        let (append_ns, is_redrive) = (batch.envelope.append_ns, source.is_redrive(log));
+        let is_over = |ns: i64| (1..=now_ns).contains(&ns);
+        let ttl_s = is_over(batch.envelope.expiry_ns).then(|| {
+            given_ttl_s(&batch.envelope, batch.bytes, || log.topics().ttl_s(source.topic, append_ns))
+        });
+        let mut inflated = Vec::new();
+        let records = batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten();
+        for record in records.filter(|record| record.offset as u64 >= from) {
+            let (offset, due_ns) =
+                (record.offset as u64, log.storage.clock.due_ns(record.headers, append_ns));
+            let found = source.progress.state_of(&self.policy, offset, key_hash(&record), due_ns, now_ns);
+            let Some(state) = found.delivery_state() else { continue };
+            let is_expired = ttl_s.is_some_and(|ttl_s| is_over(expiry_ns(record.ttl_s, ttl_s, append_ns)));
+            let is_kept = matches!(state, DeliveryState::Leased | DeliveryState::Dead)
+                || !is_expired && (is_redrive || self.filter.takes(&record));
+            visit(&record, is_kept.then_some(found));
+        }
+        batch.bytes.len() + inflated.len()
     }
 }

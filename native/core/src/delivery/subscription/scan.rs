@@ -38,7 +38,7 @@ pub(super) fn widen(gaps: &mut Gaps, partition_id: (u64, u16, &'static str), fro
 }
 
 /// Returns the hash of a record's key; 0 if it has none.
-fn key_hash(record: &RecordRef<'_>) -> u64 {
+pub(super) fn key_hash(record: &RecordRef<'_>) -> u64 {
     record.key.map_or(0, |key| xxh3_64(key).max(1))
 }
 
@@ -535,7 +535,7 @@ impl Scan<'_> {
             Form::Binary | Form::WsBinary => unreachable!("a subscription has no binary form"),
         }
         self.sequence += 1;
-        source.progress.record_delivery(offset, self.out.len() - before, self.sequence);
+        source.progress.record_delivery(offset, self.out.len() - before, self.sequence, self.now_ns);
         self.delivered.messages += 1;
         self.redelivered += u64::from(attempts.delivered > 1);
         true

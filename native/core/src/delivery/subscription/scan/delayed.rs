@@ -31,6 +31,9 @@ impl Scan<'_> {
         let Some(left_ns) = due_ns.map(|due_ns| due_ns - self.now_ns).filter(|ns| *ns > 0) else {
             return false;
         };
+        if self.source.progress.is_promoted(offset) {
+            return false;
+        }
         let wait_ns = (left_ns / 2).clamp(left_ns.min(SECOND_NS), RECHECK_NS_MAX);
         self.source.progress.postpone(offset, self.now_ns + wait_ns);
         true

@@ -1,0 +1,156 @@
+//! Counts and finds the unsettled records by state, from memory. [`Progress::state_of`] defines the states.
+
+use super::{Attempts, DeliveryState, Policy, Progress, Status};
+use std::ops::Range;
+
+/// The number of offsets that one search for candidates covers.
+const SEARCH_OFFSETS: u64 = 16_384;
+/// The number of key queues that one call visits.
+const QUEUES_MAX: usize = 4_096;
+
+/// Numbers of unsettled records. All others are waiting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateCounts {
+    /// Records that wait for the end of a delay or for a retry.
+    pub delayed: u64,
+    /// The delayed records that were delivered before.
+    pub retrying: u64,
+    /// Records that wait for an earlier one with their key.
+    pub blocked: u64,
+    /// Records that a consumer has.
+    pub leased: u64,
+    /// Records whose dead letter is not stored yet.
+    pub dead: u64,
+    /// The earliest due time of the delayed records.
+    pub next_due_ns: Option<i64>,
+}
+
+impl StateCounts {
+    pub(crate) fn add_delayed(&mut self, count: u64, due_ns: i64) {
+        if count > 0 {
+            self.delayed += count;
+            self.next_due_ns = Some(self.next_due_ns.map_or(due_ns, |ns| ns.min(due_ns)));
+        }
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.delayed + self.blocked + self.leased + self.dead
+    }
+}
+
+impl Progress {
+    /// Iterates over the open, parked and restored records in a range, except the early ones.
+    fn statuses(
+        &self,
+        Range { start, end }: Range<u64>,
+    ) -> impl Iterator<Item = (u64, Status, Attempts)> + '_ {
+        let parked = self.parked.iter_from(start).take_while(move |(due, _)| due.offset < end);
+        let parked = parked.map(|(due, parked)| (due.offset, Status::of_parked(due), parked.attempts));
+        self.listed_statuses(start..end).chain(parked)
+    }
+
+    fn listed_statuses(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Status, Attempts)> + '_ {
+        let restored = self.resumed.listed.range(self.next.clamp(range.start, range.end)..range.end);
+        let restored = restored.filter_map(|(offset, saved)| {
+            saved.status().map(|(status, attempts)| (*offset, status, attempts))
+        });
+        self.open.range(range).map(|(offset, open)| (*offset, open.status, open.attempts)).chain(restored)
+    }
+
+    /// Adds the scanned records to `counts`. Returns `false` if the state of some is not known yet.
+    pub(crate) fn count_states(&self, policy: &Policy, now_ns: i64, counts: &mut StateCounts) -> bool {
+        self.statuses(0..u64::MAX).for_each(|(_, status, attempts)| match status.delivery_state(now_ns) {
+            DeliveryState::Delayed => {
+                counts.add_delayed(1, status.until_ns());
+                counts.retrying += u64::from(attempts.delivered > 0);
+            }
+            DeliveryState::Blocked => counts.blocked += 1,
+            DeliveryState::Leased => counts.leased += 1,
+            DeliveryState::Dead => counts.dead += 1,
+            DeliveryState::Waiting => {}
+        });
+        counts.blocked += self.queues.blocked_count() + self.early.len() as u64;
+        let mut is_exact = self.are_states_known(policy);
+        if let Some(schedule) = &self.schedule {
+            let (count, due_ns) = schedule.count_after(now_ns);
+            counts.add_delayed(count, due_ns);
+            is_exact &= due_ns > now_ns;
+        }
+        is_exact
+    }
+
+    /// Returns `false` until a seek by time is resolved, and a replay has found the keys that block others.
+    pub(crate) fn are_states_known(&self, policy: &Policy) -> bool {
+        self.since_ns == 0 && self.unreplayed(policy, self.unread_from()).next().is_none()
+    }
+
+    /// Returns the consumer id, start time and offset of each lease. The first two are 0 if unknown.
+    pub(crate) fn leases(&self) -> impl Iterator<Item = (u32, i64, u64)> + '_ {
+        self.listed_statuses(0..u64::MAX).filter_map(|(offset, status, _)| match status {
+            Status::InFlight { consumer, .. } => Some((consumer, self.leased_ns(offset), offset)),
+            _ => None,
+        })
+    }
+
+    /// Returns the offset of the blocker and the number of records of each of the oldest backlogs.
+    pub(crate) fn blocked_backlogs(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let oldest = self.queues.by_first().iter().take(QUEUES_MAX);
+        oldest
+            .filter_map(|(_, key)| Some((*self.blockers.get(key)?, self.queues.get(*key)?.backlog()?.count)))
+    }
+
+    /// Finds the offsets at or above `from` that may be in the `wanted` state, or else in any.
+    ///
+    /// Returns ranges that are sorted by their start and may overlap, and the offset at which the search
+    /// stopped. Only the log shows which records are in those ranges.
+    pub(crate) fn candidates(
+        &self,
+        policy: &Policy,
+        wanted: Option<DeliveryState>,
+        from: u64,
+        now_ns: i64,
+    ) -> (Vec<Range<u64>>, u64) {
+        let wants = |state| wanted.is_none_or(|wanted| wanted == state);
+        let wants_deferred = wants(DeliveryState::Waiting) || wants(DeliveryState::Delayed);
+        let may_block = self.is_invalid() || policy.by_key && !self.blockers.is_empty();
+        let schedule = self.schedule.as_deref().filter(|_| wants_deferred);
+        let mut ranges: Vec<_> = schedule.iter().flat_map(|it| it.unloaded()).cloned().collect();
+        if wants_deferred || wants(DeliveryState::Blocked) && may_block {
+            ranges.push(if self.is_counted() { self.unread_from() } else { self.next }..u64::MAX);
+        }
+        let mut queues = Vec::new();
+        if self.queues.len() <= QUEUES_MAX {
+            let state = |is_blocked| if is_blocked { DeliveryState::Blocked } else { DeliveryState::Waiting };
+            queues.extend(self.queues.iter().map(|(_, it)| it).filter(|it| wants(state(it.is_blocked))));
+        } else if wants(DeliveryState::Waiting) || wants(DeliveryState::Blocked) && may_block {
+            ranges.push(self.floor()..self.unread_from());
+        }
+        ranges.extend(queues.iter().filter_map(|it| it.overflow).map(|rest| rest.from..rest.last + 1));
+        ranges.retain(|range| range.end > from);
+        let held =
+            queues.iter().map(|it| it.held.range(it.held.partition_point(|held| held.offset < from)..));
+        let early = queues.iter().map(|it| it.early.range(from..));
+        let firsts = [
+            self.open.range(from..).next().map(|(offset, _)| *offset),
+            self.resumed.listed.range(from..).next().map(|(offset, _)| *offset),
+            self.parked.first_from(from).filter(|_| wants_deferred),
+            schedule.and_then(|it| it.loaded_from(from).next()).map(|due| due.offset),
+            held.clone().filter_map(|mut it| it.next()).map(|held| held.offset).min(),
+            early.clone().filter_map(|mut it| it.next()).min().copied(),
+            ranges.iter().map(|range| range.start.max(from)).min(),
+        ];
+        let Some(start) = firsts.into_iter().flatten().min() else { return (ranges, u64::MAX) };
+        let end = start.saturating_add(SEARCH_OFFSETS);
+        let scheduled = schedule.into_iter().flat_map(|it| it.loaded_from(from));
+        let offsets = scheduled
+            .take_while(|due| due.offset < end)
+            .map(|due| (due.offset, Status::Waiting { until_ns: due.ns }))
+            .chain(self.statuses(start..end).map(|(at, status, _)| (at, status)))
+            .filter_map(|(offset, status)| wants(status.delivery_state(now_ns)).then_some(offset))
+            .chain(held.flat_map(|it| it.map(|held| held.offset).take_while(|offset| *offset < end)))
+            .chain(early.flat_map(|it| it.copied().take_while(|offset| *offset < end)));
+        ranges.extend(offsets.map(|offset| offset..offset + 1));
+        ranges.sort_unstable_by_key(|range| range.start);
+        (ranges, end)
+    }
+}

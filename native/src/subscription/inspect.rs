@@ -1,0 +1,124 @@
+//! Bindings that look up, list and count the delivery states of messages.
+use super::dead_letters::FailureReasons;
+use super::Subscription;
+use crate::named_tuples::{DeliverySummary, ListedRecord, ListingStep, RecordState};
+use crate::reader::{read_request, Page};
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use sprawl_core::delivery::progress::{self, DeliveryState, LEASE_EXPIRED_REASON};
+use sprawl_core::delivery::subscription::{ConsumerLeases, ListRequest, PartitionId};
+
+fn parse_state(name: &str) -> PyResult<DeliveryState> {
+    match name {
+        "waiting" => Ok(DeliveryState::Waiting),
+        "delayed" => Ok(DeliveryState::Delayed),
+        "blocked" => Ok(DeliveryState::Blocked),
+        "leased" => Ok(DeliveryState::Leased),
+        "dead_lettered" => Ok(DeliveryState::Dead),
+        _ => Err(PyValueError::new_err(format!("{name} is not the state of an unsettled message"))),
+    }
+}
+
+fn flatten(((topic_id, partition), offset): (PartitionId, u64)) -> (u64, u16, u64) {
+    (topic_id, partition, offset)
+}
+
+fn record_state(
+    position: (PartitionId, u64),
+    state: progress::RecordState,
+    reasons: &FailureReasons,
+) -> RecordState {
+    let default_reason = if state.has_timed_out { LEASE_EXPIRED_REASON } else { "" };
+    RecordState {
+        position: flatten(position),
+        name: state.name,
+        attempts: state.attempts,
+        until_ns: state.until_ns,
+        leased_ns: state.leased_ns,
+        blocker: state.blocker,
+        last_error: reasons.lock().get(position).unwrap_or(default_reason).into(),
+    }
+}
+
+#[pymethods]
+impl Subscription {
+    fn message_state(
+        &self,
+        position: (u64, u16, u64),
+        key: Option<&[u8]>,
+        due_ns: Option<i64>,
+        reasons: &FailureReasons,
+        now_ns: i64,
+    ) -> Option<(RecordState, Vec<u64>)> {
+        let (id, offset) = ((position.0, position.1), position.2);
+        let (state, unreplayed) = self.lock().subscription.state_of(id, offset, key, due_ns, now_ns)?;
+        Some((record_state((id, offset), state, reasons), unreplayed))
+    }
+
+    fn list_messages(
+        &self,
+        state: Option<&str>,
+        start: (u64, u16, u64),
+        count_max: usize,
+        page: Option<&Page>,
+        reasons: &FailureReasons,
+        now_ns: i64,
+    ) -> PyResult<ListingStep> {
+        let state = state.map(parse_state).transpose()?;
+        let request = ListRequest { state, start: ((start.0, start.1), start.2), count_max, now_ns };
+        let inner = self.engine.get().lock();
+        let step = self.lock().subscription.list(&inner.edge.log, &request, page.map(|page| &page.inner));
+        let records = step.records.into_iter().map(|record| ListedRecord {
+            state: record_state(record.position, record.state, reasons),
+            topic: record.topic,
+            timestamp_ms: record.timestamp_ms,
+            key: record.key,
+        });
+        Ok(ListingStep {
+            records: records.collect(),
+            next_position: step.next.map(flatten),
+            want: step.want.as_ref().map(read_request),
+            is_complete: !step.is_partial,
+        })
+    }
+
+    fn summarize(
+        &self,
+        partitions: (usize, usize),
+        consumers_max: usize,
+        leases_max: usize,
+        reasons: &FailureReasons,
+        now_ns: i64,
+    ) -> DeliverySummary {
+        let inner = self.engine.get().lock();
+        let subscription = &self.lock().subscription;
+        let summary = subscription.summarize(&inner.edge.log, partitions.0..partitions.1, leases_max, now_ns);
+        let mut consumers: Vec<_> = summary.consumers.into_iter().collect();
+        consumers.sort_by_cached_key(|(_, leases)| leases.oldest.iter().min().copied());
+        let lease = |(_, id, offset)| {
+            Some(record_state(
+                (id, offset),
+                subscription.state_of(id, offset, None, None, now_ns)?.0,
+                reasons,
+            ))
+        };
+        let describe = |(consumer, leases): (u32, ConsumerLeases)| {
+            (consumer, leases.count, leases.oldest.into_sorted_vec().into_iter().filter_map(lease).collect())
+        };
+        DeliverySummary {
+            waiting: summary.waiting,
+            delayed: summary.counts.delayed,
+            retrying: summary.counts.retrying,
+            blocked: summary.counts.blocked,
+            leased: summary.counts.leased,
+            dead_lettered: summary.counts.dead,
+            unread_delayed: summary.unread_delayed,
+            is_exact: !summary.is_estimate,
+            next_due_ns: summary.counts.next_due_ns,
+            blocker: summary
+                .blocker
+                .map(|it| (record_state(it.position, it.state, reasons), it.blocked_count)),
+            consumers: consumers.into_iter().take(consumers_max).map(describe).collect(),
+        }
+    }
+}

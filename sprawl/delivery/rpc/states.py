@@ -1,0 +1,117 @@
+"""The delivery states of messages, and their summary for a subscription."""
+
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple, Self
+
+from sprawl._native import topic_id_text
+from sprawl.limits import STATS_CONSUMERS_MAX
+from sprawl.native_types import DeliverySummary, RecordState
+
+UnsettledState = Literal["waiting", "delayed", "blocked", "leased", "dead_lettered"]
+"""A ``dead_lettered`` message is unsettled until its dead letter is stored."""
+
+COUNT_FIELDS: Final = ("waiting", "delayed", "blocked", "leased", "dead_lettered", "retrying")
+_BLOCKER_STATES: Final[dict[str, UnsettledState]] = {
+    "retry": "delayed",
+    "fenced": "blocked",
+    "leased": "leased",
+    "dead": "dead_lettered",
+}
+
+
+class Lease(NamedTuple):
+    """A leased message. ``leased_ns`` is the time of its delivery, or 0 if that is unknown."""
+
+    leased_ns: int
+    message_id: str
+    attempts: int
+    until_ns: int
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerLeases:
+    """The number of a consumer's leases, and the oldest of them in order."""
+
+    count: int
+    oldest: list[Lease]
+
+
+class Blocker(NamedTuple):
+    """A message that ``blocked_count`` later ones with its key wait for."""
+
+    message_id: str
+    state: UnsettledState
+    attempts: int
+    until_ns: int
+    last_error: str
+    blocked_count: int
+
+
+@dataclass(slots=True, kw_only=True)
+class StateSummary:
+    """The numbers of unsettled messages in the states of ``explain``.
+
+    - ``retrying``: the ``delayed`` messages that were nacked.
+    - ``is_exact``: False if some messages were not examined. They count as ``waiting``.
+    - ``blocker``: the message that blocks the most others. A retry takes precedence.
+    - ``consumers``: leases by consumer id, oldest first. Restored leases have id 0.
+    """
+
+    waiting: int = 0
+    delayed: int = 0
+    retrying: int = 0
+    blocked: int = 0
+    leased: int = 0
+    dead_lettered: int = 0
+    is_exact: bool = True
+    next_due_ns: int | None = None
+    blocker: Blocker | None = None
+    consumers: dict[int, ConsumerLeases] = field(default_factory=dict)
+
+    @classmethod
+    def from_native(cls, summary: DeliverySummary) -> Self:
+        """Convert the engine's summary of some partitions."""
+        return cls(
+            **{name: getattr(summary, name) for name in COUNT_FIELDS},
+            is_exact=summary.is_exact,
+            next_due_ns=summary.next_due_ns,
+            blocker=None if summary.blocker is None else _blocker(*summary.blocker),
+            consumers={
+                consumer: ConsumerLeases(count, list(map(_lease, oldest)))
+                for consumer, count, oldest in summary.consumers
+            },
+        )
+
+    def join(self, other: "StateSummary", leases_max: int) -> None:
+        """Merge in the summary of other partitions, keeping ``leases_max`` leases per consumer."""
+        for name in COUNT_FIELDS:
+            setattr(self, name, getattr(self, name) + getattr(other, name))
+        self.is_exact &= other.is_exact
+        self.next_due_ns = min(filter(None, (self.next_due_ns, other.next_due_ns)), default=None)
+        blockers = [one for one in (self.blocker, other.blocker) if one is not None]
+        if blockers:
+            self.blocker = max(
+                blockers, key=lambda one: (one.state == "delayed", one.blocked_count)
+            )
+        for consumer, more in other.consumers.items():
+            known = self.consumers.get(consumer, ConsumerLeases(0, []))
+            oldest = sorted(known.oldest + more.oldest)[:leases_max]
+            self.consumers[consumer] = ConsumerLeases(known.count + more.count, oldest)
+        by_age = sorted(self.consumers.items(), key=lambda item: item[1].oldest)
+        self.consumers = dict(by_age[:STATS_CONSUMERS_MAX])
+
+
+def _message_id(record: RecordState) -> str:
+    topic_id, partition, offset = record.position
+    return f"{topic_id_text(topic_id)}-{partition}-{offset}"
+
+
+def _lease(record: RecordState) -> Lease:
+    return Lease(record.leased_ns, _message_id(record), record.attempts, record.until_ns)
+
+
+def _blocker(record: RecordState, count: int) -> Blocker:
+    state = _BLOCKER_STATES.get(record.name, "waiting")
+    return Blocker(
+        _message_id(record), state, record.attempts, record.until_ns, record.last_error, count
+    )

@@ -1,0 +1,74 @@
+"""The handler that lists a subscription's unsettled messages."""
+
+from base64 import b64encode
+from typing import Final, cast, get_args
+
+from starlette.responses import Response
+
+from sprawl.broker.explain.delivery import describe_state
+from sprawl.broker.explain.listing import list_messages
+from sprawl.broker.messages.lookup import format_message_id, parse_message_id
+from sprawl.client.timestamps import format_timestamp
+from sprawl.delivery.rpc.messages import ListMessages, MessageState
+from sprawl.delivery.rpc.states import UnsettledState
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.query import choice, integer
+from sprawl.edge.schemas.explain import UnsettledMessage, UnsettledMessagePage
+from sprawl.errors import InvalidRequest
+from sprawl.limits import MESSAGE_LIST_PAGE_MAX
+from sprawl.native_types import ListedRecord
+
+_LIMIT_DEFAULT: Final = 100
+
+
+async def page(call: Call) -> Response:
+    """Return one page of a subscription's unsettled messages."""
+    state = None
+    if "state" in call.query:
+        state = cast("UnsettledState", choice(call.query, "state", "", get_args(UnsettledState)))
+    limit = integer(call.query, "limit", _LIMIT_DEFAULT, 1, MESSAGE_LIST_PAGE_MAX)
+    token = call.query.get("page_token")
+    if (start := parse_message_id(token) if token else (0, 0, 0)) is None:
+        detail = "page_token is invalid; use the next_page_token of the previous page"
+        raise InvalidRequest(detail, code="invalid_parameter", location="page_token")
+    live = call.broker.delivery.table.get(call.path["name"])
+    found = await list_messages(call.broker.disk_waits, live, ListMessages(state, start, limit))
+    end = found.next_position
+    document: UnsettledMessagePage = {
+        "messages": [_describe(live, one) for one in found.records],
+        "next_page_token": None if end is None else format_message_id(end),
+        "complete": found.is_complete,
+    }
+    return json_response(document)
+
+
+def _describe(live: LiveSubscription, record: ListedRecord) -> UnsettledMessage:
+    state = record.state
+    topic_id, partition, offset = state.position
+    blocker = None
+    if state.blocker is not None:
+        blocker = format_message_id((topic_id, partition, state.blocker))
+    status = describe_state(live, MessageState(state.name, blocker=blocker))
+    message: UnsettledMessage = {
+        "id": format_message_id(state.position),
+        "topic": record.topic,
+        "partition": partition,
+        "offset": offset,
+        "timestamp": format_timestamp(record.timestamp_ms),
+        "key": None,
+        "state": cast("UnsettledState", status.state),
+        "reason": status.reason,
+        "attempts": state.attempts,
+        "last_error": state.last_error or None,
+        "until": rfc3339_or_none(state.until_ns or None),
+        "blocked_by": blocker,
+        "leased_at": rfc3339_or_none(state.leased_ns or None),
+    }
+    if record.key is not None:
+        try:
+            message["key"] = record.key.decode()
+        except UnicodeDecodeError:
+            message["key_base64"] = b64encode(record.key).decode()
+    return message
