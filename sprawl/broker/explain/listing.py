@@ -7,6 +7,7 @@ after ``MESSAGE_LIST_SCAN_S``, so a page can be short or empty although more mes
 import asyncio
 from collections.abc import Sequence
 
+from sprawl._native import Page
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.delivery.rpc.messages import ListMessages, MessagePage
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -35,7 +36,8 @@ async def list_local_messages(
     await live.count_removed_messages(0, native.partitions_count, loop.time() + MESSAGE_LIST_SCAN_S)
     deadline_s = loop.time() + MESSAGE_LIST_SCAN_S
     records: list[ListedRecord] = []
-    start, page, is_complete = request.start, None, True
+    page: Page | None = None
+    start, is_complete = request.start, True
     while True:
         if live.is_closed or live.native is not native or scope & ~live.scope:
             raise not_leader_error()

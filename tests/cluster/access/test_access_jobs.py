@@ -10,6 +10,19 @@ from sprawl.security.principal import Principal, Quotas
 from tests.support.polling import until
 
 
+def test_promoting_and_listing_need_the_right_to_consume(secured):
+    assert secured.subscribe("owner", "team-p", "orders.promote").is_success
+    assert secured.subscribe("admin", "secret-p", "orders.promote", "secret.pay").is_success
+    path = f"/v1/messages/{secured.publish('orders.promote')['id']}:promote"
+    for role in ("producer", "observer", "outsider", "owner"):
+        denied = secured.call(role, "POST", path)
+        assert (denied.status_code, "secret" in denied.text) == (403, False)
+        assert secured.call(role, "GET", "/v1/subscriptions/secret-p/messages").status_code == 403
+    found = secured.ok("owner", "POST", path, json={"subscription": "team-p"})
+    assert found["subscriptions"] == [{"name": "team-p", "result": "waiting"}]
+    assert len(secured.ok("owner", "GET", "/v1/subscriptions/team-p/messages")["messages"]) == 1
+
+
 def test_cancel_needs_the_right_to_consume_every_subscription(secured):
     assert secured.subscribe("owner", "team-c", "orders.cancel").is_success
     assert secured.subscribe("admin", "secret-c", "orders.cancel", "secret.pay").is_success
