@@ -56,6 +56,15 @@ export class Driver {
     return (await this.client.publishBatch(topic, messages.map(outgoing))).map(({ id }) => id);
   }
 
+  async transaction(messages, { idempotency_key: idempotencyKey, fail }) {
+    const build = async (tx) => {
+      await sleep(0);
+      for (const [topic, message] of messages) tx.publish(topic, outgoing(message));
+      if (fail) throw new Error(fail);
+    };
+    return (await this.client.transaction(build, { idempotencyKey })).map(({ id }) => id);
+  }
+
   // Returns the receipt or error of each message, as the next two methods do.
   async publish_json(topic, messages) {
     const receipts = this.client.publishBatch(topic, messages.map(outgoing));

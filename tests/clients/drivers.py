@@ -82,6 +82,14 @@ class PythonDriver:
         batch = [Outgoing(**_fields(message)) for message in messages]
         return [receipt.id for receipt in await self.client.publish_batch(topic, batch)]
 
+    async def transaction(self, messages, options):
+        async with self.client.transaction(idempotency_key=options.get("idempotency_key")) as tx:
+            for topic, message in messages:
+                tx.publish(topic, **_fields(message))
+            if "fail" in options:
+                raise SprawlError(options["fail"])
+        return [receipt.id for receipt in tx.receipts]
+
     async def start_producer(self, topic, count, keys):
         async def produce():
             async with self.client.producer() as producer:

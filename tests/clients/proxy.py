@@ -42,7 +42,7 @@ class _Handler(BaseHTTPRequestHandler):
             content = response.read()
             if self.command == "POST":
                 proxy.publishes.append((self.headers["Content-Type"], body))
-                if proxy.faults and response.status == 200:
+                if proxy.faults and response.status < 300:
                     proxy.faults.pop(0)()
                     content = content[:1]
             self.respond(response.status, response.getheaders(), content)
