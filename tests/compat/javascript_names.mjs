@@ -93,7 +93,10 @@ function* exportLines(file) {
 
 const manifest = readJson("package.json");
 const lines = [`package ${manifest.name}`];
-for (const [condition, output] of Object.entries(manifest.exports["."])) {
+const { ".": main, "./encryption": encryption } = manifest.exports;
+const entryPoints = { node: main.node, default: main.default, encryption: encryption?.default };
+for (const [condition, output] of Object.entries(entryPoints)) {
+  if (!output) continue;
   const source = resolve(directory, output.replace(/dist\/(.*)\.js$/, "src/$1.ts"));
   for (const line of exportLines(program.getSourceFile(source))) lines.push(`${condition} ${line}`);
 }

@@ -1,0 +1,39 @@
+/** Keeps `Client.call` from storing a message twice, or unencrypted. */
+import type { CallOptions } from "./caller.js";
+import { encryptSchedule } from "./encrypted-messages.js";
+import type { Encryption } from "./encryption.js";
+import { invalid } from "./errors.js";
+import { randomHex } from "./message.js";
+
+const PUBLISH = /^POST \/v1\/(transactions|topics\/.+\/messages)$/;
+const LEGACY_PUBLISH = /^POST \/publish$/;
+const REPLY = /^PUT \/v1\/topics\/.+\/replies\//;
+const SCHEDULE = /^PUT \/v1\/schedules\//;
+
+/** Returns the body, headers and retry policy for a request to any route. */
+export async function prepareCall(
+  encryption: Encryption | undefined,
+  method: string,
+  path: string,
+  body: unknown,
+): Promise<CallOptions> {
+  const route = `${method.toUpperCase()} ${normalize(path)}`;
+  if (encryption) {
+    if ([PUBLISH, LEGACY_PUBLISH, REPLY].some((pattern) => pattern.test(route))) {
+      throw invalid("call() does not encrypt messages; use publish(), transaction() or a worker");
+    }
+    if (SCHEDULE.test(route)) return { body: await encryptSchedule(encryption, body) };
+  }
+  if (PUBLISH.test(route)) return { body, headers: { "Idempotency-Key": randomHex(16) } };
+  if (!LEGACY_PUBLISH.test(route)) return { body };
+  // This route deduplicates by the id in the body.
+  const message = JSON.parse(JSON.stringify(body ?? null)) as { id?: unknown } | null;
+  return { body: { ...message, id: message?.id || randomHex(16) } };
+}
+
+/** Resolves dot segments and escapes, and removes the query and redundant slashes. */
+function normalize(path: string): string {
+  return new URL(`http://localhost${path}`).pathname
+    .replace(/%([0-7][0-9a-f])/gi, (_, hex: string) => String.fromCharCode(parseInt(hex, 16)))
+    .replace(/\/(?=\/|$)/g, "");
+}
