@@ -1,4 +1,5 @@
 import { BrokerClock } from "./broker-clock.js";
+import type { Encryption } from "./encryption.js";
 import { badAnswer, closed, describeError, invalid, isRequestQuotaError, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
 import type { TokenSource } from "./token.js";
@@ -30,6 +31,8 @@ export interface CallOptions {
 /** Sends idempotent requests, with retries and failover. */
 export class Caller {
   readonly clock = new BrokerClock();
+  /** The keys for every payload that the client sends or receives. */
+  encryption?: Encryption;
   readonly #urls: string[];
   readonly #sleepers = new Set<() => void>();
   #preferred = 0;

@@ -1,3 +1,4 @@
+/// <reference lib="es2022.error" preserve="true" />
 /** The JavaScript client for Sprawl. Node.js loads `node.ts` instead, which has the same API. */
 export { Client } from "./client.js";
 export type { Cancellation, ClientOptions } from "./client.js";
@@ -10,5 +11,6 @@ export type { Outgoing, Publishable, PublishOptions, Receipt } from "./publisher
 export type { Reader, ReadOptions } from "./reader.js";
 export type { SubscriptionSettings } from "./subscriptions.js";
 export type { Token } from "./token.js";
+export type { Transaction, TransactionOptions } from "./transaction.js";
 export type { BinaryHttpRequest, HttpRequest, HttpResponse, Transport } from "./transport.js";
 export type { Handler, Worker, WorkerOptions } from "./worker.js";

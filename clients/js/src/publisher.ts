@@ -52,6 +52,8 @@ export interface MessageFields {
   delayS: number | undefined;
   at: unknown;
   idempotencyKey: unknown;
+  /** If `data` is an envelope, the field that held the payload. */
+  encrypted?: "data" | "json";
 }
 
 export type Result = Receipt | SprawlError;
@@ -97,6 +99,28 @@ function toJsonValue(value: unknown): unknown {
   return JSON.parse(JSON.stringify(value) ?? "null") ?? undefined;
 }
 
+/** Returns the JSON text of a message in a batch or a transaction. */
+export function encodeMessage(
+  caller: Caller,
+  { data, json, key, headers, ttlS, delayS, at, encrypted }: MessageFields,
+  { topic, idempotencyKey }: { topic?: string; idempotencyKey?: unknown },
+): string {
+  if (caller.encryption && !encrypted) throw new Error("internal error: a message was not encrypted");
+  const text = JSON.stringify({
+    topic,
+    payload: typeof data === "string" ? data : undefined,
+    base64: data instanceof Uint8Array ? toBase64(data) : undefined,
+    content_type: encrypted === "json" ? "application/json" : undefined,
+    key,
+    headers,
+    ttl_s: ttlS,
+    delay_s: delayS,
+    at,
+    idempotency_key: idempotencyKey,
+  });
+  return json === undefined ? text : `{"json":${json},${text.slice(1)}`;
+}
+
 /** Publishes JSON batches. Every message has an idempotency key, so a retry stores no copy. */
 export class Publisher {
   readonly #keyPrefix = randomHex(12);
@@ -105,18 +129,9 @@ export class Publisher {
   constructor(readonly caller: Caller) {}
 
   /** Returns the JSON text of a message. */
-  encode({ data, json, key, headers, ttlS, delayS, at, idempotencyKey }: MessageFields): string {
-    const text = JSON.stringify({
-      payload: typeof data === "string" ? data : undefined,
-      base64: data instanceof Uint8Array ? toBase64(data) : undefined,
-      key,
-      headers,
-      ttl_s: ttlS,
-      delay_s: delayS,
-      at,
-      idempotency_key: idempotencyKey ?? this.#keyPrefix + (this.#keysCount++).toString(36),
-    });
-    return json === undefined ? text : `{"json":${json},${text.slice(1)}`;
+  encode(fields: MessageFields): string {
+    const idempotencyKey = fields.idempotencyKey ?? this.#keyPrefix + (this.#keysCount++).toString(36);
+    return encodeMessage(this.caller, fields, { idempotencyKey });
   }
 
   /** Publishes encoded messages in order, and returns the receipt or error of each. */

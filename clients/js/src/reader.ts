@@ -1,5 +1,6 @@
 import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
+import { decryptWire } from "./encrypted-messages.js";
 import { checkRange, SprawlError } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
@@ -77,7 +78,9 @@ export class Reader implements AsyncIterable<Message> {
     while (!signal?.aborted) {
       const page = this.#page;
       if (page) {
-        const wire = page.messages[this.#nextIndex++];
+        let wire = page.messages[this.#nextIndex++];
+        // After a failure, the cursor is still before the message, and iterating again skips it.
+        if (wire && this.#caller.encryption) wire = await decryptWire(this.#caller.encryption, wire);
         const isLast = this.#nextIndex >= page.messages.length;
         const hasGap = page.gaps?.length && this.#options.onGap !== "skip";
         if (!wire && hasGap) {

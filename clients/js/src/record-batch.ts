@@ -51,10 +51,8 @@ export function toRecord(fields: MessageFields): BatchRecord | undefined {
     if (!isText(idempotencyKey)) return undefined;
     headers.push([IDEMPOTENCY_KEY_HEADER, idempotencyKey]);
   }
-  if (json !== undefined) {
-    if (isNestedTooDeeply(json)) return undefined;
-    headers.push([CONTENT_TYPE_HEADER, JSON_CONTENT_TYPE]);
-  }
+  if (json !== undefined && isNestedTooDeeply(json)) return undefined;
+  if (json !== undefined || fields.encrypted === "json") headers.push([CONTENT_TYPE_HEADER, JSON_CONTENT_TYPE]);
   if (fields.headers !== undefined) {
     if (typeof fields.headers !== "object" || Array.isArray(fields.headers)) return undefined;
     for (const [name, text] of Object.entries(fields.headers!)) {

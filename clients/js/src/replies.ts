@@ -4,6 +4,7 @@
  */
 import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
+import { decryptReply, encryptReply } from "./encrypted-messages.js";
 import { SprawlError } from "./errors.js";
 import { fromBase64, randomHex, toBase64, toHex } from "./message.js";
 import type { WireMessage } from "./message.js";
@@ -36,8 +37,9 @@ export function replyIdOf(wire: WireMessage, topic: string): string | undefined 
 }
 
 /** Encodes what a handler returned. Throws if that is not JSON or is too large. */
-export function resultReply(result: unknown): Reply {
-  const reply = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: result ?? null };
+export async function resultReply(caller: Caller, result: unknown): Promise<Reply> {
+  const plain = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: result ?? null };
+  const reply = await encryptReply(caller.encryption, plain);
   const { length } = new TextEncoder().encode(JSON.stringify(reply));
   if (length > REPLY_BYTES_MAX) {
     throw new RangeError(`reply of ${length} bytes exceeds the limit of ${REPLY_BYTES_MAX}`);
@@ -45,7 +47,8 @@ export function resultReply(result: unknown): Reply {
   return reply;
 }
 
-export function sendReply(caller: Caller, topic: string, id: string, body: Reply): Promise<void> {
+export async function sendReply(caller: Caller, topic: string, id: string, reply: Reply): Promise<void> {
+  const body = await encryptReply(caller.encryption, reply);
   return caller.call("PUT", `${repliesPath(topic)}/${id}`, { body });
 }
 
@@ -60,8 +63,9 @@ export async function receiveReply(
   const options = { body, waitMs: POLL_S * 1000, timeoutMs: OUTAGE_MS_MAX, signal };
   for (;;) {
     const path = `${repliesPath(topic)}:receive`;
-    const { reply } = await caller.call<{ reply: Reply | null }>("POST", path, options);
+    let { reply } = await caller.call<{ reply: Reply | null }>("POST", path, options);
     if (!reply) continue;
+    if (caller.encryption) reply = await decryptReply(caller.encryption, reply);
     if (reply.error) {
       const { type: error_type, message: error_message } = reply.error;
       const detail = `${error_type}: ${error_message}`;
@@ -69,7 +73,7 @@ export async function receiveReply(
       throw new SprawlError({ ...problem, outcome: "unknown" });
     }
     if (reply.encrypted !== undefined) {
-      const detail = "the reply is encrypted, which this client does not support";
+      const detail = "the reply is encrypted, but this client has no encryption keys";
       throw new SprawlError({ code: "decryption_failed", detail, outcome: "unknown" });
     }
     return reply.base64 === undefined ? reply.json : fromBase64(reply.base64);

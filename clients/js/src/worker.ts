@@ -4,6 +4,7 @@
  */
 import { OUTAGE_MS_MAX } from "./caller.js";
 import type { CallOptions, Caller } from "./caller.js";
+import { decryptAll } from "./encrypted-messages.js";
 import { checkRange, describeError, invalid } from "./errors.js";
 import type { SprawlError } from "./errors.js";
 import { Job, Lease } from "./job.js";
@@ -160,6 +161,12 @@ export class Worker {
           lease_s: this.#leaseS,
           ack_ids: ackIds.length ? ackIds : undefined,
         });
+        if (this.#caller.encryption) {
+          page.messages = await decryptAll(this.#caller.encryption, page.messages, (wire, error) => {
+            this.#report(error);
+            this.#settle({ verb: "nack", fields: { reason: error.message } }, [wire.ack_id]);
+          });
+        }
         this.#isLongPolling = false;
         if (this.#isStopping) this.#settle(RELEASE, page.messages.map((wire) => wire.ack_id));
         else for (const wire of page.messages) this.#start(wire, page.topic ?? defaultTopic);
@@ -185,13 +192,15 @@ export class Worker {
     let reply: Reply | undefined;
     try {
       const result = await this.#callHandler(job, lease);
-      if (replyId && !lease.choice) reply = resultReply(result);
+      if (replyId && !lease.choice) reply = await resultReply(this.#caller, result);
     } catch (error) {
       if (this.#running.get(job.id) !== lease) return;
       this.#report(error, job);
       const { type, message } = describeError(error);
+      // The text can quote a decrypted payload, and a reason is stored unencrypted.
+      const reason = this.#caller.encryption ? type : `${type}: ${message}`;
       // The requester is told of the failure, so a retry must not succeed unnoticed.
-      settlement = { verb: replyId ? "term" : "nack", fields: { reason: `${type}: ${message}` } };
+      settlement = { verb: replyId ? "term" : "nack", fields: { reason } };
       reply = { error: { type, message } };
     }
     if (this.#running.get(job.id) !== lease) return; // It was released at the drain timeout.
