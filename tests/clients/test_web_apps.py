@@ -11,7 +11,6 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
-import sprawl
 from sprawl.client.sync import Client
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
@@ -30,23 +29,6 @@ JAVASCRIPT = pytest.mark.needs("javascript-client")
 def node(tmp_path):
     with Node(tmp_path / "node") as running:
         yield running
-
-
-@pytest.fixture(scope="module")
-def project(tmp_path_factory, compiled_client):
-    """Return a new npm project, outside the checkout, that has the packed client and Express."""
-    folder = tmp_path_factory.mktemp("project")
-    source = tmp_path_factory.mktemp("source") / "js"
-    shutil.copytree(compiled_client, source, ignore=shutil.ignore_patterns("node_modules", "dist"))
-    (source / "node_modules").symlink_to(compiled_client / "node_modules")
-    subprocess.run(["npm", "pack", "--pack-destination", folder], cwd=source, check=True)
-    assert (folder / f"sprawl-client-{sprawl.__version__}.tgz").exists()
-    (folder / "package.json").write_text('{"type": "module"}')
-    install = ["npm", "install", "--offline", "--no-audit", *folder.glob("*.tgz")]
-    subprocess.run(install, cwd=folder, check=True)
-    assert [path.name for path in folder.glob("node_modules/[!.]*")] == ["sprawl-client"]
-    (folder / "node_modules/express").symlink_to(compiled_client / "node_modules/express")
-    return folder
 
 
 @contextmanager
