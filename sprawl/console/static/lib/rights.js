@@ -30,8 +30,9 @@ export function useRights() {
     return { consume, manage, own, deadLetters: consume && read(config.dead_letter) };
   }
   const monitor = admin || caller.monitor;
-  // During a rolling upgrade, an older node omits this right.
+  // During a rolling upgrade, an older node omits these rights.
+  const fetch = allows([...caller.read, ...(caller.fetch ?? [])]);
   const managed = caller.manage ?? [];
   const [manage, managesTopics] = [allows(managed), admin || managed.length > 0];
-  return { caller, admin, monitor, read, publish: allows(caller.publish), manage, managesTopics, subscription };
+  return { caller, admin, monitor, read, fetch, publish: allows(caller.publish), manage, managesTopics, subscription };
 }

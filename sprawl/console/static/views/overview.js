@@ -52,6 +52,7 @@ function Access({ cluster }) {
       <${Facts} items=${[
         ["Name", caller.name],
         ["Read", patterns(caller.read)],
+        ["Fetch", patterns(caller.fetch ?? [])],
         ["Publish", patterns(caller.publish)],
         ["Describe", patterns(caller.describe)],
         ["Manage", patterns(caller.manage ?? [])],

@@ -73,8 +73,8 @@ export function Topic({ name, tab, query }) {
   const resource = useResource((signal) => load(name, signal), [name], 3000);
   const { data, error, reload } = resource;
   const tabs = [
-    rights.read(name) && ["messages", "Messages", Messages],
-    rights.read(name) && ["tail", "Live tail", LiveTail],
+    rights.fetch(name) && ["messages", "Messages", Messages],
+    rights.fetch(name) && ["tail", "Live tail", LiveTail],
     rights.publish(name) && ["publish", "Publish", Publish],
     ["consumers", "Consumers", Consumers],
     ["partitions", "Partitions", Partitions],
