@@ -34,7 +34,7 @@ from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn, W
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
-from sprawl.security.rights import require_read
+from sprawl.security.rights import require_fetch
 
 SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
 """Message formats for clients that cannot set ``Accept``. The default is JSON."""
@@ -187,7 +187,7 @@ class Dispatcher:
     ) -> WebSocketApplication:
         assert self._watcher is not None, "attach is called before the port opens"
         if protocol.guard is not None:
-            require_read(protocol.guard.principal, topic)
+            require_fetch(protocol.guard.principal, topic)
         is_binary = _wants_binary(headers)
         reader = self._engine.reader(
             topic,

@@ -20,7 +20,7 @@ _IDEMPOTENT_WRITE: Final = 1 << 12
 def topic_operations(principal: Principal | None, topic: str) -> int:
     """Return the operations that the caller may perform on a topic."""
     return (
-        rights.may_read(principal, topic) * _READ
+        rights.may_fetch(principal, topic) * _READ
         | rights.may_publish(principal, topic) * _WRITE
         | rights.may_describe(principal, topic) * (_DESCRIBE | _DESCRIBE_CONFIGS)
         | rights.may_manage(principal, topic) * (_CREATE | _DELETE | _ALTER | _ALTER_CONFIGS)

@@ -29,8 +29,9 @@ _HEADER: Final = """\
 #   token NAME OPTION... scram-sha-256=VERIFIER scram-sha-512=VERIFIER
 #   certificate NAME OPTION...
 #   jwt CLAIM=VALUE OPTION...
-# Options: admin, monitor, publish=PATTERNS, read=PATTERNS, describe=PATTERNS, manage=PATTERNS,
-#   subscription=NAMES, expires=TIME, request-rate=N, publish-rate=BYTES, connections=N
+# Options: admin, monitor, publish=PATTERNS, read=PATTERNS, fetch=PATTERNS, describe=PATTERNS,
+#   manage=PATTERNS, subscription=NAMES, expires=TIME, request-rate=N, publish-rate=BYTES,
+#   connections=N
 """
 
 

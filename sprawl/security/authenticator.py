@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAllowed
-from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights
+from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights, referenced_claims
 from sprawl.security.namespaces import ReservedNames, reserves
-from sprawl.security.principal import Principal
-from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_read
+from sprawl.security.principal import ClaimValues, Principal
+from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_fetch, may_read
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest
 from sprawl.security.scram import Verifier
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
@@ -100,7 +100,8 @@ class RuleAuthenticator:
             return None
         return Principal(
             name=issuer.name,
-            read=verified.topics,
+            read=tuple(topic for topic in verified.topics if may_read(issuer, topic)),
+            fetch=tuple(topic for topic in verified.topics if not may_read(issuer, topic)),
             subscriptions=(verified.subscription,) if verified.subscription else NO_SUBSCRIPTIONS,
             quotas=issuer.quotas,
             expires_at_s=issuer.expires_at_s,
@@ -138,7 +139,11 @@ class RuleAuthenticator:
         """Return True if a dead-letter topic is among those that another rule reads or manages."""
         own = _rule_key(caller.name)
         others = (rule.principal for key, rule in self._rules.items() if key != own)
-        return any(reserves(pattern, topic) for one in others for pattern in one.read + one.manage)
+        return any(
+            reserves(pattern, topic)
+            for one in others
+            for pattern in one.read + one.fetch + one.manage
+        )
 
     def is_granted_to_others(self, caller: Principal, name: str) -> bool:
         """Return True if a subscription or group name was granted, but not to the caller."""
@@ -148,10 +153,16 @@ class RuleAuthenticator:
         """Return True if no valid rule can apply to a principal's name."""
         return self.current_rights(user) is ANONYMOUS
 
-    def current_rights(self, user: str, jwt_conditions: Sequence[str] | None = None) -> Principal:
+    def current_rights(
+        self,
+        user: str,
+        jwt_conditions: Sequence[str] | None = None,
+        jwt_claims: ClaimValues | None = None,
+    ) -> Principal:
         """Return the rights of a principal's name under the current rules; none if it is revoked.
 
-        Without the principal's ``jwt_conditions``, the result for a JWT is an upper bound.
+        Without the principal's ``jwt_conditions``, the result for a JWT is an upper bound,
+        except that it covers no topic whose name depends on unknown ``jwt_claims``.
         """
         if not user.startswith(JWT_PREFIX):
             rule = self._active_rule(*_rule_key(user))
@@ -163,7 +174,7 @@ class RuleAuthenticator:
             if may_match(condition, subject, jwt_conditions)
             and (rule := self._active_rule("jwt", condition))
         ]
-        return merge_rights(subject, math.inf, granted) if granted else ANONYMOUS
+        return merge_rights(subject, math.inf, granted, jwt_claims) if granted else ANONYMOUS
 
     def _identify(self, token: str) -> Identity | None:
         if rule := self._rules_by_token_hash.get(hash_token(token)):
@@ -171,7 +182,11 @@ class RuleAuthenticator:
         if self._jwts is None or token.count(".") != 2 or not (jwt := self._jwts.verify(token)):
             return None
         conditions = tuple(each for each in self._jwt_conditions if matches(each, jwt.claims))
-        return Identity("jwt", jwt.subject, jwt.key.fingerprint, conditions, jwt.expires_at_s)
+        rules = (self._rules["jwt", condition].principal for condition in conditions)
+        claims = referenced_claims(rules, jwt.claims)
+        return Identity(
+            "jwt", jwt.subject, jwt.key.fingerprint, conditions, jwt.expires_at_s, claims
+        )
 
     def _resolve_principal(self, identity: Identity) -> Principal | None:
         """Return the current rights of a credential, or None if it is revoked or expired."""
@@ -191,7 +206,7 @@ class RuleAuthenticator:
             return None
         rules = (self._active_rule("jwt", condition) for condition in identity.conditions)
         rights = [rule.principal for rule in rules if rule is not None]
-        return merge_rights(identity.name, identity.expires_at_s, rights)
+        return merge_rights(identity.name, identity.expires_at_s, rights, identity.claims)
 
     def _active_rule(self, kind: str, name: str) -> Rule | None:
         rule = self._rules.get((kind, name))
@@ -216,4 +231,4 @@ def _fingerprint(rule: Rule) -> str:
 def _may_issue(issuer: Principal, ticket: Ticket) -> bool:
     if ticket.subscription:
         return may_consume(issuer, ticket.subscription, ticket.topics)
-    return all(may_read(issuer, topic) for topic in ticket.topics)
+    return all(may_fetch(issuer, topic) for topic in ticket.topics)

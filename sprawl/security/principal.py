@@ -4,6 +4,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
+ClaimValues = tuple[tuple[str, str], ...]
+"""The names and values of JWT claims, sorted by name."""
+
 
 @dataclass(frozen=True, slots=True)
 class Quotas:
@@ -37,6 +40,15 @@ class Principal:
     """The `CLAIM=VALUE` of each rule that its JWT matched. None without a JWT, or if a peer omitted it."""
     manage: tuple[str, ...] = ()
     """Patterns of the topics that it may create, configure, purge, delete and restore."""
+    fetch: tuple[str, ...] = ()
+    """Patterns of further topics that it may read directly, but not through a subscription or group."""
+    jwt_claims: ClaimValues = ()
+    """The claims of its JWT, other than `sub`, that the patterns of its rules refer to."""
+
+    @property
+    def topic_patterns(self) -> tuple[str, ...]:
+        """The patterns of all its rights on topics."""
+        return self.describe + self.read + self.publish + self.manage + self.fetch
 
 
 class Authenticator(Protocol):

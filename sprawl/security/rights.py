@@ -39,8 +39,13 @@ def may_publish(principal: Principal | None, topic: str) -> bool:
 
 
 def may_read(principal: Principal | None, topic: str) -> bool:
-    """Return True if the caller may read the messages of ``topic``."""
+    """Return True if the caller may read ``topic``, also through a subscription or group."""
     return principal is None or principal.admin or _covers(principal.read, topic)
+
+
+def may_fetch(principal: Principal | None, topic: str) -> bool:
+    """Return True if the caller may read ``topic`` directly, which stores no state."""
+    return principal is None or principal.admin or _covers(principal.read + principal.fetch, topic)
 
 
 def may_manage(principal: Principal | None, topic: str) -> bool:
@@ -52,9 +57,7 @@ def may_describe(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may see the name, settings and statistics of ``topic``."""
     if principal is None or principal.admin:
         return True
-    return _covers(
-        principal.describe + principal.read + principal.publish + principal.manage, topic
-    )
+    return _covers(principal.topic_patterns, topic)
 
 
 def visible_topics(principal: Principal | None, topics: Iterable[str]) -> list[str]:
@@ -108,7 +111,14 @@ def require_read(principal: Principal | None, *topics: str) -> None:
     """Raise NotAllowed unless the caller may read all ``topics``, which it has named itself."""
     for topic in topics:
         if not may_read(principal, topic):
-            raise forbidden(principal, f"read {topic[:256]!r}")
+            hint = " in this way with only the fetch right" if may_fetch(principal, topic) else ""
+            raise forbidden(principal, f"read {topic[:256]!r}{hint}")
+
+
+def require_fetch(principal: Principal | None, topic: str) -> None:
+    """Raise NotAllowed unless the caller may read ``topic`` directly."""
+    if not may_fetch(principal, topic):
+        raise forbidden(principal, f"read {topic[:256]!r}")
 
 
 def require_manage(principal: Principal | None, topic: str) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.limits import TOPIC_BYTES_MAX
+from sprawl.security import placeholders
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.scram import HASH_NAMES, Verifier
 from sprawl.text import BOOLEANS, BYTE_ORDER_MARK
@@ -21,14 +22,12 @@ from sprawl.units import parse_bytes, parse_integer
 
 KINDS: Final = ("token", "certificate", "jwt")
 TOKEN_PREFIX: Final = "sprawl_"  # noqa: S105 # lets secret scanners recognize tokens
-SUBJECT: Final = "{sub}"
-"""The placeholder for the JWT's subject in the patterns of a ``jwt`` rule."""
 NO_SUBSCRIPTIONS: Final = ("!",)
 """A subscription list that matches no valid name. An empty list would allow all of them."""
 QUOTA_MAX: Final = 2**32 - 1
 NAME_CHARS_MAX: Final = 255
 
-_LIST_OPTIONS: Final = ("publish", "read", "describe", "manage", "subscription")
+_LIST_OPTIONS: Final = ("publish", "read", "fetch", "describe", "manage", "subscription")
 _FLAG_OPTIONS: Final = ("admin", "monitor")
 _QUOTAS: Final = {
     "request-rate": "requests_per_s",
@@ -41,7 +40,6 @@ _TOKEN_NAME: Final = re.compile(r"\w[\w.@+-]*")
 # Kafka allows more characters. The excluded prefixes are those of other kinds of principal.
 _SCRAM_USER_NAME: Final = re.compile(r"(?!cert:|jwt:)\w[\w.@+/:=,-]*(?<![=,])")
 _TOPIC_PATTERN: Final = re.compile(r"(?:(?:[\w~-]+|\*)\.)*(?:[\w~-]+\*?|\*|>)", re.ASCII)
-_UNDELIMITED_SUBJECT: Final = re.compile(re.escape(SUBJECT) + "[^._-]")
 _SUBSCRIPTION_PATTERN: Final = re.compile(r"[\w~.*-]+", re.ASCII)
 _SECRET_LIKE_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{40,}")
 # A quoted string, a comment, or a separator with the spaces around it.
@@ -73,6 +71,7 @@ class Rule:
         lists = (
             principal.publish,
             principal.read,
+            principal.fetch,
             principal.describe,
             principal.manage,
             principal.subscriptions,
@@ -107,6 +106,7 @@ def parse_rules(text: str) -> dict[int, Rule]:
     rules: dict[int, Rule] = {}
     names: dict[tuple[str, str], int] = {}
     hashes: dict[str, int] = {}
+    used_placeholders: dict[tuple[str, str], str] = {}
     for number, line in enumerate(text.split("\n"), 1):
         try:
             if not (words := _split(line)):
@@ -116,6 +116,7 @@ def parse_rules(text: str) -> dict[int, Rule]:
                 raise ValueError(f"{rule.kind} {rule.name!r} is already defined on line {first}")
             if rule.sha256 and (first := hashes.setdefault(rule.sha256, number)) != number:
                 raise ValueError(f"the token on line {first} has the same sha256")
+            _register_placeholders(rule.principal, used_placeholders)
         except ValueError as error:
             raise ValueError(
                 f"line {number}: {_SECRET_LIKE_PATTERN.sub('***', str(error))[:300]}"
@@ -136,30 +137,25 @@ def check_rule(rule: Rule) -> None:
         raise ValueError(f"token name {rule.name!r} may contain only letters, digits and _.@+-")
     if rule.kind == "jwt" and not all(rule.name.partition("=")):
         raise ValueError(f"expected CLAIM=VALUE after jwt, not {rule.name!r}")
-    subject = "sub" if rule.kind == "jwt" else SUBJECT
-    principal = rule.principal
-    for pattern in (*principal.publish, *principal.read, *principal.describe, *principal.manage):
-        if not is_topic_pattern(pattern.replace(SUBJECT, subject)):
+
+    def example(pattern: str) -> str:
+        return placeholders.fill(pattern, "x") if rule.kind == "jwt" else pattern
+
+    for pattern in rule.principal.topic_patterns:
+        if not is_topic_pattern(example(pattern)):
             raise ValueError(
                 f"{pattern!r} is not a topic or pattern such as orders, orders.*, orders.> or orders-*"
             )
-        if is_prefix(pattern) and _UNDELIMITED_SUBJECT.search(pattern):
-            raise ValueError(
-                f"{pattern!r} would match other subjects' topics; put ., - or _ after {SUBJECT}"
-            )
-    for pattern in principal.subscriptions:
-        if not _SUBSCRIPTION_PATTERN.fullmatch(pattern.replace(SUBJECT, subject)):
+        placeholders.check_delimiters(pattern, is_topic=True)
+    for pattern in rule.principal.subscriptions:
+        if not _SUBSCRIPTION_PATTERN.fullmatch(example(pattern)):
             raise ValueError(f"{pattern!r} is not a subscription name or pattern such as billing-*")
+        placeholders.check_delimiters(pattern, is_topic=False)
 
 
 def is_topic_pattern(text: str) -> bool:
     """Return True for a valid topic name, pattern or prefix."""
     return len(text) <= TOPIC_BYTES_MAX and _TOPIC_PATTERN.fullmatch(text) is not None
-
-
-def is_prefix(pattern: str) -> bool:
-    """Return True if a granted pattern ends in a prefix, such as ``orders-*``."""
-    return pattern.endswith("*") and pattern.rpartition(".")[2] != "*"
 
 
 def parse_time(text: str) -> int:
@@ -171,6 +167,18 @@ def parse_time(text: str) -> int:
         raise ValueError(
             f"{text!r} is not a date or time such as 2030-01-31 or 2030-01-31T12:00:00Z"
         ) from None
+
+
+def _register_placeholders(principal: Principal, used: dict[tuple[str, str], str]) -> None:
+    """Raise ValueError if another placeholder follows the same text, since their values can be equal."""
+    lists = {"topics": principal.topic_patterns, "subscriptions": principal.subscriptions}
+    for kind, patterns in lists.items():
+        for prefix, placeholder in placeholders.positions(patterns):
+            if (other := used.setdefault((kind, prefix), placeholder)) != placeholder:
+                raise ValueError(
+                    f"{prefix}{placeholder} and {prefix}{other} could give two users the same "
+                    f"{kind}; use a separate prefix for each"
+                )
 
 
 def _split(line: str) -> list[str]:
@@ -196,7 +204,7 @@ def _parse_rule(words: list[str]) -> Rule:
         raise ValueError("a token needs sha256= with 64 hex digits; use sprawlctl token create")
     if kind != "token" and (sha256 or verifiers):
         raise ValueError("sha256 and SCRAM verifiers apply only to tokens")
-    publish, read, describe, manage, subscriptions = (
+    publish, read, fetch, describe, manage, subscriptions = (
         tuple(sorted({item.strip() for item in options[name].split(",")}))
         if name in options
         else ()
@@ -209,6 +217,7 @@ def _parse_rule(words: list[str]) -> Rule:
         monitor=_parse_flag("monitor", options),
         publish=publish,
         read=read,
+        fetch=fetch,
         describe=describe,
         manage=manage,
         subscriptions=subscriptions,

@@ -41,7 +41,9 @@ def grant_for(principal: Principal, usage: QuotaUsage) -> Grant:
     """Convert a principal to the form in which the engine checks publishes and reads."""
     quotas = principal.quotas
     rates = quotas.requests_per_s, quotas.publish_bytes_per_s
-    return Grant(principal.admin, principal.publish, principal.read, *rates, usage)
+    return Grant(
+        principal.admin, principal.publish, principal.read + principal.fetch, *rates, usage
+    )
 
 
 class Sessions:

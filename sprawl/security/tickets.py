@@ -11,6 +11,8 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import Struct
 
+from sprawl.security.principal import ClaimValues
+
 
 class Identity(Struct, frozen=True, array_like=True):
     """A reference to a verified credential.
@@ -21,6 +23,7 @@ class Identity(Struct, frozen=True, array_like=True):
         fingerprint: Identifies the token itself, or the key that signed the JWT.
         conditions: The names of the ``jwt`` rules that the JWT matched.
         expires_at_s: The expiry of the JWT.
+        claims: The claims of the JWT that the patterns of those rules refer to.
     """
 
     kind: str
@@ -28,6 +31,7 @@ class Identity(Struct, frozen=True, array_like=True):
     fingerprint: str = ""
     conditions: tuple[str, ...] = ()
     expires_at_s: int = 0
+    claims: ClaimValues = ()
 
 
 class Ticket(Struct, frozen=True, array_like=True):

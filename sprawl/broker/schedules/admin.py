@@ -117,7 +117,9 @@ class ScheduleAdmin:
         if principal is not None:
             check_schedule_quotas(self._table, principal, name, config)
         author, now_s = principal or rights.ANONYMOUS, int(schedule_clock_s(self._node_view))
-        schedule = self._table.put(name, config, author.name, now_s, author.jwt_conditions)
+        schedule = self._table.put(
+            name, config, author.name, now_s, author.jwt_conditions, author.jwt_claims
+        )
         await self._wait_durable()
         return _status(schedule), known is None
 

@@ -123,7 +123,9 @@ class SchedulePublisher:
         """Raise NotAllowed if the credential that wrote the schedule may no longer publish."""
         if self._authenticator is None or not definition.author:
             return
-        author = self._authenticator.current_rights(definition.author, definition.jwt_conditions)
+        author = self._authenticator.current_rights(
+            definition.author, definition.jwt_conditions, definition.jwt_claims
+        )
         if not rights.may_publish(author, definition.config.topic):
             raise NotAllowed(
                 "the credential that wrote the schedule may no longer publish to its topic; "

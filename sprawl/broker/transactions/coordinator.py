@@ -147,7 +147,7 @@ class Coordinator:
         """Durably add partitions and groups to a transaction."""
         writer, cluster = None, self._slots.view.cluster
         if principal is not None and not cluster.members_below(FEATURE_TRANSACTION_WRITERS):
-            writer = Writer(principal.name, principal.jwt_conditions)
+            writer = Writer(principal.name, principal.jwt_conditions, principal.jwt_claims)
 
         def add(record: TransactionRecord | None) -> TransactionRecord:
             self._authorize(name, record, principal)

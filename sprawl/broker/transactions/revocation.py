@@ -49,7 +49,7 @@ class RevocationMonitor:
             # The transaction began during an upgrade, or without authentication.
             owner = self._rules.current_rights(record.owner) if record.owner else None
             return not may_use_transactions(owner)
-        current = self._rules.current_rights(writer.name, writer.jwt_conditions)
+        current = self._rules.current_rights(writer.name, writer.jwt_conditions, writer.jwt_claims)
         if not may_use_transactions(current):
             return True
         topics = {topic for topic, _ in self._transactions.description_of(record).partitions}

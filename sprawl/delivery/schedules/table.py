@@ -21,6 +21,7 @@ from sprawl.delivery.state.records import Records, slot_of_subscription
 from sprawl.limits import SCHEDULES_MAX
 from sprawl.metrics.limit_usage import Usage
 from sprawl.security.fair_share import FairShare, Owner, owner_of
+from sprawl.security.principal import ClaimValues
 
 _DEFINITION_KEY_PREFIX: Final = b"j"
 _PROGRESS_KEY_PREFIX: Final = b"h"
@@ -30,7 +31,7 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
     """The value of a definition record.
 
     ``secret`` stays the same when the schedule is replaced. ``author`` names the credential that
-    wrote it last, and is empty if authentication was off. ``jwt_conditions`` is from its principal.
+    wrote it last, and is empty if authentication was off. The JWT fields are from its principal.
     """
 
     name: str
@@ -38,6 +39,7 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
     author: str
     config: ScheduleConfig
     jwt_conditions: tuple[str, ...] | None = None
+    jwt_claims: ClaimValues = ()
 
     @property
     def owner(self) -> Owner:
@@ -97,6 +99,7 @@ class ScheduleTable:
         author: str,
         now_s: int,
         jwt_conditions: tuple[str, ...] | None = None,
+        jwt_claims: ClaimValues = (),
     ) -> Schedule:
         """Create or replace a schedule. It keeps its next occurrence unless its times change.
 
@@ -105,12 +108,16 @@ class ScheduleTable:
         if (known := self.by_name.get(name)) is None:
             self.shares.require(owner_of(author, config.topic), len(self.by_name))
             definition = ScheduleDefinition(
-                name, secrets.token_bytes(16), author, config, jwt_conditions
+                name, secrets.token_bytes(16), author, config, jwt_conditions, jwt_claims
             )
             progress = ScheduleProgress(occurrence_after(config, now_s))
         else:
             definition = replace(
-                known.definition, author=author, config=config, jwt_conditions=jwt_conditions
+                known.definition,
+                author=author,
+                config=config,
+                jwt_conditions=jwt_conditions,
+                jwt_claims=jwt_claims,
             )
             progress = known.progress
             if definition == known.definition:

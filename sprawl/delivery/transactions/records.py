@@ -7,6 +7,7 @@ from msgspec import Meta, Struct
 
 from sprawl._native import slot_of
 from sprawl.limits import SLOTS_COUNT
+from sprawl.security.principal import ClaimValues
 
 HTTP_ID_PREFIX: Final = "$http/"
 """Starts the ids of one-request transactions. Kafka clients cannot use it."""
@@ -52,10 +53,11 @@ class Marker(Struct, array_like=True, frozen=True):
 
 
 class Writer(Struct, array_like=True, frozen=True, gc=False):
-    """The name of a credential and, for a JWT, the conditions of the rules that it matched."""
+    """The name of a credential and, for a JWT, the conditions and claims that its rules used."""
 
     name: str
     jwt_conditions: tuple[str, ...] | None = None
+    jwt_claims: ClaimValues = ()
 
 
 class TransactionRecord(Struct, array_like=True, frozen=True, gc=False):

@@ -18,6 +18,7 @@ Permission = Literal[
     "admin",
     "describe",
     "publish",
+    "fetch",
     "read",
     "consume",
     "manage",
@@ -25,14 +26,15 @@ Permission = Literal[
 ]
 """The permission that a route requires. docs/reference/access-control.md defines the values.
 
-``describe``, ``publish``, ``read`` and ``manage`` apply to the path's ``{topic}``. ``describe``,
-``consume``, ``manage`` and ``own`` apply to the subscription in its ``{name}``. Without such a
-parameter, the caller needs the right for at least one topic.
+``describe``, ``publish``, ``fetch``, ``read`` and ``manage`` apply to the path's ``{topic}``.
+``describe``, ``consume``, ``manage`` and ``own`` apply to the subscription in its ``{name}``. Without
+such a parameter, the caller needs the right for at least one topic.
 """
 
 _TOPIC_RULES: Final = {
     "describe": rights.may_describe,
     "publish": rights.may_publish,
+    "fetch": rights.may_fetch,
     "read": rights.may_read,
     "manage": rights.may_manage,
 }

@@ -264,7 +264,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Read messages as a page, as an event stream or over a WebSocket. Lost offsets"
         " are reported as `gaps` in a JSON page, `Sprawl-Gap: partition;from-to;reason, …` with"
         " batches, and a `gap` in a stream.",
-        permission="read",
+        permission="fetch",
         implementation="native",
         parameters=_READ_PARAMETERS,
         responses={200: responses.Messages},
@@ -286,7 +286,7 @@ def endpoints() -> Iterator[Endpoint]:
         path=stream,
         name="check_read",
         summary="Check whether a read would succeed.",
-        permission="read",
+        permission="fetch",
         handler=messages.head,
         parameters=_READ_PARAMETERS,
         responses={200: None},

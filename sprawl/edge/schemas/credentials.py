@@ -42,6 +42,7 @@ class Caller(TypedDict):
     monitor: bool
     publish: list[str]
     read: list[str]
+    fetch: list[str]
     describe: list[str]
     manage: list[str]
     subscriptions: list[str]

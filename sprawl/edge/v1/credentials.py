@@ -61,6 +61,7 @@ def whoami(call: Call) -> Response:
             "monitor": principal.monitor,
             "publish": principal.publish,
             "read": principal.read,
+            "fetch": principal.fetch,
             "describe": principal.describe,
             "manage": principal.manage,
             "subscriptions": principal.subscriptions,

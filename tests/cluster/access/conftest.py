@@ -21,6 +21,7 @@ PRINCIPALS = (
     Principal("observer", describe=ORDERS),
     Principal("manager", manage=ORDERS),
     Principal("producer", publish=ORDERS),
+    Principal("viewer", fetch=ORDERS),
     Principal("consumer", read=ORDERS),
     Principal("owner", read=ORDERS, subscriptions=("team-*",)),
     Principal("app", read=ORDERS, publish=ORDERS, monitor=True),

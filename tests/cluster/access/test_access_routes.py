@@ -8,14 +8,23 @@ from websockets.exceptions import InvalidStatus
 from sprawl.edge.endpoints import ENDPOINTS
 
 READERS = {"admin", "consumer", "owner"}
-AUTHENTICATED = READERS | {"unprivileged", "monitor", "observer", "manager", "producer", "outsider"}
+FETCHERS = READERS | {"viewer"}
+AUTHENTICATED = FETCHERS | {
+    "unprivileged",
+    "monitor",
+    "observer",
+    "manager",
+    "producer",
+    "outsider",
+}
 ALLOWED = {
     "public": AUTHENTICATED | {None, "invalid"},
     "authenticated": AUTHENTICATED,
     "monitor": {"admin", "monitor"},
     "admin": {"admin"},
-    "describe": READERS | {"observer", "manager", "producer"},
+    "describe": FETCHERS | {"observer", "manager", "producer"},
     "publish": {"admin", "producer"},
+    "fetch": FETCHERS,
     "read": READERS,
     "consume": READERS,
     "manage": {"admin", "owner"},
@@ -31,7 +40,7 @@ class PathValues(dict):
 def expected_denial(endpoint, role):
     allowed = ALLOWED[endpoint.permission]
     if endpoint.permission == "describe" and "{name}" in endpoint.path:
-        allowed = allowed - {"manager", "producer"}
+        allowed = allowed - {"manager", "producer", "viewer"}
     if endpoint.permission == "manage" and "{topic}" in endpoint.path:
         allowed = {"admin", "manager"}
     if role in allowed:
@@ -84,6 +93,7 @@ def test_every_route_enforces_its_permission(secured):
 
 @pytest.mark.parametrize("path", ["/v1/topics/orders.eu/messages", "/v1/subscriptions/team-a:pull"])
 def test_websocket_handshakes_need_the_read_right(secured, path):
+    allowed = FETCHERS if path.startswith("/v1/topics") else READERS
     for node in secured.nodes:
         for role in ALLOWED["public"]:
             try:
@@ -91,7 +101,7 @@ def test_websocket_handshakes_need_the_read_right(secured, path):
                     status = 101
             except InvalidStatus as error:
                 status = error.response.status_code
-            assert status == (101 if role in READERS else 403 if role in AUTHENTICATED else 401)
+            assert status == (101 if role in allowed else 403 if role in AUTHENTICATED else 401)
 
 
 def test_unknown_routes_and_methods_need_a_credential(secured):

@@ -13,6 +13,7 @@ from sprawl.security.claims import matches
 from sprawl.security.jwks import KeySet, parse_keys
 from sprawl.security.jwt_verifier import JwtVerifier
 from sprawl.security.principal import Principal, Quotas
+from sprawl.security.rights import may_fetch
 from sprawl.security.rules import NO_SUBSCRIPTIONS, hash_token, parse_rules
 from tests.support.fakes.clock import ManualClock
 from tests.support.security.issuer import Issuer
@@ -136,6 +137,34 @@ def test_a_subject_cannot_widen_a_pattern(env, subject):
     assert env.login().read == ("users.ada.>",)
     found = env.login(sub=subject)
     assert (found.read, found.subscriptions) == ((), NO_SUBSCRIPTIONS)
+
+
+@pytest.mark.parametrize(
+    "value", ["*", ">", "a.b", "{sub}", "~redrive", "a\n", "\ud800", "", None, True, 1.5, ["a"], {}]
+)
+def test_a_claim_cannot_widen_a_pattern(env, value):
+    env.use("jwt sub=* fetch={org}.> subscription={org}-*")
+    found = env.login(org=value)
+    assert (found.fetch, found.subscriptions) == ((), NO_SUBSCRIPTIONS)
+
+
+def test_patterns_take_nested_namespaced_and_hex_claims(env):
+    env.use("jwt sub=* fetch=a.{org.id},b.{https://x.example/team},c.{custom:mail:hex}")
+    claims = {"org": {"id": 7}, "https://x.example/team": "t", "custom:mail": "é.*", "unused": "x"}
+    found = env.login(**claims)
+    assert found.fetch == ("a.7", "b.t", "c.c3a92e2a")
+    assert "unused" not in dict(found.jwt_claims)
+    assert env.auth.current_rights(found.name, ["sub=*"], found.jwt_claims).fetch == found.fetch
+    unknown = env.auth.current_rights(found.name)
+    assert unknown.fetch and not may_fetch(unknown, "a.7")
+
+
+def test_a_ticket_does_not_turn_the_fetch_right_into_the_read_right(env):
+    ticket, _ = env.ticket("jwt", "fetch=a.{aud} read=b", ["a.sprawl", "b"])
+    found = env.auth.authenticate_ticket(ticket)
+    assert (found.fetch, found.read) == (("a.sprawl",), ("b",))
+    with pytest.raises(NotAllowed):
+        env.ticket("jwt", "fetch=a.b read=b", subscription="s")
 
 
 @each_kind

@@ -100,6 +100,13 @@ def token() -> None:
     help="Allow reading and subscribing to these topics. Repeatable.",
 )
 @click.option(
+    "--fetch",
+    multiple=True,
+    callback=_parse_patterns,
+    metavar="PATTERN",
+    help="Allow reading these topics, but no subscriptions or consumer groups. Repeatable.",
+)
+@click.option(
     "--describe",
     multiple=True,
     callback=_parse_patterns,
@@ -150,6 +157,7 @@ def create(
     monitor: bool,
     publish: tuple[str, ...],
     read: tuple[str, ...],
+    fetch: tuple[str, ...],
     describe: tuple[str, ...],
     manage: tuple[str, ...],
     subscription: tuple[str, ...],
@@ -170,6 +178,7 @@ def create(
         monitor=monitor,
         publish=publish,
         read=read,
+        fetch=fetch,
         describe=describe,
         manage=manage,
         subscriptions=subscription,
@@ -182,7 +191,7 @@ def create(
         else:
             add_password(path, principal, password)
             out.line(f"created SCRAM user {principal.name}")
-    if not (admin or monitor or publish or read or describe or manage):
+    if not (admin or monitor or principal.topic_patterns):
         out.print_stderr(
             "warning: the token has no rights; see --publish, --read, --monitor and --admin"
         )
@@ -220,7 +229,7 @@ def _warn_if_readers_lose_access(path: Path) -> Iterator[None]:
 
 def _row(rule: Rule, *, is_table: bool) -> out.Row:
     fields = asdict(rule.principal)
-    del fields["jwt_conditions"]
+    del fields["jwt_conditions"], fields["jwt_claims"]
     expires_at_s = fields.pop("expires_at_s")
     row = {
         "name": rule.name,
