@@ -253,6 +253,22 @@ def test_incomplete_settings_and_generic_calls_send_nothing(javascript):
     assert sent == []
 
 
+def test_a_caller_can_reuse_the_body_of_a_pending_call(javascript):
+    sent = javascript("""
+        const [sent, body] = [[], {}];
+        const transport = { send: async (request) => (sent.push(request.body), { status: 400 }) };
+        const clients = [new Client(url, { transport }), new Client(url, { transport, encryption })];
+        const calls = clients.map((one, index) => {
+          body.partitions = index + 1;
+          return one.call("PUT", "/v1/topics/t", body);
+        });
+        body.partitions = 9;
+        await Promise.allSettled(calls);
+        return sent;
+    """)
+    assert set(sent) == {'{"partitions":1}', '{"partitions":2}'}
+
+
 def test_every_altered_byte_and_every_truncation_is_detected(javascript):
     javascript("""
         const envelope = await encryption.encrypt("secret", "k");

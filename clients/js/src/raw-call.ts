@@ -18,6 +18,9 @@ export async function prepareCall(
   body: unknown,
 ): Promise<CallOptions> {
   const route = `${method.toUpperCase()} ${normalize(path)}`;
+  // The request is encoded after an await, by which time the caller may have reused its object.
+  const text = JSON.stringify(body);
+  body = text === undefined ? undefined : JSON.parse(text);
   if (encryption) {
     if ([PUBLISH, LEGACY_PUBLISH, REPLY].some((pattern) => pattern.test(route))) {
       throw invalid("call() does not encrypt messages; use publish(), transaction() or a worker");
