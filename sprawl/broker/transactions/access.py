@@ -40,11 +40,18 @@ def may_use_id(
         return not owner
     if rules.is_granted_to_others(principal, transactional_id):
         return False
-    return not owner or not _may_claim_id(rules.current_rights(owner), transactional_id)
+    return not owner or not _may_keep_id(rules.current_rights(owner), transactional_id)
+
+
+def _may_keep_id(owner: Principal, transactional_id: str) -> bool:
+    # The claims of the owner's JWT are unknown, so a pattern such as {org} has become *.
+    if owner.jwt_conditions and owner.read and "*" in owner.subscriptions:
+        return True
+    return _may_claim_id(owner, transactional_id)
 
 
 def _may_claim_id(principal: Principal, transactional_id: str) -> bool:
-    """Return True if the rights suffice to take an unused id, and to keep others from using it."""
+    """Return True if the rights suffice to take an unused id."""
     if principal.admin or principal.publish:
         return True
     return bool(principal.read) and rights.is_granted_name(principal, transactional_id)

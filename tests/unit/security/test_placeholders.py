@@ -2,12 +2,16 @@
 
 from fnmatch import fnmatchcase
 from itertools import permutations, product
+from types import SimpleNamespace
 
 import pytest
 
 from sprawl._native import pattern_covers
+from sprawl.broker.transactions.access import may_use_id
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.placeholders import expand
 from sprawl.security.rules import parse_rules
+from tests.support.fakes.clock import ManualClock
 
 VALUES = ["a", "a-a", "a-", "-a", "a_a", "a.a", "61", "*", "a|"]
 
@@ -41,3 +45,11 @@ def test_different_values_get_disjoint_names(pattern, is_topic):
 def test_ambiguous_rules_are_rejected(options, error):
     with pytest.raises(ValueError, match=error):
         parse_rules(f"jwt sub=* {options}")
+
+
+def test_a_publisher_cannot_take_a_transactional_id_that_a_claim_granted():
+    rules = parse_rules("jwt sub=ann read=in subscription={org}\njwt sub=bob publish=out")
+    auth = RuleAuthenticator(rules, ManualClock(0), list)
+    publisher = auth.current_rights("jwt:bob")
+    assert not may_use_id(publisher, auth, "acme", SimpleNamespace(owner="jwt:ann"))
+    assert may_use_id(publisher, auth, "acme", SimpleNamespace(owner="jwt:revoked"))
