@@ -152,6 +152,26 @@ async def test_a_step_is_bounded_and_skips_messages_in_other_states():
     assert (counts.delayed, counts.is_exact) == (40_000, True)
 
 
+@pytest.mark.parametrize("fair", [False, True])
+async def test_counts_of_parked_retries_follow_nacks_and_time(fair):
+    scenario = Scenario(order="none", fair=fair)
+    harness = scenario.harness
+    harness.publish("jobs", *[{"payload": "", "key": "a"}] * 600)
+    start_ns, ack_ids = harness.now_ns, [one["ack_id"] for one in scenario.take(600)]
+
+    async def check(count, due_s):
+        states = (await collect_stats(scenario.live)).states
+        assert (states.delayed, states.retrying) == (count, count)
+        assert states.next_due_ns == (start_ns + due_s * SECOND_NS if count else None)
+
+    for first, delay_s in enumerate((300, 200, 100)):
+        await harness.all.acks.apply("work", "nack", ack_ids[first::3], delay_s)
+        await check(200 * (first + 1), delay_s)
+    for count, due_s in ((400, 200), (200, 300), (0, None)):
+        scenario.wait(100)
+        await check(count, due_s)
+
+
 async def test_the_summary_names_the_oldest_leases_and_the_blocking_retry():
     scenario = Scenario(order="key")
     harness = scenario.harness

@@ -40,8 +40,11 @@ impl Schedule {
     /// Returns the number of pending records that are not known to be due, and a lower bound for their
     /// due times.
     pub fn count_after(&self, now_ns: i64) -> (u64, i64) {
-        let (count, due_ns) = self.index.count_after(now_ns);
-        (count as u64 + self.unloaded_count, due_ns.min(self.unloaded_due_ns()))
+        if self.due_ns() > now_ns {
+            return (self.count(), self.due_ns());
+        }
+        let loaded = self.index.count_after(now_ns, |()| false);
+        (u64::from(loaded.total) + self.unloaded_count, loaded.next_ns.min(self.unloaded_due_ns()))
     }
 
     /// Iterates over the loaded records at or above offset `from`, in offset order.

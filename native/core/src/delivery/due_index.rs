@@ -4,6 +4,7 @@
 //! Entries are kept in small blocks sorted by offset. Only each block's earliest entry is indexed by
 //! time.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 const BLOCK_LEN: usize = 128;
@@ -15,10 +16,52 @@ pub(crate) struct Due {
     pub offset: u64,
 }
 
+/// The entries that are not due yet, except those whose due time is [`i64::MAX`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DelayedCounts {
+    pub total: u32,
+    pub retries: u32,
+    /// Their earliest due time; [`i64::MAX`] if there are none.
+    pub next_ns: i64,
+}
+
+impl DelayedCounts {
+    const EMPTY: Self = Self { total: 0, retries: 0, next_ns: i64::MAX };
+
+    fn merge(self, other: Self) -> Self {
+        Self {
+            total: self.total + other.total,
+            retries: self.retries + other.retries,
+            next_ns: self.next_ns.min(other.next_ns),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Block<T> {
     earliest: Due,
     entries: Vec<(Due, T)>,
+    /// The time and result of the last count. It is valid until another entry is due.
+    cached_counts: Cell<Option<(i64, DelayedCounts)>>,
+}
+
+impl<T: Copy> Block<T> {
+    fn count_after(&self, now_ns: i64, is_retry: impl Fn(T) -> bool) -> DelayedCounts {
+        match self.cached_counts.get() {
+            Some((counted_ns, counts)) if (counted_ns..counts.next_ns).contains(&now_ns) => counts,
+            _ => {
+                let mut counts = DelayedCounts::EMPTY;
+                for &(due, value) in &self.entries {
+                    if due.ns > now_ns && due.ns != i64::MAX {
+                        let retries = u32::from(is_retry(value));
+                        counts = counts.merge(DelayedCounts { total: 1, retries, next_ns: due.ns });
+                    }
+                }
+                self.cached_counts.set(Some((now_ns, counts)));
+                counts
+            }
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -68,23 +111,11 @@ impl<T: Copy> DueIndex<T> {
         found.into_sorted_vec()
     }
 
-    /// Returns the number of entries that are due after `now_ns`, and the earliest of their due times or
-    /// [`i64::MAX`]. This visits only the blocks that have a due entry.
-    pub fn count_after(&self, now_ns: i64) -> (usize, i64) {
-        let (mut count, mut next_ns) = (self.len, i64::MAX);
-        for first in &self.earliest {
-            if first.ns > now_ns {
-                return (count, next_ns.min(first.ns));
-            }
-            for (due, _) in &self.blocks[&self.block_of(first.offset).expect("it is in a block")].entries {
-                if due.ns > now_ns {
-                    next_ns = next_ns.min(due.ns);
-                } else {
-                    count -= 1;
-                }
-            }
-        }
-        (count, next_ns)
+    /// Counts the entries that are due after `now_ns`. Each block caches its counts, so `is_retry` must be
+    /// the same in every call.
+    pub fn count_after(&self, now_ns: i64, is_retry: impl Fn(T) -> bool + Copy) -> DelayedCounts {
+        let counts = self.blocks.values().map(|block| block.count_after(now_ns, is_retry));
+        counts.fold(DelayedCounts::EMPTY, DelayedCounts::merge)
     }
 
     pub fn get(&self, offset: u64) -> Option<(Due, T)> {
@@ -117,6 +148,7 @@ impl<T: Copy> DueIndex<T> {
             return self.put(tail);
         }
         block.entries.insert(at, (due, value));
+        block.cached_counts.set(None);
         self.len += 1;
         if due < block.earliest {
             self.earliest.remove(&std::mem::replace(&mut block.earliest, due));
@@ -167,6 +199,6 @@ impl<T: Copy> DueIndex<T> {
         }
         self.earliest.insert(earliest);
         self.len += entries.len();
-        self.blocks.insert(entries[0].0.offset, Block { earliest, entries });
+        self.blocks.insert(entries[0].0.offset, Block { earliest, entries, cached_counts: Cell::new(None) });
     }
 }

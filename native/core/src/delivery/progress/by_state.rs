@@ -59,16 +59,21 @@ impl Progress {
 
     /// Adds the scanned records to `counts`. Returns `false` if the state of some is not known yet.
     pub(crate) fn count_states(&self, policy: &Policy, now_ns: i64, counts: &mut StateCounts) -> bool {
-        self.statuses(0..u64::MAX).for_each(|(_, status, attempts)| match status.delivery_state(now_ns) {
-            DeliveryState::Delayed => {
-                counts.add_delayed(1, status.until_ns());
-                counts.retrying += u64::from(attempts.delivered > 0);
+        let parked = self.parked.count_after(now_ns, |record| record.attempts.delivered > 0);
+        counts.add_delayed(u64::from(parked.total), parked.next_ns);
+        counts.retrying += u64::from(parked.retries);
+        for (_, status, attempts) in self.listed_statuses(0..u64::MAX) {
+            match status.delivery_state(now_ns) {
+                DeliveryState::Delayed => {
+                    counts.add_delayed(1, status.until_ns());
+                    counts.retrying += u64::from(attempts.delivered > 0);
+                }
+                DeliveryState::Blocked => counts.blocked += 1,
+                DeliveryState::Leased => counts.leased += 1,
+                DeliveryState::Dead => counts.dead += 1,
+                DeliveryState::Waiting => {}
             }
-            DeliveryState::Blocked => counts.blocked += 1,
-            DeliveryState::Leased => counts.leased += 1,
-            DeliveryState::Dead => counts.dead += 1,
-            DeliveryState::Waiting => {}
-        });
+        }
         counts.blocked += self.queues.blocked_count() + self.early.len() as u64;
         let mut is_exact = self.are_states_known(policy);
         if let Some(schedule) = &self.schedule {
