@@ -151,6 +151,8 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.Sent(7),
         shard_rpc.Poll(),
         shard_rpc.GetStats(),
+        shard_rpc.GetStatsWithLeases(10),
+        shard_rpc.AcknowledgeLate("ack", ["one"], None, ""),
         shard_rpc.FlushDeadLetters(),
         shard_rpc.AwaitDeadLetters(),
         shard_rpc.Promote(last, 3, 9),

@@ -87,7 +87,7 @@ class Address(Struct, frozen=True, array_like=True):
 
 
 class _Request(Struct, array_like=True):
-    pass
+    """Version 0.2.0 rejects extra fields, so a request that it knows cannot gain one."""
 
 
 class Pull(_Request, tag=1):
@@ -107,7 +107,6 @@ class Acknowledge(_Request, tag=2):
     ack_ids: Annotated[list[str], Meta(max_length=PULL_MESSAGES_MAX)]
     seconds: Annotated[float, Meta(ge=0, le=DELAY_S_MAX)] | None
     reason: Annotated[str, Meta(max_length=REASON_LENGTH_MAX)]
-    accepts_late: bool = False
 
     def __post_init__(self) -> None:
         is_timed = self.seconds is not None
@@ -127,8 +126,6 @@ class Poll(_Request, tag=4):
 
 class GetStats(_Request, tag=5):
     """Return the subscription's backlog statistics for the receiver's partitions."""
-
-    leases_max: Annotated[int, Meta(ge=0, le=STATS_LEASES_MAX)] = 1
 
 
 class FlushDeadLetters(_Request, tag=6):
@@ -210,15 +207,27 @@ class ListMessages(_Request, tag=18):
     limit: Annotated[int, Meta(ge=1, le=MESSAGE_LIST_PAGE_MAX)]
 
 
+class AcknowledgeLate(Acknowledge, tag=19):
+    """Like ``Acknowledge``, and accept an expired lease whose message was not delivered again."""
+
+
+class GetStatsWithLeases(GetStats, tag=20):
+    """Like ``GetStats``, with up to ``leases_max`` leases of each consumer instead of one."""
+
+    leases_max: Annotated[int, Meta(ge=0, le=STATS_LEASES_MAX)]
+
+
 Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
 Request = (
     Pull
     | Acknowledge
+    | AcknowledgeLate
     | Sent
     | Poll
     | GetStats
+    | GetStatsWithLeases
     | FlushDeadLetters
     | Seek
     | NextChunk

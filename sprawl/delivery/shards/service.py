@@ -16,6 +16,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
+    AcknowledgeLate,
     Address,
     AwaitDeadLetters,
     Cancel,
@@ -23,6 +24,7 @@ from sprawl.delivery.rpc.messages import (
     Directive,
     FlushDeadLetters,
     GetStats,
+    GetStatsWithLeases,
     Inspect,
     ListHolds,
     ListMessages,
@@ -206,7 +208,8 @@ class LocalShards:
                 follow_directive(native, directive)
                 await self._handle_pull(live, request, response)
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
-            case Acknowledge(verb, ack_ids, seconds, reason, accepts_late):
+            case Acknowledge(verb, ack_ids, seconds, reason):
+                accepts_late = isinstance(request, AcknowledgeLate)
                 response.outcome, written = delivery.acks.apply_local(
                     live, verb, ack_ids, seconds, reason, accepts_late=accepts_late
                 )
@@ -236,7 +239,8 @@ class LocalShards:
                 response.data = encode(await self._broker.list_messages(live, request))
             case Inspect():
                 response.inspected = await self._broker.inspect_message(live, request)
-            case GetStats(leases_max):
+            case GetStats():
+                leases_max = request.leases_max if isinstance(request, GetStatsWithLeases) else 1
                 response.stats = await collect_stats(live, leases_max)
                 response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
             case _:

@@ -19,11 +19,13 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
+    AcknowledgeLate,
     Address,
     AwaitDeadLetters,
     Directive,
     FlushDeadLetters,
     GetStats,
+    GetStatsWithLeases,
     Inspect,
     ListMessages,
     MessagePage,
@@ -335,7 +337,9 @@ class RemoteShards:
 
         async def forward_to(node_id: str | None, led: Slots) -> None:
             bits = slot_bits(led)
-            request = Acknowledge(verb, acks.ids_in(bits), seconds, reason, accepts_late)
+            is_late = accepts_late and not self._live.native.has_members_below_level_10
+            kind = AcknowledgeLate if is_late else Acknowledge
+            request = kind(verb, acks.ids_in(bits), seconds, reason)
             acks.complete(bits, (await self._request(node_id, led, request)).outcome)
 
         async def forward() -> None:
@@ -437,11 +441,11 @@ class RemoteShards:
         found = SubscriptionStats(partitions_count=0)
         # A response covers all of a node's slots, so a retry must replace the earlier one.
         by_node: dict[str | None, SubscriptionStats] = {}
+        is_upgrading = self._live.native.has_members_below_level_10
+        request = GetStats() if is_upgrading or leases_max == 1 else GetStatsWithLeases(leases_max)
 
         async def stats_at(node_id: str | None, led: Slots) -> None:
-            if (
-                stats := (await self._request(node_id, led, GetStats(leases_max))).stats
-            ) is not None:
+            if (stats := (await self._request(node_id, led, request)).stats) is not None:
                 by_node[node_id] = stats
 
         try:
@@ -451,7 +455,7 @@ class RemoteShards:
             found.is_whole = found.states.is_exact = False
         for stats in by_node.values():
             found.join(stats, leases_max)
-        if self._live.native.has_members_below_level_10:
+        if is_upgrading:
             found.estimate_states()
         return found
 

@@ -4,7 +4,10 @@ import asyncio
 import json
 from types import SimpleNamespace
 
-from sprawl.delivery.rpc.messages import Acknowledge, AwaitDeadLetters
+import msgspec
+import pytest
+
+from sprawl.delivery.rpc.messages import Acknowledge, AwaitDeadLetters, GetStats
 from tests.unit.delivery.shard_calls import filled
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 
@@ -39,3 +42,22 @@ async def test_stored_dead_letters_wake_a_consumer_without_a_poll(log: ShardedLo
     attempt.set_result(None)
     # The clock stands still, so no poll becomes due.
     assert texts(messages_of(await asyncio.wait_for(waiting, 60))) == ["b2"]
+
+
+@pytest.mark.parametrize("is_upgrading", [False, True])
+async def test_requests_keep_their_released_layout_during_an_upgrade(
+    log: ShardedLog, is_upgrading: bool
+) -> None:
+    await filled(log, "b1", "b2", lease_s=1)
+    log.owner.replicas.has_members_below_level_10 = is_upgrading
+    delivery, ack_id = log.owner.all, (await log.pull())[0]["ack_id"]
+    log.requests.clear()
+    stats = await log.done(delivery.stats(delivery.table.get("work"), 10))
+    (leases,) = stats.states.consumers.values()
+    await log.settle(2)
+    results, written = delivery.acks.apply_nowait("work", "ack", [ack_id], accepts_late=True)
+    await log.done(written)
+    assert (len(leases.oldest), results) == ((1, ["stale"]) if is_upgrading else (2, ["ok"]))
+    sent = [one for _, one in log.requests if isinstance(one, Acknowledge | GetStats)]
+    lengths_by_tag = {fields[0]: len(fields) for fields in msgspec.to_builtins(sent)}
+    assert lengths_by_tag == ({2: 5, 5: 1} if is_upgrading else {19: 5, 20: 2})
