@@ -5,9 +5,11 @@ import concurrent.futures
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from sprawl.client import forking
+from sprawl.client._threads import is_gevent_patched, native_lock, submit
 from sprawl.client.exit_flush import InlineExecutor
 from sprawl.errors import Closed
 
@@ -55,18 +57,26 @@ class BackgroundLoop:
         self._keep_alive = keep_alive
         self.is_stopped = False
         # Reentrant, because a signal handler may call the client.
-        self._lock = threading.RLock()
+        self._lock = native_lock()
         self._loop: asyncio.AbstractEventLoop | None = self._start()
         forking.register(self)
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        loop: asyncio.AbstractEventLoop = new_event_loop()
-        if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has its own resolver threads.
-            loop.set_default_executor(_ResolverExecutor())
-        self._thread = threading.Thread(
-            target=_run, args=(loop, self._keep_alive), name="sprawl client", daemon=True
-        )
-        self._thread.start()
+        loop: asyncio.AbstractEventLoop
+        if is_gevent_patched():
+            from sprawl.client._gevent import GeventLoop, start_native_thread
+
+            loop = GeventLoop()
+            self._join_thread = start_native_thread(partial(_run, loop, self._keep_alive))
+        else:
+            loop = new_event_loop()
+            if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has its own resolver threads.
+                loop.set_default_executor(_ResolverExecutor())
+            thread = threading.Thread(
+                target=_run, args=(loop, self._keep_alive), name="sprawl client", daemon=True
+            )
+            thread.start()
+            self._join_thread = thread.join
         self._finalizer = weakref.finalize(self, loop.call_soon_threadsafe, loop.stop)
         self._finalizer.atexit = False  # The flush at exit needs the loop.
         return loop
@@ -81,7 +91,7 @@ class BackgroundLoop:
     def reset_after_fork(self) -> None:
         """Forget the parent's loop, whose thread does not exist in the child."""
         self._finalizer.detach()
-        self._lock = threading.RLock()
+        self._lock = native_lock()
         self._loop = None
 
     def call(self, work: Coroutine[Any, Any, _T], timeout_s: float | None = None) -> _T:
@@ -89,16 +99,8 @@ class BackgroundLoop:
         with self._lock:
             if self.is_stopped:
                 work.close()
-            future = asyncio.run_coroutine_threadsafe(work, self._ensure_started())
-        try:
-            return future.result(timeout_s)
-        except concurrent.futures.CancelledError:
-            error = Closed("the client was closed during the call")
-            error.may_be_done = True
-            raise error from None
-        except BaseException:
-            future.cancel()
-            raise
+            wait_for_result = submit(self._ensure_started(), work)
+        return wait_for_result(timeout_s)
 
     def next(self, source: AsyncIterator[_T]) -> _T | None:
         """Return the next item of ``source``, or None when it is exhausted."""
@@ -126,4 +128,4 @@ class BackgroundLoop:
         if loop is not None:
             self._finalizer.detach()
             loop.call_soon_threadsafe(loop.stop)
-            self._thread.join()
+            self._join_thread()

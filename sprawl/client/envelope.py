@@ -7,7 +7,6 @@ repeat.
 
 import os
 import struct
-import threading
 import time
 from collections.abc import Sequence
 from functools import lru_cache
@@ -19,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from sprawl.client import forking
+from sprawl.client._threads import native_lock
 from sprawl.client.batch import Record
 from sprawl.client.keys import KEY_ID_BYTES, key_id
 from sprawl.client.message import ENVELOPE_MAGIC
@@ -62,7 +62,7 @@ class Encryptor:
 
     def reset_after_fork(self) -> None:
         """Discard the data key, so that the limits on its use hold across processes."""
-        self._lock = threading.Lock()
+        self._lock = native_lock()
         self._current_data_key: tuple[bytes, AESGCM] | None = None
         self._messages_count = 0
         self._created_s = 0.0

@@ -15,12 +15,16 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from sprawl.client._threads import is_gevent_patched, submit
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.sync_subscription import LeasedMessage as BlockingMessage
 from sprawl.client.sync_subscription import to_blocking
 from sprawl.errors import Closed
+
+if TYPE_CHECKING:
+    from sprawl.client._gevent import GreenletQueue
 
 _POLL_S: Final = 0.002
 
@@ -41,8 +45,14 @@ class HandlerThreads:
         self.busy_count = 0
         self._handler = handler
         self._loop = asyncio.get_running_loop()
+        self._calls: SimpleQueue[_Call | None] | GreenletQueue[_Call | None] = SimpleQueue()
+        self._spawn: Callable[[Callable[[], None]], None] = _start_thread
+        if is_gevent_patched():
+            from sprawl.client import _gevent
+
+            if isinstance(self._loop, _gevent.GeventLoop):
+                self._calls, self._spawn = _gevent.GreenletQueue(self._loop), self._loop.spawn
         self._loop_thread = threading.current_thread()
-        self._calls: SimpleQueue[_Call | None] = SimpleQueue()
         self._outcomes: deque[tuple[asyncio.Future[_Outcome], _Outcome]] = deque()
         self._poll_timer: asyncio.TimerHandle | None = None
         self._threads_count = 0
@@ -52,9 +62,7 @@ class HandlerThreads:
     async def handle(self, message: LeasedMessage) -> object:
         """Call the handler in a thread and return its result."""
         if self.busy_count == self._threads_count:
-            threading.Thread(
-                target=self._run_queued_calls, name="sprawl handler", daemon=True
-            ).start()
+            self._spawn(self._run_queued_calls)
             self._threads_count += 1
         future: asyncio.Future[_Outcome] = self._loop.create_future()
         self._calls.put((contextvars.copy_context(), message, future))
@@ -78,7 +86,7 @@ class HandlerThreads:
             raise Closed("the worker has stopped")
         if threading.current_thread() is self._loop_thread:
             return self._loop.create_task(work)  # The caller is a coroutine and awaits the task.
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+        return submit(self._loop, work)(None)
 
     def close(self) -> None:
         """Let each thread exit after its current call."""
@@ -124,3 +132,7 @@ class HandlerThreads:
             outcome = None, error
         self._outcomes.append((future, outcome))
         return True
+
+
+def _start_thread(target: Callable[[], None]) -> None:
+    threading.Thread(target=target, name="sprawl handler", daemon=True).start()

@@ -18,6 +18,7 @@ from msgspec import UNSET
 
 from sprawl import limits
 from sprawl.client import bounds, forking
+from sprawl.client._threads import running_loop, submit
 from sprawl.client.backend import IS_NATIVE, Collector, Delivery
 from sprawl.client.batch import Batch, Record
 from sprawl.client.caller import Caller
@@ -98,7 +99,7 @@ class Producer(Collector[Batch]):
         self._is_closed = False
         self._reset()
         forking.register(self)
-        if _running_loop() is not None:
+        if running_loop() is not None:
             self._attach_to_running_loop()
 
     def _reset(self) -> None:
@@ -259,9 +260,8 @@ class Producer(Collector[Batch]):
             return
         loop = self._dispatcher.loop
         if loop.is_running():
-            flushing = asyncio.run_coroutine_threadsafe(self.release_loop(timeout_s), loop)
-            with suppress(TimeoutError):
-                flushing.result(timeout_s + 1)
+            with suppress(Closed, TimeoutError):
+                submit(loop, self.release_loop(timeout_s))(timeout_s + 1)
         elif not loop.is_closed():
             loop.set_default_executor(InlineExecutor())
             loop.run_until_complete(self.release_loop(timeout_s))
@@ -269,7 +269,7 @@ class Producer(Collector[Batch]):
 
     def _attach_to_running_loop(self) -> Dispatcher:
         """Return the dispatcher, moving an idle producer to the running loop if necessary."""
-        loop, current = _running_loop(), self._dispatcher
+        loop, current = running_loop(), self._dispatcher
         if current is not None and not current.loop.is_closed():
             if loop is current.loop or (loop is None and not current.loop.is_running()):
                 return current
@@ -420,10 +420,3 @@ class TracedProducer(Producer):
         headers = options.pop("headers", None)
         headers = self.spans.create(topic, headers, options.get("idempotency_key"))
         return super().publish_nowait(topic, data, headers=headers, **options)
-
-
-def _running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None

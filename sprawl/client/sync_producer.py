@@ -4,8 +4,6 @@ The calling thread validates and copies each message, then appends it to a list.
 woken once per list, which keeps the cost per message close to that of the asyncio producer.
 """
 
-import concurrent.futures
-import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
@@ -16,6 +14,7 @@ from typing import Any, Self
 from msgspec import UNSET
 
 from sprawl.client import forking
+from sprawl.client._threads import Latch, native_lock
 from sprawl.client.backend import Delivery as AsyncDelivery
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.codec import headers_of
@@ -33,14 +32,16 @@ from sprawl.errors import Closed, QueueFull, SprawlError
 class Delivery:
     """The pending result of one published message."""
 
-    __slots__ = ("_future",)
+    __slots__ = ("_done", "_result")
+
+    _result: Receipt | BaseException
 
     def __init__(self) -> None:
-        self._future: concurrent.futures.Future[Receipt] = concurrent.futures.Future()
+        self._done = Latch()
 
     def done(self) -> bool:
         """Return whether the message has been acknowledged or has failed."""
-        return self._future.done()
+        return self._done.is_set
 
     def result(self, timeout_s: float | None = None) -> Receipt:
         """Wait for the acknowledgement.
@@ -55,10 +56,11 @@ class Delivery:
             SprawlError: The message failed.
             TimeoutError: The message is still pending.
         """
-        if (error := self._future.exception(timeout_s)) is not None:
+        self._done.wait(timeout_s)
+        if isinstance(self._result, BaseException):
             # Messages that failed together share the error, and each raise adds to its traceback.
-            raise error.with_traceback(None)
-        return self._future.result()
+            raise self._result.with_traceback(None)
+        return self._result
 
     def exception(self, timeout_s: float | None = None) -> BaseException | None:
         """Wait for the result without raising the message's error.
@@ -72,19 +74,18 @@ class Delivery:
         Raises:
             TimeoutError: The message is still pending.
         """
-        return self._future.exception(timeout_s)
+        self._done.wait(timeout_s)
+        return self._result if isinstance(self._result, BaseException) else None
 
     def settle(self, done: AsyncDelivery) -> None:
         """Copy the result of a completed asyncio delivery."""
-        error = done.exception()
-        if error is not None:
-            self._future.set_exception(error)
-        else:
-            self._future.set_result(done.result())
+        self._result = done.exception() or done.result()
+        self._done.set()
 
     def refuse(self, error: Exception) -> None:
         """Fail a message that was never sent."""
-        self._future.set_exception(error)
+        self._result = error
+        self._done.set()
 
 
 _Buffered = tuple[str, bytes | None, dict[str, Any], Delivery]
@@ -116,7 +117,8 @@ class Producer:
         self._first_error: SprawlError | None = None
         self._in_flight_count = 0
         self._buffer: list[_Buffered] = []
-        self._lock = threading.Condition()
+        self._lock = native_lock()
+        self._capacity_freed: Latch | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -195,18 +197,8 @@ class Producer:
                 "idempotency_key": idempotency_key,
             }
         delivery = Delivery()
-        with self._lock:
-            if self._in_flight_count >= self._in_flight_max and not self._wait_for_capacity(
-                delivery
-            ):
-                return delivery
-            if self._is_closed or self._loop.is_stopped:
-                raise Closed("the producer is closed")
-            if not self._buffer:
-                self._loop.soon(self._submit_buffered)
-                UNFLUSHED.add(self)
-            self._in_flight_count += 1
-            self._buffer.append((topic, data, extra, delivery))
+        while (capacity_freed := self._try_buffer((topic, data, extra, delivery))) is not None:
+            capacity_freed.wait()
         return delivery
 
     publish = publish_nowait
@@ -244,19 +236,28 @@ class Producer:
         with suppress(Closed, TimeoutError):
             self._loop.call(self._producer.release_loop(timeout_s), timeout_s + 1)
 
-    def _wait_for_capacity(self, delivery: Delivery) -> bool:
-        """Apply ``on_full`` and return whether to accept the message. The lock must be held."""
-        error = QueueFull(f"producer queue is full (max_in_flight={self._in_flight_max})")
-        if self._on_full == "raise":
-            raise error
-        if self._on_full == "drop":
+    def _try_buffer(self, message: _Buffered) -> Latch | None:
+        """Buffer a message or apply ``on_full``. Return a latch if the caller must wait and retry."""
+        with self._lock:
+            if self._is_closed or self._loop.is_stopped:
+                raise Closed("the producer is closed")
+            if self._in_flight_count < self._in_flight_max:
+                if not self._buffer:
+                    self._loop.soon(self._submit_buffered)
+                    UNFLUSHED.add(self)
+                self._in_flight_count += 1
+                self._buffer.append(message)
+                return None
+            if self._on_full == "block":
+                self._loop.soon(self._producer.send)
+                self._capacity_freed = self._capacity_freed or Latch()
+                return self._capacity_freed
+            error = QueueFull(f"producer queue is full (max_in_flight={self._in_flight_max})")
+            if self._on_full == "raise":
+                raise error
             self.dropped_count += 1
-            delivery.refuse(error)
-            return False
-        self._loop.soon(self._producer.send)
-        while self._in_flight_count >= self._in_flight_max:
-            self._lock.wait()
-        return True
+            message[-1].refuse(error)
+            return None
 
     def _submit_buffered(self) -> None:
         """Pass buffered messages to the asyncio producer. Runs on the loop's thread."""
@@ -281,4 +282,6 @@ class Producer:
             self._in_flight_count -= count
             if not self._in_flight_count:
                 UNFLUSHED.discard(self)
-            self._lock.notify_all()
+            if self._capacity_freed is not None:
+                self._capacity_freed.set()
+                self._capacity_freed = None

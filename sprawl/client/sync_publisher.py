@@ -11,6 +11,7 @@ import weakref
 from typing import Final
 
 from sprawl.client import bounds, forking
+from sprawl.client._threads import is_gevent_patched
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.blocking_http import BlockingConnection
 from sprawl.client.http import Response
@@ -90,6 +91,8 @@ class BlockingPublisher:
         self, topic: str, message: Outgoing, options: PublishOptions
     ) -> Receipt:
         receipt = await self._publisher.publish(topic, message, options)
+        if is_gevent_patched():
+            return receipt  # Patched sockets cannot be shared between threads.
         self._loop_publishes_count += 1
         if self._loop_publishes_count > bounds.LEADERS_CALLS_MIN and not self._caller.is_closed:
             state = self._caller.state

@@ -7,11 +7,12 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.client import bounds
+from sprawl.client._threads import is_gevent_patched
 from sprawl.client.job_runner import AsyncHandler, JobRunner
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.replies import reply_id_of
@@ -306,7 +307,17 @@ class BlockingWorker:
     def run(self, *, handle_signals: bool = True) -> None:
         """Process messages until ``stop`` or a signal. See ``Worker.run``."""
         # A separate loop, because handlers may make calls that wait for the client's own loop.
-        asyncio.run(self._worker.run(handle_signals=handle_signals))
+        if not is_gevent_patched():
+            asyncio.run(self._worker.run(handle_signals=handle_signals))
+            return
+        from sprawl.client.background import BackgroundLoop
+
+        with ExitStack() as stack:
+            if handle_signals:
+                stack.enter_context(on_stop_signal(self._worker._on_signal))  # noqa: SLF001
+            loop = BackgroundLoop()
+            stack.callback(loop.stop)
+            loop.call(self._worker.run(handle_signals=False))
 
     def stop(self) -> None:
         """Make ``run`` return once the running handlers finish. See ``Worker.stop``."""
