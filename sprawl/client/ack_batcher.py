@@ -105,7 +105,7 @@ class AckBatcher:
         verb, members = operation
         body = msgspec.json.encode({"ack_ids": ack_ids, **dict(members)})
         headers = (("Content-Type", "application/json"),)
-        request = Request("POST", f"{self._path}:{verb}", headers, body)
+        request = Request("POST", f"{self._path}:{verb}", headers, body, is_idempotent=True)
         try:
             response = await self._caller.call_alone(request, retry=self._retry)
             results = _OUTCOME_DECODER.decode(response.body).results

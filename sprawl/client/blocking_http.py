@@ -4,9 +4,10 @@ import os
 import select
 import socket
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from typing import Final
+from typing import Final, TypeVar
 
 import httptools
 
@@ -15,6 +16,10 @@ from sprawl.client.address import Address
 from sprawl.client.http import Response
 from sprawl.client.tls_errors import connect_failure
 from sprawl.errors import BadAnswer, ConnectionFailed, Timeout
+
+_A = TypeVar("_A")
+_T = TypeVar("_T")
+_HealthCheck = Callable[[float], bool] | None
 
 _READ_BYTES: Final = 16 * 1024
 # A connection that was used this recently is not checked, which saves a system call.
@@ -74,10 +79,16 @@ class BlockingConnection:
             idle_s < _RECENT_S or (idle_s < bounds.IDLE_S_MAX and not self._poll.poll(0))
         )
 
-    def exchange(self, request: bytes, timeout_s: float) -> Response:
-        """Send an encoded request and return the response. Any failure closes the connection."""
+    def exchange(
+        self, request: bytes, timeout_s: float, is_unresponsive: _HealthCheck = None
+    ) -> Response:
+        """Send an encoded request and return the response. Any failure closes the connection.
+
+        While the node is silent, ``is_unresponsive`` is called periodically with the remaining time.
+        If it returns True, the request fails.
+        """
         try:
-            return self._exchange(request, timeout_s)
+            return self._exchange(request, timeout_s, is_unresponsive)
         except BaseException as error:
             self.close()
             url = self.address.url
@@ -90,20 +101,20 @@ class BlockingConnection:
                 raise BadAnswer(f"{url} sent an invalid HTTP response: {error}") from error
             raise
 
-    def _exchange(self, request: bytes, timeout_s: float) -> Response:
+    def _exchange(self, request: bytes, timeout_s: float, check: _HealthCheck) -> Response:
         deadline_s = time.monotonic() + timeout_s
-        if self._socket.gettimeout() != timeout_s:
-            self._socket.settimeout(timeout_s)
         # The send buffer is empty, so the poll that precedes a send with a timeout is not needed.
         sent_count = os.write(self._socket.fileno(), request) if self.address.tls is None else 0
-        if sent_count < len(request):
-            self._socket.sendall(memoryview(request)[sent_count:])
+        while sent_count < len(request):
+            sent_count += self._transfer(
+                self._socket.send, memoryview(request)[sent_count:], deadline_s, check
+            )
         response, bytes_count = self._response, 0
         response.status = 0
         response.headers.clear()
         response.body.clear()
         while True:
-            if not (data := self._socket.recv(_READ_BYTES)):
+            if not (data := self._transfer(self._socket.recv, _READ_BYTES, deadline_s, check)):
                 raise ConnectionError("the node closed it")
             bytes_count += len(data)
             if bytes_count > bounds.ANSWER_BYTES_MAX:
@@ -113,7 +124,6 @@ class BlockingConnection:
             response.parser.feed_data(data)
             if response.status:
                 break
-            self._socket.settimeout(max(deadline_s - time.monotonic(), 0.001))
         self._idle_since_s = time.monotonic()
         if not response.is_keep_alive:
             self.close()
@@ -121,6 +131,26 @@ class BlockingConnection:
             _header_name(name): value.decode("latin-1") for name, value in response.headers.items()
         }
         return Response(response.status, headers, bytes(response.body))
+
+    def _transfer(
+        self,
+        operation: Callable[[_A], _T],
+        argument: _A,
+        deadline_s: float,
+        is_unresponsive: _HealthCheck,
+    ) -> _T:
+        """Call ``send`` or ``recv``, with health checks while it blocks."""
+        while True:
+            timeout_s = max(min(deadline_s - time.monotonic(), bounds.HEALTH_INTERVAL_S), 0.001)
+            if self._socket.gettimeout() != timeout_s:
+                self._socket.settimeout(timeout_s)
+            try:
+                return operation(argument)
+            except TimeoutError:
+                if (left_s := deadline_s - time.monotonic()) <= 0:
+                    raise
+            if is_unresponsive is not None and is_unresponsive(left_s):
+                raise ConnectionError("the node did not respond to a health check")
 
     def interrupt(self) -> None:
         """Make an ``exchange`` in another thread fail."""

@@ -8,7 +8,12 @@ CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 20.0
 # Default deadline of a call, including retries.
 CALL_TIMEOUT_S: Final = 30.0
-# Attempts per call, including the first. Each attempt may fail over through every node.
+# Silence of a node with pending requests before a health check, and the timeout of that check.
+HEALTH_INTERVAL_S: Final = 1.5
+HEALTH_TIMEOUT_S: Final = 1.5
+# Time before a call's deadline at which its last backoff ends.
+LAST_ATTEMPT_S: Final = 1.0
+# Attempts per call of an interactive command. Each attempt may fail over through every node.
 TRIES_MAX: Final = 8
 # Initial and maximum backoff. The backoff doubles after each attempt.
 BACKOFF_MS: Final = 50
@@ -38,7 +43,7 @@ PARTITIONS_AGE_S_MIN: Final = 1.0
 PARTITIONS_AGE_S_MAX: Final = 30.0
 # Time to flush producers when the client closes, its loop shuts down or the process exits.
 SHUTDOWN_FLUSH_S: Final = 10.0
-# Interval at which a reader checks whether a deleted topic exists again.
+# Interval at which a reader checks whether a missing topic exists.
 DELETED_POLL_S: Final = 0.5
 # Publishes before the client starts discovering partition leaders.
 LEADERS_CALLS_MIN: Final = 16
@@ -57,7 +62,7 @@ FOLLOW_WAIT_S: Final = 15.0
 RECORD_OVERHEAD_BYTES: Final = 24
 # Messages per page (server limit).
 PAGE_MESSAGES_MAX: Final = 10_000
-# Time for which readers and subscriptions retry an unreachable cluster.
+# Time for which subscriptions retry an unreachable cluster.
 RECONNECT_S_MAX: Final = 300.0
 # Default number of messages per pull.
 PREFETCH: Final = 100

@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from sprawl.client import bounds, forking
+from sprawl.client._health import HealthMonitor
 from sprawl.client.address import Address, parse_all
 from sprawl.client.credentials import Credentials
 from sprawl.client.http import Request, Response
@@ -73,12 +74,18 @@ class Caller:
             for other in list(self._states):
                 if other.is_closed():
                     self._states.pop(other, None)
+            pools = [Pool(address) for address in self.addresses]
+            health = HealthMonitor(pools, self._prefer)
             state = self._states[loop] = LoopState(
-                [Pool(address) for address in self.addresses],
-                Leaders(self.call, lambda: self.pool.address),
+                pools,
+                Leaders(self.call, lambda: self.pool.address, health.watch),
                 on_closed=lambda: self._states.pop(loop, None),
+                health=health,
             )
         return state
+
+    def _prefer(self, index: int) -> None:
+        self.preferred_index = index
 
     @property
     def pool(self) -> Pool:
@@ -142,12 +149,17 @@ class Caller:
 
         return await self._call_with_retries(once, retry, answer_timeout_s)
 
-    async def call_json(self, method: str, target: str, body: object, model: type[_T]) -> _T:
+    async def call_json(
+        self, method: str, target: str, body: object, model: type[_T], *, idempotency_key: str = ""
+    ) -> _T:
         """Send ``body`` as JSON unless it is None, and decode the response as ``model``."""
-        request = Request(method, target)
-        if body is not None:
-            headers = (("Content-Type", "application/json"),)
-            request = Request(method, target, headers, encode_json(body))
+        headers = [] if body is None else [("Content-Type", "application/json")]
+        if idempotency_key:
+            headers.append(("Idempotency-Key", idempotency_key))
+        content = b"" if body is None else encode_json(body)
+        request = Request(
+            method, target, tuple(headers), content, is_idempotent=bool(idempotency_key)
+        )
         response = await self.call_alone(request)
         try:
             return msgspec.json.decode(response.body, type=model)
@@ -220,7 +232,7 @@ class Caller:
                 wait_s = 0.0
                 if failovers % len(self.addresses) == 0:
                     tries += 1
-                    wait_s = retry.wait_s(tries, error, self.rng)
+                    wait_s = retry.wait_s(tries, error, self.rng, deadline_s - loop.time())
                 if error.code == "tls_failed":
                     tls_failed.add(pool.address)
                 gives_up = (

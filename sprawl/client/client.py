@@ -32,7 +32,7 @@ from sprawl.client.publish import (
 from sprawl.client.publisher import Publisher, PublishOptions
 from sprawl.client.reader import OnGap, Reader
 from sprawl.client.replies import REPLY_HEADER, Replies, ReplyAddress, no_reply_error
-from sprawl.client.retry import Retry
+from sprawl.client.retry import DEFAULT_TRIES_MAX, Retry
 from sprawl.client.schedules import Schedules
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
@@ -59,7 +59,7 @@ class Client:
         key_file: PEM file of its private key, unless ``cert_file`` contains it.
         encryption: Keys with which to encrypt and decrypt all payloads end to end.
         timeout_s: Deadline of a call, including retries.
-        tries_max: Maximum attempts per call. Each attempt may try every URL.
+        tries_max: Maximum attempts per call, unlimited by default. Each may try every URL.
         answer_timeout_s: Time to wait for a single response.
         tracer_provider: OpenTelemetry provider to use instead of the global one.
         rng: Source of backoff jitter.
@@ -78,12 +78,14 @@ class Client:
         key_file: FilePath | None = None,
         encryption: Encryption | None = None,
         timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
-        tries_max: int = bounds.TRIES_MAX,
+        tries_max: int | None = None,
         answer_timeout_s: Seconds = bounds.ANSWER_TIMEOUT_S,
         tracer_provider: object = None,
         rng: random.Random | None = None,
     ) -> None:
         self._credentials = resolve_credentials(token, ca_file, cert_file, key_file)
+        if tries_max is None:
+            tries_max = DEFAULT_TRIES_MAX.get()
         self._caller = Caller(
             urls,
             credentials=self._credentials,
@@ -398,6 +400,7 @@ class Client:
         key: bytes | str | None = None,
         headers: Mapping[str, str] | None = None,
         on_gap: OnGap = "raise",
+        wait_for_topic: bool = False,
     ) -> Reader:
         """Create a reader for a topic or pattern.
 
@@ -412,6 +415,8 @@ class Client:
             headers: Return only messages with all of these headers.
             on_gap: Whether to ``raise`` or ``skip`` when messages have expired, were lost, or were
                 deleted with their topic.
+            wait_for_topic: Treat a topic that does not exist yet as empty, instead of raising
+                ``NotFound``.
 
         Returns:
             An iterator over the messages. It sends no request until it is used.
@@ -427,6 +432,7 @@ class Client:
             key=key,
             headers=headers,
             on_gap=on_gap,
+            wait_for_topic=wait_for_topic,
             encryption=self._encryption,
         )
 
@@ -583,6 +589,8 @@ class Client:
     async def post(self, path: str, body: object = None) -> object:
         """Send a ``POST`` request to a JSON route that is safe to retry.
 
+        A publish or a transaction under ``/v1`` gets an idempotency key.
+
         Args:
             path: Encoded path and query.
             body: Value to send as JSON, or None for an empty body.
@@ -597,7 +605,9 @@ class Client:
             raise InvalidRequest(
                 "post() does not encrypt messages; use publish()", code="invalid_parameter"
             )
-        return await self._caller.call_json("POST", path, body, object)
+        needs_key = path.startswith("/v1/") and is_publish_path(path)
+        key = self._caller.state.next_idempotency_key() if needs_key else ""
+        return await self._caller.call_json("POST", path, body, object, idempotency_key=key)
 
     async def put(self, path: str, body: object = None) -> object:
         """Send a ``PUT`` request to any JSON route.

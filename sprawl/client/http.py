@@ -22,12 +22,17 @@ from sprawl.errors import BadAnswer, ConnectionFailed, InvalidRequest
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """An HTTP request. ``target`` is the percent-encoded path and query."""
+    """An HTTP request. ``target`` is the percent-encoded path and query.
+
+    A ``GET``, a ``PUT`` or a request with ``is_idempotent`` can be resent to another node while an
+    unresponsive node may still execute it.
+    """
 
     method: str
     target: str
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes = b""
+    is_idempotent: bool = False
 
     def encode(self, address: Address) -> bytes:
         """Serialize the request. Raise ``InvalidRequest`` for a header that HTTP cannot carry."""

@@ -90,12 +90,17 @@ class Leaders:
     Args:
         ask: Sends a request to any configured node.
         address: Returns the address of the preferred node.
+        on_request: Called with the pool of a leader for each request to it.
     """
 
     def __init__(
-        self, ask: Callable[[Request], Awaitable[Response]], address: Callable[[], Address]
+        self,
+        ask: Callable[[Request], Awaitable[Response]],
+        address: Callable[[], Address],
+        on_request: Callable[[Pool], None] | None = None,
     ) -> None:
         self._request = ask
+        self._on_request = on_request
         self._configured_address = address
         # Pools are never evicted, because a request may still be using one.
         self._pools: dict[tuple[Address, str], Pool] = {}
@@ -184,6 +189,7 @@ class Leaders:
         """Return a member's pool, or None if it is unreachable or in another cluster."""
         for address in _addresses_of(member, configured):
             pool = self._pools.setdefault((address, cluster_id), _LeaderPool(address, cluster_id))
+            pool.on_request = self._on_request
             try:
                 pool.give_back(await pool.lend())
             except SprawlError as error:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final, Protocol
 from weakref import WeakSet
 
+from sprawl.client._health import HealthMonitor
 from sprawl.client.leaders import Leaders
 from sprawl.client.pool import Pool
 from sprawl.client.routing_hints import HintFetcher
@@ -23,10 +24,15 @@ class LoopState:
     """Connections and idempotency keys for the running loop, released when that loop shuts down."""
 
     def __init__(
-        self, pools: list[Pool], leaders: Leaders, on_closed: Callable[[], object]
+        self,
+        pools: list[Pool],
+        leaders: Leaders,
+        on_closed: Callable[[], object],
+        health: HealthMonitor | None = None,
     ) -> None:
         self.pools: Final = pools
         self.leaders: Final = leaders
+        self.health: Final = health
         self.hints: Final = HintFetcher()
         self.resources: Final[WeakSet[LoopResource]] = WeakSet()
         self._on_closed = on_closed
@@ -58,6 +64,8 @@ class LoopState:
     def _close_connections(self) -> None:
         self.leaders.close()
         self.hints.close()
+        if self.health is not None:
+            self.health.close()
         for pool in self.pools:
             pool.close()
         self._on_closed()

@@ -186,7 +186,7 @@ class PartitionSender:
                 return
             head = self._queue[0]
             try:
-                placed = placed_of(await self._await_response(head, pool))
+                placed = placed_of(await self._await_response(head, pool, connection))
             except SprawlError as error:
                 await self._handle_error(error, head)
                 window = 1
@@ -220,15 +220,12 @@ class PartitionSender:
             # After a disconnect, only the oldest batch's future is awaited.
             sent.future.add_done_callback(_mark_retrieved)
 
-    async def _await_response(self, sent: _Pending, pool: Pool) -> Response:
+    async def _await_response(self, sent: _Pending, pool: Pool, connection: Connection) -> Response:
         assert sent.future is not None
         timeout_s = self._caller.wait_s(pool, self._caller.answer_timeout_s)
-        try:
-            async with asyncio.timeout(timeout_s):
-                response = await sent.future
-        except TimeoutError as error:
-            raise Timeout(f"no response to a batch within {timeout_s:g} s") from error
-        return response
+        async with pool.deadline(timeout_s) as used:
+            used.append(connection)
+            return await sent.future
 
     async def _handle_error(self, error: SprawlError, head: _Pending) -> None:
         """Handle an error for the oldest batch, re-raising it if the connection must close."""

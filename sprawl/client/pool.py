@@ -6,12 +6,13 @@ producers use dedicated connections, which avoids head-of-line blocking.
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from sprawl.client import bounds
 from sprawl.client.address import Address
 from sprawl.client.http import Connection, Request, Response, connect
-from sprawl.errors import BadAnswer, Closed, SprawlError, Timeout
+from sprawl.errors import BadAnswer, Closed, ConnectionFailed, SprawlError, Timeout
 
 
 class Pool:
@@ -32,16 +33,37 @@ class Pool:
         )
         self._connect_lock = asyncio.Lock()
         self._is_closed = False
+        # The start time of each pending request, oldest first.
+        self._pending: dict[_Deadline, float] = {}
+        self.responded_s = 0.0
+        # Set if there is another node to fail over to.
+        self.on_request: Callable[[Pool], None] | None = None
+
+    @property
+    def silent_since_s(self) -> float | None:
+        """The time since which a response has been due, or None if no request is pending."""
+        oldest_s = next(iter(self._pending.values()), None)
+        return None if oldest_s is None else max(oldest_s, self.responded_s)
+
+    def deadline(self, timeout_s: float | None, *, is_idempotent: bool = True) -> "_Deadline":
+        """Return the scope in which to wait for this node."""
+        return _Deadline(self, self._pending, timeout_s, is_idempotent=is_idempotent)
+
+    def abandon_requests(self) -> None:
+        """Fail the pending idempotent requests, so that they are retried on another node."""
+        for deadline in self._pending:
+            deadline.abandon()
+        self.drop_idle()
 
     async def exchange(self, request: Request, timeout_s: float) -> Response:
-        """Send ``request`` on a shared connection and return the response.
+        """Send an idempotent ``request`` on a shared connection and return the response.
 
         Raises:
             ConnectionFailed: The connection could not be opened or was lost.
             Timeout: No response arrived in time. The outcome is unknown.
             BadAnswer: The response is invalid.
         """
-        async with _Deadline(self.address, timeout_s) as used, self._pipeline_limit:
+        async with self.deadline(timeout_s) as used, self._pipeline_limit:
             await self.refresh_token()
             connection = await self._least_loaded()
             used.append(connection)
@@ -49,9 +71,10 @@ class Pool:
 
     async def exchange_alone(self, request: Request, timeout_s: float) -> Response:
         """Send ``request`` like ``exchange``, but on a dedicated connection."""
+        is_idempotent = request.is_idempotent or request.method in {"GET", "PUT"}
         connection = await self.lend()
         try:
-            async with _Deadline(self.address, timeout_s) as used:
+            async with self.deadline(timeout_s, is_idempotent=is_idempotent) as used:
                 used.append(connection)
                 return await connection.send(request)
         except asyncio.CancelledError:
@@ -71,7 +94,8 @@ class Pool:
                 break
             connection.close()
         else:
-            connection = await self.open()
+            async with self.deadline(None):
+                connection = await self.open()
             connection.idle_since_s = now_s
         self._acquired.add(connection)
         return connection
@@ -158,25 +182,51 @@ def _is_fresh(connection: Connection, now_s: float) -> bool:
 class _Deadline:
     """A timeout scope that closes the connections in use and raises ``Timeout``."""
 
-    def __init__(self, address: Address, timeout_s: float) -> None:
-        self._address = address
+    def __init__(
+        self,
+        pool: Pool,
+        pending: "dict[_Deadline, float]",
+        timeout_s: float | None,
+        *,
+        is_idempotent: bool,
+    ) -> None:
+        self._pool = pool
+        self._pending = pending
         self._timeout_s = timeout_s
+        self._is_idempotent = is_idempotent
+        self._is_abandoned = False
+        self._loop = asyncio.get_running_loop()
         self._timeout_scope = asyncio.timeout(timeout_s)
         self._used_connections: list[Connection] = []
 
+    def abandon(self) -> None:
+        """Expire now with ``ConnectionFailed``, if the request is idempotent."""
+        if self._is_idempotent and not self._timeout_scope.expired():
+            self._is_abandoned = True
+            self._timeout_scope.reschedule(0)
+
     async def __aenter__(self) -> list[Connection]:
         await self._timeout_scope.__aenter__()
+        if self._pool.on_request is not None:
+            self._pending[self] = self._loop.time()
+            self._pool.on_request(self._pool)
         return self._used_connections
 
     async def __aexit__(self, *raised: object) -> None:
+        if self._pending.pop(self, None) and self._used_connections and raised[0] is None:
+            self._pool.responded_s = self._loop.time()
         try:
             await self._timeout_scope.__aexit__(*raised)  # type: ignore[arg-type]
         except TimeoutError as error:
             for connection in self._used_connections:
                 connection.close()
-            raise Timeout(
-                f"no response from {self._address.url} within {self._timeout_s:g} s"
-            ) from error
+            url = self._pool.address.url
+            if self._is_abandoned:
+                code = "connection_lost" if self._used_connections else "connection_failed"
+                raise ConnectionFailed(
+                    f"{url} did not respond to a health check", code=code
+                ) from None
+            raise Timeout(f"no response from {url} within {self._timeout_s:g} s") from error
 
 
 def is_hop_error(error: SprawlError) -> bool:

@@ -112,6 +112,8 @@ class Producer(Collector[Batch]):
         self._first_error: SprawlError | None = None
         self._flushes_count = 0
         self._next_warning_s = 0.0
+        # Failed batches since the last warning or flush, and the topic and error of the last one.
+        self._unreported: tuple[int, str, SprawlError] | None = None
 
     @property
     def pending_count(self) -> int:
@@ -222,7 +224,7 @@ class Producer(Collector[Batch]):
             batches = await self._complete_pending()
         finally:
             self._flushes_count -= 1
-        first, self._first_error = self._first_error, None
+        first, self._first_error, self._unreported = self._first_error, None, None
         # A concurrent flush may already have consumed the first error.
         for error in (first, *(batch.error for batch in batches)):
             if error is not None:
@@ -265,6 +267,7 @@ class Producer(Collector[Batch]):
         elif not loop.is_closed():
             loop.set_default_executor(InlineExecutor())
             loop.run_until_complete(self.release_loop(timeout_s))
+        self._log_failures()
         self._warn_pending("the process exited")
 
     def _attach_to_running_loop(self) -> Dispatcher:
@@ -307,6 +310,7 @@ class Producer(Collector[Batch]):
             dispatcher = self._attach_to_running_loop()
             self._warn_pending(cause)
             await dispatcher.abort(Closed(f"{cause} before the message was acknowledged"))
+        self._log_failures()
 
     def _warn_pending(self, cause: str) -> None:
         if self.pending_count and self._logs_failures:
@@ -384,16 +388,19 @@ class Producer(Collector[Batch]):
                     batch.fail(Closed(f"encrypting the batch failed: {error!r}"))
                     raise
             self._dispatcher.submit(batch)
-        elif not self.open and not self._sealed_batches:
+        else:
+            self._unregister_if_idle()
+
+    def _unregister_if_idle(self) -> None:
+        if not self.open and not self._sealed_batches and self._unreported is None:
             UNFLUSHED.discard(self)
 
     def _on_batch_done(self, batch: Batch) -> None:
         del self._sealed_batches[batch]
         self.room += len(batch.records)
-        if not self.open and not self._sealed_batches:
-            UNFLUSHED.discard(self)
         if (error := batch.error) is not None:
             self._record_failure(batch.topic, error)
+        self._unregister_if_idle()
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if not waiter.done():
@@ -403,9 +410,22 @@ class Producer(Collector[Batch]):
         """Keep the error for ``flush``, and log it in case the application never flushes."""
         self._first_error = self._first_error or error
         is_reported = self._flushes_count or (self._is_closed and isinstance(error, Closed))
-        if self._logs_failures and not is_reported and time.monotonic() >= self._next_warning_s:
+        if not self._logs_failures or is_reported:
+            return
+        count = 0 if self._unreported is None else self._unreported[0]
+        self._unreported = count + 1, topic, error
+        if (wait_s := self._next_warning_s - time.monotonic()) <= 0:
+            self._log_failures()
+        elif not count:
+            asyncio.get_running_loop().call_later(wait_s, self._log_failures)
+
+    def _log_failures(self) -> None:
+        if self._unreported is not None:
+            (count, topic, error), self._unreported = self._unreported, None
             self._next_warning_s = time.monotonic() + _WARNING_INTERVAL_S
-            _log.warning("Sprawl producer: publishing to %r failed: %r", topic, error)
+            others = f" ({count - 1} earlier batch(es) also failed)" if count > 1 else ""
+            _log.warning("Sprawl producer: publishing to %r failed: %r%s", topic, error, others)
+        self._unregister_if_idle()
 
 
 class TracedProducer(Producer):

@@ -7,7 +7,9 @@ read as JSON.
 
 import asyncio
 import logging
+import math
 import re
+import sys
 from collections import deque
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
@@ -25,6 +27,7 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.gap import first_offsets, gaps_of, moved, parted, places_of
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Gap, Message, page_of
+from sprawl.client.outage_log import OutageLog
 from sprawl.client.partitions import Partitions
 from sprawl.client.pure.compression import MissingCodec
 from sprawl.client.topics import Topics
@@ -78,6 +81,7 @@ class Reader:
         headers: Mapping[str, str] | None,
         on_gap: OnGap,
         encryption: Encryption | None = None,
+        wait_for_topic: bool = False,
     ) -> None:
         self.gaps_count = 0
         self._caller = caller
@@ -96,12 +100,16 @@ class Reader:
         self._retry = caller.retry
         if follow:
             self._retry = replace(
-                caller.retry, tries_max=1_000_000, timeout_s=bounds.RECONNECT_S_MAX
+                caller.retry,
+                tries_max=sys.maxsize,
+                timeout_s=math.inf,
+                on_retry=OutageLog(topic, "Reader of").record_retry,
             )
         self._is_binary: bool | None = None
         self._has_position = False
         self._is_ended = limit == 0
         self._is_deleted = False
+        self._is_awaiting_topic = wait_for_topic
         # The synchronous reader pops from other threads, which is safe on a deque.
         self._page: deque[Message] = deque()
         self._encrypted_page = None if encryption is None else EncryptedPage(encryption)
@@ -252,6 +260,8 @@ class Reader:
             self.gaps_count += 1
             return _Page([], cursor, is_up_to_date=False, gaps=[])
         except NotFound as error:
+            if self._is_awaiting_topic and error.code == "topic_not_found":
+                return await self._on_not_created()
             if not self._has_position or error.code != "topic_not_found":
                 raise
             return await self._on_deleted()
@@ -263,7 +273,7 @@ class Reader:
             ):
                 raise
             return self._on_recreated()
-        self._is_deleted = False
+        self._is_deleted = self._is_awaiting_topic = False
         if page.gaps and self._on_gap == "raise":
             return self._truncate_at_gap(page)
         self.gaps_count += len(page.gaps)
@@ -277,6 +287,14 @@ class Reader:
             details = await Topics(self._caller).get(self._topic)
             return any(topic_id == details.topic_id for topic_id, _ in places_of(self._cursor))
         return False
+
+    async def _on_not_created(self) -> _Page:
+        """Return an empty page. Every message of the future topic comes after ``latest``."""
+        if self._from == "latest":
+            self._from = "earliest"
+        if self._has_position:
+            await asyncio.sleep(bounds.DELETED_POLL_S)
+        return _Page([], self._cursor, is_up_to_date=True, gaps=[])
 
     async def _on_deleted(self) -> _Page:
         """Wait for the topic to return. The cursor is kept, since it is valid after an undelete."""
@@ -319,7 +337,8 @@ class Reader:
             return False
         if self._partition is not None:
             return True
-        return await self._partitions.count(self._topic) == 1
+        retry = self._retry if self._has_position else None
+        return await self._partitions.count(self._topic, retry) == 1
 
     async def _request_page(self, from_: str) -> _Page:
         """Request one page. The first request does not wait, so it establishes a cursor at once."""
@@ -346,8 +365,11 @@ class Reader:
             self._request_target + urlencode(query | self._filters, safe=":"),
             tuple(headers),
         )
+        retry = self._retry
+        if self._is_following and not self._has_position:  # The URL or the token may be wrong.
+            retry = replace(retry, timeout_s=bounds.RECONNECT_S_MAX, on_retry=None)
         response = await self._caller.call_alone(
-            request, retry=self._retry, answer_timeout_s=wait_s + self._caller.answer_timeout_s
+            request, retry=retry, answer_timeout_s=wait_s + self._caller.answer_timeout_s
         )
         try:
             if not self._is_binary:

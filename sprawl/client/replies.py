@@ -81,7 +81,9 @@ class Replies:
     async def receive(self, address: ReplyAddress) -> Any:
         """Wait indefinitely for a reply, and return its result or raise ``HandlerFailed``."""
         body = msgspec.json.encode({"secret": address.secret, "wait_s": bounds.REPLY_POLL_S})
-        request = Request("POST", f"{_path(address.topic)}:receive", _JSON_HEADERS, body)
+        request = Request(
+            "POST", f"{_path(address.topic)}:receive", _JSON_HEADERS, body, is_idempotent=True
+        )
         retry = replace(self._caller.retry, tries_max=1_000_000, timeout_s=bounds.RECONNECT_S_MAX)
         wait_s = bounds.REPLY_POLL_S + self._caller.answer_timeout_s
         while True:

@@ -317,7 +317,7 @@ class Subscription:
         body = msgspec.json.encode(fields)
         headers = (("Content-Type", "application/json"),)
         response = await self._caller.call_alone(
-            Request("POST", f"{self._path}:pull", headers, body),
+            Request("POST", f"{self._path}:pull", headers, body, is_idempotent=True),
             retry=self.outage_retry,
             answer_timeout_s=wait_s + self._caller.answer_timeout_s,
         )

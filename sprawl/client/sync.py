@@ -73,7 +73,7 @@ class Client:
         key_file: PEM file of its private key, unless ``cert_file`` contains it.
         encryption: Keys with which to encrypt and decrypt all payloads end to end.
         timeout_s: Deadline of a call, including retries.
-        tries_max: Maximum attempts per call. Each attempt may try every URL.
+        tries_max: Maximum attempts per call, unlimited by default. Each may try every URL.
         answer_timeout_s: Time to wait for a single response.
         tracer_provider: OpenTelemetry provider to use instead of the global one.
 
@@ -91,7 +91,7 @@ class Client:
         key_file: FilePath | None = None,
         encryption: Encryption | None = None,
         timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
-        tries_max: int = bounds.TRIES_MAX,
+        tries_max: int | None = None,
         answer_timeout_s: Seconds = bounds.ANSWER_TIMEOUT_S,
         tracer_provider: object = None,
     ) -> None:
@@ -327,6 +327,7 @@ class Client:
         key: bytes | str | None = None,
         headers: Mapping[str, str] | None = None,
         on_gap: OnGap = "raise",
+        wait_for_topic: bool = False,
     ) -> "Reader":
         """Create a reader for a topic or pattern.
 
@@ -341,6 +342,8 @@ class Client:
             headers: Return only messages with all of these headers.
             on_gap: Whether to ``raise`` or ``skip`` when messages have expired, were lost, or were
                 deleted with their topic.
+            wait_for_topic: Treat a topic that does not exist yet as empty, instead of raising
+                ``NotFound``.
 
         Returns:
             An iterator over the messages. It sends no request until it is used.
@@ -356,6 +359,7 @@ class Client:
                 key=key,
                 headers=headers,
                 on_gap=on_gap,
+                wait_for_topic=wait_for_topic,
             )
 
         return Reader(self._loop, self._loop.call(create()))
@@ -489,6 +493,8 @@ class Client:
 
     def post(self, path: str, body: object = None) -> object:
         """Send a ``POST`` request to a JSON route that is safe to retry.
+
+        A publish or a transaction under ``/v1`` gets an idempotency key.
 
         Args:
             path: Encoded path and query.

@@ -8,6 +8,7 @@ import itertools
 import secrets
 import time
 import weakref
+from functools import partial
 from typing import Final
 
 from sprawl.client import bounds, forking
@@ -128,7 +129,7 @@ class BlockingPublisher:
         connection = None
         try:
             connection = self._take_idle(pool) or self._connect(pool, timeout_s)
-            response = connection.exchange(encoded, timeout_s)
+            response = connection.exchange(encoded, timeout_s, partial(self._is_unresponsive, pool))
         except BaseException as error:
             if connection is not None:
                 self._discard(connection)
@@ -145,6 +146,13 @@ class BlockingPublisher:
             pool.address.token_source.invalidate()
         return response
 
+    def _is_unresponsive(self, pool: Pool, timeout_s: float) -> bool:
+        async def check() -> bool:
+            health = self._caller.state.health
+            return health is not None and await health.is_unresponsive(pool)
+
+        return pool.on_request is not None and self._loop.call(check(), timeout_s)
+
     def _take_idle(self, pool: Pool) -> BlockingConnection | None:
         while True:
             try:
@@ -160,7 +168,11 @@ class BlockingPublisher:
         self._connections.add(connection)
         if pool.is_discovered:
             try:
-                response = connection.exchange(GET_CLUSTER.encode(pool.address), timeout_s)
+                response = connection.exchange(
+                    GET_CLUSTER.encode(pool.address),
+                    timeout_s,
+                    partial(self._is_unresponsive, pool),
+                )
                 check_cluster_id(pool, response)
             except BaseException:
                 self._discard(connection)

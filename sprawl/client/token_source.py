@@ -5,6 +5,7 @@ import base64
 import inspect
 import json
 import logging
+import math
 import os
 import re
 import time
@@ -39,6 +40,7 @@ class TokenSource:
         self.origin: Final = Path(origin).absolute() if isinstance(origin, os.PathLike) else origin
         self.value = ""
         self._refresh_at_s = 0.0
+        self._expires_s = math.inf
         self._is_rejected = False
         self._refresh_task: asyncio.Task[str | None] | None = None
         if isinstance(self.origin, Path):
@@ -58,10 +60,18 @@ class TokenSource:
         self._refresh_at_s, self._is_rejected = 0.0, True
 
     async def refresh(self) -> None:
-        """Load a new token. Raise ``NotAllowed`` if that fails and there is no usable old one."""
+        """Load a new token. A function runs in the background while the old token is valid.
+
+        Raises:
+            NotAllowed: Loading has failed, and there is no usable old token.
+        """
         loop, task = asyncio.get_running_loop(), self._refresh_task
         if task is None or task.done() or task.get_loop() is not loop:
             task = self._refresh_task = loop.create_task(self._load(), name="token refresh")
+        valid_s = self._expires_s - time.time()
+        if callable(self.origin) and self.value and not self._is_rejected and valid_s > 0:
+            self._refresh_at_s = time.monotonic() + min(valid_s, bounds.TOKEN_AGE_S_MIN)
+            return
         # Concurrent requests share the task, so cancelling one of them must not cancel it.
         failure = await asyncio.shield(task)
         if failure is not None and (self._is_rejected or not self.value):
@@ -87,6 +97,7 @@ class TokenSource:
         age_s = bounds.TOKEN_FILE_AGE_S_MAX if is_file else bounds.TOKEN_FUNCTION_AGE_S_MAX
         if (expires_s := _jwt_expiry(token)) is not None:
             age_s = min(age_s, max((expires_s - time.time()) / 2, bounds.TOKEN_AGE_S_MIN))
+        self._expires_s = math.inf if expires_s is None else expires_s
         self.value, self._is_rejected = token, False
         self._refresh_at_s = time.monotonic() + age_s
 

@@ -105,7 +105,9 @@ class _TransactionBuffer:
         with (
             nullcontext() if spans is None else spans.send_transaction(self._topics, self._headers)
         ):
-            response = await caller.call_alone(Request("POST", "/v1/transactions", headers, body))
+            response = await caller.call_alone(
+                Request("POST", "/v1/transactions", headers, body, is_idempotent=True)
+            )
         self.receipts = transaction_receipts(response)
 
 

@@ -1,9 +1,13 @@
-"""An HTTP proxy that records publishes, and can lose their responses."""
+"""An HTTP proxy that records, delays and loses publishes, and a TCP relay that can freeze."""
 
+import select
+import socket
 import threading
-from contextlib import closing, contextmanager
+import time
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import BaseRequestHandler, ThreadingTCPServer
 
 
 class Proxy(ThreadingHTTPServer):
@@ -14,9 +18,11 @@ class Proxy(ThreadingHTTPServer):
         faults: Functions for the next POSTs. Each runs after the node has responded, and the
             client then gets a truncated response.
         rejections: The status with which to reject requests, by method.
+        delay_s: Time for which each POST is held before it is forwarded.
     """
 
     request_queue_size = 128
+    delay_s = 0
 
     def __init__(self, target):
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -33,6 +39,8 @@ class _Handler(BaseHTTPRequestHandler):
     def forward(self):
         proxy = self.server
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.command == "POST":
+            time.sleep(proxy.delay_s)
         with proxy.lock, closing(HTTPConnection(proxy.target.removeprefix("http://"))) as upstream:
             if status := proxy.rejections.get(self.command):
                 self.respond(status, [("Access-Control-Allow-Origin", "*")], b"")
@@ -42,7 +50,7 @@ class _Handler(BaseHTTPRequestHandler):
             content = response.read()
             if self.command == "POST":
                 proxy.publishes.append((self.headers["Content-Type"], body))
-                if proxy.faults and response.status == 200:
+                if proxy.faults and response.status < 300:
                     proxy.faults.pop(0)()
                     content = content[:1]
             self.respond(response.status, response.getheaders(), content)
@@ -59,9 +67,49 @@ class _Handler(BaseHTTPRequestHandler):
     do_GET = do_POST = do_PUT = do_OPTIONS = forward  # noqa: N815 - names that http.server calls
 
 
+class Relay(ThreadingTCPServer):
+    """Forwards TCP connections to ``target``.
+
+    Attributes:
+        is_frozen: Accept connections but forward nothing, like the kernel of a stopped process.
+        is_down: Close every connection.
+        rejected_count: Number of connections that were closed because of ``is_down``.
+    """
+
+    request_queue_size = 128
+    daemon_threads = True
+    is_frozen = is_down = False
+    rejected_count = 0
+
+    def __init__(self, target):
+        super().__init__(("127.0.0.1", 0), _RelayHandler)
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.target = ("127.0.0.1", int(target.rpartition(":")[2]))
+
+    def server_close(self):
+        self.is_down = True
+        super().server_close()
+
+
+class _RelayHandler(BaseRequestHandler):
+    def handle(self):
+        relay = self.server
+        with suppress(OSError), socket.create_connection(relay.target) as upstream:
+            peers = {self.request: upstream, upstream: self.request}
+            while not relay.is_down:
+                for source in select.select(peers, [], [], 0.05)[0]:
+                    if relay.is_frozen or relay.is_down:
+                        time.sleep(0.05)
+                    elif data := source.recv(65_536):
+                        peers[source].sendall(data)
+                    else:
+                        return
+            relay.rejected_count += 1
+
+
 @contextmanager
-def open_proxy(target):
-    with Proxy(target) as proxy:
+def open_proxy(target, kind=Proxy):
+    with kind(target) as proxy:
         threading.Thread(target=proxy.serve_forever, args=(0.02,), daemon=True).start()
         try:
             yield proxy

@@ -1,0 +1,121 @@
+"""Detect a node that has stopped responding without closing its connections.
+
+A short response timeout would also fail requests that are only slow. Instead, a node that has been
+silent with requests pending gets a health check on a separate connection. The client fails over only
+if that check times out and another node then passes one, which rules out a stall of the client.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from sprawl.client import bounds
+from sprawl.client.http import Connection, Request, connect
+from sprawl.client.pool import Pool
+from sprawl.errors import SprawlError
+
+_HEALTH_REQUEST: Final = Request("GET", "/healthz")
+
+
+class HealthMonitor:
+    """Checks the nodes of one client on one event loop.
+
+    Args:
+        pools: The configured nodes.
+        prefer: Called with the index of the node to fail over to.
+    """
+
+    def __init__(self, pools: list[Pool], prefer: Callable[[int], None]) -> None:
+        self._pools = pools
+        self._prefer = prefer
+        self._loop = asyncio.get_running_loop()
+        self._timers: dict[Pool, asyncio.Handle] = {}
+        self._checks: dict[Pool, asyncio.Task[bool]] = {}
+        self._idle_connections: dict[Pool, Connection] = {}
+        self._is_closed = False
+        if len(pools) > 1:
+            for pool in pools:
+                pool.on_request = self.watch
+
+    def watch(self, pool: Pool) -> None:
+        """Monitor a node until it has no pending requests."""
+        if pool not in self._timers and not self._is_closed:
+            self._schedule(pool, bounds.HEALTH_INTERVAL_S)
+
+    async def is_unresponsive(self, pool: Pool) -> bool:
+        """Check a node now, and return whether the client has failed over from it."""
+        return not self._is_closed and await asyncio.shield(self._start_check(pool))
+
+    def close(self) -> None:
+        """Stop all checks and close their connections."""
+        self._is_closed = True
+        for timer in self._timers.values():
+            timer.cancel()
+        for check in self._checks.values():
+            check.cancel()
+        for connection in self._idle_connections.values():
+            connection.close()
+
+    def _schedule(self, pool: Pool, delay_s: float) -> None:
+        self._timers[pool] = self._loop.call_later(delay_s, self._on_timer, pool)
+
+    def _on_timer(self, pool: Pool) -> None:
+        if (since_s := pool.silent_since_s) is None:
+            del self._timers[pool]
+        elif (left_s := since_s + bounds.HEALTH_INTERVAL_S - self._loop.time()) > 0:
+            self._schedule(pool, left_s)
+        else:
+            self._start_check(pool)
+            self._schedule(pool, bounds.HEALTH_INTERVAL_S)
+
+    def _start_check(self, pool: Pool) -> asyncio.Task[bool]:
+        if pool not in self._checks or self._checks[pool].done():
+            self._checks[pool] = self._loop.create_task(self._check(pool), name="health check")
+        return self._checks[pool]
+
+    async def _check(self, pool: Pool) -> bool:
+        responded_s = pool.responded_s
+        probe = self._loop.create_task(self._probe(pool))
+        try:
+            # Only silence counts. A node that is shutting down refuses connections but still responds.
+            await asyncio.wait([probe], timeout=bounds.HEALTH_TIMEOUT_S)
+            healthy = None if probe.done() else await self._find_healthy(excluded=pool)
+            if healthy is None or probe.done() or pool.responded_s != responded_s:
+                return False
+        finally:
+            probe.cancel()
+        self._prefer(self._pools.index(healthy))
+        pool.abandon_requests()
+        return True
+
+    async def _find_healthy(self, excluded: Pool) -> Pool | None:
+        """Return the first configured node that passes a health check."""
+        probes = [self._loop.create_task(self._probe(p)) for p in self._pools if p is not excluded]
+        try:
+            for probe in asyncio.as_completed(probes, timeout=bounds.HEALTH_TIMEOUT_S):
+                if (pool := await probe) is not None:
+                    return pool
+        except TimeoutError:
+            pass
+        finally:
+            for task in probes:
+                task.cancel()
+        return None
+
+    async def _probe(self, pool: Pool) -> Pool | None:
+        """Send a health check, and return ``pool`` if it passes."""
+        connection = self._idle_connections.pop(pool, None)
+        try:
+            if connection is None or not connection.is_open:
+                # Without a token, the request does not count against the token's quotas.
+                connection = await connect(replace(pool.address, token="", token_source=None))
+            response = await connection.send(_HEALTH_REQUEST)
+            if not self._is_closed and pool not in self._idle_connections:
+                self._idle_connections[pool], connection = connection, None
+        except SprawlError:
+            return None
+        finally:
+            if connection is not None:
+                connection.close()
+        return pool if response.status < 500 else None
