@@ -9,10 +9,13 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Coroutine
+from contextvars import copy_context
 from typing import Any
 
 from sprawl.cli.ctl.common import exits
 from sprawl.client import Client
+from sprawl.client.bounds import TRIES_MAX
+from sprawl.client.retry import DEFAULT_TRIES_MAX
 from sprawl.errors import SprawlError
 
 
@@ -28,6 +31,9 @@ def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
     """Run ``work``, on uvloop if ``fast``. Raise CommandExit for a nonzero status."""
     # Commands report failed publishes themselves.
     logging.getLogger("sprawl.client.producer").addHandler(logging.NullHandler())
+    # A command reports an unreachable node within seconds.
+    context = copy_context()
+    context.run(DEFAULT_TRIES_MAX.set, TRIES_MAX)
     factory = None
     if fast:
         import uvloop
@@ -36,7 +42,7 @@ def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
     try:
         with asyncio.Runner(loop_factory=factory) as runner:
             runner.get_loop().add_signal_handler(signal.SIGTERM, _terminate)
-            status = runner.run(work)
+            status = runner.run(work, context=context)
     except (KeyboardInterrupt, asyncio.CancelledError):
         raise CommandExit(exits.INTERRUPTED) from None
     except BrokenPipeError:
