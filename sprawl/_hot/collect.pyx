@@ -100,7 +100,7 @@ cdef class Collector:
 
     def publish_nowait(
         self,
-        str topic not None,
+        topic,
         data=None,
         *,
         json=UNSET,
@@ -123,6 +123,10 @@ cdef class Collector:
         cdef Py_ssize_t index
         cdef Delivery delivery
         cdef object extra = None
+        if type(topic) is not str:
+            if not isinstance(topic, str):
+                raise TypeError(f"topic must be str, not {type(topic).__name__}")
+            topic = "".join((topic, ""))  # str() would return the name of an enum member.
         if json is not UNSET or tombstone:
             data, content_type = self.encode_payload(data, json, content_type, tombstone)
         elif type(data) is not bytes:

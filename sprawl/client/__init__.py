@@ -8,8 +8,10 @@ A request passes through ``client`` (public API), ``caller`` (retries and failov
 ``http``. A batched message passes through ``producer``, ``dispatcher`` and ``partition_sender``.
 A ``worker`` leases messages through ``worker_puller`` and handles each in ``job_runner``.
 ``loop_state``, ``forking`` and ``exit_flush`` handle event loop and process lifecycles.
+``_health`` detects unresponsive nodes, and ``_threads`` and ``_gevent`` support the blocking client.
 """
 
+from sprawl.client._jobs import MessageSummary, Promotion, WorkerList
 from sprawl.client.backend import Delivery
 from sprawl.client.client import Client
 from sprawl.client.lease import LeasedMessage
@@ -24,10 +26,13 @@ __all__ = [
     "Delivery",
     "LeasedMessage",
     "Message",
+    "MessageSummary",
     "Outgoing",
     "Producer",
+    "Promotion",
     "Reader",
     "Receipt",
     "SprawlError",
     "Subscription",
+    "WorkerList",
 ]

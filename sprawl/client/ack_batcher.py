@@ -6,6 +6,7 @@ settled the message or its lease expired.
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -37,10 +38,13 @@ class AckBatcher:
         self._caller = caller
         self._path = path
         self._retry = retry
+        self.headers: tuple[tuple[str, str], ...] = (("Content-Type", "application/json"),)
         self._queued: dict[_Operation, list[tuple[str, asyncio.Future[Effect]]]] = {}
         self._send_task: asyncio.Task[None] | None = None
         # Requests that found a lease expired or revoked.
         self.stale_count = 0
+        # A worker's operations also count after a lease has expired, until the next delivery.
+        self.is_for_worker = False
         # The loop on which the subscription was opened.
         self.loop: asyncio.AbstractEventLoop | None = None
 
@@ -101,27 +105,42 @@ class AckBatcher:
     async def _request(
         self, operation: _Operation, ack_ids: list[str]
     ) -> "list[Effect | SprawlError]":
-        """Send one request and return the result for each ack id."""
+        """Send one operation and return the result for each ack id."""
         verb, members = operation
-        body = msgspec.json.encode({"ack_ids": ack_ids, **dict(members)})
-        headers = (("Content-Type", "application/json"),)
-        request = Request("POST", f"{self._path}:{verb}", headers, body, is_idempotent=True)
         try:
-            response = await self._caller.call_alone(request, retry=self._retry)
-            results = _OUTCOME_DECODER.decode(response.body).results
-            if len(results) != len(ack_ids):
-                raise BadAnswer(f"{len(results)} results for {len(ack_ids)} ack ids")
-        except msgspec.DecodeError as error:
-            return [BadAnswer(f"invalid response to {verb}: {error}")] * len(ack_ids)
+            results, is_repeat = await self._post(verb, ack_ids, dict(members))
         except SprawlError as error:
             return [error] * len(ack_ids)
+        if self.is_for_worker and "stale" in results:
+            stale = [index for index, result in enumerate(results) if result == "stale"]
+            with suppress(SprawlError):  # Older nodes reject the field.
+                late, _ = await self._post(
+                    verb, [ack_ids[i] for i in stale], dict(members, late=True)
+                )
+                for index, result in zip(stale, late, strict=True):
+                    results[index] = result
         # Extending never settles a message, so "stale" always means that the lease expired.
-        is_unknown = response.is_repeat and verb != "extend"
+        is_unknown = is_repeat and verb != "extend"
         if not is_unknown and "stale" in results:
             self.stale_count += 1
         known = {"ok": True, "stale": None if is_unknown else False}
         rejected = BadAnswer(f"the node rejected an ack id as invalid for {self._path}")
         return [known.get(result, rejected) for result in results]
+
+    async def _post(
+        self, verb: str, ack_ids: list[str], members: dict[str, object]
+    ) -> tuple[list[str], bool]:
+        """Return the node's results, and whether an earlier attempt may have taken effect."""
+        body = msgspec.json.encode({"ack_ids": ack_ids, **members})
+        request = Request("POST", f"{self._path}:{verb}", self.headers, body, is_idempotent=True)
+        response = await self._caller.call_alone(request, retry=self._retry)
+        try:
+            results = _OUTCOME_DECODER.decode(response.body).results
+        except msgspec.DecodeError as error:
+            raise BadAnswer(f"invalid response to {verb}: {error}") from error
+        if len(results) != len(ack_ids):
+            raise BadAnswer(f"{len(results)} results for {len(ack_ids)} ack ids")
+        return results, response.is_repeat
 
 
 def _set_results(

@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET
 
 from sprawl.client import bounds
+from sprawl.client._jobs import Promotion, promote_message
 from sprawl.client.address import Address
 from sprawl.client.backend import Delivery
 from sprawl.client.caller import Caller
@@ -442,6 +443,7 @@ class Client:
         *,
         topics: Sequence[str] | None = None,
         prefetch: int = bounds.PREFETCH,
+        worker_name: str | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
         """Create a consumer for a subscription (a work queue).
@@ -451,6 +453,7 @@ class Client:
             topics: Topics or patterns with which to create the subscription. If omitted, the
                 subscription must exist.
             prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
+            worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
             **options: Settings for a new subscription. See ``SubscriptionOptions``.
 
         Returns:
@@ -464,6 +467,7 @@ class Client:
             name,
             topics=topics,
             prefetch=prefetch,
+            worker_name=worker_name,
             options=options,
             encryption=self._encryption,
         )
@@ -478,6 +482,7 @@ class Client:
         timeout_s: Seconds | None = None,
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
+        worker_name: str | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Worker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -494,6 +499,7 @@ class Client:
             timeout_s: Time after which a running handler fails its attempt.
             drain_timeout_s: Time that running handlers get to finish when the worker stops.
             update: Apply ``topics`` and ``options`` to an existing subscription if they differ.
+            worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
             **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``.
 
         Returns:
@@ -504,7 +510,10 @@ class Client:
             InvalidRequest: An option is invalid, or options are given without ``topics``.
         """
         return Worker(
-            [self.subscription(one) for one in ([name] if isinstance(name, str) else name)],
+            [
+                self.subscription(one, worker_name=worker_name)
+                for one in ([name] if isinstance(name, str) else name)
+            ],
             self.subscriptions(),
             handler,
             topics=topics,
@@ -557,6 +566,26 @@ class Client:
             Expired: The message is no longer stored.
         """
         return await cancel_message(self._caller, message_id, subscription, topic)
+
+    async def promote(
+        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+    ) -> Promotion:
+        """Make a delayed or retrying message due now.
+
+        Args:
+            message_id: The id from its receipt, or its idempotency key.
+            subscription: Promote it only in this subscription.
+            topic: Match the id only in this topic.
+
+        Returns:
+            The result in each subscription. It is false if the message was delayed in none.
+
+        Raises:
+            Conflict: The idempotency key matches several messages, so none was promoted.
+            NotFound: The message or the subscription does not exist.
+            Expired: The message is no longer stored.
+        """
+        return await promote_message(self._caller, message_id, subscription, topic)
 
     def schedules(self) -> Schedules:
         """Return the schedule administration API."""

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from sprawl import limits
+from sprawl.client._values import plain_text
 from sprawl.client.backend import (
     cursor_decode,
     cursor_encode,
@@ -95,6 +96,7 @@ def _check_type(name: str, value: object, expected: type) -> None:
 
 
 def _encode_idempotency_key(text: str) -> bytes:
+    text = plain_text(text)
     _check_type("idempotency_key", text, str)
     key = text.encode()
     if not 1 <= len(key) <= limits.IDEMPOTENCY_KEY_BYTES_MAX:
@@ -107,6 +109,7 @@ def _encode_idempotency_key(text: str) -> bytes:
 
 
 def _encode_content_type(text: str) -> bytes:
+    text = plain_text(text)
     _check_type("content_type", text, str)
     if not (text.isascii() and text.isprintable()) or not (
         1 <= len(text) <= limits.CONTENT_TYPE_BYTES_MAX

@@ -12,6 +12,7 @@ from sprawl.client.caller import Caller
 from sprawl.client.http import Request
 from sprawl.client.message import Message, Wire, members_of
 from sprawl.client.subscriptions import path_of
+from sprawl.client.validation import encode_json
 from sprawl.errors import BadAnswer, Conflict
 
 _T = TypeVar("_T")
@@ -136,7 +137,7 @@ class DeadLetters:
     async def _start_job(self, verb: str, options: JobOptions, *, wait: bool) -> DeadLetterJob:
         conditions = dict(options)
         limits = {name: conditions.pop(name) for name in ("limit", "rate") if name in conditions}
-        body = msgspec.json.encode({"id": secrets.token_hex(8), "filter": conditions, **limits})
+        body = encode_json({"id": secrets.token_hex(8), "filter": conditions, **limits})
         headers = (("Content-Type", "application/json"),)
         job = await self._call(
             Request("POST", f"{self._path}:{verb}", headers, body), DeadLetterJob

@@ -2,7 +2,8 @@
 
 import math
 from datetime import timedelta
-from typing import TypeVar
+from numbers import Number
+from typing import SupportsFloat, TypeVar, cast
 
 Seconds = float | timedelta
 """A duration: a number of seconds or a ``timedelta``."""
@@ -14,13 +15,17 @@ _T = TypeVar("_T")
 
 
 def to_seconds(value: _T | timedelta) -> _T | float:
-    """Convert a ``timedelta`` to seconds. Return any other value unchanged."""
-    return value.total_seconds() if isinstance(value, timedelta) else value
+    """Convert a ``timedelta``, or a number such as a ``Decimal``. Return other values unchanged."""
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    if value is None or type(value) in {int, float, bool} or not isinstance(value, Number):
+        return value
+    return int(value) if isinstance(value, int) else float(cast("SupportsFloat", value))
 
 
 def to_whole_seconds(value: _T | timedelta) -> _T | int:
     """Convert like ``to_seconds``, but round away from zero, because 0 often means unlimited."""
     if not isinstance(value, timedelta):
-        return value
+        return int(value) if isinstance(value, int) else value
     seconds = value.total_seconds()
     return math.ceil(seconds) if seconds > 0 else math.floor(seconds)

@@ -1,9 +1,8 @@
 """The result of ``Client.explain``."""
 
-from urllib.parse import urlencode
-
 import msgspec
 
+from sprawl.client._values import encode_query
 from sprawl.client.caller import Caller
 from sprawl.client.urls import path_segment
 
@@ -70,6 +69,6 @@ async def explain_message(
 ) -> Explanation:
     """Request and decode the explanation of a message."""
     given = {"subscription": subscription, "topic": topic}
-    query = urlencode({name: value for name, value in given.items() if value is not None})
+    query = encode_query({name: value for name, value in given.items() if value is not None})
     path = f"/v1/messages/{path_segment(message_id, 'message id')}:explain"
     return await caller.call_json("GET", f"{path}?{query}" if query else path, None, Explanation)

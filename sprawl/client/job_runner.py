@@ -3,9 +3,11 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from types import AsyncGeneratorType, GeneratorType
 from typing import Final
 
-from sprawl.client.lease import LeasedMessage, reason_of
+from sprawl.client.ack_batcher import Effect
+from sprawl.client.lease import LeasedMessage, reason_of, rejection_of
 from sprawl.client.replies import Replies
 from sprawl.client.tracing import Tracing
 from sprawl.errors import InvalidRequest, SprawlError
@@ -36,6 +38,13 @@ class JobRunner:
         else:
             with spans.process(subscription, message):
                 result = await self._call(handler, message)
+        if isinstance(result, (GeneratorType, AsyncGeneratorType)):
+            # A decorator can hide a generator function, whose work has not started.
+            raise TypeError("handler must not return a generator")
+        if message.lease.result is not None and (
+            message.lease.is_nacked or not message.lease.is_settled
+        ):
+            await _raise_if_rejected(message.lease.result)
         if not is_request or message.lease.is_nacked:  # After a nack, a later attempt replies.
             return None
         if (reason := message.lease.term_reason) is not None:
@@ -85,3 +94,10 @@ class JobRunner:
             timer.cancel()
             if message.lease.is_overdue:
                 task.uncancel()
+
+
+async def _raise_if_rejected(result: "asyncio.Future[Effect]") -> None:
+    """Fail the attempt if a node rejects the handler's nack, which must not turn into an ack."""
+    await asyncio.wait([result])
+    if (error := rejection_of(result)) is not None:
+        raise error

@@ -10,11 +10,12 @@ from types import TracebackType
 from typing import Final, Self
 
 from sprawl.client import bounds
+from sprawl.client._values import plain_text
 from sprawl.client.ack_batcher import AckBatcher, Effect
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.client.message import Message
-from sprawl.errors import InvalidRequest
-from sprawl.limits import REASON_LENGTH_MAX
+from sprawl.errors import InvalidRequest, SprawlError
+from sprawl.limits import DELAY_S_MAX, LEASE_S_MAX, REASON_LENGTH_MAX
 
 
 class Lease:
@@ -24,12 +25,14 @@ class Lease:
     for a message that was end-to-end encrypted. ``is_interrupted`` is set when a stopping worker
     cancels the message's handler. ``seeks`` is the subscription's ``SeekCounter`` at delivery.
     ``is_overdue`` is set when a worker cancels the handler at its timeout, and ``hold_s`` keeps the
-    lease until then. ``term_reason`` is set if the message was dead-lettered.
+    lease until then. ``term_reason`` is set if the message was dead-lettered. ``result`` is that of
+    a worker's last ack, nack or term.
     """
 
     __slots__ = (
         "__weakref__", "_acks", "ack_id", "hold_s", "is_confidential", "is_interrupted", "is_lost",
-        "is_nacked", "is_overdue", "is_settled", "seeks", "since_s", "term_reason", "until_s",
+        "is_nacked", "is_overdue", "is_settled", "result", "seeks", "since_s", "term_reason",
+        "until_s",
     )  # fmt: skip
 
     def __init__(
@@ -46,6 +49,7 @@ class Lease:
         self.is_nacked = False
         self.is_overdue = False
         self.term_reason: str | None = None
+        self.result: asyncio.Future[Effect] | None = None
         self.hold_s = 0.0
         self.seeks = 0
 
@@ -78,16 +82,18 @@ class Lease:
             return _no_effect()
         self._acks.check_owner()
         result = self._acks.say(verb, self.ack_id, **members)
+        if self._acks.is_for_worker:
+            self.result = result
         self.is_settled, self.is_nacked = True, verb == "nack"
         if verb == "term":
             self.term_reason = str(members.get("reason", ""))
-        if members.get("delay_s"):
+        if "delay_s" in members:
             result.add_done_callback(self._reopen_if_rejected)
         return result
 
     def _reopen_if_rejected(self, result: "asyncio.Future[Effect]") -> None:
         """Let the application settle the message again after a nack with an invalid delay."""
-        if not result.cancelled() and isinstance(result.exception(), InvalidRequest):
+        if rejection_of(result) is not None:
             self.is_settled = self.is_nacked = False
 
     def extend(self, lease_s: float) -> "asyncio.Future[Effect]":
@@ -109,10 +115,19 @@ class Lease:
             self.is_lost = True
 
 
+def rejection_of(result: "asyncio.Future[Effect]") -> SprawlError | None:
+    """Return the error of a completed operation that a node found invalid or unsupported."""
+    error = None if result.cancelled() else result.exception()
+    return error if isinstance(error, SprawlError) and error.status in {400, 501} else None
+
+
 def reason_of(error: BaseException) -> str:
     """Format a handler's exception as a nack reason."""
     try:
-        return _truncate(f"{type(error).__name__}: {error}")
+        text = f"{type(error).__name__}: {error}"
+        if isinstance(error, BaseExceptionGroup):
+            text += f": {'; '.join(map(reason_of, error.exceptions))}"
+        return _truncate(text)
     except Exception:  # noqa: BLE001 - a broken __str__ must not prevent the nack
         return type(error).__name__
 
@@ -126,8 +141,23 @@ def is_failure(error: BaseException) -> bool:
 
 def _truncate(reason: object) -> str:
     """Return a reason that a node accepts: valid UTF-8 within the length limit."""
-    text = str(reason)[:REASON_LENGTH_MAX]
+    text = str(plain_text(reason))[:REASON_LENGTH_MAX]
     return text.encode(errors="backslashreplace").decode()[:REASON_LENGTH_MAX]
+
+
+def _checked_seconds(name: str, value: object, maximum: int) -> float:
+    """Validate a duration at the call, because the application may never await the response."""
+    seconds = to_seconds(value)
+    if (
+        isinstance(seconds, bool)
+        or not isinstance(seconds, int | float)
+        or not 0 <= seconds <= maximum
+    ):
+        raise InvalidRequest(
+            f"{name} must be a number between 0 and {maximum}, not {seconds!r}",
+            code="invalid_member",
+        )
+    return seconds
 
 
 def _no_effect() -> "asyncio.Future[Effect]":
@@ -174,11 +204,16 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
         Returns:
             Whether the request took effect, or None if that is unknown.
+
+        Raises:
+            InvalidRequest: The delay is out of range. The message remains unsettled.
         """
         fields = {
-            "delay_s": to_seconds(delay_s),
+            "delay_s": None
+            if delay_s is None
+            else _checked_seconds("delay_s", delay_s, DELAY_S_MAX),
             "reason": _truncate(reason) if reason else None,
-            "untried": untried or None,
+            "untried": bool(untried) or None,
         }
         members = {name: value for name, value in fields.items() if value is not None}
         return self.lease.settle("nack", **members)
@@ -203,7 +238,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
         Returns:
             Whether this consumer still holds the lease.
         """
-        return self.lease.extend(to_seconds(lease_s))
+        return self.lease.extend(_checked_seconds("lease_s", lease_s, LEASE_S_MAX))
 
     async def __aenter__(self) -> Self:
         return self

@@ -28,6 +28,7 @@ from urllib.parse import quote
 import msgspec
 
 from sprawl.client import bounds
+from sprawl.client._values import plain_text
 from sprawl.client.address import Address
 from sprawl.client.batch import Part, Placed
 from sprawl.client.caller import Caller
@@ -106,7 +107,7 @@ class PartitionSender:
         self._request_target = f"/v1/topics/{quote(topic, safe='')}/messages?partition={partition}"
         headers = [("Content-Type", "application/x-sprawl-batch")]
         if durability is not None:
-            headers.append(("Sprawl-Durability", durability))
+            headers.append(("Sprawl-Durability", plain_text(durability)))
         self._headers = tuple(headers)
         self._queue: deque[_Pending] = deque()
         self._sequence = 0

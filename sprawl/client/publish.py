@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from sprawl.client._values import plain_text
 from sprawl.client.backend import Delivery
 from sprawl.client.codec import RepeatedHeaders, encode_batch, headers_of
 from sprawl.client.delay import DELAY_HEADER, batch_marker, with_delay
@@ -48,7 +49,7 @@ def publish_request(
     )
     headers: list[tuple[str, str]] = []
     if durability is not None:
-        headers.append(("Sprawl-Durability", durability))
+        headers.append(("Sprawl-Durability", plain_text(durability)))
     if partition is not None:
         headers.append(("Sprawl-Partition", str(partition)))
     if if_match is not None:
@@ -73,12 +74,12 @@ def publish_request(
             field, _, text = _to_text(value).partition("=")
             headers.append((field, text))
         else:
-            headers.append((f"Sprawl-Header-{name}", _to_text(value)))
+            headers.append(("Sprawl-Header-" + name, _to_text(value)))
     return Request("POST", target, tuple(headers), data)
 
 
 def _to_text(value: str | bytes) -> str:
-    return value if isinstance(value, str) else to_bytes(value).decode("ascii")
+    return value if type(value) is str else to_bytes(value).decode("ascii")
 
 
 def fits_headers(message: Outgoing) -> bool:
@@ -99,7 +100,7 @@ def fits_headers(message: Outgoing) -> bool:
         not (message.content_type or "").lower().startswith(_BATCH_CONTENT_TYPES)
         and all(map(_HEADER_VALUE_REGEX.fullmatch, values))
         and all(
-            _HEADER_NAME_REGEX.fullmatch(str(name))
+            _HEADER_NAME_REGEX.fullmatch(str(plain_text(name)))
             for name in message.headers or ()
             if name != DELAY_HEADER
         )

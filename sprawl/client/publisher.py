@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import NamedTuple
 
+from sprawl.client._values import plain_text
 from sprawl.client.caller import Caller
 from sprawl.client.delay import with_delay
 from sprawl.client.durations import Seconds, WholeSeconds, to_whole_seconds
@@ -56,9 +57,9 @@ class Publisher:
             data=payload,
             key=key,
             headers=with_delay(headers, delay_s, at),
-            content_type=content_type,
+            content_type=content_type and plain_text(content_type),
             ttl_s=to_whole_seconds(ttl_s),
-            idempotency_key=idempotency_key,
+            idempotency_key=plain_text(idempotency_key),
         )
 
     async def publish(self, topic: str, message: Outgoing, options: PublishOptions) -> Receipt:

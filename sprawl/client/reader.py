@@ -15,11 +15,12 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final, Literal, NamedTuple, Self
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 import msgspec
 
 from sprawl.client import bounds, forking
+from sprawl.client._values import encode_query, plain_text, topic_name
 from sprawl.client.caller import Caller
 from sprawl.client.codec import cursor_decode, decode_batches, topic_id_text
 from sprawl.client.decrypting import EncryptedPage
@@ -86,7 +87,7 @@ class Reader:
         self.gaps_count = 0
         self._caller = caller
         self._partitions = partitions
-        self._topic = topic
+        self._topic = topic_name(topic)
         self._is_pattern = "*" in topic or ">" in topic
         self._request_target = f"/v1/topics/{quote(topic, safe='')}/messages?"
         self._partition = partition
@@ -96,7 +97,7 @@ class Reader:
         self._on_gap = on_gap
         self._filters = {} if key is None else key_filter(key)
         for name, value in (headers or {}).items():
-            self._filters[f"header.{name}"] = value
+            self._filters[f"header.{plain_text(name)}"] = value
         self._retry = caller.retry
         if follow:
             self._retry = replace(
@@ -356,13 +357,13 @@ class Reader:
             query["partition"] = self._partition
         accept = _BATCH_MEDIA_TYPE if self._is_binary else "application/json"
         headers = [("Accept", accept)]
-        length = len(from_) + len(urlencode(self._filters))
+        length = len(from_) + len(encode_query(self._filters))
         if from_.startswith("cursor:") and length > _QUERY_CURSOR_LENGTH_MAX:
             del query["from"]
             headers.append(("Last-Event-ID", from_.removeprefix("cursor:")))
         request = Request(
             "GET",
-            self._request_target + urlencode(query | self._filters, safe=":"),
+            self._request_target + encode_query(query | self._filters, safe=":"),
             tuple(headers),
         )
         retry = self._retry

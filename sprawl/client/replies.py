@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from sprawl.client import bounds
+from sprawl.client._values import topic_name
 from sprawl.client.caller import Caller
 from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
@@ -38,7 +39,9 @@ class ReplyAddress:
     def __init__(self, topic: str) -> None:
         self.topic: Final = topic
         self.secret: Final = secrets.token_hex(32)
-        self.header: Final = f"{topic}/{hashlib.sha256(self.secret.encode()).hexdigest()}"
+        self.header: Final = (
+            f"{topic_name(topic)}/{hashlib.sha256(self.secret.encode()).hexdigest()}"
+        )
 
 
 def reply_id_of(message: Message) -> str | None:

@@ -1,11 +1,12 @@
 """Schedule administration. Every request is idempotent and retried on failure."""
 
 from collections.abc import AsyncIterator, Mapping
+from datetime import tzinfo
 from typing import Any, Literal, TypedDict, Unpack
-from urllib.parse import urlencode
 
 import msgspec
 
+from sprawl.client._values import encode_query
 from sprawl.client.caller import Caller
 from sprawl.client.durations import WholeSeconds, to_whole_seconds
 from sprawl.client.encryption import Encryption
@@ -18,7 +19,7 @@ class ScheduleOptions(TypedDict, total=False):
 
     Attributes:
         cron: A cron expression, such as ``0 9 * * MON-FRI``.
-        timezone: The IANA time zone of ``cron``. The default is UTC.
+        timezone: The IANA time zone of ``cron``, as a name or a ``ZoneInfo``. The default is UTC.
         every_s: A fixed interval.
         missed: Which occurrences to publish after downtime: the ``latest``, ``all``, or none.
         data: Payload. Text is encoded as UTF-8.
@@ -28,7 +29,7 @@ class ScheduleOptions(TypedDict, total=False):
     """
 
     cron: str
-    timezone: str
+    timezone: str | tzinfo
     every_s: WholeSeconds
     missed: Literal["latest", "all", "skip"]
     data: bytes | str
@@ -138,7 +139,7 @@ class Schedules:
         """
         query = {"prefix": prefix} if prefix else {}
         while True:
-            target = f"/v1/schedules?{urlencode(query)}".removesuffix("?")
+            target = f"/v1/schedules?{encode_query(query)}".removesuffix("?")
             page = await self._caller.call_json("GET", target, None, _Page)
             for schedule in page.schedules:
                 yield schedule

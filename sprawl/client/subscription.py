@@ -17,6 +17,8 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from sprawl.client import bounds
+from sprawl.client._values import plain_text
+from sprawl.client._worker_name import check_worker_name, consumer_headers
 from sprawl.client.ack_batcher import AckBatcher, Effect
 from sprawl.client.caller import Caller
 from sprawl.client.decrypting import decrypt_or_nack
@@ -63,6 +65,7 @@ class Subscription:
         undecryptable_count: Number of deliveries that were logged and nacked, instead of being
             returned, because they could not be decrypted.
         outage_retry: How pulls and acknowledgements are retried while no node is reachable.
+        max_rate: The rate limit when the subscription was opened, or 0.
     """
 
     def __init__(
@@ -74,6 +77,7 @@ class Subscription:
         prefetch: int,
         options: SubscriptionOptions,
         encryption: Encryption | None = None,
+        worker_name: str | None = None,
     ) -> None:
         if not 0 <= prefetch <= bounds.PAGE_MESSAGES_MAX:
             raise InvalidRequest(
@@ -87,7 +91,7 @@ class Subscription:
             )
         if encryption is not None:
             encryption.check_consumer(options.get("ack", "explicit"))
-        self.name: Final = name
+        self.name: Final = plain_text(name)
         self.gaps_count = 0
         self.undecryptable_count = 0
         self._encryption = encryption
@@ -95,6 +99,7 @@ class Subscription:
         self._topics = topics
         self._options = options
         self._prefetch = prefetch
+        self._worker_name = check_worker_name(worker_name)
         self._path = path_of(name)
         self.outage_retry: Final = replace(
             caller.retry,
@@ -108,6 +113,7 @@ class Subscription:
         self._page_revocations = self._pull_revocations = 0
         self._leases: WeakValueDictionary[str, Lease] = WeakValueDictionary()
         self._lease_s = 0.0
+        self.max_rate = 0.0
         self._topic = ""
         self._is_explicit = True
         self._page: deque[LeasedMessage] = deque()
@@ -131,17 +137,19 @@ class Subscription:
             config = (await admin.put(self.name, topics=self._topics, **self._options)).config
         return self.open_with(config)
 
-    def open_with(self, config: SubscriptionConfig) -> Self:
+    def open_with(self, config: SubscriptionConfig, *, for_worker: bool = False) -> Self:
         """Open the subscription without a request, given its current settings."""
         if self._encryption is not None:
             self._encryption.check_consumer(config.ack)
-        self._lease_s = config.lease_s
+        self._lease_s, self.max_rate = config.lease_s, config.max_rate
         # Nodes before 0.3.0 do not name the topic in a response when there is only one.
         self._topic = config.topics[0]
         self._is_explicit = config.ack == "explicit"
         if not self._is_explicit:
             self._prefetch = 0  # Pulling settles a message, so pull only on demand.
         self._is_open = True
+        self._acks.is_for_worker = for_worker
+        self._acks.headers = consumer_headers(self._worker_name)
         self._acks.loop = asyncio.get_running_loop()
         self._caller.state.resources.add(self)
         if self._is_explicit:
@@ -315,9 +323,8 @@ class Subscription:
         if ack_ids:
             fields["ack_ids"] = ack_ids
         body = msgspec.json.encode(fields)
-        headers = (("Content-Type", "application/json"),)
         response = await self._caller.call_alone(
-            Request("POST", f"{self._path}:pull", headers, body, is_idempotent=True),
+            Request("POST", f"{self._path}:pull", self._acks.headers, body, is_idempotent=True),
             retry=self.outage_retry,
             answer_timeout_s=wait_s + self._caller.answer_timeout_s,
         )

@@ -2,15 +2,17 @@
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Literal, TypedDict, Unpack
-from urllib.parse import urlencode
 
 import msgspec
 
+from sprawl.client._jobs import Diagnosis, MessagePage, MessageSummary, StateCounts, WorkerList
+from sprawl.client._values import encode_query, plain_text
 from sprawl.client.caller import Caller
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.client.http import Request, Response
 from sprawl.client.retry import Retry
 from sprawl.client.urls import path_segment
+from sprawl.client.validation import encode_json
 from sprawl.errors import BadAnswer, NotAllowed, NotFound
 
 
@@ -112,6 +114,8 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
         dead_letter_depth: Dead letters that were neither redriven nor purged, if known.
         estimated: Names of the fields whose values are estimates.
         partitions: Progress per partition. A large subscription lists only some with a backlog.
+        states: Unsettled messages by state, or None from an older node.
+        diagnosis: Why it makes no progress or loses messages, or None.
     """
 
     name: str
@@ -138,6 +142,8 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
     partitions_count: int = 0
     delayed: int = 0
     dead_letter_depth: int | None = None
+    states: StateCounts | None = None
+    diagnosis: Diagnosis | None = None
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):
@@ -234,7 +240,7 @@ class Subscriptions:
             if members.get(field) == 0:
                 del members[field]
         headers = (("Content-Type", "application/json"),)
-        body = msgspec.json.encode(members)
+        body = encode_json(members)
         target = f"{path_of(name)}?replace=true" if replace else path_of(name)
         return _decode_details(await self._call(Request("PUT", target, headers, body)))
 
@@ -264,7 +270,7 @@ class Subscriptions:
         token = ""
         while True:
             query = {k: v for k, v in (("prefix", prefix), ("page_token", token)) if v}
-            target = f"/v1/subscriptions?{urlencode(query)}" if query else "/v1/subscriptions"
+            target = f"/v1/subscriptions?{encode_query(query)}" if query else "/v1/subscriptions"
             response = await self._call(Request("GET", target))
             try:
                 page = _PAGE.decode(response.body)
@@ -275,6 +281,45 @@ class Subscriptions:
             if not page.next_page_token:
                 return
             token = page.next_page_token
+
+    async def messages(
+        self, name: str, *, state: str | None = None
+    ) -> AsyncIterator[MessageSummary]:
+        """List a subscription's unsettled messages without leasing them, fetching pages as needed.
+
+        Args:
+            name: Subscription name.
+            state: Only ``waiting``, ``delayed``, ``blocked``, ``leased`` or ``dead_lettered`` ones.
+
+        Yields:
+            Messages by partition and offset.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        query = {} if state is None else {"state": state}
+        while True:
+            target = f"{path_of(name)}/messages?{encode_query(query)}".removesuffix("?")
+            page = await self._caller.call_json("GET", target, None, MessagePage)
+            for message in page.messages:
+                yield message
+            if not page.next_page_token:
+                return
+            query["page_token"] = page.next_page_token
+
+    async def workers(self, name: str) -> WorkerList:
+        """List a subscription's workers.
+
+        Args:
+            name: Subscription name.
+
+        Returns:
+            The workers, each with the messages that it holds.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        return await self._caller.call_json("GET", f"{path_of(name)}/workers", None, WorkerList)
 
     async def delete(self, name: str) -> None:
         """Delete a subscription. Its topics are not affected.
@@ -318,7 +363,7 @@ class Subscriptions:
             members = {
                 "offsets": [{"topic": t, "partition": p, "offset": o} for (t, p), o in places]
             }
-        body = msgspec.json.encode(members)
+        body = encode_json(members)
         with self._caller.seeks.revoking(name):
             response = await self._call(Request("POST", f"{path_of(name)}:seek", headers, body))
         return _decode_details(response)
@@ -356,10 +401,12 @@ class Subscriptions:
 
 
 def normalize_options(options: SubscriptionOptions) -> dict[str, Any]:
-    """Return ``options`` with durations in seconds."""
+    """Return ``options`` with durations in seconds and header values as text."""
     normal: dict[str, Any] = {name: to_seconds(value) for name, value in options.items()}
     if isinstance(retry := normal.get("retry"), Sequence) and not isinstance(retry, str):
         normal["retry"] = [to_seconds(delay) for delay in retry]
+    if isinstance(headers := normal.get("headers"), Mapping):
+        normal["headers"] = {plain_text(name): plain_text(one) for name, one in headers.items()}
     return normal
 
 

@@ -13,6 +13,7 @@ from typing import Any, Self, Unpack
 from msgspec import UNSET
 
 from sprawl.client import bounds
+from sprawl.client._jobs import Promotion
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.cancellation import Cancellation
 from sprawl.client.client import Client as AsyncClient
@@ -370,6 +371,7 @@ class Client:
         *,
         topics: Sequence[str] | None = None,
         prefetch: int = bounds.PREFETCH,
+        worker_name: str | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
         """Create a consumer for a subscription (a work queue).
@@ -379,6 +381,7 @@ class Client:
             topics: Topics or patterns with which to create the subscription. If omitted, the
                 subscription must exist.
             prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
+            worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
             **options: Settings for a new subscription. See ``SubscriptionOptions``.
 
         Returns:
@@ -389,7 +392,9 @@ class Client:
         """
 
         async def create() -> AsyncSubscription:
-            return self._client.subscription(name, topics=topics, prefetch=prefetch, **options)
+            return self._client.subscription(
+                name, topics=topics, prefetch=prefetch, worker_name=worker_name, **options
+            )
 
         return Subscription(self._loop, self._loop.call(create()))
 
@@ -403,6 +408,7 @@ class Client:
         timeout_s: Seconds | None = None,
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
+        worker_name: str | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> BlockingWorker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -417,6 +423,7 @@ class Client:
             timeout_s=timeout_s,
             drain_timeout_s=drain_timeout_s,
             update=update,
+            worker_name=worker_name,
             **options,
         )
         return BlockingWorker(worker)
@@ -452,6 +459,14 @@ class Client:
         """Withdraw a delayed or waiting message. See ``sprawl.client.Client.cancel``."""
         return self._loop.call(
             self._client.cancel(message_id, subscription=subscription, topic=topic)
+        )
+
+    def promote(
+        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+    ) -> Promotion:
+        """Make a delayed or retrying message due now. See ``sprawl.client.Client.promote``."""
+        return self._loop.call(
+            self._client.promote(message_id, subscription=subscription, topic=topic)
         )
 
     def schedules(self) -> Schedules:

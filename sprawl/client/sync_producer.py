@@ -15,6 +15,7 @@ from msgspec import UNSET
 
 from sprawl.client import forking
 from sprawl.client._threads import Latch, native_lock
+from sprawl.client._values import topic_name
 from sprawl.client.backend import Delivery as AsyncDelivery
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.codec import headers_of
@@ -176,7 +177,7 @@ class Producer:
             Closed: The producer or its client is closed.
         """
         if type(topic) is not str:
-            raise TypeError(f"topic must be str, not {type(topic).__name__}")
+            topic = topic_name(topic)
         if type(data) is not bytes or json is not UNSET or tombstone:
             data, content_type = encode_payload(data, json, content_type, tombstone)
         check_payload(data)

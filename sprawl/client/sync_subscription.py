@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import Final, Self, Unpack
 
 from sprawl.client import bounds
+from sprawl.client._jobs import MessageSummary, WorkerList
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.background import BackgroundLoop, LoopCaller
 from sprawl.client.durations import Seconds
@@ -248,6 +249,35 @@ class Subscriptions:
             Subscriptions in name order.
         """
         return self._loop.each(self._subscriptions.list(prefix))
+
+    def messages(self, name: str, *, state: str | None = None) -> Iterator[MessageSummary]:
+        """List a subscription's unsettled messages without leasing them, fetching pages as needed.
+
+        Args:
+            name: Subscription name.
+            state: Only ``waiting``, ``delayed``, ``blocked``, ``leased`` or ``dead_lettered`` ones.
+
+        Yields:
+            Messages by partition and offset.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        return self._loop.each(self._subscriptions.messages(name, state=state))
+
+    def workers(self, name: str) -> WorkerList:
+        """List a subscription's workers.
+
+        Args:
+            name: Subscription name.
+
+        Returns:
+            The workers, each with the messages that it holds.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        return self._loop.call(self._subscriptions.workers(name))
 
     def delete(self, name: str) -> None:
         """Delete a subscription. Its topics are not affected.

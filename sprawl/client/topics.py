@@ -2,15 +2,16 @@
 
 from collections.abc import AsyncIterator
 from typing import Any, Literal
-from urllib.parse import urlencode
 
 import msgspec
 
+from sprawl.client._values import encode_query
 from sprawl.client.caller import Caller
 from sprawl.client.durations import WholeSeconds, to_whole_seconds
 from sprawl.client.http import Request, Response
 from sprawl.client.partitions import Partitions
 from sprawl.client.urls import path_segment
+from sprawl.client.validation import encode_json
 from sprawl.errors import BadAnswer, NotFound
 
 
@@ -137,7 +138,7 @@ class Topics:
             "min_compaction_lag_s": to_whole_seconds(min_compaction_lag_s),
             "partitioner": partitioner,
         }
-        body = msgspec.json.encode({k: v for k, v in config.items() if v is not None})
+        body = encode_json({k: v for k, v in config.items() if v is not None})
         headers = (("Content-Type", "application/json"),)
         return _decode_details(
             await self._call_and_invalidate_cache(name, Request("PUT", _path(name), headers, body))
@@ -172,7 +173,7 @@ class Topics:
             query = {k: v for k, v in (("prefix", prefix), ("page_token", token)) if v}
             if deleted:
                 query["deleted"] = "true"
-            target = f"/v1/topics?{urlencode(query)}" if query else "/v1/topics"
+            target = f"/v1/topics?{encode_query(query)}" if query else "/v1/topics"
             response = await self._call(Request("GET", target))
             try:
                 page = _PAGE_DECODER.decode(response.body)
@@ -219,7 +220,7 @@ class Topics:
             NotFound: The topic does not exist.
         """
         options = {k: v for k, v in (("deleted", deleted), ("topic_id", topic_id)) if v}
-        body, headers = msgspec.json.encode(options), (("Content-Type", "application/json"),)
+        body, headers = encode_json(options), (("Content-Type", "application/json"),)
         request = Request("POST", f"{_path(name)}:purge", headers, body)
         return _decode_details(await self._call(request))
 
@@ -243,7 +244,7 @@ class Topics:
         query = {} if topic_id is None else {"topic_id": topic_id}
         if rename:
             query["rename"] = "true"
-        target = f"{_path(name)}:undelete?{urlencode(query)}".removesuffix("?")
+        target = f"{_path(name)}:undelete?{encode_query(query)}".removesuffix("?")
         return _decode_details(await self._call_and_invalidate_cache(name, Request("POST", target)))
 
     async def _call_and_invalidate_cache(self, name: str, request: Request) -> Response:

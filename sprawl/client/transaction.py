@@ -7,10 +7,10 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-import msgspec
 from msgspec import UNSET
 
 from sprawl import limits
+from sprawl.client._values import plain_text, topic_name
 from sprawl.client.codec import RepeatedHeaders, headers_of
 from sprawl.client.delay import DELAY_HEADER
 from sprawl.client.durations import Seconds, WholeSeconds
@@ -19,7 +19,7 @@ from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.publish import transaction_receipts
 from sprawl.client.publisher import Publisher
 from sprawl.client.tracing import Tracing
-from sprawl.client.validation import check_payload, to_bytes
+from sprawl.client.validation import check_payload, encode_json, to_bytes
 from sprawl.errors import Closed, InvalidRequest, TooLarge
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class _TransactionBuffer:
 
     def __init__(self, publisher: Publisher, tracing: Tracing, idempotency_key: str | None) -> None:
         if idempotency_key is not None:
-            _check_idempotency_key(idempotency_key)
+            _check_idempotency_key(idempotency_key := plain_text(idempotency_key))
         self._publisher = publisher
         self._spans = tracing.spans
         self._idempotency_key = idempotency_key
@@ -72,8 +72,7 @@ class _TransactionBuffer:
             Closed: The transaction has ended.
         """
         self._require_open()
-        if not isinstance(topic, str):
-            raise TypeError(f"topic must be str, not {type(topic).__name__}")
+        topic = topic_name(topic)
         if self._spans is not None:
             headers = self._spans.create(topic, headers, self._idempotency_key)
         message = self._publisher.prepare(
@@ -183,7 +182,7 @@ def _encode_message(topic: str, partition: int | None, message: Outgoing) -> byt
         fields |= _text_or_base64(data, "payload", "base64")
     if message.key is not None:
         fields |= _text_or_base64(to_bytes(message.key), "key", "key_base64")
-    return msgspec.json.encode({name: value for name, value in fields.items() if value is not None})
+    return encode_json({name: value for name, value in fields.items() if value is not None})
 
 
 def _text_or_base64(data: bytes, text_field: str, binary_field: str) -> dict[str, str]:
@@ -205,7 +204,7 @@ def _header_fields(headers: Mapping[str, str | bytes]) -> dict[str, object]:
     texts = {}
     for name, value in headers.items():
         try:
-            texts[name] = to_bytes(value).decode()
+            texts[plain_text(name)] = to_bytes(value).decode()
         except UnicodeDecodeError:
             raise InvalidRequest(
                 f"header {name!r} must be UTF-8 in a transaction", code="invalid_header"

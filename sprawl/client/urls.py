@@ -4,6 +4,7 @@ from base64 import urlsafe_b64encode
 from contextlib import suppress
 from urllib.parse import quote, quote_plus
 
+from sprawl.client._values import plain_text
 from sprawl.client.validation import to_bytes
 from sprawl.errors import InvalidRequest
 from sprawl.limits import KEY_BYTES_MAX
@@ -13,7 +14,7 @@ def path_segment(name: str, what: str) -> str:
     """Escape ``name`` as one path segment. ``what`` describes it in an error message."""
     if not name:
         raise InvalidRequest(f"{what} must not be empty", code="invalid_parameter")
-    return quote(name, safe="")
+    return quote(plain_text(name), safe="")
 
 
 def key_filter(key: bytes | str) -> dict[str, str]:

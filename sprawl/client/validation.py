@@ -1,10 +1,13 @@
 """Type and size checks that run before a message is buffered."""
 
+from collections import deque
+from collections.abc import KeysView, Mapping, ValuesView
 from typing import Final
 
 import msgspec
 
 from sprawl import limits
+from sprawl.client._values import plain_text
 from sprawl.errors import TooLarge
 
 
@@ -22,19 +25,27 @@ def to_bytes(data: object, name: str = "data") -> bytes:
     except TypeError:
         view = None
     if view is None or not view.ndim:
+        if isinstance(text := plain_text(data), str):
+            return text.encode()
         hint = "; pass json= to send a value as JSON" if name == "data" else ""
         raise TypeError(f"{name} must be bytes or str, not {type(data).__name__}{hint}")
     return view.tobytes()
 
 
-def _dump_model(value: object) -> object:
-    """Convert a Pydantic model to a value that the same model accepts as JSON input."""
+def _to_json_value(value: object) -> object:
+    """Convert a value that msgspec cannot encode. A Pydantic model accepts its result as input."""
     if hasattr(type(value), "model_dump_json"):
         return msgspec.Raw(value.model_dump_json(by_alias=True))  # type: ignore[attr-defined]
+    if isinstance(text := plain_text(value), str):
+        return text
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, KeysView | ValuesView | deque | range):
+        return list(value)
     raise TypeError(f"cannot encode a value of type {type(value).__name__} as JSON")
 
 
-encode_json: Final = msgspec.json.Encoder(enc_hook=_dump_model).encode
+encode_json: Final = msgspec.json.Encoder(enc_hook=_to_json_value).encode
 """Encode a value, which may contain dataclasses and Pydantic models, as JSON."""
 
 

@@ -19,7 +19,7 @@ from sprawl.client.replies import reply_id_of
 from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionOptions, Subscriptions
-from sprawl.client.worker_puller import Puller, Source, release, report_settled
+from sprawl.client.worker_puller import Puller, Source, release
 from sprawl.client.worker_setup import ensure_subscription
 from sprawl.errors import InvalidRequest, Timeout
 
@@ -126,7 +126,7 @@ class Worker:
                     return
                 for subscription, config in zip(self._subscriptions, configs, strict=True):
                     _check_ack_mode(config.ack)
-                    stack.push_async_exit(subscription.open_with(config))
+                    stack.push_async_exit(subscription.open_with(config, for_worker=True))
                 handler = self._handler
                 if not _is_async(handler):
                     # Imported here because it loads uvloop, which slows the start of sprawlctl.
@@ -238,7 +238,6 @@ class Worker:
             self._changed.set()
 
     async def _process(self, handler: AsyncHandler, source: Source, message: LeasedMessage) -> None:
-        assert self._puller is not None
         name, lease, runner = source.subscription.name, message.lease, self._runner
         reply_id = None if runner is None else reply_id_of(message)
         failure = reply = None
@@ -268,15 +267,24 @@ class Worker:
             self._check_stuck_threads()
         if runner is not None and reply_id is not None and reply is not None:
             await runner.reply(message, reply_id, reply)
+        await self._settle(source, message, failure, is_request=reply_id is not None)
+
+    async def _settle(
+        self, source: Source, message: LeasedMessage, failure: str | None, *, is_request: bool
+    ) -> None:
+        """Send the outcome of an attempt, unless the handler has settled the message itself."""
+        assert self._puller is not None
+        lease = message.lease
+        if lease.result is not None:
+            await asyncio.wait([source.track(message, lease.result)])
         if lease.is_settled or (failure is None and self._puller.defer_ack(source, message)):
             return
         if failure is None:
             result = message.ack()
         else:
             # The requester has been told of the failure, so a retry must not succeed unnoticed.
-            result = message.nack(reason=failure) if reply_id is None else message.term(failure)
-        result.add_done_callback(partial(report_settled, name, message))
-        await asyncio.wait([result])
+            result = message.term(failure) if is_request else message.nack(reason=failure)
+        await asyncio.wait([source.track(message, result)])
 
     def _check_stuck_threads(self) -> None:
         """Stop the worker before handlers that never return exhaust the process."""

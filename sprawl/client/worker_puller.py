@@ -3,6 +3,9 @@
 A subscription with a backlog is pulled without waiting, and that request also acknowledges the
 messages that have finished since the last one. An empty subscription has a long poll in the
 background, and its acknowledgements are sent separately.
+
+A long poll can return after another subscription has taken the capacity. Its messages are buffered
+briefly, because they have already counted against ``max_rate`` and would count again if released.
 """
 
 import asyncio
@@ -17,6 +20,8 @@ from sprawl.client.lease import LeasedMessage
 from sprawl.client.subscription import Subscription
 
 _log: Final = logging.getLogger("sprawl.client.worker")
+
+_UNCONFIRMED_MAX: Final = 10_000
 
 
 class Source:
@@ -33,11 +38,65 @@ class Source:
         self.is_empty = False
         # Messages started from subscriptions of higher priority since this one's last pull.
         self.skipped_count = 0
+        # Leased messages that wait for capacity, and the timer that releases them.
+        self.buffered: list[LeasedMessage] = []
+        self.release_timer: asyncio.TimerHandle | None = None
+        # The attempt and term reason of each message whose ack or term is pending or came too late.
+        self._unconfirmed: dict[str, tuple[int, str | None]] = {}
 
     @property
     def turns_count(self) -> int:
         """Number of messages that this subscription may start ahead of those with priority."""
         return self.skipped_count // (bounds.PRIORITY_RATIO * self.rank) if self.rank else 0
+
+    def track(
+        self, message: LeasedMessage, result: "asyncio.Future[Effect]"
+    ) -> "asyncio.Future[Effect]":
+        """Remember a message until its ack or term is confirmed, and log any failure."""
+        if message.lease.is_settled and not message.lease.is_nacked:
+            self._remember(message)
+        result.add_done_callback(partial(self._on_result, message))
+        return result
+
+    def ack_late(self, expired: list[LeasedMessage], redelivered_ids: set[str]) -> None:
+        """Repeat the acks that a pull has rejected, because a pull accepts no late ones."""
+        for message in expired:
+            if message.id in redelivered_ids:
+                self._remember(message)
+            else:
+                message.lease.is_settled = False
+                self.track(message, message.ack())
+
+    def _remember(self, message: LeasedMessage) -> None:
+        """Record that a message is finished, although a node may deliver it again."""
+        if len(self._unconfirmed) >= _UNCONFIRMED_MAX:
+            del self._unconfirmed[next(iter(self._unconfirmed))]
+        self._unconfirmed[message.id] = message.attempt, message.lease.term_reason
+
+    def settle_repeats(self, messages: list[LeasedMessage]) -> list[LeasedMessage]:
+        """Settle the redeliveries of finished messages, and return the other messages."""
+        if not self._unconfirmed:
+            return messages
+        for message in messages:
+            earlier = self._unconfirmed.pop(message.id, None)
+            # A seek or a redrive restarts the attempts, and the handler must run again.
+            if earlier is not None and message.attempt > earlier[0]:
+                reason = earlier[1]
+                self.track(message, message.ack() if reason is None else message.term(reason))
+        return [message for message in messages if not message.lease.is_settled]
+
+    def release_buffered(self) -> None:
+        """Return the buffered messages, so that other workers can start them."""
+        if self.release_timer is not None:
+            self.release_timer.cancel()
+        buffered, self.buffered = self.buffered, []
+        for message in buffered:
+            release(message)
+
+    def _on_result(self, message: LeasedMessage, result: "asyncio.Future[Effect]") -> None:
+        if not result.cancelled() and result.exception() is None and result.result():
+            self._unconfirmed.pop(message.id, None)
+        report_settled(self.subscription.name, message, result)
 
 
 class Puller:
@@ -74,6 +133,7 @@ class Puller:
         self._changed.set()
         for source in self._sources:
             _flush_acks(source)
+            source.release_buffered()
 
     def defer_ack(self, source: Source, message: LeasedMessage) -> bool:
         """Acknowledge a message with the next pull. Return False if none is about to be sent."""
@@ -101,7 +161,10 @@ class Puller:
         for source in self._sources:
             if (poll := source.long_poll) is not None and poll.done():
                 source.long_poll = None
-                source.is_empty = len(poll.result()) < source.long_poll_count
+                # A busy worker cannot poll again now, so messages may arrive unnoticed.
+                source.is_empty = (
+                    len(poll.result()) < source.long_poll_count and self._free_count() > 0
+                )
                 self._dispatch(source, poll.result())
                 self._changed.set()
         for source in reversed(self._sources):
@@ -118,6 +181,11 @@ class Puller:
         if count <= 0 or self.is_stopping or source.long_poll is not None:
             return
         source.skipped_count = 0
+        if source.buffered:
+            self._start_buffered(source, count)
+            self._changed.set()
+            await self._pull(source, count_max - count)
+            return
         subscription = source.subscription
         if source.is_empty and not source.finished:
             source.long_poll_count = self._free_count()
@@ -134,24 +202,39 @@ class Puller:
         except BaseException:
             source.finished += finished
             raise
-        for message in expired:
-            report_expired(subscription.name, message)
+        if expired:
+            source.ack_late(expired, {message.id for message in messages})
         source.is_empty = len(messages) < count
         self._dispatch(source, messages)
         if self._free_count():
             self._changed.set()
 
     def _dispatch(self, source: Source, messages: list[LeasedMessage]) -> None:
-        """Start as many messages as possible. Release those whose capacity was taken meanwhile."""
-        count = 0 if self.is_stopping else min(self._free_count(), len(messages))
-        for message in messages[:count]:
-            self._start(source, message)
-        for message in messages[count:]:
-            release(message)
+        """Start as many messages as possible. Buffer those whose capacity was taken meanwhile."""
+        assert not source.buffered
+        if source.release_timer is not None:
+            source.release_timer.cancel()
+        source.buffered = source.settle_repeats(messages)
+        if self.is_stopping:
+            source.release_buffered()
+        self._start_buffered(source, self._free_count())
+        if source.buffered:
             source.is_empty = False
+            rate = source.subscription.max_rate
+            source.release_timer = asyncio.get_running_loop().call_later(
+                max(self._wait_s, 1 / rate if rate else 0), source.release_buffered
+            )
+
+    def _start_buffered(self, source: Source, count: int) -> None:
+        started, source.buffered = source.buffered[:count], source.buffered[count:]
+        for message in started:
+            if message.lease.is_lost:
+                release(message)
+            else:
+                self._start(source, message)
         for lower in self._sources[source.rank + 1 :]:
             if lower.long_poll is None:
-                lower.skipped_count += count
+                lower.skipped_count += len(started)
 
 
 def release(message: LeasedMessage) -> None:
@@ -180,4 +263,4 @@ def report_settled(name: str, message: LeasedMessage, result: "asyncio.Future[Ef
 def _flush_acks(source: Source) -> None:
     finished, source.finished = source.finished, []
     for message in finished:
-        message.ack().add_done_callback(partial(report_settled, source.subscription.name, message))
+        source.track(message, message.ack())

@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeVar
 
 from msgspec import UNSET
 
+from sprawl.client._values import topic_name
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
@@ -113,7 +114,7 @@ class Collector(Generic[_B]):
     ) -> Delivery:
         """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""
         if type(topic) is not str:
-            raise TypeError(f"topic must be str, not {type(topic).__name__}")
+            topic = topic_name(topic)
         if type(data) is not bytes or json is not UNSET or tombstone:
             data, content_type = self.encode_payload(data, json, content_type, tombstone)
         raw_key = None if key is None else self.as_bytes(key, "key")

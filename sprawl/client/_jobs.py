@@ -1,0 +1,129 @@
+"""The results of listing a subscription's messages and workers, and of promoting a message."""
+
+import msgspec
+
+from sprawl.client.caller import Caller
+from sprawl.client.urls import path_segment
+
+
+class MessageSummary(msgspec.Struct, frozen=True):
+    """An unsettled message of a subscription, without its payload.
+
+    Attributes:
+        state: ``waiting``, ``delayed``, ``blocked``, ``leased`` or ``dead_lettered``. A retry is
+            ``delayed`` with at least one attempt.
+        reason: A description for people. Its wording may change.
+        attempts: Delivery attempts so far.
+        last_error: The reason for the last failed attempt.
+        until: End of the lease or delay.
+        blocked_by: Id of the earlier message with the same key.
+    """
+
+    id: str
+    topic: str
+    partition: int
+    offset: int
+    state: str
+    reason: str
+    attempts: int
+    timestamp: str | None = None
+    key: str | None = None
+    last_error: str | None = None
+    until: str | None = None
+    blocked_by: str | None = None
+    leased_at: str | None = None
+
+
+class MessagePage(msgspec.Struct, frozen=True):
+    """One page of a listing. An empty page can still have a token."""
+
+    messages: list[MessageSummary]
+    next_page_token: str | None = None
+
+
+class StateCounts(msgspec.Struct, frozen=True):
+    """Unsettled messages by state.
+
+    Attributes:
+        retrying: The part of ``delayed`` that was nacked.
+        exact: False if messages that have not been examined are counted as ``waiting``.
+    """
+
+    waiting: int
+    delayed: int
+    blocked: int
+    leased: int
+    dead_lettered: int
+    retrying: int
+    exact: bool
+
+
+class Diagnosis(msgspec.Struct, frozen=True):
+    """Why a subscription makes no progress or loses messages, and what to do about it."""
+
+    code: str
+    severity: str
+    detail: str
+    action: str
+
+
+class WorkerLease(msgspec.Struct, frozen=True):
+    """A message that a worker holds."""
+
+    id: str
+    attempts: int
+    lease_expires_at: str
+    leased_at: str | None = None
+
+
+class WorkerSummary(msgspec.Struct, frozen=True):
+    """A consumer of a subscription.
+
+    Attributes:
+        name: None for the leases whose worker is unknown after a failover.
+        state: ``busy``, ``idle``, or ``absent`` if it was only seen recently.
+        leased: Number of messages that it holds.
+        messages: The oldest of those messages.
+    """
+
+    name: str | None
+    address: str | None
+    state: str
+    last_seen: str | None
+    leased: int
+    messages: list[WorkerLease]
+
+
+class WorkerList(msgspec.Struct, frozen=True):
+    """A subscription's workers. ``complete`` is false if a partition leader did not respond."""
+
+    workers: list[WorkerSummary]
+    complete: bool
+
+
+class SubscriptionPromotion(msgspec.Struct, frozen=True):
+    """The result in one subscription: ``promoted``, or the state that left nothing to do."""
+
+    name: str
+    result: str
+
+
+class Promotion(msgspec.Struct, frozen=True):
+    """The result of promoting a message. It is true if any subscription has ended a delay."""
+
+    id: str
+    promoted: bool
+    subscriptions: list[SubscriptionPromotion]
+
+    def __bool__(self) -> bool:
+        return self.promoted
+
+
+async def promote_message(
+    caller: Caller, message_id: str, subscription: str | None, topic: str | None
+) -> Promotion:
+    """End a message's delay in one subscription, or with None in all."""
+    target = f"/v1/messages/{path_segment(message_id, 'message id')}:promote"
+    given = {"subscription": subscription, "topic": topic}
+    body = {name: value for name, value in given.items() if value is not None} or None
+    return await caller.call_json("POST", target, body, Promotion)
