@@ -1,7 +1,10 @@
 """One interface to each client, so that a scenario is written once."""
 
 import asyncio
+import ctypes
+import io
 import json
+import logging
 import subprocess
 import threading
 from contextlib import contextmanager
@@ -48,11 +51,30 @@ def _fields(message):
     return fields
 
 
+class _UnprintableError(Exception):
+    def __str__(self):
+        raise ValueError
+
+
+def _error_of(kind):
+    texts = {"long": "😀" * 5_000, "surrogate": "a\ud800\0\nb"}
+    return OSError(texts[kind]) if kind in texts else _UnprintableError()
+
+
+def _result_of(kind):
+    if kind == "cycle":
+        (cycle := []).append(cycle)
+        return cycle
+    return "x" * 20_000_000 if kind == "huge" else None
+
+
 class PythonDriver:
     """The Python counterpart of driver.mjs.
 
     The worker's handler obeys the payload: ``fail N`` raises on the first N attempts, ``term``
-    dead-letters the message, and ``sleep S`` takes S seconds.
+    dead-letters the message, and ``sleep S`` takes S seconds. ``block S`` also stops the client for
+    that time, ``nack S`` asks for a retry after S seconds, and ``throw KIND`` and ``return KIND``
+    produce a value that is difficult to encode.
     """
 
     async def execute(self, method, arguments):
@@ -61,11 +83,17 @@ class PythonDriver:
         except SprawlError as error:
             return {"error": error.code, "detail": error.detail}
 
-    async def open(self, urls, tokens):
-        def token():
-            return tokens.pop(0) if len(tokens) > 1 else tokens[0]
+    async def open(self, urls, tokens, timeout_ms=120_000):
+        async def token():
+            text = tokens.pop(0) if len(tokens) > 1 else tokens[0]
+            if text.startswith("sleep "):
+                _, seconds, text = text.split()
+                self.log.append(["token"])
+                await asyncio.sleep(float(seconds))
+            return text
 
-        self.client = Client(urls, token=tokens and token, timeout_s=120, tries_max=100)
+        options = {} if timeout_ms is None else {"timeout_s": timeout_ms / 1000}
+        self.client = Client(urls, token=tokens and token, **options)
         self.log, self.task, self.worker = [], None, None
 
     async def close(self):
@@ -81,6 +109,25 @@ class PythonDriver:
     async def publish_batch(self, topic, messages):
         batch = [Outgoing(**_fields(message)) for message in messages]
         return [receipt.id for receipt in await self.client.publish_batch(topic, batch)]
+
+    async def advance_clock(self, seconds):
+        loop = asyncio.get_running_loop()
+        now = loop.time
+        loop.time = lambda: now() + seconds
+        self.client.addresses[0].token_source._refresh_at_s -= seconds
+
+    async def call(self, method, path, body):
+        return await getattr(self.client, method.lower())(path, body)
+
+    async def publish_and_close(self, topic, message):
+        handler, logger = logging.StreamHandler(io.StringIO()), logging.getLogger("sprawl.client")
+        logger.addHandler(handler)
+        try:
+            self.client.producer().publish_nowait(topic, **_fields(message))
+            await self.client.close()
+        finally:
+            logger.removeHandler(handler)
+        return handler.stream.getvalue()
 
     async def start_producer(self, topic, count, keys):
         async def produce():
@@ -109,12 +156,15 @@ class PythonDriver:
         ]
         return {"messages": messages, "cursor": reader.cursor}
 
-    async def follow(self, topic, from_):
+    async def follow(self, topic, from_, options=None):
         async def collect():
-            async for message in reader:
-                self.log.append(["read", message.text])
+            try:
+                async for message in reader:
+                    self.log.append(["read", message.text])
+            except SprawlError as error:
+                self.log.append(["error", error.code])
 
-        reader = self.client.read(topic, from_=from_)
+        reader = self.client.read(topic, from_=from_, **options or {})
         await reader.start()
         self.task = asyncio.create_task(collect())
 
@@ -128,7 +178,13 @@ class PythonDriver:
                 await message.term("bad input")
             if action == "sleep":
                 await asyncio.sleep(float(argument))
-            return {"echo": message.text}
+            if action == "block":
+                ctypes.PyDLL(None).usleep(round(float(argument) * 1e6))  # Holds the GIL.
+            if action == "nack":
+                message.nack(float(argument))
+            if action == "throw":
+                raise _error_of(argument)
+            return _result_of(argument) if action == "return" else {"echo": message.text}
 
         async def run():
             try:
@@ -136,7 +192,8 @@ class PythonDriver:
             except SprawlError as error:
                 self.log.append(["error", error.code])
 
-        self.worker = self.client.worker(name, handle, topics=[name], **options)
+        topics = [name] if isinstance(name, str) else None
+        self.worker = self.client.worker(name, handle, topics=topics, **options)
         self.task = asyncio.create_task(run())
 
     async def stop_worker(self):
@@ -145,6 +202,18 @@ class PythonDriver:
 
     async def request(self, topic, text, timeout_s):
         return await self.client.request(topic, text, timeout_s=timeout_s)
+
+    async def list_jobs(self, name, state):
+        jobs = self.client.subscriptions().messages(name, state=state)
+        fields = ("id", "state", "attempts", "last_error")
+        return [{field: getattr(job, field) for field in fields} async for job in jobs]
+
+    async def promote(self, message_id):
+        return bool(await self.client.promote(message_id))
+
+    async def list_workers(self, name):
+        workers = (await self.client.subscriptions().workers(name)).workers
+        return [{"name": one.name, "jobs": [job.id for job in one.messages]} for one in workers]
 
     async def events(self):
         return list(self.log)

@@ -1,7 +1,11 @@
 """The same scenarios for the Python client, and for the JavaScript client in Node.js and Chromium."""
 
+import signal
+import threading
 import time
 import uuid
+from contextlib import contextmanager
+from datetime import datetime
 
 import pytest
 
@@ -17,9 +21,12 @@ from tests.clients.drivers import (
     node_driver,
     python_driver,
 )
+from tests.clients.proxy import Relay, open_proxy
 from tests.support.ports import free_port
 from tests.support.programs.child_process import wait_for
 
+# Less than the response timeout of 20 s, so only a health check causes a failover this early.
+_FAILOVER_S = 15
 _FAIR = {"fair": True, "max_in_flight_per_key": 2}
 
 
@@ -74,6 +81,31 @@ def client(driver, node, security):
 @pytest.fixture
 def name():
     return f"t-{uuid.uuid4().hex}"
+
+
+@pytest.fixture
+def relay(node):
+    with open_proxy(node.url, Relay) as running:
+        yield running
+
+
+@pytest.fixture
+def quiet_worker(caplog):
+    """Keep lone surrogates out of the test report, which pytest-xdist could not encode."""
+    caplog.set_level("CRITICAL", "sprawl.client.worker")
+
+
+@contextmanager
+def connected(driver, *arguments):
+    driver.open(*arguments)
+    try:
+        yield
+    finally:
+        driver.close()
+
+
+def stored_texts(admin, name):
+    return [message.text for message in admin.read(name, follow=False)]
 
 
 def started(client):
@@ -246,6 +278,211 @@ def test_a_request_returns_the_result_or_the_error(client, admin, name):
     assert [letter.text for letter in admin.dead_letters(name).list()] == ["fail 1", "term"]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("role", ["publisher", "producer", "reader", "worker"])
+def test_a_client_fails_over_from_a_frozen_node(driver, relay, node, admin, security, name, role):
+    with connected(driver, [relay.url, node.url], [security[1]]):
+        driver.publish_batch(name, [{"data": "before"}])
+        if role == "reader":
+            driver.follow(name, "earliest")
+            wait_for(driver.events, "the first message")
+        if role == "worker":
+            driver.start_worker(name, {"lease_s": 3})
+            wait_until_settled(admin, name)
+        relay.is_frozen, frozen_s = True, time.monotonic()
+        if role == "publisher":
+            driver.publish(name, {"data": "0"})
+        elif role == "producer":
+            driver.start_producer(name, 1, 1)
+            driver.finish_producer()
+        else:
+            admin.publish(name, "0")
+            wait_for(lambda: driver.events()[-1][1] == "0", "the second message")
+        assert time.monotonic() - frozen_s < _FAILOVER_S
+        relay.is_frozen = False
+        time.sleep(0.5)  # The abandoned request reaches the node.
+    assert stored_texts(admin, name) == ["before", "0"]
+
+
+@pytest.mark.long
+def test_a_slow_request_to_a_healthy_node_is_not_abandoned(driver, node, security, name):
+    with (
+        open_proxy(node.url) as slow,
+        open_proxy(node.url) as other,
+        connected(driver, [slow.url, other.url], [security[1]]),
+    ):
+        slow.delay_s = 5
+        driver.publish(name, {"data": "slow"})
+        assert (len(slow.publishes), other.publishes) == (1, [])
+
+
+@pytest.mark.long
+def test_a_request_that_is_not_idempotent_waits_for_a_frozen_node(
+    driver, relay, node, admin, security, name
+):
+    admin.publish(name, "old")
+    with open_proxy(node.url) as other, connected(driver, [relay.url, other.url], [security[1]]):
+        driver.publish(name, {"data": "old"})
+        relay.is_frozen = True
+        threading.Timer(5, setattr, (relay, "is_frozen", False)).start()
+        driver.call("POST", f"/v1/topics/{name}:purge", {})
+        assert other.publishes == []
+
+
+@pytest.mark.medium
+def test_a_generic_call_stores_a_retried_transaction_once(driver, node, admin, security, name):
+    with open_proxy(node.url) as proxy, connected(driver, [proxy.url], [security[1]]):
+        proxy.faults.append(lambda: None)
+        driver.call("POST", "/v1/transactions", {"messages": [{"topic": name, "payload": "a"}]})
+        assert len(proxy.publishes) == 2
+    assert stored_texts(admin, name) == ["a"]
+
+
+@pytest.mark.long
+def test_a_publish_with_default_settings_outlasts_a_restart(driver, relay, admin, security, name):
+    with connected(driver, [relay.url], [security[1]], None):
+        relay.is_down = True
+        threading.Timer(12, setattr, (relay, "is_down", False)).start()
+        driver.publish(name, {"data": "kept"})
+    assert stored_texts(admin, name) == ["kept"]
+
+
+@pytest.mark.medium
+def test_a_valid_token_is_used_while_its_renewal_is_slow(driver, node, security, name):
+    with connected(driver, [node.url], [security[1], f"sleep 600 {security[1]}"], 15_000):
+        driver.publish(name, {"data": "first"})
+        driver.advance_clock(120)
+        for _ in range(3):
+            driver.publish(name, {"data": "during the renewal"})
+        assert driver.events() == [["token"]]
+
+
+@pytest.mark.medium
+def test_a_reader_continues_after_a_long_outage(driver, relay, admin, security, name):
+    admin.topics().put(name)
+    with connected(driver, [relay.url], [security[1]]):
+        driver.follow(name, "latest")
+        relay.is_down = True
+        wait_for(lambda: relay.rejected_count > 1, "a retry")
+        driver.advance_clock(3_600)
+        count = relay.rejected_count
+        wait_for(lambda: relay.rejected_count > count + 1 or driver.events(), "more retries")
+        admin.publish(name, "during")
+        relay.is_down = False
+        assert wait_for(driver.events, "a message") == [["read", "during"]]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("position", ["earliest", "latest"])
+def test_a_reader_can_wait_for_its_topic(client, admin, name, position):
+    with pytest.raises(DriverError, match="topic_not_found"):
+        client.follow(name, position)
+    client.follow(name, position, {"wait_for_topic": True})
+    admin.topics().put(name, partitions=3)
+    admin.publish(name, "first", partition=2)
+    assert wait_for(client.events, "a message") == [["read", "first"]]
+
+
+@pytest.mark.medium
+def test_an_ignored_producer_failure_is_reported(client, admin, name):
+    admin.publish(name, "a", idempotency_key="k")
+    report = client.publish_and_close(name, {"data": "b", "idempotency_key": "k"})
+    assert "idempotency" in report.lower()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("texts", "concurrency"), [(["block 0.34"] * 8, 8), (["block 3"], 1), (["block 3"], 4)]
+)
+def test_a_handler_that_blocks_past_its_lease_runs_once(client, admin, name, texts, concurrency):
+    admin.publish_batch(name, texts)
+    client.start_worker(name, {"lease_s": 2, "concurrency": concurrency, "max_attempts": 3})
+    wait_until_settled(admin, name)
+    assert started(client) == [[text, 1] for text in texts]
+    assert not list(admin.dead_letters(name).list())
+
+
+@pytest.mark.medium
+def test_a_handler_can_ask_for_a_retry_in_a_day(client, admin, name):
+    message_id = admin.publish(name, "nack 86400").id
+    client.start_worker(name, {})
+    wait_for(lambda: started(client), "a job")
+    client.stop_worker()
+    (job,) = admin.explain(message_id).subscriptions
+    assert datetime.fromisoformat(job.until).timestamp() > time.time() + 86_000
+
+
+@pytest.mark.medium
+@pytest.mark.usefixtures("quiet_worker")
+def test_any_failure_of_a_handler_becomes_the_dead_letter_reason(client, admin, name):
+    expected = {"throw long": "😀" * 200, "throw surrogate": "Error: a", "throw unprintable": ""}
+    expected |= dict.fromkeys(["nack NaN", "nack -1", "nack 1e12"], "delay")
+    admin.publish_batch(name, [*expected, "return cycle"])
+    client.start_worker(name, {"max_attempts": 1, "lease_s": 600})
+    wait_until_settled(admin, name)
+    reasons = {m.text: m.headers["dead-letter-reason"] for m in admin.dead_letters(name).list()}
+    assert reasons.keys() == expected.keys()
+    assert all(reasons[text] and part in reasons[text] for text, part in expected.items()), reasons
+
+
+@pytest.mark.medium
+@pytest.mark.usefixtures("quiet_worker")
+def test_any_result_of_a_handler_reaches_the_requester_or_fails(client, name):
+    client.start_worker(name, {})
+    assert client.request(name, "return nothing", 60) is None
+    for text in (
+        "return cycle",
+        "return huge",
+        "throw long",
+        "throw surrogate",
+        "throw unprintable",
+    ):
+        with pytest.raises(DriverError, match="handler_failed"):
+            client.request(name, text, 60)
+
+
+@pytest.mark.long
+def test_a_rate_limited_subscription_keeps_its_priority(client, admin, name):
+    urgent, bulk = f"{name}-urgent", f"{name}-bulk"
+    admin.subscriptions().put(urgent, topics=[urgent], max_rate=1)
+    admin.subscriptions().put(bulk, topics=[bulk])
+    admin.publish_batch(urgent, ["urgent"] * 50)
+    admin.publish_batch(bulk, ["sleep 0.3"] * 20)
+    client.start_worker([urgent, bulk], {})
+    wait_until_settled(admin, bulk)
+    # The bulk jobs take at least six seconds.
+    assert started(client).count(["urgent", 1]) >= 5
+
+
+@pytest.mark.medium
+def test_a_retrying_job_is_listed_and_promoted(client, admin, name):
+    message_id = admin.publish(name, "fail 1").id
+    client.start_worker(name, {"retry": [600]})
+    wait_for(lambda: started(client), "a job")
+    (job,) = wait_for(lambda: client.list_jobs(name, "delayed"), "a retry")
+    assert job.pop("last_error").endswith("Error: no disk")
+    assert job == {"id": message_id, "state": "delayed", "attempts": 1}
+    assert client.promote(message_id)
+    wait_until_settled(admin, name)
+    assert started(client) == [["fail 1", 1], ["fail 1", 2]]
+    assert not client.promote(message_id)
+
+
+@pytest.mark.medium
+def test_a_listing_has_the_jobs_of_every_page(client, admin, name):
+    admin.subscriptions().put(name, topics=[name])
+    ids = [receipt.id for receipt in admin.publish_batch(name, ["x"] * 1_100)]
+    assert [job["id"] for job in client.list_jobs(name, "waiting")] == ids
+
+
+@pytest.mark.medium
+def test_a_busy_worker_is_listed_with_its_job(client, admin, name):
+    message_id = admin.publish(name, "sleep 600").id
+    client.start_worker(name, {"worker_name": "mailer-1", "drain_timeout_s": 0.05})
+    wait_for(lambda: started(client), "a job")
+    assert client.list_workers(name) == [{"name": "mailer-1", "jobs": [message_id]}]
+
+
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, security):
     folder = tmp_path_factory.mktemp("cluster")
@@ -257,7 +494,8 @@ def cluster(tmp_path_factory, security):
 
 
 @pytest.mark.long
-def test_nothing_is_lost_or_stored_twice_while_a_node_dies(driver, cluster, security, name):
+@pytest.mark.parametrize("fault", ["crash", "freeze"])
+def test_nothing_is_lost_or_stored_twice_while_a_node_fails(driver, cluster, security, name, fault):
     count, keys, token = 3_000, 7, security[1]
     cluster.start()
     with Client(cluster.urls[1:], token=token, timeout_s=120, tries_max=100) as admin:
@@ -272,7 +510,10 @@ def test_nothing_is_lost_or_stored_twice_while_a_node_dies(driver, cluster, secu
             driver.start_worker(name, {"concurrency": 8, "lease_s": 3})
             driver.start_producer(name, count, keys)
             wait_for(lambda: len(started(driver)) > 100, "some jobs")
-            cluster.nodes[0].kill()
+            if fault == "crash":
+                cluster.nodes[0].kill()
+            else:
+                cluster.nodes[0]._process.send_signal(signal.SIGSTOP)
             driver.finish_producer()
             wait_until_settled(admin, name)
             wait_for(lambda: len(driver.events()) - len(started(driver)) >= count, "all messages")
@@ -284,4 +525,5 @@ def test_nothing_is_lost_or_stored_twice_while_a_node_dies(driver, cluster, secu
                 assert by_key == [n for key in range(keys) for n in range(key, count, keys)]
             assert driver.request(name, "hello", 60) == {"echo": "hello"}
         finally:
+            cluster.nodes[0].kill()
             driver.close()
