@@ -68,7 +68,7 @@ class GeventLoop(asyncio.SelectorEventLoop):
             return super().run_in_executor(executor, func, *args)
         future: asyncio.Future[_T] = self.create_future()
 
-        def finish(setter: Callable[[Any], None], value: object) -> None:
+        def finish(setter: Callable[[Any], object], value: object) -> None:
             with suppress(RuntimeError):  # The loop has closed.
                 self.call_soon_threadsafe(lambda: future.done() or setter(value))
 
