@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET
 
 from sprawl.client import bounds
+from sprawl.client._jobs import Promotion, promote_message
 from sprawl.client.address import Address
 from sprawl.client.backend import Delivery
 from sprawl.client.caller import Caller
@@ -32,7 +33,7 @@ from sprawl.client.publish import (
 from sprawl.client.publisher import Publisher, PublishOptions
 from sprawl.client.reader import OnGap, Reader
 from sprawl.client.replies import REPLY_HEADER, Replies, ReplyAddress, no_reply_error
-from sprawl.client.retry import Retry
+from sprawl.client.retry import DEFAULT_TRIES_MAX, Retry
 from sprawl.client.schedules import Schedules
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
@@ -59,7 +60,7 @@ class Client:
         key_file: PEM file of its private key, unless ``cert_file`` contains it.
         encryption: Keys with which to encrypt and decrypt all payloads end to end.
         timeout_s: Deadline of a call, including retries.
-        tries_max: Maximum attempts per call. Each attempt may try every URL.
+        tries_max: Maximum attempts per call, unlimited by default. Each may try every URL.
         answer_timeout_s: Time to wait for a single response.
         tracer_provider: OpenTelemetry provider to use instead of the global one.
         rng: Source of backoff jitter.
@@ -78,12 +79,14 @@ class Client:
         key_file: FilePath | None = None,
         encryption: Encryption | None = None,
         timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
-        tries_max: int = bounds.TRIES_MAX,
+        tries_max: int | None = None,
         answer_timeout_s: Seconds = bounds.ANSWER_TIMEOUT_S,
         tracer_provider: object = None,
         rng: random.Random | None = None,
     ) -> None:
         self._credentials = resolve_credentials(token, ca_file, cert_file, key_file)
+        if tries_max is None:
+            tries_max = DEFAULT_TRIES_MAX.get()
         self._caller = Caller(
             urls,
             credentials=self._credentials,
@@ -398,6 +401,7 @@ class Client:
         key: bytes | str | None = None,
         headers: Mapping[str, str] | None = None,
         on_gap: OnGap = "raise",
+        wait_for_topic: bool = False,
     ) -> Reader:
         """Create a reader for a topic or pattern.
 
@@ -412,6 +416,8 @@ class Client:
             headers: Return only messages with all of these headers.
             on_gap: Whether to ``raise`` or ``skip`` when messages have expired, were lost, or were
                 deleted with their topic.
+            wait_for_topic: Treat a topic that does not exist yet as empty, instead of raising
+                ``NotFound``.
 
         Returns:
             An iterator over the messages. It sends no request until it is used.
@@ -427,6 +433,7 @@ class Client:
             key=key,
             headers=headers,
             on_gap=on_gap,
+            wait_for_topic=wait_for_topic,
             encryption=self._encryption,
         )
 
@@ -436,6 +443,7 @@ class Client:
         *,
         topics: Sequence[str] | None = None,
         prefetch: int = bounds.PREFETCH,
+        worker_name: str | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
         """Create a consumer for a subscription (a work queue).
@@ -445,6 +453,7 @@ class Client:
             topics: Topics or patterns with which to create the subscription. If omitted, the
                 subscription must exist.
             prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
+            worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
             **options: Settings for a new subscription. See ``SubscriptionOptions``.
 
         Returns:
@@ -458,6 +467,7 @@ class Client:
             name,
             topics=topics,
             prefetch=prefetch,
+            worker_name=worker_name,
             options=options,
             encryption=self._encryption,
         )
@@ -472,6 +482,7 @@ class Client:
         timeout_s: Seconds | None = None,
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
+        worker_name: str | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Worker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -488,6 +499,7 @@ class Client:
             timeout_s: Time after which a running handler fails its attempt.
             drain_timeout_s: Time that running handlers get to finish when the worker stops.
             update: Apply ``topics`` and ``options`` to an existing subscription if they differ.
+            worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
             **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``.
 
         Returns:
@@ -498,7 +510,10 @@ class Client:
             InvalidRequest: An option is invalid, or options are given without ``topics``.
         """
         return Worker(
-            [self.subscription(one) for one in ([name] if isinstance(name, str) else name)],
+            [
+                self.subscription(one, worker_name=worker_name)
+                for one in ([name] if isinstance(name, str) else name)
+            ],
             self.subscriptions(),
             handler,
             topics=topics,
@@ -552,6 +567,26 @@ class Client:
         """
         return await cancel_message(self._caller, message_id, subscription, topic)
 
+    async def promote(
+        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+    ) -> Promotion:
+        """Make a delayed or retrying message due now.
+
+        Args:
+            message_id: The id from its receipt, or its idempotency key.
+            subscription: Promote it only in this subscription.
+            topic: Match the id only in this topic.
+
+        Returns:
+            The result in each subscription. It is false if the message was delayed in none.
+
+        Raises:
+            Conflict: The idempotency key matches several messages, so none was promoted.
+            NotFound: The message or the subscription does not exist.
+            Expired: The message is no longer stored.
+        """
+        return await promote_message(self._caller, message_id, subscription, topic)
+
     def schedules(self) -> Schedules:
         """Return the schedule administration API."""
         return Schedules(self._caller, self._encryption)
@@ -583,6 +618,8 @@ class Client:
     async def post(self, path: str, body: object = None) -> object:
         """Send a ``POST`` request to a JSON route that is safe to retry.
 
+        A publish or a transaction under ``/v1`` gets an idempotency key.
+
         Args:
             path: Encoded path and query.
             body: Value to send as JSON, or None for an empty body.
@@ -597,7 +634,9 @@ class Client:
             raise InvalidRequest(
                 "post() does not encrypt messages; use publish()", code="invalid_parameter"
             )
-        return await self._caller.call_json("POST", path, body, object)
+        needs_key = path.startswith("/v1/") and is_publish_path(path)
+        key = self._caller.state.next_idempotency_key() if needs_key else ""
+        return await self._caller.call_json("POST", path, body, object, idempotency_key=key)
 
     async def put(self, path: str, body: object = None) -> object:
         """Send a ``PUT`` request to any JSON route.

@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from sprawl.client import bounds
+from sprawl.client._values import topic_name
 from sprawl.client.caller import Caller
 from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
@@ -38,7 +39,9 @@ class ReplyAddress:
     def __init__(self, topic: str) -> None:
         self.topic: Final = topic
         self.secret: Final = secrets.token_hex(32)
-        self.header: Final = f"{topic}/{hashlib.sha256(self.secret.encode()).hexdigest()}"
+        self.header: Final = (
+            f"{topic_name(topic)}/{hashlib.sha256(self.secret.encode()).hexdigest()}"
+        )
 
 
 def reply_id_of(message: Message) -> str | None:
@@ -81,7 +84,9 @@ class Replies:
     async def receive(self, address: ReplyAddress) -> Any:
         """Wait indefinitely for a reply, and return its result or raise ``HandlerFailed``."""
         body = msgspec.json.encode({"secret": address.secret, "wait_s": bounds.REPLY_POLL_S})
-        request = Request("POST", f"{_path(address.topic)}:receive", _JSON_HEADERS, body)
+        request = Request(
+            "POST", f"{_path(address.topic)}:receive", _JSON_HEADERS, body, is_idempotent=True
+        )
         retry = replace(self._caller.retry, tries_max=1_000_000, timeout_s=bounds.RECONNECT_S_MAX)
         wait_s = bounds.REPLY_POLL_S + self._caller.answer_timeout_s
         while True:

@@ -8,9 +8,11 @@ import itertools
 import secrets
 import time
 import weakref
+from functools import partial
 from typing import Final
 
 from sprawl.client import bounds, forking
+from sprawl.client._threads import is_gevent_patched
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.blocking_http import BlockingConnection
 from sprawl.client.http import Response
@@ -90,6 +92,8 @@ class BlockingPublisher:
         self, topic: str, message: Outgoing, options: PublishOptions
     ) -> Receipt:
         receipt = await self._publisher.publish(topic, message, options)
+        if is_gevent_patched():
+            return receipt  # Patched sockets cannot be shared between threads.
         self._loop_publishes_count += 1
         if self._loop_publishes_count > bounds.LEADERS_CALLS_MIN and not self._caller.is_closed:
             state = self._caller.state
@@ -125,7 +129,7 @@ class BlockingPublisher:
         connection = None
         try:
             connection = self._take_idle(pool) or self._connect(pool, timeout_s)
-            response = connection.exchange(encoded, timeout_s)
+            response = connection.exchange(encoded, timeout_s, partial(self._is_unresponsive, pool))
         except BaseException as error:
             if connection is not None:
                 self._discard(connection)
@@ -142,6 +146,13 @@ class BlockingPublisher:
             pool.address.token_source.invalidate()
         return response
 
+    def _is_unresponsive(self, pool: Pool, timeout_s: float) -> bool:
+        async def check() -> bool:
+            health = self._caller.state.health
+            return health is not None and await health.is_unresponsive(pool)
+
+        return pool.on_request is not None and self._loop.call(check(), timeout_s)
+
     def _take_idle(self, pool: Pool) -> BlockingConnection | None:
         while True:
             try:
@@ -157,7 +168,11 @@ class BlockingPublisher:
         self._connections.add(connection)
         if pool.is_discovered:
             try:
-                response = connection.exchange(GET_CLUSTER.encode(pool.address), timeout_s)
+                response = connection.exchange(
+                    GET_CLUSTER.encode(pool.address),
+                    timeout_s,
+                    partial(self._is_unresponsive, pool),
+                )
                 check_cluster_id(pool, response)
             except BaseException:
                 self._discard(connection)
