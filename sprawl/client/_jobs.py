@@ -72,7 +72,7 @@ class WorkerLease(msgspec.Struct, frozen=True):
 
     id: str
     attempts: int
-    lease_expires_at: str
+    lease_expires_at: str | None
     leased_at: str | None = None
 
 
