@@ -46,6 +46,7 @@ from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import LogPosition, encode_positions, encode_transfer
 from sprawl.delivery.rpc import messages as shard_rpc
+from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from sprawl.kafka.codec import encode_frame as encode_kafka_frame
 from tests.fuzz.targets import (
@@ -178,7 +179,9 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         ),
         "outcome": shard_rpc.Response(outcome=["ok", "stale"]),
         "standings": shard_rpc.Response(
-            stats=SubscriptionStats(partitions_count=1, backlog=3, partitions=[shown])
+            stats=SubscriptionStats(
+                partitions_count=1, backlog=3, partitions=[shown], health=DeliveryHealth()
+            )
         ),
     }
     return {

@@ -195,6 +195,10 @@ class DeadLetterWriter:
                 await self._read_page(copier, want, outcome)
             elif not step.batches and copier.queued_count:
                 await asyncio.sleep(0)
+        if failure := next(iter(outcome.rejected), outcome.error):
+            live.outcomes.dead_letter_error = failure.code
+        elif outcome.settled_count >= copier.listed_count:
+            live.outcomes.dead_letter_error = ""
         return outcome
 
     async def _read_page(

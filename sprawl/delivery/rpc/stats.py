@@ -9,6 +9,8 @@ from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
 from sprawl._native import FailureReasons, PartitionStats, Subscription
+from sprawl.delivery.rpc.health import DeliveryHealth
+from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.rpc.states import StateSummary
 from sprawl.limits import (
     PARTITION_STATS_AT_ONCE,
@@ -24,6 +26,8 @@ class StatsSource(Protocol):
 
     native: Subscription
     loss: Loss | None
+    loaded_ns: int
+    outcomes: Outcomes
     failure_reasons: FailureReasons
 
     def now_ns(self) -> int:
@@ -75,7 +79,7 @@ class SubscriptionStats:
 
     Times are in Unix nanoseconds, or None if not applicable. ``partitions`` lists all partitions
     or, if there are too many, some that have a backlog. ``is_whole`` is False if a partition leader
-    did not respond.
+    did not respond, and ``health`` is None if one is too old to report it.
     """
 
     partitions_count: int
@@ -97,6 +101,7 @@ class SubscriptionStats:
     blocked: int = 0
     partitions: list[PartitionSummary] = field(default_factory=list)
     states: StateSummary = field(default_factory=StateSummary)
+    health: DeliveryHealth | None = None
 
     @property
     def estimated(self) -> list[str]:
@@ -129,6 +134,10 @@ class SubscriptionStats:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self._merge_times(other)
         self.states.join(other.states, leases_max)
+        if self.health is None or other.health is None:
+            self.health = None
+        else:
+            self.health.join(other.health)
         both = (*self.partitions, *other.partitions)
         is_few = self.partitions_count <= PARTITION_STATS_LISTED_MAX
         self.partitions = sorted(one for one in both if is_few or one.backlog)[
@@ -159,13 +168,15 @@ class SubscriptionStats:
 async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionStats:
     """Collect statistics for the local partitions, yielding to the event loop between batches."""
     native = live.native
-    stats = SubscriptionStats(partitions_count=native.partitions_count)
+    health = DeliveryHealth(loaded_ns=live.loaded_ns, outcomes=live.outcomes)
+    stats = SubscriptionStats(partitions_count=native.partitions_count, health=health)
     until = asyncio.get_running_loop().time() + SHARD_READ_WAIT_S
     for first in range(0, stats.partitions_count, PARTITION_STATS_AT_ONCE):
         if first:
             await asyncio.sleep(0)
         await live.count_removed_messages(first, first + PARTITION_STATS_AT_ONCE, until)
-        for one in native.partition_stats(first, PARTITION_STATS_AT_ONCE):
+        partitions = native.partition_stats(first, PARTITION_STATS_AT_ONCE)
+        for one in partitions:
             stats.add(one)
         indexes = first, first + PARTITION_STATS_AT_ONCE
         summary = native.summarize(
@@ -173,9 +184,11 @@ async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionS
         )
         stats.states.join(StateSummary.from_native(summary), leases_max)
         stats.delayed += summary.unread_delayed
+        await health.measure(native, first, partitions, live.now_ns())
     live.persist_losses()
     if live.loss is not None and stats.backlog:
         stats.until_ns = _earlier(stats.until_ns, live.loss.at_ns)
+        health.imminent_loss = live.loss if live.loss.is_near(live.now_ns()) else None
     stats.dead_letters, stats.lost = native.dead_count, native.lost
     stats.dropped, stats.blocked = native.dropped, native.blocked
     return stats

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final, Never, Protocol
 
 from sprawl._native import FailureReasons, Subscription, topic_id_text, write_progress
+from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import LastSeek, config_record, slot_of_subscription
 from sprawl.delivery.subscriptions.consumer import (
@@ -126,8 +127,7 @@ class LiveSubscription:
         self.failure_reasons = FailureReasons()
         # When each kind of dead-letter problem may be logged again.
         self.muted_until_ns: Final[dict[str, int]] = {}
-        # Parsed pull requests and wait times, cached by body. Consumers that ack explicitly can
-        # share a consumer id.
+        # Parsed pull requests and wait times, cached by body.
         self.parsed_pull_cache: Final[dict[bytes, tuple[PullOptions, float]]] = {}
         self.is_paused = False
         self.positioned: LastSeek | None = None
@@ -158,6 +158,11 @@ class LiveSubscription:
         self.loss: Loss | None = None
         # Time of the last pull or acknowledgement.
         self.touched_ns = now_ns()
+        # Time of the last disk read, which a request for statistics can also cause.
+        self.page_read_ns = 0
+        # When stored progress, which can include leases, was last loaded.
+        self.loaded_ns = self.touched_ns
+        self.outcomes = Outcomes()
         self._close_error: Callable[[], SprawlError] | None = None
         self._closed_event = asyncio.Event()
 
@@ -165,6 +170,11 @@ class LiveSubscription:
     def consumers_count(self) -> int:
         """The number of waiting consumers."""
         return len(self._waiters) + len(self._awaiting_credit)
+
+    @property
+    def has_idle_consumer(self) -> bool:
+        """Whether a consumer waits that could accept a message now."""
+        return bool(self._waiters)
 
     @property
     def is_open(self) -> bool:
@@ -212,6 +222,11 @@ class LiveSubscription:
             creator=self.creator,
             former_dead_letters=self.former_dead_letters,
         )
+
+    def connected_consumers(self) -> list[int]:
+        """Return the consumer id of each stream and of each waiting batch pull."""
+        waiting = (waiter.pull_options.consumer for waiter in self._waiters)
+        return [*self.connections, *(one for one in waiting if one not in self.connections)]
 
     def now_ns(self) -> int:
         """Return the node time."""
@@ -665,7 +680,7 @@ class LiveSubscription:
             return
         if is_fed:
             # If the requester has left, maintenance releases the page.
-            self.touched_ns = self._now_ns()
+            self.page_read_ns = self._now_ns()
             self._due_for_maintenance.add(self)
             self.wake()
             self._scan_ahead_soon()

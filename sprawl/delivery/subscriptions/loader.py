@@ -180,6 +180,7 @@ class SubscriptionLoader:
                 live.number, live.name, live.config, live.native, live.revision
             )
             shard.scope = live.scope
+            shard.outcomes = live.outcomes
             shard.failure_reasons = live.failure_reasons
             self._table.add(shard)
 
@@ -211,6 +212,7 @@ class SubscriptionLoader:
             _report_invalid_progress(live, partition)
         live.scope = slots
         if states:
+            live.loaded_ns = self._now_ns()
             self._prolong_leases(live)
         if live.native.has_pending_progress:
             self._scheduler.start_unknown_topic_grace()

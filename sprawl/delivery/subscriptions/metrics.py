@@ -54,6 +54,7 @@ class DeliveryMetrics:
         live.in_flight_count = in_flight
         *counts, redelivered = live.native.take_counts()
         if any(counts):
+            live.outcomes.record(counts, in_flight, self._now_ns())
             self._count_delivered(live, counts[0])
             for name, count in zip(_NATIVE_COUNTER_NAMES, counts, strict=True):
                 self.counters[name] += count

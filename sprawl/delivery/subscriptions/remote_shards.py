@@ -17,6 +17,7 @@ from typing import Final, cast
 from sprawl._native import ForwardedAcks
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
+from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
     Address,
@@ -434,7 +435,7 @@ class RemoteShards:
 
     async def stats(self, leases_max: int = 1) -> SubscriptionStats:
         """Sum the subscription's statistics over the partition leaders that respond in time."""
-        found = SubscriptionStats(partitions_count=0)
+        found = SubscriptionStats(partitions_count=0, health=DeliveryHealth())
         # A response covers all of a node's slots, so a retry must replace the earlier one.
         by_node: dict[str | None, SubscriptionStats] = {}
 

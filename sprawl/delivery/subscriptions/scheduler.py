@@ -154,7 +154,7 @@ class Scheduler:
         """Collect a subscription's metrics. If unused, free its read buffer and deactivate it."""
         self._metrics.collect(live)
         self._advance_hold(live)
-        native, unused_ns = live.native, now_ns - live.touched_ns
+        native, unused_ns = live.native, now_ns - max(live.touched_ns, live.page_read_ns)
         if unused_ns >= PAGE_KEPT_S * SECOND_NS:
             native.release_page()
         is_unused = unused_ns >= SECOND_NS and live not in self.busy
