@@ -606,6 +606,21 @@ KNOWN_PATHS_MAX: Final = 4_096
 # Parsed pull bodies cached per subscription, and the largest cached body.
 KNOWN_PULLS_MAX: Final = 16
 KNOWN_PULL_BYTES_MAX: Final = 256
+# Workers that a node remembers in total, and per subscription. Further workers can still consume.
+WORKERS_MAX: Final = 50_000
+SUBSCRIPTION_WORKERS_MAX: Final = 1_024
+# Characters of a `Worker-Name` header that are kept.
+WORKER_NAME_LENGTH_MAX: Final = 128
+# Leased messages that are listed per worker.
+WORKER_MESSAGES_LISTED_MAX: Final = 20
+# How long a worker without a connection or a lease stays listed.
+WORKER_LISTED_S: Final = 300
+# How long a subscription may make no progress before its diagnosis becomes a warning.
+DIAGNOSIS_STALL_S: Final = 60
+# How long lost messages and failed deliveries stay in a diagnosis.
+DIAGNOSIS_RECENT_S: Final = 900
+# Time after which a node ends its part of a page of `/v1/diagnoses`.
+DIAGNOSIS_PAGE_S: Final = 1
 # Bytes of one reply to a request.
 REPLY_BYTES_MAX: Final = COLD_BODY_BYTES_MAX
 # Bytes of the replies that a node holds while no requester waits for them.

@@ -14,6 +14,7 @@ from sprawl.broker.cancellation import Cancellation
 from sprawl.broker.dead_letters.depth import DeadLetterDepth
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
+from sprawl.broker.diagnosis.service import Diagnoses
 from sprawl.broker.disk_waits import DiskCallbacks, DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.explain.delivery import DeliveryExplainer
@@ -164,6 +165,9 @@ class LocalBroker:
         )
         self._transaction_appender: Final = TransactionAppender(
             engine, view, self.disk_waits, self.transactions.participant
+        )
+        self.diagnoses: Final = Diagnoses(
+            engine, view, router, self.delivery, self.push, partitions
         )
         self.group_lag: Final = GroupLag(engine, self.groups, partitions)
         self.group_listing: Final = GroupListing(
@@ -322,6 +326,8 @@ class LocalBroker:
                 | requests.ListSchedules()
             ):
                 result = await self.schedules.execute(operation, principal)
+            case requests.ListDiagnoses(_, after):
+                result = await self.diagnoses.local_page(principal, after)
             case requests.ListGroups():
                 result = await self.group_listing.local_page(principal, operation)
             case requests.ReportActivity():

@@ -17,6 +17,7 @@ from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replic
 from sprawl.broker.subscriptions.access import require_consume
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
+from sprawl.edge.request.consumer_requests import identify_worker
 from sprawl.edge.request.ignored_input import (
     WARNING_HEADER,
     encode_warnings,
@@ -123,7 +124,7 @@ class Dispatcher:
                 if protocol.guard is not None:
                     require_consume(protocol.guard.principal, self._subscriptions, name)
                 self._open_websocket(
-                    protocol, request, partial(self._new_subscription_socket, name)
+                    protocol, request, partial(self._new_subscription_socket, name, protocol)
                 )
             else:
                 self._asgi.request(protocol, request)
@@ -211,10 +212,12 @@ class Dispatcher:
     def _new_subscription_socket(
         self,
         subscription: str,
-        request: ParsedRequest,  # noqa: ARG002 # limits arrive as credit commands
-        headers: dict[str, str],  # noqa: ARG002
+        protocol: Connection,
+        request: ParsedRequest,
+        headers: dict[str, str],  # noqa: ARG002 # limits arrive as credit commands
     ) -> WebSocketApplication:
-        return SubscriptionSocket(self._pulls, self._acks, subscription, spawn=self._spawn)
+        worker = identify_worker(request.headers, protocol.peer[0])
+        return SubscriptionSocket(self._pulls, self._acks, subscription, worker, spawn=self._spawn)
 
     async def _confirm_and_reject(
         self, protocol: Connection, path: str, error: SprawlError, table_epoch: int

@@ -17,6 +17,7 @@ from sprawl.broker.operations.requests import (
     DeleteTopic,
     DescribeGroupConfig,
     DescribeTopic,
+    ListDiagnoses,
     ListGroups,
     PurgeTopic,
     PutTopic,
@@ -85,8 +86,10 @@ class OperationAccess:
         elif isinstance(operation, DescribeGroupConfig):
             if not rights.may_describe_subscription(principal, operation.group, ()):
                 raise rights.forbidden(principal, f"see consumer group {operation.group[:256]!r}")
-        elif not principal.admin and not isinstance(operation, ListGroups | ScheduleOperation):
-            # The rights for those two depend on stored data, and are checked with it.
+        elif not principal.admin and not isinstance(
+            operation, ListDiagnoses | ListGroups | ScheduleOperation
+        ):
+            # The rights for those depend on stored data, and are checked with it.
             raise rights.forbidden(principal, "use this route without the admin right")
 
     def _write_audit_record(

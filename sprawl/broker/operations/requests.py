@@ -10,7 +10,7 @@ from msgspec import Meta, Struct
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.client.routing import partition_of
-from sprawl.cluster.control.commands import FEATURE_SHARED_TRANSACTIONS
+from sprawl.cluster.control.commands import FEATURE_QUEUES, FEATURE_SHARED_TRANSACTIONS
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
@@ -125,6 +125,23 @@ class GroupList(Struct, array_like=True, frozen=True):
     groups: list[GroupEntry]
     has_more: bool
     node_id: str
+
+
+class Diagnosis(Struct, array_like=True, frozen=True):
+    """Why a subscription makes no progress or loses messages, and what to do about it."""
+
+    code: str
+    severity: Literal["warning", "info"]
+    detail: str
+    action: str
+
+
+class DiagnosisPage(Struct, array_like=True, frozen=True):
+    """Warnings by subscription. Unless ``last_name`` is None, later names were not checked."""
+
+    warnings: dict[str, Diagnosis]
+    last_name: str | None
+    is_complete: bool = True
 
 
 class ActivitySeries(Struct, array_like=True, frozen=True):
@@ -386,6 +403,14 @@ class ReportActivity(Operation[ActivityReport], tag=32, frozen=True):
     leader_of: Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)] = 0
 
 
+class ListDiagnoses(Operation[DiagnosisPage], tag=37, frozen=True):
+    """Diagnose the subscriptions after a name, on the node that leads the slot ``leader_of``."""
+
+    feature_level: ClassVar[int] = FEATURE_QUEUES
+    leader_of: Slot
+    after: str
+
+
 class DescribeGroupConfig(Operation[GroupConfig], tag=10, frozen=True):
     """Return a consumer group's config, which is the default if the group does not exist."""
 
@@ -629,6 +654,7 @@ AnyOperation = (
     | PublishRecords
     | ReadPartition
     | ExplainDelivery
+    | ListDiagnoses
     | ListGroups
     | ReportActivity
     | DescribeGroupConfig
@@ -673,6 +699,7 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return slots[0]
         case (
             ListGroups(leader_of)
+            | ListDiagnoses(leader_of)
             | ListOpenTransactions(leader_of)
             | ReportActivity(leader_of=leader_of)
         ):

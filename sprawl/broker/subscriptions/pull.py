@@ -1,8 +1,10 @@
 """Lease messages from a subscription. HTTP pulls, event streams and WebSockets all use this."""
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Form
 from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -11,6 +13,13 @@ from sprawl.errors import SprawlError
 
 Consumer = tuple[LiveSubscription, PullOptions]
 """A subscription, and the id and limits of one of its consumers."""
+
+
+class WorkerIdentity(NamedTuple):
+    """The name that a client gave itself, which may be empty, and its IP address."""
+
+    name: bytes
+    address: str
 
 
 class Pulls:
@@ -33,6 +42,7 @@ class Pulls:
         self,
         name: str,
         form: Form,
+        identity: WorkerIdentity,
         *,
         messages_max: int,
         bytes_max: int,
@@ -44,7 +54,7 @@ class Pulls:
         The limits apply to each batch or, for a stream, to all its unacknowledged messages.
         Raises NotFound, or Conflict for a push subscription.
         """
-        return self._subscriptions.open_consumer(
+        live, options = self._subscriptions.open_consumer(
             name,
             form,
             messages_max=messages_max,
@@ -52,6 +62,17 @@ class Pulls:
             lease_s=lease_s,
             is_stream=is_stream,
         )
+        worker = self._subscriptions.workers.touch(live, *identity)
+        if form == "json" and live.config.ack == "explicit":
+            return live, worker.batch_options(options)
+        # Credit and automatic acks apply per consumer, so this one keeps its own id.
+        worker.add_consumer(live, options.consumer)
+        return live, options
+
+    def record_extension(self, name: str, identity: WorkerIdentity, lease_s: float) -> None:
+        """Record that a worker extends leases. A busy worker may send no other request."""
+        worker = self._subscriptions.workers.touch(self._subscriptions.table.get(name), *identity)
+        worker.extended_until_ns = worker.seen_ns + int(lease_s * SECOND_NS)
 
     async def pull(
         self,

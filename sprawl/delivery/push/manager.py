@@ -85,6 +85,11 @@ class PushManager:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
+    def consecutive_failures(self, name: str) -> int:
+        """Return the failures of a subscription's webhook origin since its last success."""
+        endpoint = self._endpoints.get(name)
+        return 0 if endpoint is None else endpoint.origin.circuit.failures
+
     def circuit_status(self, name: str) -> dict[str, object] | None:
         """Return a subscription's circuit breaker status, or None if it is not pushed."""
         endpoint = self._endpoints.get(name)

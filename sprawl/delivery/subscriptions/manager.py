@@ -59,6 +59,7 @@ from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
+from sprawl.delivery.subscriptions.workers import WORKER_ID_BIT, WorkerTable
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict
 from sprawl.limits import (
@@ -69,7 +70,7 @@ from sprawl.limits import (
 from sprawl.metrics.limit_usage import Usage
 from sprawl.security.fair_share import owner_of
 
-_CONSUMER_ID_MAX: Final = (1 << 32) - 1
+_CONSUMER_ID_MAX: Final = WORKER_ID_BIT - 1
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -133,6 +134,7 @@ class Subscriptions:
             self.table, self.writer, self.scheduler, records.has_disk, now_ns
         )
         self.losses: Final = LossMonitor(engine, has_disk=records.has_disk, now_ns=now_ns)
+        self.workers: Final = WorkerTable(now_ns)
         # Shards track consumers by id. A random start avoids the ids of a previous owner.
         self._last_consumer_id = secrets.randbits(31)
         self.keyring: Final = Keyring(found.get(ACK_KEYS_KEY), records, self.table.slots, now_ns)
@@ -306,6 +308,7 @@ class Subscriptions:
             self._write_unsharded(live, known, has_new=has_new)
         if known is not None:
             live.failure_reasons = known.failure_reasons
+            live.outcomes = known.outcomes
             live.disconnected = known.disconnected
             live.dead_letter_depth = known.dead_letter_depth
             known.close_as_replaced()

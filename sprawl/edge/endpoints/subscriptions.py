@@ -1,14 +1,21 @@
 """The ``/v1`` endpoints for subscriptions."""
 
 from collections.abc import Iterator
+from typing import Final
 
 from sprawl.edge.endpoints.endpoint import PAGE, TICKET, Endpoint, Parameter, integer
 from sprawl.edge.schemas import requests, responses
+from sprawl.edge.schemas.diagnosis import DiagnosisPage, Workers
+from sprawl.edge.v1 import diagnosis as v1_diagnosis
 from sprawl.edge.v1 import subscriptions as v1_subscriptions
 from sprawl.limits import (
     LEASE_S_MAX,
     PULL_MESSAGES_MAX,
     READ_BYTES_MAX,
+)
+
+_WORKER_NAME: Final = Parameter(
+    "Worker-Name", str, "The name under which the caller is listed as a worker.", "header"
 )
 
 
@@ -83,6 +90,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Lease messages, after acknowledging any in `ack_ids`.",
         permission="consume",
         handler=v1_subscriptions.pull,
+        parameters=(_WORKER_NAME,),
         request=requests.Pull,
         responses={200: responses.Deliveries},
         errors=(
@@ -105,6 +113,7 @@ def endpoints() -> Iterator[Endpoint]:
             Parameter("max_bytes", integer(1, READ_BYTES_MAX), "Maximum unacknowledged bytes."),
             Parameter("lease_s", integer(1, LEASE_S_MAX), "Lease in seconds; also `5m`."),
             TICKET,
+            _WORKER_NAME,
         ),
         responses={200: responses.Deliveries},
         response_types=("text/event-stream", "application/x-ndjson"),
@@ -164,6 +173,7 @@ def endpoints() -> Iterator[Endpoint]:
             summary=summary,
             permission="consume",
             handler=handler,
+            parameters=(_WORKER_NAME,) if verb == "extend" else (),
             request=requests.ACK_REQUESTS[verb],
             responses={200: responses.Verdicts},
             errors=(
@@ -174,3 +184,25 @@ def endpoints() -> Iterator[Endpoint]:
                 *(("not_available",) if verb == "nack" else ()),
             ),
         )
+    yield Endpoint(
+        method="GET",
+        path=f"{one}/workers",
+        name="list_workers",
+        summary="List a subscription's workers and the messages that they hold.",
+        permission="consume",
+        handler=v1_diagnosis.workers,
+        responses={200: Workers},
+        errors=("subscription_not_found",),
+        since="0.4.0",
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/diagnoses",
+        name="list_diagnoses",
+        summary="List the subscriptions that make no progress or lose messages, with the causes.",
+        permission="authenticated",
+        handler=v1_diagnosis.page,
+        parameters=(Parameter("page_token", str, "The `next_page_token` of the previous page."),),
+        responses={200: DiagnosisPage},
+        since="0.4.0",
+    )

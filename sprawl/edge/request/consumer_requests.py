@@ -3,6 +3,7 @@
 The HTTP handlers, the pull fast path and the subscription WebSocket share these functions.
 """
 
+from collections.abc import Iterable
 from functools import lru_cache
 
 import orjson
@@ -10,7 +11,7 @@ from msgspec import UNSET, to_builtins
 
 from sprawl._native import Credit
 from sprawl.broker.subscriptions.acks import AckCommand
-from sprawl.broker.subscriptions.pull import Consumer, Pulls
+from sprawl.broker.subscriptions.pull import Consumer, Pulls, WorkerIdentity
 from sprawl.delivery.rpc.messages import Form
 from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.edge.request.json_body import convert
@@ -18,11 +19,30 @@ from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, Nack, Pull, T
 from sprawl.errors import InvalidRequest
 
 
-def open_consumer(pulls: Pulls, name: str, request: Pull, form: Form = "json") -> Consumer:
+def worker_name(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
+    """Return the ``Worker-Name`` header, or an empty string.
+
+    It has no ``Sprawl-`` prefix, for which earlier releases would warn and leave their fast path.
+    """
+    for name, value in headers:
+        if name == b"worker-name":
+            return value
+    return b""
+
+
+def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
+    """Return the worker that sent a request with these headers."""
+    return WorkerIdentity(worker_name(headers), address)
+
+
+def open_consumer(
+    pulls: Pulls, name: str, worker: WorkerIdentity, request: Pull, form: Form = "json"
+) -> Consumer:
     """Create a consumer with the limits in ``request``. Any format but ``json`` is a stream."""
     return pulls.open(
         name,
         form,
+        worker,
         messages_max=request.max,
         bytes_max=request.max_bytes,
         lease_s=None if request.lease_s is UNSET else request.lease_s,

@@ -4,6 +4,7 @@ from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from sprawl.edge.schemas.diagnosis import Diagnosis
 from sprawl.edge.schemas.fields import Count, HealthProblem, JsonObject, Seconds, SlotHealth, Time
 from sprawl.edge.schemas.requests import SubscriptionConfig, TopicConfig
 from sprawl.errors import REGISTRY
@@ -207,6 +208,7 @@ class Subscription(TypedDict):
     estimated: list[str]
     partitions_count: Count
     partitions: list[Any]
+    diagnosis: Diagnosis | None
     endpoint: NotRequired[PushStatus]
 
 

@@ -11,11 +11,11 @@ from typing import Final
 from sprawl.broker.subscriptions.access import may_consume
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
-from sprawl.broker.subscriptions.pull import Pulls
+from sprawl.broker.subscriptions.pull import Pulls, WorkerIdentity
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.edge.request.consumer_requests import encode_pull_response, open_consumer
+from sprawl.edge.request.consumer_requests import encode_pull_response, open_consumer, worker_name
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.requests import Pull
 from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
@@ -105,10 +105,15 @@ class PullFastPath:
             # The other ack modes need work before or after the response is written.
             return False
         body, acks = _split_acks(request.body)
-        decoded = live.parsed_pull_cache.get(body) or self._decode(live, body)
+        sender, address = worker_name(request.headers), connection.peer[0]
+        decoded = live.parsed_pull_cache.get(body) or self._decode(
+            live, body, WorkerIdentity(sender, address)
+        )
         if decoded is None:
             return False
-        pull = _HttpPull(self, connection, request, self._scheduler, live, *decoded)
+        limits, wait_s = decoded
+        options = self._subscriptions.workers.touch(live, sender, address).batch_options(limits)
+        pull = _HttpPull(self, connection, request, self._scheduler, live, options, wait_s)
         if not acks:
             if pull.start():
                 self.waiting[connection] = pull
@@ -120,14 +125,16 @@ class PullFastPath:
         del self.waiting[connection]
         return False
 
-    def _decode(self, live: LiveSubscription, body: bytes) -> tuple[PullOptions, float] | None:
+    def _decode(
+        self, live: LiveSubscription, body: bytes, worker: WorkerIdentity
+    ) -> tuple[PullOptions, float] | None:
         """Decode and cache a pull's limits and wait time.
 
         Returns None if the request is invalid or has ack ids; the ASGI application then handles it.
         """
         try:
             request = decode(body, Pull)
-            _, pull_options = open_consumer(self._pulls, live.name, request)
+            _, pull_options = open_consumer(self._pulls, live.name, worker, request)
         except SprawlError:
             return None
         if request.ack_ids:

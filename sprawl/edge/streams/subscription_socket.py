@@ -16,7 +16,7 @@ import orjson
 
 from sprawl._native import Credit
 from sprawl.broker.subscriptions.acks import Acks, Applied
-from sprawl.broker.subscriptions.pull import Pulls
+from sprawl.broker.subscriptions.pull import Pulls, WorkerIdentity
 from sprawl.delivery.subscriptions.consumer import STALLED_CONSUMER_MESSAGE
 from sprawl.edge.request.consumer_requests import ack_command, grant_credit
 from sprawl.edge.request.json_body import convert, parse, unknown_field
@@ -41,13 +41,15 @@ _TRY_AGAIN_LATER: Final = 1013
 class SubscriptionSocket:
     """One WebSocket consumer, with one task that delivers messages and one that runs commands."""
 
-    def __init__(self, pulls: Pulls, acks: Acks, name: str, *, spawn: Spawn) -> None:
+    def __init__(
+        self, pulls: Pulls, acks: Acks, name: str, worker: WorkerIdentity, *, spawn: Spawn
+    ) -> None:
         """Create a consumer of the subscription ``name``. Raises NotFound or Conflict."""
         self._pulls = pulls
         self._acks = acks
         self._subscription_name = name
         self._live, self._pull_options = pulls.open(
-            name, "ws-json", messages_max=_BATCH_MESSAGES_MAX, bytes_max=_BATCH_BYTES_MAX
+            name, "ws-json", worker, messages_max=_BATCH_MESSAGES_MAX, bytes_max=_BATCH_BYTES_MAX
         )
         self._spawn = spawn
         self._credit = Credit()

@@ -15,7 +15,7 @@ from sprawl.delivery.subscriptions.consumer import (
 )
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.consumer_requests import open_consumer
+from sprawl.edge.request.consumer_requests import identify_worker, open_consumer
 from sprawl.edge.schemas import requests
 from sprawl.edge.transport.interfaces import Body
 from sprawl.errors import NotFound, Unavailable
@@ -49,7 +49,8 @@ def stream_format(call: Call) -> Form | None:
 
 def stream_response(call: Call, form: Form, request: requests.Pull) -> Response:
     """Start a message stream. The limits in ``request`` cap its unacknowledged messages."""
-    live, pull_options = open_consumer(call.broker.pulls, call.path["name"], request, form)
+    worker = identify_worker(call.headers.raw, call.peer)
+    live, pull_options = open_consumer(call.broker.pulls, call.path["name"], worker, request, form)
     kind = next(kind for kind, known in _FORMAT_BY_MEDIA_TYPE.items() if known == form)
     headers = {"Cache-Control": "no-store"}
     if call.method == "HEAD":

@@ -5,10 +5,12 @@ from functools import partial
 
 import orjson
 from msgspec import UNSET
+from msgspec.structs import asdict
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from sprawl._native import pattern_matches, topic_id_text
+from sprawl.broker.diagnosis.workers import count_consumers
 from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.acks import AckCommand
 from sprawl.broker.subscriptions.admin import (
@@ -30,7 +32,12 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.positions import Offsets
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.consumer_requests import ack_command, encode_pull_response, open_consumer
+from sprawl.edge.request.consumer_requests import (
+    ack_command,
+    encode_pull_response,
+    identify_worker,
+    open_consumer,
+)
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
@@ -157,7 +164,8 @@ async def pull(call: Call) -> Response:
             call.warnings.append(ignored("field", "wait_s", "a stream waits indefinitely"))
         return stream_response(call, form, request)
     pulls = call.broker.pulls
-    live, pull_options = open_consumer(pulls, call.path["name"], request)
+    worker = identify_worker(call.headers.raw, call.peer)
+    live, pull_options = open_consumer(pulls, call.path["name"], worker, request)
     results = []
     if request.ack_ids:
         results = await call.broker.acks.execute(live.name, AckCommand("ack", request.ack_ids))
@@ -287,6 +295,9 @@ async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
     name = call.path["name"]
     request = decode(call.take_body(), model)
     command = ack_command(request, call.broker.delivery.table.get(name).config.lease_s)
+    if command.verb == "extend":
+        worker = identify_worker(call.headers.raw, call.peer)
+        call.broker.pulls.record_extension(name, worker, command.seconds or 0)
     return json_response({"results": await call.broker.acks.execute(name, command)})
 
 
@@ -295,7 +306,8 @@ async def _describe(call: Call, status: int = 200) -> Response:
     access.require_describe(call.principal, call.broker.delivery, live.name)
     stats = await call.broker.delivery.stats(live)
     depth = await call.broker.dead_letter_depth.measure(live)
-    details = _details(call, live, stats, depth)
+    diagnosis = await call.broker.diagnoses.diagnose(live, stats, call.principal)
+    details = _details(call, live, stats, depth) | {"diagnosis": diagnosis and asdict(diagnosis)}
     # The status can quote the webhook's address.
     endpoint = (
         call.broker.push.circuit_status(live.name) if rights.is_admin(call.principal) else None
@@ -333,7 +345,7 @@ def _details(
         "dropped": stats.dropped,
         "blocked": stats.blocked,
         "disconnected": live.disconnected,
-        "consumers": live.consumers_count,
+        "consumers": count_consumers(call.broker.delivery.workers, live, stats),
         "estimated": stats.estimated,
         "partitions_count": stats.partitions_count,
         "partitions": [

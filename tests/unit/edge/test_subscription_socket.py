@@ -11,7 +11,7 @@ from websockets.uri import parse_uri
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.subscriptions.acks import Acks
-from sprawl.broker.subscriptions.pull import Pulls
+from sprawl.broker.subscriptions.pull import Pulls, WorkerIdentity
 from sprawl.edge.streams import subscription_socket
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.transport.websocket import WebSocket
@@ -37,6 +37,7 @@ class Session:
             Pulls(self.desk.all, waits, lambda: self.mark),
             Acks(self.desk.all, waits, lambda: self.mark),
             "work",
+            WorkerIdentity(b"", "127.0.0.1"),
             spawn=spawn,
         )
         self.socket = WebSocket(self.connection, application)

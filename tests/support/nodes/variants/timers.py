@@ -59,6 +59,8 @@ PROFILES: Final = {
     },
     # Reads one page per request when it searches the bucket for an idempotency key.
     "short-key-scan": {"limits.KEY_SCAN_S_MAX": 0},
+    # Warns about a stuck subscription after two seconds, and lists the warnings in short pages.
+    "fast-diagnosis": {"limits.DIAGNOSIS_STALL_S": 2, "limits.DIAGNOSIS_PAGE_S": 0},
     # Warns about missing peers after one second instead of thirty.
     "lonely": {"cluster.membership.joining.discovery._NO_PEERS_WARNING_S": 1},
 }

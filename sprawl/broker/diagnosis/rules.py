@@ -1,0 +1,372 @@
+"""Decide why a subscription makes no progress or loses messages. Does no I/O and reads no clock.
+
+A condition that healthy queues also pass through is ``info`` until it has lasted for
+``DIAGNOSIS_STALL_S``. The first warning in ``_RULES`` is the diagnosis, or else the first ``info``.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from sprawl.broker.operations.requests import Diagnosis
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.rpc.health import DeliveryHealth
+from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.limits import DIAGNOSIS_RECENT_S, DIAGNOSIS_STALL_S, PUSH_FAILURES_MAX
+
+# A worker that polls has no request open for a moment.
+_POLL_GAP_S: Final = 5
+# Consecutive failures from which a handler counts as broken, and one message as unlikely to recover.
+_FAILURES_MIN: Final = 20
+_ATTEMPTS_MIN: Final = 4
+# A handler may take this many times as long as the slowest one that has succeeded.
+_SLOW_HANDLER_FACTOR: Final = 3
+_ERROR_LENGTH_MAX: Final = 120
+
+
+class UnusedTopic(NamedTuple):
+    """A subscribed topic or pattern that has never had a message, and its likely spelling."""
+
+    name: str
+    exists: bool = False
+    suggestion: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Observation:
+    """The state of a subscription at ``now_ns``.
+
+    - ``requested_ns``: when a consumer last sent a request, or when the subscription was loaded.
+    - ``worker_names``: the known workers by consumer id.
+    - ``may_consume``: whether the caller may see worker names and handler errors.
+    - ``transaction_topic``: a topic whose next messages are behind an open transaction.
+    """
+
+    name: str
+    config: SubscriptionConfig
+    stats: SubscriptionStats
+    health: DeliveryHealth
+    now_ns: int
+    requested_ns: int
+    worker_names: Mapping[int, str] = field(default_factory=dict)
+    may_consume: bool = True
+    is_paused: bool = False
+    is_throttled: bool = False
+    has_idle_consumer: bool = False
+    webhook_failures: int = 0
+    unused_topic: UnusedTopic | None = None
+    transaction_topic: str | None = None
+
+    def seconds_since(self, at_ns: int) -> float:
+        """Return the age of a time, which is negative for one in the future."""
+        return (self.now_ns - at_ns) / SECOND_NS
+
+    def is_recent(self, at_ns: int) -> bool:
+        """Return True if an event is still worth reporting. 0 stands for never."""
+        return at_ns > 0 and self.seconds_since(at_ns) < DIAGNOSIS_RECENT_S
+
+    @property
+    def overdue_s(self) -> float:
+        """How long the oldest unsettled message has been due; negative if none is."""
+        return self.seconds_since(self.health.due_ns)
+
+    @property
+    def has_consumer(self) -> bool:
+        """Whether a consumer waits, holds a lease or has just sent a request."""
+        if self.has_idle_consumer or self.stats.in_flight or self.config.push is not None:
+            return True
+        gap_s = min(_POLL_GAP_S, DIAGNOSIS_STALL_S)
+        return bool(self.worker_names) and self.seconds_since(self.requested_ns) < gap_s
+
+
+def diagnose(seen: Observation) -> Diagnosis | None:
+    """Return the most important finding, or None for a healthy subscription."""
+    findings = [found for rule in _RULES if (found := rule(seen)) is not None]
+    first = next((one for one in findings if one.severity == "warning"), None)
+    if first is None:
+        return findings[0] if findings else None
+    if seen.config.idle_expiry_s and not seen.has_consumer:
+        # Such a subscription is meant to be abandoned.
+        return replace(first, severity="info")
+    loss = _messages_lost(seen) or _loss_imminent(seen)
+    if loss is not None and loss != first:
+        return replace(
+            first, detail=f"{first.detail.removesuffix('.')}; {_uncapitalize(loss.detail)}"
+        )
+    return first
+
+
+def _finding(code: str, detail: str, action: str, *, warns: bool) -> Diagnosis:
+    return Diagnosis(code, "warning" if warns else "info", detail, action)
+
+
+def _partition_unavailable(seen: Observation) -> Diagnosis | None:
+    if seen.stats.is_whole:
+        return None
+    return _finding(
+        "partition_unavailable",
+        "The leader of some partitions does not respond, so their messages are not delivered.",
+        "Find the failed node with: sprawlctl doctor",
+        warns=True,
+    )
+
+
+def _invalid_progress(seen: Observation) -> Diagnosis | None:
+    if not seen.health.has_invalid_progress:
+        return None
+    return _finding(
+        "invalid_progress",
+        "The stored progress of a partition is invalid, so that partition delivers nothing.",
+        f"Choose a position to resume from with: sprawlctl subscription seek {seen.name} FROM",
+        warns=True,
+    )
+
+
+def _paused(seen: Observation) -> Diagnosis | None:
+    if not seen.is_paused:
+        return None
+    return _finding(
+        "paused",
+        f"The subscription is paused with a backlog of {_messages(seen.stats.backlog)}.",
+        f"Resume it with: sprawlctl subscription resume {seen.name}",
+        warns=seen.overdue_s >= DIAGNOSIS_STALL_S,
+    )
+
+
+def _webhook_failing(seen: Observation) -> Diagnosis | None:
+    if seen.webhook_failures < PUSH_FAILURES_MAX or seen.overdue_s < 0:
+        return None
+    return _finding(
+        "webhook_failing",
+        f"The last {seen.webhook_failures:,} requests to the webhook's host failed, "
+        f"which holds up {_messages(seen.stats.backlog)}.",
+        "Repair the endpoint or correct its URL; delivery then resumes automatically.",
+        warns=seen.overdue_s >= DIAGNOSIS_STALL_S,
+    )
+
+
+def _dead_letters_rejected(seen: Observation) -> Diagnosis | None:
+    if not (seen.stats.dead and (code := seen.health.outcomes.dead_letter_error)):
+        return None
+    return _finding(
+        "dead_letters_rejected",
+        f"{_messages(seen.stats.dead)} cannot be stored in the dead-letter topic ({code}).",
+        "Correct that topic's settings, or choose another with: "
+        f"sprawlctl subscription edit {seen.name} --dead-letter TOPIC",
+        warns=seen.overdue_s >= DIAGNOSIS_STALL_S,
+    )
+
+
+def _no_worker(seen: Observation) -> Diagnosis | None:
+    # A worker would get nothing while every message is delayed or blocked.
+    if seen.has_consumer or seen.overdue_s < 0 or not seen.stats.states.waiting:
+        return None
+    stalled_s = min(seen.overdue_s, seen.seconds_since(seen.requested_ns))
+    return _finding(
+        "no_worker",
+        f"No worker has pulled for {_duration(stalled_s)}, "
+        f"with {_messages(seen.stats.states.waiting)} waiting.",
+        f"Start a worker for {seen.name}, or delete the subscription if it is unused.",
+        warns=stalled_s >= DIAGNOSIS_STALL_S,
+    )
+
+
+def _handler_stuck(seen: Observation) -> Diagnosis | None:
+    states, outcomes = seen.stats.states, seen.health.outcomes
+    leases = [(lease, holder) for holder, one in states.consumers.items() for lease in one.oldest]
+    if not leases:
+        return None
+    blocked = {states.blocker.message_id: states.blocker.blocked_count} if states.blocker else {}
+    lease, consumer = min(
+        leases, key=lambda one: (one[0].leased_ns, one[0].message_id not in blocked)
+    )
+    # A restored lease has no start time, but it began before its partition was loaded.
+    held_s = seen.seconds_since(lease.leased_ns or seen.health.loaded_ns)
+    if held_s < min(seen.config.lease_s, DIAGNOSIS_STALL_S):
+        return None
+    usual_s = _SLOW_HANDLER_FACTOR * outcomes.longest_ack_wait_ns / SECOND_NS
+    limit_s = max(DIAGNOSIS_STALL_S, seen.config.lease_s, usual_s)
+    is_stalled = seen.seconds_since(outcomes.acked_ns) >= limit_s
+    behind = states.waiting + states.blocked if is_stalled else blocked.get(lease.message_id, 0)
+    name = seen.worker_names.get(consumer) if seen.may_consume else None
+    warns = held_s >= limit_s and behind > 0
+    return _finding(
+        "handler_stuck" if warns else "long_running",
+        f"{f'Worker {name}' if name else 'A worker'} has held message {lease.message_id} "
+        f"for {_duration(held_s)}{f', with {_messages(behind)} behind it' if behind else ''}.",
+        "If its handler hangs, restart the worker and give the handler a timeout; "
+        "if jobs take this long, raise lease_s.",
+        warns=warns,
+    )
+
+
+def _retry_blocks_key(seen: Observation) -> Diagnosis | None:
+    if (retry := seen.stats.states.blocker) is None or retry.state != "delayed":
+        return None
+    due_s = -seen.seconds_since(retry.until_ns)
+    error = f" ({_shorten(retry.last_error)})" if retry.last_error and seen.may_consume else ""
+    is_persistent = retry.attempts >= _ATTEMPTS_MIN and seen.overdue_s >= DIAGNOSIS_STALL_S
+    return _finding(
+        "retry_blocks_key",
+        f"Message {retry.message_id} blocks {_messages(retry.blocked_count)} with the same key "
+        f"until its attempt {retry.attempts + 1}, which is due in {_duration(due_s)}{error}.",
+        "Cancel the message, or fix the cause and retry it now with: "
+        f"sprawlctl message promote {retry.message_id} --subscription {seen.name}",
+        warns=due_s >= DIAGNOSIS_STALL_S or is_persistent,
+    )
+
+
+def _deliveries_failing(seen: Observation) -> Diagnosis | None:
+    outcomes = seen.health.outcomes
+    count = max(outcomes.nacks + outcomes.timeouts, outcomes.dead_letters)
+    # Another leader's count is not reset by an ack, so the time of the last ack counts too.
+    failing_s = (outcomes.failed_ns - max(outcomes.failing_since_ns, outcomes.acked_ns)) / SECOND_NS
+    if failing_s < 0 or not seen.is_recent(outcomes.failed_ns):
+        return None
+    warns = failing_s >= DIAGNOSIS_STALL_S
+    if outcomes.timeouts > max(outcomes.nacks, 1) and seen.stats.backlog:
+        return _finding(
+            "leases_expiring",
+            f"{outcomes.timeouts:,} leases have expired since a message was last acknowledged.",
+            "Check whether the workers crash, hang or omit the ack; "
+            "if jobs take this long, extend their leases or raise lease_s.",
+            warns=warns,
+        )
+    if count < _FAILURES_MIN:
+        return None
+    listing = "subscription messages {} --state delayed" if seen.stats.backlog else "dlq ls {}"
+    return _finding(
+        "deliveries_failing",
+        f"The last {count:,} deliveries have all failed.",
+        f"Fix the handler; list its errors with: sprawlctl {listing.format(seen.name)}",
+        warns=warns,
+    )
+
+
+def _messages_lost(seen: Observation) -> Diagnosis | None:
+    if not seen.is_recent(at_ns := seen.health.outcomes.lost_ns):
+        return None
+    return _finding(
+        "messages_lost",
+        f"Retention or a TTL has removed {_messages(seen.stats.lost)} before an ack, "
+        f"most recently {_duration(seen.seconds_since(at_ns))} ago.",
+        "Add workers, raise the topic's retention or TTL, or set hold_retention.",
+        warns=True,
+    )
+
+
+def _loss_imminent(seen: Observation) -> Diagnosis | None:
+    if (loss := seen.health.imminent_loss) is None:
+        return None
+    return _finding(
+        "loss_imminent",
+        f"The {loss.cause} limit starts to remove unacknowledged messages "
+        f"in {_duration(-seen.seconds_since(loss.at_ns))}.",
+        "Add workers, give the node more memory, or enable its disk tier."
+        if loss.cause == "memory"
+        else "Add workers, raise the topic's retention or TTL, or set hold_retention.",
+        warns=True,
+    )
+
+
+def _messages_dropped(seen: Observation) -> Diagnosis | None:
+    if seen.config.on_full != "drop_oldest" or not seen.is_recent(seen.health.outcomes.dropped_ns):
+        return None
+    return _finding(
+        "messages_dropped",
+        f"The drop_oldest policy has dropped {_messages(seen.stats.dropped)}.",
+        "If every message matters, set on_full to block.",
+        warns=False,
+    )
+
+
+def _unused_topic(seen: Observation) -> Diagnosis | None:
+    if (topic := seen.unused_topic) is None:
+        return None
+    edit = f"sprawlctl subscription edit {seen.name}"
+    if topic.suggestion is None:
+        return _finding(
+            "topic_not_found",
+            f"No topic matches {topic.name} yet.",
+            f"Publish to it, or correct the name with: {edit} TOPICS",
+            warns=False,
+        )
+    state = "has never had a message" if topic.exists else "does not exist"
+    topics = topic.suggestion if len(seen.config.topics) == 1 else "TOPICS"
+    return _finding(
+        "topic_misspelled",
+        f"Topic {topic.name} {state}, but the similar topic {topic.suggestion} has had messages.",
+        f"Correct the name in the publisher, or here with: {edit} {topics} --from earliest",
+        warns=True,
+    )
+
+
+def _open_transaction(seen: Observation) -> Diagnosis | None:
+    if seen.transaction_topic is None:
+        return None
+    return _finding(
+        "open_transaction",
+        f"The next messages of topic {seen.transaction_topic} wait for a transaction to end.",
+        "If this lasts, find it with: sprawlctl transaction ls",
+        warns=False,
+    )
+
+
+def _throughput_limit(seen: Observation) -> Diagnosis | None:
+    config, waiting = seen.config, seen.stats.states.waiting
+    if not waiting or seen.overdue_s < DIAGNOSIS_STALL_S:
+        return None
+    if seen.is_throttled:
+        code, action = "rate_limited", "Raise max_rate if the workers can take more."
+        cause = f"Delivery is at its max_rate of {config.max_rate:g}/s"
+    elif any(one.in_flight >= config.max_in_flight for one in seen.stats.partitions):
+        code, action = "in_flight_limit", "Acknowledge sooner, or raise max_in_flight."
+        cause = f"A partition is at its max_in_flight of {config.max_in_flight:,}"
+    elif not seen.has_idle_consumer:
+        code, action = "workers_busy", "If the backlog keeps growing, add workers or concurrency."
+        cause = "All workers are busy"
+    else:
+        return None
+    return _finding(code, f"{cause}, with {_messages(waiting)} waiting.", action, warns=False)
+
+
+_RULES: Final[tuple[Callable[[Observation], Diagnosis | None], ...]] = (
+    _partition_unavailable,
+    _invalid_progress,
+    _paused,
+    _webhook_failing,
+    _dead_letters_rejected,
+    _no_worker,
+    _handler_stuck,
+    _deliveries_failing,
+    _retry_blocks_key,
+    _messages_lost,
+    _loss_imminent,
+    _messages_dropped,
+    _open_transaction,
+    _throughput_limit,
+    _unused_topic,
+)
+
+
+def _messages(count: int) -> str:
+    return "1 message" if count == 1 else f"{count:,} messages"
+
+
+def _duration(seconds: float) -> str:
+    for unit, size in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{max(seconds, 0):.0f} s"
+
+
+def _uncapitalize(text: str) -> str:
+    return text[0].lower() + text[1:]
+
+
+def _shorten(error: str) -> str:
+    line = " ".join(error.split())
+    return f"last error: {line[:_ERROR_LENGTH_MAX]}{'…' if len(line) > _ERROR_LENGTH_MAX else ''}"

@@ -1,0 +1,104 @@
+"""The thresholds and priorities of a subscription's diagnosis, and the names that count as similar."""
+
+import pytest
+
+from sprawl.broker.diagnosis.rules import Observation, diagnose
+from sprawl.broker.diagnosis.spelling import similar_names
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.rpc.health import DeliveryHealth
+from sprawl.delivery.rpc.outcomes import Outcomes
+from sprawl.delivery.rpc.states import Blocker, ConsumerLeases, Lease, StateSummary
+from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.predictor.loss import Loss
+
+
+def ago(seconds):
+    return (1_000_000 - seconds) * SECOND_NS
+
+
+def observe(*, leased_s=None, blocker=None, requested_s=0, health=None, is_whole=True, **fields):
+    """Describe a subscription whose backlog is an hour old."""
+    leases = {} if leased_s is None else {7: ConsumerLeases(1, [Lease(ago(leased_s), "m", 1, 0)])}
+    states = StateSummary(waiting=100, blocker=blocker, consumers=leases)
+    return Observation(
+        name="work",
+        config=SubscriptionConfig(topics=("jobs",)),
+        stats=SubscriptionStats(
+            partitions_count=1, backlog=101, in_flight=len(leases), states=states, is_whole=is_whole
+        ),
+        health=DeliveryHealth(due_ns=ago(3_600), **(health or {})),
+        now_ns=ago(0),
+        requested_ns=ago(requested_s),
+        worker_names={7: "web-1"},
+        **fields,
+    )
+
+
+def history(*events):
+    """Record (seconds ago, acks, nacks) while one message is always leased."""
+    outcomes = Outcomes()
+    for seconds, acks, nacks in events:
+        outcomes.record([1, acks, nacks, 0, 0, 0, 0], 1, ago(seconds))
+    return {"outcomes": outcomes}
+
+
+def blocker(state, attempts=1, due_s=0):
+    return Blocker("m", state, attempts, ago(-due_s), "", 3)
+
+
+@pytest.mark.parametrize(
+    ("seen", "expected"),
+    [
+        (observe(), "info workers_busy"),
+        (observe(is_throttled=True), "info rate_limited"),
+        (observe(requested_s=59), "info no_worker"),
+        (observe(requested_s=60), "warning no_worker"),
+        (observe(leased_s=59), "info long_running"),
+        (observe(leased_s=60), "warning handler_stuck"),
+        (observe(leased_s=700, health=history((1_300, 0, 0), (700, 1, 0))), "info long_running"),
+        (observe(leased_s=700, health=history((1, 1, 0))), "info long_running"),
+        (
+            observe(leased_s=700, health=history((1, 1, 0)), blocker=blocker("leased")),
+            "warning handler_stuck",
+        ),
+        (observe(blocker=blocker("delayed", 3, 30)), "info retry_blocks_key"),
+        (observe(blocker=blocker("delayed", 4, 1)), "warning retry_blocks_key"),
+        (observe(health=history((90, 0, 50), (1, 0, 50))), "warning deliveries_failing"),
+        (observe(health=history((90, 0, 50), (9, 1, 50), (1, 0, 5))), "info workers_busy"),
+        (observe(health={"imminent_loss": Loss(ago(-300), "age", 0.9)}), "warning loss_imminent"),
+        (observe(health={"has_invalid_progress": True}), "warning invalid_progress"),
+        (observe(is_whole=False, requested_s=60), "warning partition_unavailable"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_finding(seen, expected):
+    found = diagnose(seen)
+    assert f"{found.severity} {found.code}" == expected
+
+
+def test_cause_of_a_stall_is_followed_by_the_loss():
+    seen = observe(requested_s=600, health={"imminent_loss": Loss(ago(-300), "age", 0.9)})
+    assert diagnose(seen).detail == (
+        "No worker has pulled for 10 min, with 100 messages waiting; "
+        "the age limit starts to remove unacknowledged messages in 5 min."
+    )
+
+
+def test_ack_at_one_leader_clears_the_failures_at_another():
+    health = history((90, 0, 50), (2, 0, 50))
+    health["outcomes"].join(history((1, 1, 0))["outcomes"])
+    assert diagnose(observe(health=health)).severity == "info"
+
+
+@pytest.mark.parametrize(
+    "typo",
+    ["send.emials", "send.email", "send.emaills", "sand.emails", "Send.Emails", "send_emails"],
+)
+def test_typing_errors_are_similar(typo):
+    assert "send.emails" in similar_names(typo)
+
+
+@pytest.mark.parametrize(("name", "other"), [("a.us", "a.uk"), ("job1", "job2"), ("v1.2", "v12")])
+def test_numbers_and_short_words_are_not_similar(name, other):
+    assert other not in similar_names(name)
