@@ -11,7 +11,6 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 ``_health`` detects unresponsive nodes, and ``_threads`` and ``_gevent`` support the blocking client.
 """
 
-from sprawl.client._jobs import MessageSummary, Promotion, WorkerList
 from sprawl.client.backend import Delivery
 from sprawl.client.client import Client
 from sprawl.client.lease import LeasedMessage
@@ -26,13 +25,10 @@ __all__ = [
     "Delivery",
     "LeasedMessage",
     "Message",
-    "MessageSummary",
     "Outgoing",
     "Producer",
-    "Promotion",
     "Reader",
     "Receipt",
     "SprawlError",
     "Subscription",
-    "WorkerList",
 ]
