@@ -8,6 +8,7 @@ A request passes through ``client`` (public API), ``caller`` (retries and failov
 ``http``. A batched message passes through ``producer``, ``dispatcher`` and ``partition_sender``.
 A ``worker`` leases messages through ``worker_puller`` and handles each in ``job_runner``.
 ``loop_state``, ``forking`` and ``exit_flush`` handle event loop and process lifecycles.
+``_health`` detects unresponsive nodes, and ``_threads`` and ``_gevent`` support the blocking client.
 """
 
 from sprawl.client.backend import Delivery

@@ -7,18 +7,19 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.client import bounds
+from sprawl.client._threads import is_gevent_patched
 from sprawl.client.job_runner import AsyncHandler, JobRunner
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.replies import reply_id_of
 from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionOptions, Subscriptions
-from sprawl.client.worker_puller import Puller, Source, release, report_settled
+from sprawl.client.worker_puller import Puller, Source, release
 from sprawl.client.worker_setup import ensure_subscription
 from sprawl.errors import InvalidRequest, Timeout
 
@@ -125,7 +126,7 @@ class Worker:
                     return
                 for subscription, config in zip(self._subscriptions, configs, strict=True):
                     _check_ack_mode(config.ack)
-                    stack.push_async_exit(subscription.open_with(config))
+                    stack.push_async_exit(subscription.open_with(config, for_worker=True))
                 handler = self._handler
                 if not _is_async(handler):
                     # Imported here because it loads uvloop, which slows the start of sprawlctl.
@@ -237,7 +238,6 @@ class Worker:
             self._changed.set()
 
     async def _process(self, handler: AsyncHandler, source: Source, message: LeasedMessage) -> None:
-        assert self._puller is not None
         name, lease, runner = source.subscription.name, message.lease, self._runner
         reply_id = None if runner is None else reply_id_of(message)
         failure = reply = None
@@ -267,15 +267,24 @@ class Worker:
             self._check_stuck_threads()
         if runner is not None and reply_id is not None and reply is not None:
             await runner.reply(message, reply_id, reply)
+        await self._settle(source, message, failure, is_request=reply_id is not None)
+
+    async def _settle(
+        self, source: Source, message: LeasedMessage, failure: str | None, *, is_request: bool
+    ) -> None:
+        """Send the outcome of an attempt, unless the handler has settled the message itself."""
+        assert self._puller is not None
+        lease = message.lease
+        if lease.result is not None:
+            await asyncio.wait([source.track(message, lease.result)])
         if lease.is_settled or (failure is None and self._puller.defer_ack(source, message)):
             return
         if failure is None:
             result = message.ack()
         else:
             # The requester has been told of the failure, so a retry must not succeed unnoticed.
-            result = message.nack(reason=failure) if reply_id is None else message.term(failure)
-        result.add_done_callback(partial(report_settled, name, message))
-        await asyncio.wait([result])
+            result = message.term(failure) if is_request else message.nack(reason=failure)
+        await asyncio.wait([source.track(message, result)])
 
     def _check_stuck_threads(self) -> None:
         """Stop the worker before handlers that never return exhaust the process."""
@@ -306,7 +315,17 @@ class BlockingWorker:
     def run(self, *, handle_signals: bool = True) -> None:
         """Process messages until ``stop`` or a signal. See ``Worker.run``."""
         # A separate loop, because handlers may make calls that wait for the client's own loop.
-        asyncio.run(self._worker.run(handle_signals=handle_signals))
+        if not is_gevent_patched():
+            asyncio.run(self._worker.run(handle_signals=handle_signals))
+            return
+        from sprawl.client.background import BackgroundLoop
+
+        with ExitStack() as stack:
+            if handle_signals:
+                stack.enter_context(on_stop_signal(self._worker._on_signal))  # noqa: SLF001
+            loop = BackgroundLoop()
+            stack.callback(loop.stop)
+            loop.call(self._worker.run(handle_signals=False))
 
     def stop(self) -> None:
         """Make ``run`` return once the running handlers finish. See ``Worker.stop``."""
