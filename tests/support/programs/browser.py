@@ -19,8 +19,11 @@ _FLAGS = (
 
 
 @contextmanager
-def open_browser(profile: Path, *flags: str) -> Iterator["Chrome"]:
-    """Start a browser that keeps its data in the empty directory ``profile``."""
+def open_browser(profile: Path, *flags: str, loopback_host: str = "") -> Iterator["Chrome"]:
+    """Start a browser that keeps its data in the empty directory ``profile``.
+
+    No name resolves except localhost and ``loopback_host``, which is not a secure context.
+    """
     from selenium.webdriver import Chrome, ChromeOptions
     from selenium.webdriver.chrome.service import Service
 
@@ -31,8 +34,9 @@ def open_browser(profile: Path, *flags: str) -> Iterator["Chrome"]:
     for flag in (*_FLAGS.split(), *flags):
         options.add_argument(flag)
     options.add_argument(f"--user-data-dir={profile}")
+    alias = f"MAP {loopback_host} 127.0.0.1, " if loopback_host else ""
     options.add_argument(
-        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"
+        f"--host-resolver-rules={alias}MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"
     )
     if os.geteuid() == 0:
         options.add_argument("--no-sandbox")
