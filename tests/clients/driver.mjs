@@ -22,6 +22,18 @@ function describeResult(result) {
   return result instanceof Error ? { code, status, retryable, outcome, message } : result;
 }
 
+const THROWN = {
+  long: () => new Error("😀".repeat(5_000)),
+  surrogate: () => new Error("a\ud800\0\nb"),
+  unprintable: () => ({ toString: () => JSON.parse("") }),
+};
+
+const RETURNED = {
+  cycle: (list = []) => Object.assign(list, [list]),
+  huge: () => "x".repeat(20_000_000),
+  nothing: () => undefined,
+};
+
 export class Driver {
   constructor(Client) {
     this.Client = Client;
@@ -36,8 +48,16 @@ export class Driver {
   }
 
   open(urls, tokens, timeoutMs = 120_000) {
-    const token = tokens ? () => (tokens.length > 1 ? tokens.shift() : tokens[0]) : undefined;
-    this.client = new this.Client(urls, { token, timeoutMs });
+    const token = async () => {
+      const text = tokens.length > 1 ? tokens.shift() : tokens[0];
+      if (!text.startsWith("sleep ")) return text;
+      const [, seconds, value] = text.split(" ");
+      this.log.push(["token"]);
+      await new Promise((resolve) => setTimeout(resolve, seconds * 1000).unref?.());
+      return value;
+    };
+    const options = { token: tokens ? token : undefined, timeoutMs: timeoutMs ?? undefined };
+    this.client = new this.Client(urls, options);
     this.log = [];
     this.stopFollowing = new AbortController();
   }
@@ -46,6 +66,7 @@ export class Driver {
     this.stopFollowing.abort();
     await this.client.close();
     await this.task;
+    if (this.realNow) Date.now = this.realNow;
   }
 
   async publish(topic, message) {
@@ -86,6 +107,17 @@ export class Driver {
     Date.now = () => this.realNow() + offsetMs;
   }
 
+  advance_clock(seconds) {
+    const now = performance.now.bind(performance);
+    performance.now = () => now() + seconds * 1000;
+    this.set_clock_offset(seconds * 1000);
+  }
+
+  async publish_and_close(topic, message) {
+    this.client.producer().publish(topic, outgoing(message));
+    return this.client.close().then(() => "", (error) => `${error.code}: ${error.message}`);
+  }
+
   call(method, path, body) {
     return this.client.call(method, path, body);
   }
@@ -112,15 +144,15 @@ export class Driver {
     return { messages, cursor: reader.cursor };
   }
 
-  async follow(topic, from) {
-    const reader = this.client.read(topic, { from, signal: this.stopFollowing.signal });
+  async follow(topic, from, { wait_for_topic: waitForTopic } = {}) {
+    const reader = this.client.read(topic, { from, waitForTopic, signal: this.stopFollowing.signal });
     await reader.start();
     this.task = (async () => {
       for await (const message of reader) this.log.push(["read", message.text]);
-    })();
+    })().catch((error) => this.log.push(["error", error.code]));
   }
 
-  start_worker(name, { concurrency, timeout_s, drain_timeout_s, update, ...settings }) {
+  start_worker(name, { concurrency, timeout_s, drain_timeout_s, update, worker_name, ...settings }) {
     const handler = async (job) => {
       const [action, argument] = job.text.split(" ");
       this.log.push(["start", job.text, job.attempt]);
@@ -132,10 +164,16 @@ export class Driver {
           job.signal.onabort = () => reject(clearTimeout(timer));
         });
       }
-      return { echo: job.text };
+      if (action === "block") {
+        for (const endMs = performance.now() + argument * 1000; performance.now() < endMs; );
+      }
+      if (action === "nack") job.nack({ delayMs: argument * 1000 });
+      if (action === "throw") throw THROWN[argument]();
+      return action === "return" ? RETURNED[argument]() : { echo: job.text };
     };
     this.worker = this.client.worker(name, handler, {
-      topics: [name],
+      topics: Array.isArray(name) ? undefined : [name],
+      workerName: worker_name,
       concurrency,
       timeoutMs: timeout_s && timeout_s * 1000,
       drainTimeoutMs: drain_timeout_s && drain_timeout_s * 1000,
@@ -152,6 +190,23 @@ export class Driver {
 
   request(topic, text, timeout_s) {
     return this.client.request(topic, text, { timeoutMs: timeout_s * 1000 });
+  }
+
+  async list_jobs(name, wanted) {
+    const jobs = [];
+    for await (const { id, state, attempts, last_error = null } of this.client.listJobs(name, { state: wanted })) {
+      jobs.push({ id, state, attempts, last_error });
+    }
+    return jobs;
+  }
+
+  async promote(id) {
+    return (await this.client.promote(id)).promoted;
+  }
+
+  async list_workers(name) {
+    const { workers } = await this.client.listWorkers(name);
+    return workers.map(({ name, messages }) => ({ name, jobs: messages.map(({ id }) => id) }));
   }
 
   events() {

@@ -11,8 +11,9 @@ from sprawl.testing import Node
 
 @pytest.mark.needs("javascript-client")
 @pytest.mark.usefixtures("compiled_client")
-def test_worker_producer_and_token_lifecycle(tmp_path):
-    command = ["node", "--expose-gc", Path(__file__).with_name("lifecycle.test.mjs")]
+@pytest.mark.parametrize("suite", ["lifecycle", pytest.param("failures", marks=pytest.mark.medium)])
+def test_node_js_suite_passes(tmp_path, suite):
+    command = ["node", "--expose-gc", Path(__file__).with_name(f"{suite}.test.mjs")]
     with Node(tmp_path) as node:
         environment = os.environ | {"SPRAWL_URL": node.url}
         done = subprocess.run(

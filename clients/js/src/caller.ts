@@ -1,8 +1,14 @@
 import { BrokerClock } from "./broker-clock.js";
+import { Condition } from "./condition.js";
 import { badAnswer, closed, describeError, invalid, isRequestQuotaError, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
+import { limitLongPoll } from "./long-polls.js";
+import { NodePool } from "./node-pool.js";
 import type { TokenSource } from "./token.js";
+import { FetchTransport } from "./transport.js";
 import type { HttpResponse, Transport } from "./transport.js";
+import { pageUrl, parseUrls } from "./urls.js";
+import type { NodeUrls } from "./urls.js";
 
 // Longer than a node's publish timeout, so that its 504 arrives first.
 const RESPONSE_TIMEOUT_MS = 20_000;
@@ -10,9 +16,13 @@ const RESPONSE_TIMEOUT_MS = 20_000;
 const DATE_TOLERANCE_MS = 2_000;
 const BACKOFF_MS = 50;
 const BACKOFF_MS_MAX = 5_000;
+// A backoff is shortened so that the last attempt has this much time.
+const LAST_ATTEMPT_MS = 1_000;
 const THROTTLED_MS = 600_000;
+// The errors with which Node.js fails before it has sent anything.
+const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"];
 
-/** The time for which readers and workers retry an unreachable cluster. */
+/** The time for which workers retry an unreachable cluster. */
 export const OUTAGE_MS_MAX = 300_000;
 
 export interface CallOptions {
@@ -24,30 +34,34 @@ export interface CallOptions {
   /** The deadline, including retries. */
   timeoutMs?: number;
   signal?: AbortSignal;
+  /** If false, the request is retried only after errors that show that it had no effect. */
+  isIdempotent?: boolean;
   onRetry?: (error: SprawlError, failures: number) => void;
 }
 
-/** Sends idempotent requests, with retries and failover. */
+/** Sends requests, with retries and failover. */
 export class Caller {
   readonly clock = new BrokerClock();
-  readonly #urls: string[];
-  readonly #sleepers = new Set<() => void>();
-  #preferred = 0;
+  readonly nodes: NodePool;
+  /** Whether requests share the few connections that a browser opens to a host. */
+  readonly isInBrowser: boolean;
+  readonly #sleepers = new Condition();
+  readonly #closing = new AbortController();
   #throttledUntilMs = 0;
-  #isClosed = false;
 
   constructor(
-    urls: string | readonly string[],
+    urls: NodeUrls,
     readonly token: TokenSource,
     readonly transport: Transport,
     readonly timeoutMs: number,
   ) {
-    const names = [urls].flat().flatMap((text) => text.split(","));
-    this.#urls = names.filter((name) => name.trim()).map(parseUrl);
-    if (!this.#urls.length) throw invalid("at least one node URL is required");
-    if (new Set(this.#urls.map((url) => url.startsWith("https:"))).size > 1) {
-      throw invalid("the node URLs mix http and https; use one scheme for every node");
-    }
+    this.nodes = new NodePool(parseUrls(urls), transport);
+    this.isInBrowser = transport instanceof FetchTransport && pageUrl() !== undefined;
+  }
+
+  /** Aborted when the client closes. */
+  get closeSignal(): AbortSignal {
+    return this.#closing.signal;
   }
 
   /** Whether the client has recently exceeded a request or connection quota. */
@@ -61,19 +75,25 @@ export class Caller {
     return this.retry((url, leftMs) => this.send<T>(method, url + path, body, leftMs, options), options);
   }
 
+  /** Calls `poll` with the time for which the node may hold its request, at most `waitS`. */
+  longPoll<T>(waitS: number, poll: (waitS: number) => Promise<T>, signal?: AbortSignal): Promise<T> {
+    return this.isInBrowser && waitS ? limitLongPoll(waitS, signal, poll) : poll(waitS);
+  }
+
   /** Repeats `attempt` after retryable errors. It tries every node before it backs off. */
   async retry<T>(
     attempt: (url: string, leftMs: number) => Promise<T>,
-    { timeoutMs = this.timeoutMs, signal, onRetry }: CallOptions = {},
+    { timeoutMs = this.timeoutMs, signal, isIdempotent = true, onRetry }: CallOptions = {},
   ): Promise<T> {
     const deadlineMs = performance.now() + timeoutMs;
     let isUnknown = false;
     for (let failures = 1, backoffs = 0; ; failures++) {
-      const index = this.#preferred;
+      if (!isIdempotent) await this.nodes.findResponsive((deadlineMs - performance.now()) / 2);
+      const url = this.nodes.preferredUrl;
       try {
         signal?.throwIfAborted();
-        if (this.#isClosed) throw closed("client");
-        return await attempt(this.#urls[index]!, deadlineMs - performance.now());
+        if (this.closeSignal.aborted) throw closed("client");
+        return await attempt(url, deadlineMs - performance.now());
       } catch (error) {
         if (!(error instanceof SprawlError)) throw error;
         if (isRequestQuotaError(error)) this.#throttledUntilMs = performance.now() + THROTTLED_MS;
@@ -82,18 +102,19 @@ export class Caller {
         const canRenew = error.code === "unauthenticated" && this.token.isRenewable;
         if (!error.retryable && !canRenew) throw error;
         const failsOver = [0, 502, 503, 504].includes(error.status) && !canRenew;
-        if (failsOver && index === this.#preferred) {
-          this.#preferred = (index + 1) % this.#urls.length;
-        }
+        if (failsOver) this.nodes.failOver(url);
+        if (isUnknown && !isIdempotent) throw error;
         let waitMs = 0;
-        if (!failsOver || failures % this.#urls.length === 0) {
+        if (!failsOver || failures % this.nodes.size === 0) {
           const ceilingMs = Math.min(BACKOFF_MS_MAX, BACKOFF_MS * 2 ** backoffs++);
           const retryAfterMs = (error.problem.retry_after_s ?? 0) * 1000;
-          waitMs = Math.max((ceilingMs * (1 + Math.random())) / 2, retryAfterMs);
+          const spareMs = deadlineMs - LAST_ATTEMPT_MS - performance.now();
+          waitMs = (ceilingMs * (1 + Math.random())) / 2;
+          waitMs = Math.max(spareMs > 0 ? Math.min(waitMs, spareMs) : waitMs, retryAfterMs);
         }
         if (performance.now() + waitMs >= deadlineMs) throw error;
         onRetry?.(error, failures);
-        if (waitMs) await this.#sleep(waitMs, signal);
+        if (waitMs) await this.sleep(waitMs, signal);
       }
     }
   }
@@ -104,30 +125,35 @@ export class Caller {
     url: string,
     body: string | Uint8Array | undefined,
     leftMs: number,
-    { headers: given, waitMs = 0, signal }: CallOptions,
+    { headers: given, waitMs = 0, signal, isIdempotent = true }: CallOptions,
   ): Promise<T> {
     const headers: Record<string, string> = { ...given };
     if (body !== undefined) headers["Content-Type"] ??= "application/json";
-    const token = await this.token.get();
+    const startMs = performance.now();
+    const token = await this.token.get(leftMs, signal);
+    leftMs -= performance.now() - startMs;
     if (token) headers.Authorization = `Bearer ${token}`;
     const timeoutMs = Math.ceil(Math.max(1, Math.min(leftMs, waitMs + RESPONSE_TIMEOUT_MS)));
     const sentMs = Date.now();
     let response: HttpResponse;
     signal?.throwIfAborted();
-    try {
-      response = await (body instanceof Uint8Array
+    if (this.closeSignal.aborted) throw closed("client");
+    const request = (signal?: AbortSignal) =>
+      body instanceof Uint8Array
         ? this.transport.sendBinary!({ method, url, headers, body, timeoutMs, signal })
-        : this.transport.send({ method, url, headers, body, timeoutMs, signal }));
+        : this.transport.send({ method, url, headers, body, timeoutMs, signal });
+    try {
+      // A request that cannot be repeated keeps waiting for an unresponsive node.
+      response = await this.nodes.monitor(url, signal, isIdempotent ? request : () => request(signal));
     } catch (cause) {
       signal?.throwIfAborted();
       const detail = `request to ${new URL(url).origin} failed: ${describeError(cause).message}`;
-      throw new SprawlError(
-        { code: "connection_failed", detail, retryable: true, outcome: "unknown" },
-        { cause },
-      );
+      const isUnsent = CONNECT_ERRORS.includes((cause as { code?: string } | null)?.code ?? "");
+      const outcome = isUnsent ? "none" : "unknown";
+      throw new SprawlError({ code: "connection_failed", detail, retryable: true, outcome }, { cause });
     }
     if (response.date) this.clock.observe(response.date, sentMs, DATE_TOLERANCE_MS);
-    if (response.status === 401) this.token.invalidate();
+    if (response.status === 401) this.token.invalidate(token);
     if (response.status >= 300) throw errorOf(response);
     try {
       return (response.status === 204 ? undefined : JSON.parse(response.body)) as T;
@@ -138,23 +164,16 @@ export class Caller {
 
   /** Fails the calls in progress and all later ones. */
   close(): void {
-    this.#isClosed = true;
-    for (const wake of this.#sleepers) wake();
+    this.#closing.abort();
+    this.#sleepers.notify();
+    this.nodes.close();
+    this.token.close();
     this.transport.close?.();
   }
 
-  #sleep(ms: number, signal?: AbortSignal): Promise<void> {
-    return new Promise((resolve) => {
-      const wake = () => {
-        clearTimeout(timer);
-        this.#sleepers.delete(wake);
-        signal?.removeEventListener("abort", wake);
-        resolve();
-      };
-      const timer = setTimeout(wake, this.#isClosed ? 0 : ms);
-      this.#sleepers.add(wake);
-      signal?.addEventListener("abort", wake);
-    });
+  /** Waits for `ms`, or until `signal` is aborted or the client closes. */
+  sleep(ms: number, signal?: AbortSignal): Promise<void> {
+    return this.#sleepers.waitFor(() => this.closeSignal.aborted, ms, signal);
   }
 }
 
@@ -164,19 +183,6 @@ export function segment(name: string, what: string): string {
     throw invalid(`invalid ${what} ${JSON.stringify(name)}`);
   }
   return encodeURIComponent(name);
-}
-
-function parseUrl(text: string): string {
-  const name = text.trim();
-  try {
-    const url = new URL(name.includes("://") ? name : `http://${name}`);
-    if (/^https?:$/.test(url.protocol) && !url.search && !url.hash) {
-      return url.origin + url.pathname.replace(/\/+$/, "");
-    }
-  } catch {
-    // Reported below.
-  }
-  throw invalid(`invalid node URL "${name}": expected http://host:port or https://host:port`);
 }
 
 function errorOf({ status, retryAfter, body }: HttpResponse): SprawlError {

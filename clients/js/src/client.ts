@@ -1,10 +1,16 @@
 import { Caller, segment } from "./caller.js";
 import { Dispatcher } from "./dispatcher.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
+import { isIdempotentRoute } from "./idempotency.js";
+import { listJobs, listWorkers } from "./listings.js";
+import type { JobInfo, JobState, WorkerList } from "./listings.js";
+import { randomHex } from "./message.js";
+import { checkOptions, headersToObject } from "./options.js";
 import { Producer } from "./producer.js";
 import type { ProducerOptions } from "./producer.js";
-import { Publisher, toFields } from "./publisher.js";
-import type { Outgoing, Publishable, PublishOptions, Receipt } from "./publisher.js";
+import { ProducerRegistry } from "./producer-registry.js";
+import { MESSAGE_OPTIONS, PUBLISH_OPTIONS, Publisher, toFields } from "./publisher.js";
+import type { MessageOptions, Outgoing, Publishable, PublishOptions, Receipt } from "./publisher.js";
 import { Reader } from "./reader.js";
 import type { ReadOptions } from "./reader.js";
 import { newReplyAddress, receiveReply, REPLY_HEADER } from "./replies.js";
@@ -12,6 +18,7 @@ import { TokenSource } from "./token.js";
 import type { Token } from "./token.js";
 import { FetchTransport } from "./transport.js";
 import type { Transport } from "./transport.js";
+import type { NodeUrls } from "./urls.js";
 import { Worker } from "./worker.js";
 import type { Handler, WorkerOptions } from "./worker.js";
 
@@ -31,19 +38,25 @@ export interface Cancellation {
   subscriptions: { name: string; result: "cancelled" | "leased" | "settled" }[];
 }
 
+/** The result of `Client.promote`. `promoted` is false if the job was delayed in no subscription. */
+export interface Promotion {
+  id: string;
+  promoted: boolean;
+  subscriptions: { name: string; result: "promoted" | "waiting" | "blocked" | "leased" | "settled" }[];
+}
+
 /** A client for one Sprawl node or cluster. */
 export class Client {
   readonly #caller: Caller;
   readonly #publisher: Publisher;
   readonly #dispatcher: Dispatcher;
-  readonly #busyProducers = new Set<Producer>();
+  readonly #producers = new ProducerRegistry();
   readonly #workers = new Set<Worker>();
 
   /** @param urls One URL, a comma-separated list or an array. Later URLs are used for failover. */
-  constructor(
-    urls: string | readonly string[] = "http://localhost:8080",
-    { token, timeoutMs = 30_000, transport = new FetchTransport() }: ClientOptions = {},
-  ) {
+  constructor(urls: NodeUrls = "http://localhost:8080", options: ClientOptions = {}) {
+    checkOptions("client", options, ["token", "timeoutMs", "transport"]);
+    const { token, timeoutMs = 30_000, transport = new FetchTransport() } = options;
     checkRange("timeoutMs", timeoutMs, 1);
     this.#caller = new Caller(urls, new TokenSource(token), transport, timeoutMs);
     this.#publisher = new Publisher(this.#caller);
@@ -51,8 +64,9 @@ export class Client {
   }
 
   /** Publishes one message, and resolves once it is acknowledged. A retry stores no second copy. */
-  async publish(topic: string, message: Publishable, options: PublishOptions = {}): Promise<Receipt> {
-    const encoded = this.#publisher.encode(toFields(message));
+  async publish(topic: string, message: Publishable, options: PublishOptions & MessageOptions = {}): Promise<Receipt> {
+    checkOptions("publish", options, [...PUBLISH_OPTIONS, ...MESSAGE_OPTIONS]);
+    const encoded = this.#publisher.encode(toFields(message, options));
     const [result] = await this.#publisher.publish(topic, [encoded], options);
     if (result instanceof SprawlError) throw result;
     return result!;
@@ -68,6 +82,7 @@ export class Client {
     messages: readonly Publishable[],
     options: PublishOptions = {},
   ): Promise<Receipt[]> {
+    checkOptions("publishBatch", options, PUBLISH_OPTIONS);
     if (!Array.isArray(messages)) throw new TypeError("messages must be an array");
     const encoded = messages.map((message) => this.#publisher.encode(toFields(message)));
     const results = await this.#publisher.publish(topic, encoded, options);
@@ -78,11 +93,7 @@ export class Client {
 
   /** Creates a producer, which collects single messages into batches. */
   producer(options: ProducerOptions = {}): Producer {
-    const producer: Producer = new Producer(this.#dispatcher, options, (isBusy) => {
-      if (isBusy) this.#busyProducers.add(producer);
-      else this.#busyProducers.delete(producer);
-    });
-    return producer;
+    return new Producer(this.#dispatcher, options, this.#producers);
   }
 
   /** Creates a reader for a topic, or for a pattern such as `orders.*`. */
@@ -90,10 +101,10 @@ export class Client {
     return new Reader(this.#caller, topic, options);
   }
 
-  /** Creates a worker for the subscription `name`. Call its `run` method. */
-  worker(name: string, handler: Handler, options: WorkerOptions = {}): Worker {
+  /** Creates a worker for a subscription, or for several in priority order. Call its `run` method. */
+  worker(name: string | readonly string[], handler: Handler, options: WorkerOptions = {}): Worker {
     const onEnd = () => void this.#workers.delete(worker);
-    const worker: Worker = new Worker(this.#caller, name, handler, options, onEnd);
+    const worker: Worker = new Worker(this.#caller, name, handler, options, onEnd, this.defaultWorkerName());
     this.#workers.add(worker);
     return worker;
   }
@@ -106,13 +117,15 @@ export class Client {
   async request<T = unknown>(
     topic: string,
     message: string | Uint8Array | Omit<Outgoing, "idempotencyKey">,
-    { timeoutMs = this.#caller.timeoutMs }: { timeoutMs?: number } = {},
+    options: { timeoutMs?: number } = {},
   ): Promise<T> {
+    checkOptions("request", options, ["timeoutMs"]);
+    const { timeoutMs = this.#caller.timeoutMs } = options;
     const signal = AbortSignal.timeout(Math.ceil(checkRange("timeoutMs", timeoutMs, 1)));
-    const { secret, header } = await newReplyAddress(topic);
+    const { secret, header } = newReplyAddress(topic);
     const isBare = typeof message === "string" || message instanceof Uint8Array;
     const outgoing: Outgoing = isBare ? { data: message } : message;
-    const headers = { ...outgoing.headers, [REPLY_HEADER]: header };
+    const headers = { ...headersToObject(outgoing.headers), [REPLY_HEADER]: header };
     let id: string | undefined;
     try {
       ({ id } = await this.publish(topic, { ...outgoing, headers }, { signal }));
@@ -133,26 +146,60 @@ export class Client {
     return this.call("POST", `/v1/messages/${segment(id, "message id")}:cancel`, options);
   }
 
-  /** Sends a request to any JSON route that is safe to retry, such as `PUT /v1/schedules/NAME`. */
-  async call<T = unknown>(method: string, path: string, body?: unknown): Promise<T> {
+  /** Makes a delayed or retrying job due now. The options are those of `cancel`. */
+  async promote(id: string, options: { subscription?: string; topic?: string } = {}): Promise<Promotion> {
+    checkOptions("promote", options, ["subscription", "topic"]);
+    return this.call("POST", `/v1/messages/${segment(id, "message id")}:promote`, options);
+  }
+
+  /** Iterates over a subscription's unsettled jobs, by partition and offset. */
+  listJobs(subscription: string, options: { state?: JobState } = {}): AsyncIterable<JobInfo> {
+    checkOptions("listJobs", options, ["state"]);
+    return listJobs(this.#caller, subscription, options.state);
+  }
+
+  /** Lists a subscription's workers and the jobs that they hold. */
+  async listWorkers(subscription: string): Promise<WorkerList> {
+    return listWorkers(this.#caller, subscription);
+  }
+
+  /**
+   * Sends a request to any JSON route, such as `PUT /v1/schedules/NAME`. One that may have taken
+   * effect is retried only if it is `idempotent`, which by default depends on the route.
+   */
+  async call<T = unknown>(
+    method: string,
+    path: string,
+    body?: unknown,
+    options: { idempotent?: boolean } = {},
+  ): Promise<T> {
+    checkOptions("call", options, ["idempotent"]);
+    method = method.toUpperCase();
     if (!path.startsWith("/")) throw invalid(`path "${path}" must start with /`);
     try {
-      return await this.#caller.call<T>(method, path, { body });
+      const isIdempotent = options.idempotent ?? isIdempotentRoute(method, path);
+      return await this.#caller.call<T>(method, path, { body, isIdempotent });
     } finally {
       const topic = /^\/v1\/topics\/([^/:?]+)(?:$|[:?])/.exec(path)?.[1];
       if (topic && method !== "GET") this.#dispatcher.invalidateMetadata(topic);
     }
   }
 
-  /** Stops the workers, flushes the producers and closes all connections. */
+  /**
+   * Stops the workers, flushes the producers and closes all connections.
+   *
+   * Rejects if a flush fails, or if the application has ignored an earlier failure of a producer.
+   */
   async close(): Promise<void> {
     try {
       await Promise.all(Array.from(this.#workers, (worker) => worker.stop()));
-      const flushes = Array.from(this.#busyProducers, (producer) => producer.close());
-      await Promise.allSettled(flushes);
-      await Promise.all(flushes);
+      await this.#producers.close();
     } finally {
       this.#caller.close();
     }
+  }
+
+  protected defaultWorkerName(): string {
+    return `browser-${randomHex(4)}`;
   }
 }

@@ -1,3 +1,5 @@
+import { typeName } from "./options.js";
+
 /** An error response in the format of RFC 9457, or the failed item of a batch. */
 export interface Problem {
   code?: string;
@@ -60,20 +62,31 @@ export function isRequestQuotaError(error: unknown): error is SprawlError {
 
 /** Returns the name and text of anything that a handler may throw. */
 export function describeError(error: unknown): { type: string; message: string } {
-  const isError = error instanceof Error;
   try {
-    // A node rejects unpaired surrogates, which truncation can leave.
-    const text = String(isError ? error.message : error).slice(0, 1000);
-    return { type: isError ? error.name : "Error", message: text.replace(/\p{Cs}/gu, "\uFFFD") };
+    const { name, message, code, errors } = Object(error) as Record<string, unknown>;
+    // An AggregateError, as from a failed connection, has an empty message.
+    const text = typeof message === "string" ? message || (errors ?? code ?? "") : error;
+    const type = typeof message === "string" && typeof name === "string" ? name : "Error";
+    return { type: cleanText(type), message: cleanText(toText(text)) };
   } catch {
-    return { type: "Error", message: "" };
+    return { type: "Error", message: "the value cannot be converted to text" };
   }
 }
 
-/** Throws unless `value` is a number from `min` to the longest delay of a timer. */
-export function checkRange(name: string, value: number, min: number): number {
-  if (typeof value !== "number" || !(value >= min && value < 2 ** 31)) {
-    throw invalid(`${name} must be a number from ${min} to ${2 ** 31 - 1}, not ${value}`);
+function toText(value: unknown): string {
+  const isPlain = typeName(value) === "Object" && (!value!.toString || `${value}` === "[object Object]");
+  return isPlain ? JSON.stringify(value) : String(value);
+}
+
+function cleanText(text: string): string {
+  // A node rejects unpaired surrogates, which truncation can leave.
+  return text.slice(0, 1000).replace(/\p{Cs}/gu, "\uFFFD");
+}
+
+/** Throws unless `value` is a number from `min` to `max`, by default the longest delay of a timer. */
+export function checkRange(name: string, value: number, min: number, max = 2 ** 31 - 1): number {
+  if (typeof value !== "number" || !(value >= min && value <= max)) {
+    throw invalid(`${name} must be a number from ${min} to ${max}, not ${value}`);
   }
   return value;
 }

@@ -1,12 +1,13 @@
 /** The JavaScript client for Sprawl. Node.js loads `node.ts` instead, which has the same API. */
 export { Client } from "./client.js";
-export type { Cancellation, ClientOptions } from "./client.js";
+export type { Cancellation, ClientOptions, Promotion } from "./client.js";
 export { SprawlError } from "./errors.js";
 export type { Problem } from "./errors.js";
 export type { Job } from "./job.js";
+export type { JobInfo, JobState, WorkerInfo, WorkerList } from "./listings.js";
 export type { Message } from "./message.js";
 export type { Producer, ProducerOptions } from "./producer.js";
-export type { Outgoing, Publishable, PublishOptions, Receipt } from "./publisher.js";
+export type { MessageOptions, Outgoing, Publishable, PublishOptions, Receipt } from "./publisher.js";
 export type { Reader, ReadOptions } from "./reader.js";
 export type { SubscriptionSettings } from "./subscriptions.js";
 export type { Token } from "./token.js";

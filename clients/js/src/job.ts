@@ -1,6 +1,9 @@
-import { checkRange, describeError } from "./errors.js";
+import { checkRange, describeError, invalid } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
+import { checkOptions } from "./options.js";
+
+const DELAY_MS_MAX = 366 * 86_400_000;
 
 export interface WireJob extends WireMessage {
   attempt: number;
@@ -13,14 +16,26 @@ export interface Settlement {
   fields?: { delay_s?: number; reason?: string; untried?: boolean };
 }
 
+export const ACK: Settlement = { verb: "ack" };
+
 /** A worker's claim on one message. */
 export class Lease {
   /** What the handler chose by calling `nack` or `term`. */
   choice?: Settlement;
+  ackId: string;
+  /** Whether the handler has returned, thrown or timed out. */
+  hasEnded = false;
+  /** Whether the worker has returned the message without using an attempt. */
+  isReleased = false;
   readonly sinceMs = performance.now();
   #controller?: AbortController;
 
-  constructor(public ackId: string) {}
+  constructor(
+    readonly wire: WireJob,
+    readonly topic: string,
+  ) {
+    this.ackId = wire.ack_id;
+  }
 
   /** Created on demand, because it costs more than the rest of a job. */
   get controller(): AbortController {
@@ -47,14 +62,26 @@ export class Job extends Message {
   }
 
   /** Retries the message once the handler returns, by default on the `retry` schedule. */
-  nack({ delayMs, reason }: { delayMs?: number; reason?: string } = {}): void {
-    const delay_s = delayMs === undefined ? undefined : checkRange("delayMs", delayMs, 0) / 1000;
+  nack(options: { delayMs?: number; reason?: string } = {}): void {
+    checkOptions("nack", options, ["delayMs", "reason"]);
+    const { delayMs, reason } = options;
+    const delay_s = delayMs === undefined ? undefined : checkRange("delayMs", delayMs, 0, DELAY_MS_MAX) / 1000;
     const text = reason === undefined ? undefined : describeError(reason).message;
-    this.#lease.choice ??= { verb: "nack", fields: { delay_s, reason: text } };
+    this.#choose({ verb: "nack", fields: { delay_s, reason: text } });
   }
 
   /** Moves the message to the dead-letter topic once the handler returns. */
   term(reason = ""): void {
-    this.#lease.choice ??= { verb: "term", fields: { reason: describeError(reason).message } };
+    this.#choose({ verb: "term", fields: { reason: describeError(reason).message } });
+  }
+
+  #choose(settlement: Settlement): void {
+    const { choice, hasEnded } = this.#lease;
+    if (!choice && !hasEnded) this.#lease.choice = settlement;
+    // An aborted handler has been told that the worker has settled its message.
+    else if (!this.signal.aborted && JSON.stringify(choice) !== JSON.stringify(settlement)) {
+      const cause = choice ? `${choice.verb}() was already called` : "its handler has already ended";
+      throw invalid(`cannot ${settlement.verb} message ${this.id}: ${cause}`);
+    }
   }
 }

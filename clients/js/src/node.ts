@@ -1,11 +1,14 @@
 /** The entry point for Node.js, which adds TLS options and settings from the environment. */
 import { readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
+import { hostname } from "node:os";
 
 import { Client as PortableClient } from "./client.js";
 import type { ClientOptions as PortableOptions } from "./client.js";
 import { invalid } from "./errors.js";
 import { NodeTransport } from "./node-transport.js";
+import { typeName } from "./options.js";
+import type { NodeUrls } from "./urls.js";
 
 export * from "./index.js";
 
@@ -16,8 +19,13 @@ export interface ClientOptions extends PortableOptions {
 
 /** A client for one Sprawl node or cluster. */
 export class Client extends PortableClient {
-  constructor(urls?: string | readonly string[], { tls, ...options }: ClientOptions = {}) {
-    const hasPlainUrl = !/^\s*https:/i.test([urls ?? ""].flat()[0] ?? "");
+  constructor(urls?: NodeUrls, given: ClientOptions = {}) {
+    if (typeName(given) !== "Object") throw new TypeError("client options must be an object");
+    const { tls, ...options } = given;
+    if (options.transport && Object.values(tls ?? {}).some(Boolean)) {
+      throw new TypeError("tls does not apply to a custom transport; configure TLS in the transport");
+    }
+    const hasPlainUrl = !/^\s*https:/i.test(String(urls));
     if (options.token && (tls?.ca || tls?.cert) && hasPlainUrl) {
       throw invalid("the token would be sent unencrypted although TLS is configured; use https://");
     }
@@ -36,9 +44,13 @@ export class Client extends PortableClient {
       .map((path) => path && readFileSync(path, "utf8"));
     return new Client(variable("SPRAWL_URL"), {
       token: tokenFile ? () => readFile(tokenFile, "utf8") : token,
-      tls: { ca, cert, key: key ?? cert },
+      tls: options.transport ? undefined : { ca, cert, key: key ?? cert },
       ...options,
     });
+  }
+
+  protected override defaultWorkerName(): string {
+    return `${hostname().replace(/[^ -~]/g, "?").slice(0, 100)}:${process.pid}`;
   }
 }
 

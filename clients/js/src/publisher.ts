@@ -3,6 +3,7 @@ import type { Caller } from "./caller.js";
 import { badAnswer, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
 import { randomHex, toBase64 } from "./message.js";
+import { headersToObject } from "./options.js";
 
 /** A message with its metadata. Set either `data` or `json`. */
 export interface Outgoing {
@@ -20,6 +21,9 @@ export interface Outgoing {
   /** Deduplicates the message within the topic's window. */
   idempotencyKey?: string;
 }
+
+/** The metadata of a message, which `publish` also accepts as options. */
+export type MessageOptions = Omit<Outgoing, "data" | "json">;
 
 /** Text, bytes, or a message with metadata. */
 export type Publishable = string | Uint8Array | Outgoing;
@@ -56,19 +60,21 @@ export interface MessageFields {
 
 export type Result = Receipt | SprawlError;
 
-const FIELDS = ["data", "json", "key", "headers", "ttlMs", "delayMs", "at", "idempotencyKey"];
+export const PUBLISH_OPTIONS = ["durability", "signal"];
+export const MESSAGE_OPTIONS = ["key", "headers", "ttlMs", "delayMs", "at", "idempotencyKey"] as const;
+const FIELDS = ["data", "json", ...MESSAGE_OPTIONS];
 export const BATCH_MESSAGES_MAX = 1_000;
 // A character takes at most three bytes, and a node accepts a body of 16 MiB.
 export const BATCH_LENGTH_MAX = 1024 * 1024;
 
 /** Validates and copies a message, so that the caller can reuse its objects and buffers. */
-export function toFields(given: Publishable): MessageFields {
+export function toFields(given: Publishable, options?: MessageOptions): MessageFields {
   const message = typeof given === "string" || given instanceof Uint8Array ? { data: given } : given;
   const unknown = Object.keys(message ?? {}).find((name) => !FIELDS.includes(name));
   if (unknown !== undefined) {
     throw new TypeError(`unknown message field "${unknown}"; pass { json: value } to send JSON`);
   }
-  const { data, json, key, headers, ttlMs, delayMs, at, idempotencyKey }: Outgoing = message ?? {};
+  const { data, json, key, headers, ttlMs, delayMs, at, idempotencyKey } = withOptions(message ?? {}, options);
   if ((data === undefined) === (json === undefined)) {
     throw new TypeError("a message needs either data or json");
   }
@@ -83,12 +89,22 @@ export function toFields(given: Publishable): MessageFields {
     data: data instanceof Uint8Array ? new Uint8Array(data) : data,
     json: json === undefined ? undefined : JSON.stringify(json),
     key: toJsonValue(key),
-    headers: toJsonValue(headers),
+    headers: toJsonValue(headersToObject(headers)),
     ttlS: ttlMs === undefined ? undefined : Math.ceil(ttlMs / 1000),
     delayS: delayMs === undefined ? undefined : delayMs / 1000,
     at: at instanceof Date ? at.toISOString() : toJsonValue(at),
     idempotencyKey: toJsonValue(idempotencyKey),
   };
+}
+
+function withOptions(message: Outgoing, options?: MessageOptions): Outgoing {
+  if (!options) return message;
+  for (const name of MESSAGE_OPTIONS) {
+    if (options[name] === undefined) continue;
+    if (message[name] !== undefined) throw new TypeError(`${name} is set in both the message and the options`);
+    message = { ...message, [name]: options[name] };
+  }
+  return message;
 }
 
 /** Returns a value as a node reads it from JSON, where `toJSON` applies and null means absent. */

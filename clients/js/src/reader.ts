@@ -1,8 +1,12 @@
 import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
-import { checkRange, SprawlError } from "./errors.js";
+import { checkRange, hasCode, SprawlError } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
+import { checkCallback, checkChoice, checkOptions, headersToObject } from "./options.js";
+import { callOnError, logError, outageReporter } from "./reporting.js";
+import { TopicSocket } from "./topic-socket.js";
+import { queryString } from "./urls.js";
 
 export interface ReadOptions {
   /** `earliest` (the default), `latest`, `offset:N`, `time:RFC3339`, `-10m` or `cursor:C`. */
@@ -18,6 +22,10 @@ export interface ReadOptions {
   headers?: Record<string, string>;
   /** Whether to `throw` (the default) or `skip` when messages have expired or were lost. */
   onGap?: "throw" | "skip";
+  /** Whether to wait for a topic that does not exist yet, instead of throwing `topic_not_found`. */
+  waitForTopic?: boolean;
+  /** Receives an error every ten seconds or so during an outage. The default is `console.error`. */
+  onError?: (error: SprawlError) => void;
   /** Ends the iteration. */
   signal?: AbortSignal;
 }
@@ -29,8 +37,12 @@ interface Page {
   gaps?: { partition: number; from: number; to: number; reason: string }[];
 }
 
+const OPTIONS = "from follow limit partition key headers onGap waitForTopic onError signal".split(" ");
 const PAGE_MESSAGES_MAX = 1_000;
 const WAIT_S = 15;
+const TOPIC_POLL_MS = 1_000;
+const SOCKET_BACKOFF_MS = 1_000;
+const SOCKET_BACKOFF_MS_MAX = 60_000;
 // A longer cursor is sent in a header, because the request line is limited to 8 KiB.
 const QUERY_CURSOR_LENGTH_MAX = 4_000;
 
@@ -47,9 +59,19 @@ export class Reader implements AsyncIterable<Message> {
   #nextIndex = 0;
   #hasStarted = false;
   #isAtEnd = false;
+  #isUpToDate = false;
+  #wasTopicMissing = false;
+  #socket?: TopicSocket;
+  #socketFailuresCount = 0;
+  #nextSocketMs = 0;
 
   /** @internal */
   constructor(caller: Caller, topic: string, options: ReadOptions) {
+    checkOptions("read", options, OPTIONS);
+    checkChoice("onGap", options.onGap, ["throw", "skip"]);
+    checkChoice("follow", options.follow, [true, false]);
+    checkChoice("waitForTopic", options.waitForTopic, [true, false]);
+    checkCallback("onError", options.onError);
     this.#caller = caller;
     this.#topic = topic;
     this.#options = options;
@@ -69,10 +91,18 @@ export class Reader implements AsyncIterable<Message> {
 
   /** Fixes the position of `latest` now. Otherwise the first iteration does this. */
   async start(): Promise<void> {
-    while (!this.#hasStarted && this.#remaining > 0) await this.#loadPage();
+    while (!this.#hasStarted && !this.#wasTopicMissing && this.#remaining > 0) await this.#loadPage();
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Message, void> {
+    try {
+      yield* this.#iterate();
+    } finally {
+      this.#closeSocket();
+    }
+  }
+
+  async *#iterate(): AsyncGenerator<Message, void> {
     const { signal } = this.#options;
     while (!signal?.aborted) {
       const page = this.#page;
@@ -98,11 +128,18 @@ export class Reader implements AsyncIterable<Message> {
   }
 
   async #loadPage(): Promise<void> {
-    const { follow = true, onGap } = this.#options;
+    const { follow = true, onGap, waitForTopic, signal } = this.#options;
+    if (this.#wasTopicMissing && !this.#cursor) await this.#caller.sleep(TOPIC_POLL_MS, signal);
     let page: Page;
     try {
-      page = await this.#requestPage();
+      page = await this.#nextPage();
     } catch (error) {
+      this.#closeSocket();
+      // With a cursor, the topic did exist, and has been deleted.
+      if (waitForTopic && !this.#cursor && hasCode(error, "topic_not_found")) {
+        this.#wasTopicMissing = true;
+        return;
+      }
       if (!(error instanceof SprawlError) || error.status !== 410) throw error;
       const cursor = (error.problem.cursor ??= /cursor:([\w-]+)/.exec(error.message)?.[1]);
       if (onGap !== "skip" || typeof cursor !== "string") throw error;
@@ -114,32 +151,83 @@ export class Reader implements AsyncIterable<Message> {
     if (!page.messages.length && !page.gaps?.length) this.#cursor = page.cursor;
     [this.#page, this.#nextIndex, this.#hasStarted] = [page, 0, true];
     this.#remaining -= page.messages.length;
+    this.#isUpToDate = page.up_to_date && !page.gaps?.length;
     this.#isAtEnd = page.up_to_date && !follow;
   }
 
-  #requestPage(): Promise<Page> {
-    const { from = "earliest", follow = true, partition, key, headers, signal } = this.#options;
+  async #nextPage(): Promise<Page> {
+    const { follow = true, signal } = this.#options;
     // The first request does not wait, so that it establishes a cursor at once.
-    const waitS = follow && this.#hasStarted ? WAIT_S : 0;
+    if (!follow || !this.#hasStarted) return this.#requestPage(0);
+    if (!this.#caller.isInBrowser) return this.#requestPage(WAIT_S);
+    if (this.#isUpToDate) this.#socket ??= await this.#openSocket();
+    if (this.#socket) return this.#receivePage(this.#socket);
+    const waitS = this.#isUpToDate ? WAIT_S : 0;
+    return this.#caller.longPoll(waitS, (allowedS) => this.#requestPage(allowedS), signal);
+  }
+
+  async #openSocket(): Promise<TopicSocket | undefined> {
+    if (performance.now() < this.#nextSocketMs || this.#cursor.length > QUERY_CURSOR_LENGTH_MAX) return;
+    const socket = await TopicSocket.open(this.#caller, this.#topic, this.#path(), this.#options.signal);
+    this.#socketFailuresCount = socket ? 0 : this.#socketFailuresCount + 1;
+    const backoffMs = SOCKET_BACKOFF_MS * 2 ** this.#socketFailuresCount;
+    this.#nextSocketMs = performance.now() + Math.min(backoffMs, SOCKET_BACKOFF_MS_MAX);
+    return socket;
+  }
+
+  async #receivePage(socket: TopicSocket): Promise<Page> {
+    const received = await socket.nextPage(WAIT_S * 1000);
+    if (received && received.messages.length <= this.#remaining) return { ...received, up_to_date: true };
+    // A browser hides pings, so only a request can tell an idle socket from a broken one.
+    const page = await this.#requestPage(0);
+    if (received || socket.isClosed || page.messages.length || page.gaps?.length) this.#closeSocket();
+    return page;
+  }
+
+  #closeSocket(): void {
+    this.#socket?.close();
+    this.#socket = undefined;
+  }
+
+  #requestPage(waitS: number): Promise<Page> {
+    const { follow = true, signal } = this.#options;
     const isLong = this.#cursor.length > QUERY_CURSOR_LENGTH_MAX;
-    const query = Object.entries({
-      from: isLong ? undefined : this.#cursor ? `cursor:${this.#cursor}` : from,
-      limit: Math.min(this.#remaining, PAGE_MESSAGES_MAX),
-      wait: waitS,
-      partition,
-      key,
-    })
-      .concat(Object.entries(headers ?? {}).map(([name, value]) => [`header.${name}`, value]))
-      .filter(([, value]) => value !== undefined)
-      .map(([name, value]) => `${encodeURIComponent(name)}=${encodeURIComponent(value!)}`);
-    const path = `/v1/topics/${segment(this.#topic, "topic name")}/messages?${query.join("&")}`;
+    const path = this.#path({ limit: Math.min(this.#remaining, PAGE_MESSAGES_MAX), wait: waitS });
+    let rejectedSinceMs = Infinity;
     return this.#caller.call<Page>("GET", path, {
       headers: { Accept: "application/json", ...(isLong && { "Last-Event-ID": this.#cursor }) },
       waitMs: waitS * 1000,
-      timeoutMs: follow ? OUTAGE_MS_MAX : undefined,
+      timeoutMs: follow ? Infinity : undefined,
       signal,
+      onRetry: (error, failures) => {
+        // A node that rejects every new token is not having an outage.
+        rejectedSinceMs = error.status === 401 ? Math.min(rejectedSinceMs, performance.now()) : Infinity;
+        if (performance.now() - rejectedSinceMs > OUTAGE_MS_MAX) throw error;
+        this.#reportOutage(error, failures);
+      },
     });
   }
+
+  #path(parameters?: Record<string, number>): string {
+    const { from = "earliest", partition, key, headers } = this.#options;
+    // Every message of a topic that was missing is newer than the reader.
+    const start = from === "latest" && this.#wasTopicMissing ? "earliest" : from;
+    const isLong = this.#cursor.length > QUERY_CURSOR_LENGTH_MAX;
+    const filters = Object.entries(headersToObject(headers) ?? {});
+    const query = queryString({
+      from: isLong ? undefined : this.#cursor ? `cursor:${this.#cursor}` : start,
+      ...parameters,
+      partition,
+      key,
+      ...Object.fromEntries(filters.map(([name, value]) => [`header.${name}`, value])),
+    });
+    return `/v1/topics/${segment(this.#topic, "topic name")}/messages?${query}`;
+  }
+
+  readonly #reportOutage = outageReporter((error) => {
+    if (this.#options.onError) callOnError(() => this.#options.onError!(error));
+    else logError(`Sprawl reader of ${this.#topic} is retrying:`, error);
+  });
 }
 
 function gapError(topic: string, { gaps, cursor }: Page): SprawlError {

@@ -7,12 +7,16 @@ import type { Caller } from "./caller.js";
 import { SprawlError } from "./errors.js";
 import { fromBase64, randomHex, toBase64, toHex } from "./message.js";
 import type { WireMessage } from "./message.js";
+import { typeName } from "./options.js";
+import { sha256 } from "./sha256.js";
 
 /** Its value is `TOPIC/ID`. A copy of the message in another topic is not a request. */
 export const REPLY_HEADER = "sprawl-reply-to";
 
 const POLL_S = 2;
 const REPLY_BYTES_MAX = 1024 * 1024;
+const LOSSY_TYPES =
+  /(Map|Set|Function|Generator|Iterator|\d\w*Array|ArrayBuffer|Stream)$|^(Symbol|Promise|Error|RegExp|DataView|Blob|File|Headers|Response)$/;
 
 export interface Reply {
   json?: unknown;
@@ -22,10 +26,10 @@ export interface Reply {
 }
 
 /** Returns a new secret, and the value of `REPLY_HEADER` that belongs to it. */
-export async function newReplyAddress(topic: string): Promise<{ secret: string; header: string }> {
+export function newReplyAddress(topic: string): { secret: string; header: string } {
   const secret = randomHex(32);
-  const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(secret));
-  return { secret, header: `${topic}/${toHex(new Uint8Array(hash))}` };
+  const hash = sha256(new TextEncoder().encode(secret));
+  return { secret, header: `${topic}/${toHex(hash)}` };
 }
 
 /** Returns the id under which to reply to a message, or undefined if it is not a request. */
@@ -37,7 +41,7 @@ export function replyIdOf(wire: WireMessage, topic: string): string | undefined 
 
 /** Encodes what a handler returned. Throws if that is not JSON or is too large. */
 export function resultReply(result: unknown): Reply {
-  const reply = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: result ?? null };
+  const reply = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: toJson(result) };
   const { length } = new TextEncoder().encode(JSON.stringify(reply));
   if (length > REPLY_BYTES_MAX) {
     throw new RangeError(`reply of ${length} bytes exceeds the limit of ${REPLY_BYTES_MAX}`);
@@ -56,11 +60,13 @@ export async function receiveReply(
   secret: string,
   signal: AbortSignal,
 ): Promise<unknown> {
-  const body = { secret, wait_s: POLL_S };
-  const options = { body, waitMs: POLL_S * 1000, timeoutMs: OUTAGE_MS_MAX, signal };
+  const path = `${repliesPath(topic)}:receive`;
+  const poll = (waitS: number) => {
+    const options = { waitMs: waitS * 1000, timeoutMs: OUTAGE_MS_MAX, signal };
+    return caller.call<{ reply: Reply | null }>("POST", path, { ...options, body: { secret, wait_s: waitS } });
+  };
   for (;;) {
-    const path = `${repliesPath(topic)}:receive`;
-    const { reply } = await caller.call<{ reply: Reply | null }>("POST", path, options);
+    const { reply } = await caller.longPoll(POLL_S, poll, signal);
     if (!reply) continue;
     if (reply.error) {
       const { type: error_type, message: error_message } = reply.error;
@@ -74,6 +80,19 @@ export async function receiveReply(
     }
     return reply.base64 === undefined ? reply.json : fromBase64(reply.base64);
   }
+}
+
+function toJson(result: unknown): unknown {
+  return JSON.parse(JSON.stringify(result, rejectLossyValue) ?? "null");
+}
+
+/** A replacer for `JSON.stringify` that throws at a value whose content JSON would lose. */
+function rejectLossyValue(key: string, value: unknown): unknown {
+  const type = typeName(value);
+  const isLossy = typeof value === "number" ? !Number.isFinite(value) : LOSSY_TYPES.test(type);
+  if (!isLossy) return value;
+  const where = key ? ` in "${key}"` : "";
+  throw new TypeError(`the handler returned ${type === "Number" ? value : type}${where}, which JSON cannot represent`);
 }
 
 function repliesPath(topic: string): string {

@@ -1,4 +1,5 @@
-import { describeError, invalid, SprawlError } from "./errors.js";
+import { Condition } from "./condition.js";
+import { closed, describeError, invalid, SprawlError } from "./errors.js";
 
 /** A bearer token, or a function that returns the current one. */
 export type Token = string | (() => string | Promise<string>);
@@ -7,12 +8,19 @@ const AGE_MS_MAX = 60_000;
 const AGE_MS_MIN = 1_000;
 const LOAD_TIMEOUT_MS = 20_000;
 
-/** Caches a token. A function is called every minute, at half a JWT's lifetime and after a 401. */
+/**
+ * Caches a token. A function is called every minute, at half a JWT's lifetime and after a 401.
+ * Requests wait for it only if the old token has expired or was rejected.
+ */
 export class TokenSource {
   readonly #load?: () => string | Promise<string>;
-  #value = "";
+  readonly #changed = new Condition();
+  #value?: string;
   #refreshAtMs = 0;
-  #refreshing?: Promise<string>;
+  #expiryMs = Infinity;
+  #failure: unknown;
+  #isRefreshing = false;
+  #isClosed = false;
 
   constructor(token: Token = "") {
     if (typeof token === "function") this.#load = token;
@@ -23,46 +31,72 @@ export class TokenSource {
     return this.#load !== undefined;
   }
 
-  get(): string | Promise<string> {
-    if (!this.#load || Date.now() < this.#refreshAtMs) return this.#value;
-    return (this.#refreshing ??= this.#refresh(this.#load).finally(() => {
-      this.#refreshing = undefined;
-    }));
+  get isConfigured(): boolean {
+    return this.isRenewable || !!this.#value;
   }
 
-  /** Records that a node has rejected the token. */
-  invalidate(): void {
-    if (this.#load) [this.#value, this.#refreshAtMs] = ["", 0];
+  get(timeoutMs = Infinity, signal?: AbortSignal): string | Promise<string> {
+    if (!this.#load) return this.#value!;
+    if (!this.#isRefreshing && Date.now() >= this.#refreshAtMs) void this.#refresh(this.#load);
+    if (this.#value !== undefined && Date.now() < this.#expiryMs) return this.#value;
+    return this.#waitForRefresh(timeoutMs, signal);
   }
 
-  async #refresh(load: () => string | Promise<string>): Promise<string> {
+  /** Records that a node has rejected `token`, which may have been replaced since. */
+  invalidate(token: string): void {
+    if (this.#load && token === this.#value) [this.#value, this.#refreshAtMs] = [undefined, 0];
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#changed.notify();
+  }
+
+  async #waitForRefresh(timeoutMs: number, signal?: AbortSignal): Promise<string> {
+    const limitMs = timeoutMs < LOAD_TIMEOUT_MS ? Math.max(timeoutMs, 1) : undefined;
+    await this.#changed.waitFor(() => !this.#isRefreshing, limitMs, signal);
+    signal?.throwIfAborted();
+    if (this.#isClosed) throw closed("client");
+    if (this.#value !== undefined) return this.#value;
+    const cause = this.#isRefreshing ? timeoutError(timeoutMs) : this.#failure;
+    const detail = `cannot get a token: ${describeError(cause).message}`;
+    throw new SprawlError({ code: "unauthenticated", detail }, { cause });
+  }
+
+  async #refresh(load: () => string | Promise<string>): Promise<void> {
+    this.#isRefreshing = true;
     try {
-      this.#value = cleanToken(await loadWithTimeout(load));
-    } catch (cause) {
-      // The old token stays in use until a node rejects it.
-      if (!this.#value) {
-        const detail = `cannot get a token: ${describeError(cause).message}`;
-        throw new SprawlError({ code: "unauthenticated", detail }, { cause });
-      }
+      this.#value = cleanToken(await this.#loadWithTimeout(load));
+    } catch (error) {
+      this.#failure = error; // The old token stays in use until a node rejects it.
     }
-    const halfLifeMs = (jwtExpiryMs(this.#value) - Date.now()) / 2;
-    this.#refreshAtMs = Date.now() + Math.min(AGE_MS_MAX, Math.max(halfLifeMs, AGE_MS_MIN));
-    return this.#value;
+    if (this.#value !== undefined) {
+      const [nowMs, expiryMs] = [Date.now(), jwtExpiryMs(this.#value)];
+      this.#refreshAtMs = nowMs + Math.min(AGE_MS_MAX, Math.max((expiryMs - nowMs) / 2, AGE_MS_MIN));
+      // If the token already seems expired, the local clock may be wrong, so the node decides.
+      this.#expiryMs = expiryMs > nowMs ? expiryMs : Infinity;
+    }
+    this.#isRefreshing = false;
+    this.#changed.notify();
+  }
+
+  /** Only one call runs at a time, so one that never returns would prevent all renewals. */
+  async #loadWithTimeout(load: () => string | Promise<string>): Promise<string> {
+    let hasReturned = false;
+    const onReturn = () => {
+      hasReturned = true;
+      this.#changed.notify();
+    };
+    const result = Promise.resolve(load());
+    result.then(onReturn, onReturn);
+    await this.#changed.waitFor(() => hasReturned || this.#isClosed, LOAD_TIMEOUT_MS);
+    if (!hasReturned) throw timeoutError(LOAD_TIMEOUT_MS);
+    return result;
   }
 }
 
-/** Every request waits for the same call, so one that never returns would block the client. */
-async function loadWithTimeout(load: () => string | Promise<string>): Promise<string> {
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  const timeout = new Promise<never>((_resolve, reject) => {
-    const message = `the token function did not return within ${LOAD_TIMEOUT_MS} ms`;
-    timer = setTimeout(() => reject(new Error(message)), LOAD_TIMEOUT_MS);
-  });
-  try {
-    return await Promise.race([load(), timeout]);
-  } finally {
-    clearTimeout(timer);
-  }
+function timeoutError(timeoutMs: number): Error {
+  return new Error(`the token function did not return within ${Math.ceil(timeoutMs)} ms`);
 }
 
 function cleanToken(text: string): string {

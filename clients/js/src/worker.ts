@@ -1,101 +1,105 @@
-/**
- * A worker leases only as many messages as it can start. While there is a backlog, each pull also
- * acknowledges the messages that have finished since the last one.
- */
-import { OUTAGE_MS_MAX } from "./caller.js";
-import type { CallOptions, Caller } from "./caller.js";
-import { checkRange, describeError, invalid } from "./errors.js";
-import type { SprawlError } from "./errors.js";
-import { Job, Lease } from "./job.js";
-import type { Settlement, WireJob } from "./job.js";
-import { replyIdOf, resultReply, sendReply } from "./replies.js";
-import type { Reply } from "./replies.js";
+/** A worker's options, startup and shutdown. `Puller` leases messages, and `JobRunner` runs them. */
+import type { Caller } from "./caller.js";
+import { Condition } from "./condition.js";
+import { Consumer } from "./consumer.js";
+import type { ConsumerContext } from "./consumer.js";
+import { checkRange, invalid } from "./errors.js";
+import type { Job } from "./job.js";
+import { JobRunner } from "./job-runner.js";
+import type { Handler } from "./job-runner.js";
+import { checkCallback, checkOptions, typeName } from "./options.js";
+import { Puller } from "./puller.js";
+import { callOnError, logError, outageReporter } from "./reporting.js";
 import { ensureSubscription, subscriptionPath } from "./subscriptions.js";
-import type { SubscriptionSetup } from "./subscriptions.js";
+import type { SubscriptionConfig, SubscriptionSetup } from "./subscriptions.js";
 
-/** Processes one message. Its result is the reply if the message is a request. */
-export type Handler = (job: Job) => unknown;
+export type { Handler };
 
-export interface WorkerOptions extends SubscriptionSetup {
-  /** Maximum number of messages that are leased and handled at once. The default is 1. */
+export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
+  /** Topics or patterns with which to create a missing subscription; for several, by name. */
+  topics?: string[] | Record<string, string[]>;
+  /** Maximum number of messages that are handled at once. The default is 1. */
   concurrency?: number;
   /** Time after which a running handler fails its attempt. */
   timeoutMs?: number;
   /** Time that running handlers get to finish after `stop`. The default is 25,000. */
   drainTimeoutMs?: number;
+  /** Identifies the worker in listings. In Node.js, the default is `HOST:PID`. */
+  workerName?: string;
   /** Receives the errors that do not stop the worker. The default is `console.error`. */
   onError?: (error: unknown, job?: Job) => void;
 }
 
-interface Page {
-  messages: WireJob[];
-  topic?: string;
-  results?: string[];
-}
-
-const OPTIONS = "topics settings update concurrency timeoutMs drainTimeoutMs onError".split(" ");
-const ACK: Settlement = { verb: "ack" };
-const RELEASE: Settlement = { verb: "nack", fields: { untried: true } };
-// Aborting a pull could strand the messages in its response, so a stopping worker waits for it.
-const PULL_WAIT_S = 1;
-const PULL_MESSAGES_MAX = 10_000;
+const OPTIONS = "topics settings update concurrency timeoutMs drainTimeoutMs workerName onError".split(" ");
 // The time that a stopping worker waits for responses. The remaining leases expire.
 const SHUTDOWN_MS = 5_000;
-// The time after which a lease is no longer extended, so that a stuck handler loses its message.
 const HOLD_MS_MAX = 3_600_000;
 
-/** Calls a handler for each message of a subscription. Create one with `Client.worker`. */
+/** Calls a handler for each message of its subscriptions. Create one with `Client.worker`. */
 export class Worker {
-  readonly #caller: Caller;
-  readonly #path: string;
-  readonly #handler: Handler;
+  /** The names of the subscriptions, separated by commas. */
+  readonly name: string;
+  readonly #topics: Map<string, string[] | undefined>;
   readonly #options: WorkerOptions;
+  readonly #context: ConsumerContext;
+  readonly #runner: JobRunner;
   readonly #onEnd: () => void;
   readonly #concurrency: number;
   readonly #drainTimeoutMs: number;
-  /** The leases of the running handlers, by message id. */
-  readonly #running = new Map<string, Lease>();
-  readonly #requests = new Set<Promise<void>>();
-  readonly #waiters: (() => void)[] = [];
-  readonly #startup = new AbortController();
-  /** Ack ids to send with the next pull. */
-  #finished: string[] = [];
-  #leaseS = 0;
+  readonly #changed = new Condition();
+  readonly #stopping = new AbortController();
+  #puller?: Puller;
+  #runningCount = 0;
+  #requestsCount = 0;
   #run?: Promise<void>;
-  #isLongPolling = false;
-  #isExtending = false;
-  #isStopping = false;
+  #failure?: { error: unknown };
   #hasEnded = false;
-  #nextOutageReportMs = 0;
 
   /** @internal */
   constructor(
     caller: Caller,
-    readonly name: string,
+    names: string | readonly string[],
     handler: Handler,
     options: WorkerOptions,
     onEnd: () => void,
+    defaultName: string,
   ) {
-    if (typeof handler !== "function") throw new TypeError("handler must be a function");
-    const unknown = Object.keys(options).find((option) => !OPTIONS.includes(option));
-    if (unknown) throw new TypeError(`unknown worker option "${unknown}"`);
-    if (options.topics !== undefined && !Array.isArray(options.topics)) {
-      throw new TypeError("topics must be an array of names");
+    // Calling a generator function would not run its body.
+    if (typeof handler !== "function" || typeName(handler).endsWith("GeneratorFunction")) {
+      throw new TypeError(`handler must be a function, not ${typeName(handler)}`);
     }
-    if (options.timeoutMs !== undefined) checkRange("timeoutMs", options.timeoutMs, 1);
+    checkOptions("worker", options, OPTIONS);
+    checkCallback("onError", options.onError);
+    const { timeoutMs, workerName = defaultName } = options;
+    if (timeoutMs !== undefined) checkRange("timeoutMs", timeoutMs, 1);
+    if (typeof workerName !== "string" || !/^[ -~]{1,128}$/.test(workerName)) {
+      throw invalid(`workerName "${workerName}" must be 1 to 128 printable ASCII characters`);
+    }
+    this.#topics = topicsByName([names].flat(), options.topics);
+    this.name = [names].flat().join(",");
     this.#concurrency = Math.floor(checkRange("concurrency", options.concurrency ?? 1, 1));
     this.#drainTimeoutMs = checkRange("drainTimeoutMs", options.drainTimeoutMs ?? 25_000, 0);
-    this.#caller = caller;
-    this.#path = subscriptionPath(name);
-    this.#handler = handler;
     this.#options = options;
     this.#onEnd = onEnd;
+    this.#runner = new JobRunner(caller, handler, timeoutMs, this.#report);
+    const reportOutage = outageReporter(this.#report);
+    this.#context = {
+      caller,
+      workerName,
+      holdMsMax: Math.max(HOLD_MS_MAX, timeoutMs ?? 0),
+      report: this.#report,
+      track: this.#track,
+      onRetry: (error, failures) => {
+        if (this.#hasEnded) throw error;
+        reportOutage(error, failures);
+      },
+    };
   }
 
   /**
    * Processes messages until `stop`. It waits up to five minutes for an unreachable cluster.
    *
-   * Rejects after that, or if the subscription is missing, deleted or has other settings.
+   * Rejects after that, or if a subscription is missing, deleted or has other settings.
    */
   run(): Promise<void> {
     return (this.#run ??= this.#consume().finally(() => {
@@ -109,212 +113,89 @@ export class Worker {
    * it releases their messages without using an attempt. A handler must not await this.
    */
   async stop(): Promise<void> {
-    this.#isStopping = true;
-    this.#startup.abort();
-    this.#notify();
+    this.#stopPulling();
     await this.#run?.catch(() => undefined);
     this.#onEnd();
   }
 
+  #stopPulling(): void {
+    this.#stopping.abort();
+    this.#puller?.stop();
+    this.#changed.notify();
+  }
+
   async #consume(): Promise<void> {
-    const setup = { signal: this.#startup.signal, onRetry: this.#onRetry };
-    const config = await ensureSubscription(this.#caller, this.name, this.#options, setup).catch(
-      (error: unknown) => {
-        if (!this.#isStopping) throw error;
-      },
-    );
-    if (!config) return;
-    if (config.ack !== "explicit") {
-      throw invalid(`a worker needs ack "explicit" to retry messages, not "${config.ack}"`);
-    }
-    this.#leaseS = config.lease_s;
-    const extender = setInterval(() => void this.#extendLeases(), (config.lease_s * 1000) / 4);
-    let failure: { error: unknown } | undefined;
-    this.#track(
-      this.#pull(config.topics[0] ?? "").catch((error: unknown) => {
-        [failure, this.#isStopping] = [{ error }, true];
-      }),
-    );
-    await this.#until(() => this.#isStopping);
-    this.#flushAcks();
-    await this.#until(() => !this.#running.size, this.#drainTimeoutMs);
-    clearInterval(extender);
-    const unfinished = [...this.#running.values()];
-    this.#running.clear();
-    for (const lease of unfinished) lease.controller.abort(new Error("the worker has stopped"));
-    this.#settle(RELEASE, unfinished.map((lease) => lease.ackId));
-    await this.#until(() => !this.#requests.size, SHUTDOWN_MS);
-    if (failure) throw failure.error;
-  }
-
-  async #pull(defaultTopic: string): Promise<void> {
-    while (!this.#isStopping) {
-      const max = Math.min(this.#concurrency - this.#running.size, PULL_MESSAGES_MAX);
-      if (max > 0) {
-        const ackIds = this.#finished.splice(0, PULL_MESSAGES_MAX);
-        // A pull that carries acks does not wait, so that their results arrive at once.
-        this.#isLongPolling = !ackIds.length;
-        const page = await this.#post<Page>("pull", {
-          max,
-          wait_s: this.#isLongPolling ? PULL_WAIT_S : 0,
-          lease_s: this.#leaseS,
-          ack_ids: ackIds.length ? ackIds : undefined,
-        });
-        this.#isLongPolling = false;
-        if (this.#isStopping) this.#settle(RELEASE, page.messages.map((wire) => wire.ack_id));
-        else for (const wire of page.messages) this.#start(wire, page.topic ?? defaultTopic);
-      }
-      await this.#until(() => this.#isStopping || this.#running.size < this.#concurrency);
-    }
-  }
-
-  #start(wire: WireJob, topic: string): void {
-    const held = this.#running.get(wire.id);
-    if (held) {
-      held.ackId = wire.ack_id; // The lease expired, but the handler is still running.
-      return;
-    }
-    const lease = new Lease(wire.ack_id);
-    const job = new Job(wire, topic, lease);
-    this.#running.set(wire.id, lease);
-    void this.#process(job, lease, replyIdOf(wire, job.topic));
-  }
-
-  async #process(job: Job, lease: Lease, replyId?: string): Promise<void> {
-    let settlement = ACK;
-    let reply: Reply | undefined;
-    try {
-      const result = await this.#callHandler(job, lease);
-      if (replyId && !lease.choice) reply = resultReply(result);
-    } catch (error) {
-      if (this.#running.get(job.id) !== lease) return;
-      this.#report(error, job);
-      const { type, message } = describeError(error);
-      // The requester is told of the failure, so a retry must not succeed unnoticed.
-      settlement = { verb: replyId ? "term" : "nack", fields: { reason: `${type}: ${message}` } };
-      reply = { error: { type, message } };
-    }
-    if (this.#running.get(job.id) !== lease) return; // It was released at the drain timeout.
-    settlement = lease.choice ?? settlement;
-    if (replyId && settlement.verb !== "nack") {
-      reply ??= { error: { type: "Terminated", message: settlement.fields?.reason ?? "" } };
-      await sendReply(this.#caller, job.topic, replyId, reply).catch((error: unknown) =>
-        this.#report(error, job),
-      );
-    }
-    if (!this.#running.delete(job.id)) return;
-    if (settlement !== ACK) this.#settle(settlement, [lease.ackId]);
-    else if (this.#finished.push(lease.ackId) === 1 && (this.#isLongPolling || this.#isStopping)) {
-      // Handlers that finish together share the request.
-      this.#track(Promise.resolve().then(() => this.#flushAcks()));
-    }
-    this.#notify();
-  }
-
-  #callHandler(job: Job, lease: Lease): unknown {
-    const { timeoutMs } = this.#options;
-    if (timeoutMs === undefined) return this.#handler(job);
-    return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => {
-        const error = new Error(`the handler did not return within ${timeoutMs} ms`);
-        reject(Object.assign(error, { name: "TimeoutError" }));
-        lease.controller.abort(error);
-      }, timeoutMs);
-      job.signal.addEventListener("abort", () => clearTimeout(timer));
-      (async () => this.#handler(job))()
-        .then(resolve, reject)
-        .finally(() => clearTimeout(timer));
+    const { signal } = this.#stopping;
+    const configs = await this.#ensureSubscriptions().catch((error: unknown) => {
+      if (!signal.aborted) throw error;
     });
+    if (!configs || signal.aborted) return;
+    const consumers = Array.from(configs, (entry) => new Consumer(this.#context, ...entry));
+    this.#puller = new Puller(consumers, {
+      freeCount: () => this.#concurrency - this.#runningCount,
+      track: this.#track,
+      start: async (consumer, lease) => {
+        this.#runningCount++;
+        const settlement = await this.#runner.run(lease);
+        this.#runningCount--;
+        if (!lease.isReleased) consumer.finish(lease, settlement);
+        this.#puller!.wake();
+        this.#changed.notify();
+      },
+    });
+    this.#track(this.#puller.run());
+    await this.#changed.waitFor(() => signal.aborted);
+    await this.#changed.waitFor(() => !this.#runningCount, this.#drainTimeoutMs);
+    for (const consumer of consumers) consumer.close();
+    await this.#changed.waitFor(() => !this.#requestsCount, SHUTDOWN_MS);
+    if (this.#failure) throw this.#failure.error;
   }
 
-  async #extendLeases(): Promise<void> {
-    const holdMs = Math.max(HOLD_MS_MAX, this.#options.timeoutMs ?? 0);
-    const ackIds = [...this.#running.values()]
-      .filter((lease) => performance.now() - lease.sinceMs < holdMs)
-      .map((lease) => lease.ackId);
-    if (this.#isExtending) return;
-    this.#isExtending = true;
-    try {
-      while (ackIds.length) {
-        const body = { ack_ids: ackIds.splice(0, PULL_MESSAGES_MAX), lease_s: this.#leaseS };
-        await this.#caller.call("POST", `${this.#path}:extend`, {
-          body,
-          timeoutMs: Math.max(this.#leaseS * 500, 1000),
-        });
+  async #ensureSubscriptions(): Promise<Map<string, SubscriptionConfig>> {
+    const { caller, onRetry } = this.#context;
+    const options = { signal: this.#stopping.signal, onRetry };
+    const configs = new Map<string, SubscriptionConfig>();
+    for (const [name, topics] of this.#topics) {
+      const config = await ensureSubscription(caller, name, { ...this.#options, topics }, options);
+      if (config.ack !== "explicit") {
+        throw invalid(`a worker needs ack "explicit" to retry messages, not "${config.ack}"`);
       }
-    } catch {
-      // The next round retries, and the pull reports an outage.
+      configs.set(name, config);
     }
-    this.#isExtending = false;
+    return configs;
   }
 
-  #flushAcks(): void {
-    this.#settle(ACK, this.#finished.splice(0));
-  }
-
-  #settle({ verb, fields }: Settlement, ackIds: string[]): void {
-    while (ackIds.length) {
-      const request = this.#post(verb, { ...fields, ack_ids: ackIds.splice(0, PULL_MESSAGES_MAX) });
-      this.#track(request.catch((error: unknown) => this.#report(error)));
-    }
-  }
-
-  /** Sends a pull or a settlement, and reports the leases that had expired. */
-  async #post<T extends { results?: string[] }>(verb: string, body: object): Promise<T> {
-    let isRepeat = false;
-    const onRetry: CallOptions["onRetry"] = (error, failures) => {
-      if (this.#hasEnded) throw error;
-      isRepeat = true;
-      this.#onRetry(error, failures);
-    };
-    const options = { body, waitMs: PULL_WAIT_S * 1000, timeoutMs: OUTAGE_MS_MAX, onRetry };
-    const response = await this.#caller.call<T>("POST", `${this.#path}:${verb}`, options);
-    // After a lost response, a stale ack id may have been settled by the first attempt.
-    if (!isRepeat && response.results?.some((result) => result !== "ok")) {
-      this.#report(new Error("a lease expired, so its message may be processed again"));
-    }
-    return response;
-  }
-
-  readonly #onRetry = (error: SprawlError, failures: number): void => {
-    // A few failures are routine, as in a failover.
-    if (failures > 5 && performance.now() >= this.#nextOutageReportMs) {
-      this.#nextOutageReportMs = performance.now() + 10_000;
-      this.#report(error);
-    }
+  readonly #report = (error: unknown, job?: Job): void => {
+    const what = job ? ` message ${job.id} failed on attempt ${job.attempt}:` : "";
+    if (this.#options.onError) callOnError(() => this.#options.onError!(error, job));
+    else logError(`Sprawl worker ${this.name}:${what}`, error);
   };
 
-  #report(error: unknown, job?: Job): void {
-    const what = job ? `message ${job.id} failed on attempt ${job.attempt}:` : "";
-    try {
-      if (this.#options.onError) this.#options.onError(error, job);
-      else console.error("Sprawl worker %s: %s", this.name, what, error);
-    } catch (callbackError) {
-      console.error("Sprawl worker %s: onError failed:", this.name, callbackError);
-    }
-  }
-
-  /** Makes `run` wait for a request before it returns. */
-  #track(request: Promise<unknown>): void {
-    const done: Promise<void> = request.then(() => {
-      this.#requests.delete(done);
-      this.#notify();
-    });
-    this.#requests.add(done);
-  }
-
-  async #until(isDone: () => boolean, timeoutMs?: number): Promise<void> {
-    let isLate = false;
-    const expire = () => {
-      isLate = true;
-      this.#notify();
+  readonly #track = (request: Promise<unknown>): void => {
+    this.#requestsCount++;
+    const fail = (error: unknown) => {
+      this.#failure ??= { error };
+      this.#stopPulling();
     };
-    const timer = timeoutMs === undefined ? undefined : setTimeout(expire, timeoutMs);
-    while (!isDone() && !isLate) await new Promise<void>((wake) => this.#waiters.push(wake));
-    clearTimeout(timer);
-  }
+    void request.catch(fail).then(() => {
+      this.#requestsCount--;
+      this.#changed.notify();
+    });
+  };
+}
 
-  #notify(): void {
-    for (const wake of this.#waiters.splice(0)) wake();
+/** Validates the subscription names, and returns the topics that are given for each. */
+function topicsByName(names: string[], topics: WorkerOptions["topics"] = {}) {
+  names.forEach(subscriptionPath);
+  if (!names.length || new Set(names).size < names.length) {
+    throw invalid(`a worker needs one or more distinct subscription names, not [${names}]`);
   }
+  const byName = Array.isArray(topics) && names.length === 1 ? { [names[0]!]: topics } : topics;
+  if (typeName(byName) !== "Object" || !Object.values(byName).every(Array.isArray)) {
+    throw new TypeError("topics must be an array of names, or for several subscriptions { name: [...] }");
+  }
+  const given = new Map(Object.entries(byName as Record<string, string[]>));
+  const unknown = [...given.keys()].find((name) => !names.includes(name));
+  if (unknown !== undefined) throw invalid(`topics has the key "${unknown}", which is not one of [${names}]`);
+  return new Map(names.map((name) => [name, given.get(name)]));
 }

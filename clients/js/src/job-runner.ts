@@ -1,0 +1,74 @@
+import type { Caller } from "./caller.js";
+import { describeError, SprawlError } from "./errors.js";
+import { ACK, Job } from "./job.js";
+import type { Lease, Settlement } from "./job.js";
+import { replyIdOf, resultReply, sendReply } from "./replies.js";
+import type { Reply } from "./replies.js";
+
+/** Processes one message. Its result is the reply if the message is a request. */
+export type Handler = (job: Job) => unknown;
+
+/** Calls a worker's handler, and turns its result into a settlement and a reply. */
+export class JobRunner {
+  constructor(
+    readonly caller: Caller,
+    readonly handler: Handler,
+    readonly timeoutMs: number | undefined,
+    readonly report: (error: unknown, job: Job) => void,
+  ) {}
+
+  /** Never rejects. The result does not apply if the lease has been released meanwhile. */
+  async run(lease: Lease): Promise<Settlement> {
+    const job = new Job(lease.wire, lease.topic, lease);
+    const replyId = replyIdOf(lease.wire, job.topic);
+    let settlement: Settlement;
+    let failure: Reply["error"];
+    try {
+      const result = await this.#callHandler(job, lease);
+      lease.hasEnded = true;
+      settlement = lease.choice ?? ACK;
+      if (replyId && !lease.choice && !lease.isReleased) await this.#sendResult(job, replyId, result);
+    } catch (error) {
+      if (!lease.isReleased) this.report(error, job);
+      lease.hasEnded = true;
+      failure = describeError(error);
+      const reason = `${failure.type}: ${failure.message}`;
+      // The requester is told of the failure, so a retry must not succeed unnoticed.
+      settlement = lease.choice ?? { verb: replyId ? "term" : "nack", fields: { reason } };
+    }
+    if (replyId && settlement.verb === "term" && !lease.isReleased) {
+      failure ??= { type: "Terminated", message: settlement.fields?.reason ?? "" };
+      await sendReply(this.caller, job.topic, replyId, { error: failure }).catch((error: unknown) =>
+        this.report(error, job),
+      );
+    }
+    return settlement;
+  }
+
+  /** Throws if the result is invalid. A failure to deliver a valid one does not fail the job. */
+  async #sendResult(job: Job, replyId: string, result: unknown): Promise<void> {
+    const reply = resultReply(result);
+    try {
+      await sendReply(this.caller, job.topic, replyId, reply);
+    } catch (error) {
+      if (error instanceof SprawlError && [400, 413].includes(error.status)) throw error;
+      this.report(error, job);
+    }
+  }
+
+  #callHandler(job: Job, lease: Lease): unknown {
+    const { handler, timeoutMs } = this;
+    if (timeoutMs === undefined) return handler(job);
+    return new Promise((resolve, reject) => {
+      const timer = setTimeout(() => {
+        const error = new Error(`the handler did not return within ${timeoutMs} ms`);
+        reject(Object.assign(error, { name: "TimeoutError" }));
+        lease.controller.abort(error);
+      }, timeoutMs);
+      job.signal.addEventListener("abort", () => clearTimeout(timer));
+      (async () => handler(job))()
+        .then(resolve, reject)
+        .finally(() => clearTimeout(timer));
+    });
+  }
+}

@@ -1,0 +1,151 @@
+/**
+ * Chooses the node for each request, and detects one that accepts connections but does not respond.
+ *
+ * A short timeout cannot do that, because long polls and slow commits are silent too. Instead, a
+ * silent node gets a health check. It is unresponsive if that is overdue and another node responds
+ * first, so a slow network or a blocked event loop causes no failover.
+ */
+import { Condition } from "./condition.js";
+import type { Transport } from "./transport.js";
+
+const SILENCE_MS_MAX = 1_000;
+const PROBE_OVERDUE_MS = 1_000;
+const PROBE_TIMEOUT_MS = 5_000;
+
+interface NodeState {
+  readonly url: string;
+  /** The requests to abort if the node is unresponsive. */
+  readonly requests: Set<AbortController>;
+  lastResponseMs: number;
+  isUnresponsive: boolean;
+  timer?: ReturnType<typeof setTimeout>;
+  probe?: Promise<void>;
+}
+
+export class NodePool {
+  readonly #nodes: NodeState[];
+  readonly #transport: Transport;
+  readonly #changed = new Condition();
+  #preferred: NodeState;
+  #isClosed = false;
+
+  constructor(urls: string[], transport: Transport) {
+    const initial = { lastResponseMs: -Infinity, isUnresponsive: false };
+    this.#nodes = urls.map((url) => ({ url, requests: new Set(), ...initial }));
+    this.#preferred = this.#nodes[0]!;
+    this.#transport = transport;
+  }
+
+  get size(): number {
+    return this.#nodes.length;
+  }
+
+  get preferredUrl(): string {
+    return this.#preferred.url;
+  }
+
+  /** Prefers the next responsive node, unless another request has already moved on from `url`. */
+  failOver(url: string): void {
+    if (url !== this.preferredUrl) return;
+    const index = this.#nodes.indexOf(this.#preferred);
+    for (let step = 1; step < this.size; step++) {
+      const node = this.#nodes[(index + step) % this.size]!;
+      if (!node.isUnresponsive) return void (this.#preferred = node);
+      this.#probe(node);
+    }
+  }
+
+  /** Prefers a node that has just responded, if any does. Precedes a request that has no retry. */
+  async findResponsive(timeoutMs: number): Promise<void> {
+    if (this.size > 1) await this.#check(this.#preferred, Math.min(timeoutMs, PROBE_TIMEOUT_MS));
+  }
+
+  /** Runs a request to `url` with a signal that is also aborted if its node is unresponsive. */
+  async monitor<T>(
+    url: string,
+    signal: AbortSignal | undefined,
+    request: (signal?: AbortSignal) => Promise<T>,
+  ): Promise<T> {
+    if (this.size === 1) return request(signal);
+    const node = this.#nodes
+      .filter((one) => url.startsWith(`${one.url}/`))
+      .reduce((longest, one) => (one.url.length > longest.url.length ? one : longest));
+    const controller = new AbortController();
+    const abort = () => controller.abort(signal?.reason);
+    signal?.throwIfAborted();
+    signal?.addEventListener("abort", abort);
+    node.requests.add(controller);
+    this.#scheduleCheck(node, SILENCE_MS_MAX);
+    try {
+      const result = await request(controller.signal);
+      this.#recordResponse(node);
+      return result;
+    } catch (error) {
+      controller.signal.throwIfAborted();
+      throw error;
+    } finally {
+      signal?.removeEventListener("abort", abort);
+      node.requests.delete(controller);
+      if (!node.requests.size) node.timer = void clearTimeout(node.timer);
+    }
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#changed.notify();
+  }
+
+  #scheduleCheck(node: NodeState, delayMs: number): void {
+    if (!node.requests.size || this.#isClosed) return;
+    node.timer ??= setTimeout(async () => {
+      node.timer = undefined;
+      await this.#check(node, PROBE_TIMEOUT_MS);
+      const leftMs = node.lastResponseMs + SILENCE_MS_MAX - performance.now();
+      this.#scheduleCheck(node, leftMs > 0 ? leftMs : SILENCE_MS_MAX);
+    }, delayMs);
+  }
+
+  /** Fails over from a silent node if another one responds first. */
+  async #check(node: NodeState, timeoutMs: number): Promise<void> {
+    const startMs = performance.now();
+    if (startMs - node.lastResponseMs < SILENCE_MS_MAX) return;
+    const hasResponded = () => node.lastResponseMs >= startMs || this.#isClosed;
+    const overdueMs = Math.min(PROBE_OVERDUE_MS, timeoutMs / 2);
+    this.#probe(node);
+    await this.#changed.waitFor(() => hasResponded() || !node.probe, overdueMs);
+    if (hasResponded()) return;
+
+    const others = this.#nodes.filter((other) => other !== node);
+    const sinceMs = performance.now();
+    const findOther = () => others.find((other) => other.lastResponseMs >= sinceMs);
+    const isDecided = () => hasResponded() || !!findOther() || !others.some(({ probe }) => probe);
+    for (const other of others) this.#probe(other);
+    await this.#changed.waitFor(isDecided, timeoutMs - overdueMs);
+    const other = findOther();
+    if (hasResponded() || !other) return;
+    node.isUnresponsive = true;
+    if (this.#preferred === node) this.#preferred = other;
+    for (const request of node.requests) request.abort(new Error("the node is not responding"));
+  }
+
+  #probe(node: NodeState): void {
+    if (node.probe || this.#isClosed) return;
+    // Without headers, a browser sends no preflight request. A response of any status counts.
+    const url = `${node.url}/healthz`;
+    const send = async () => {
+      await this.#transport.send({ method: "GET", url, headers: {}, timeoutMs: PROBE_TIMEOUT_MS });
+      this.#recordResponse(node);
+    };
+    const end = () => {
+      node.probe = undefined;
+      this.#changed.notify();
+    };
+    node.probe = send().then(end, end);
+  }
+
+  #recordResponse(node: NodeState): void {
+    node.lastResponseMs = performance.now();
+    node.isUnresponsive = false;
+    this.#changed.notify();
+  }
+}
