@@ -1,5 +1,6 @@
 import { BrokerClock } from "./broker-clock.js";
 import { Condition } from "./condition.js";
+import type { Encryption } from "./encryption.js";
 import { badAnswer, closed, describeError, invalid, isRequestQuotaError, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
 import { limitLongPoll } from "./long-polls.js";
@@ -42,6 +43,8 @@ export interface CallOptions {
 /** Sends requests, with retries and failover. */
 export class Caller {
   readonly clock = new BrokerClock();
+  /** The keys for every payload that the client sends or receives. */
+  encryption?: Encryption;
   readonly nodes: NodePool;
   /** Whether requests share the few connections that a browser opens to a host. */
   readonly isInBrowser: boolean;

@@ -1,7 +1,9 @@
 import { Caller, segment } from "./caller.js";
 import { Dispatcher } from "./dispatcher.js";
+import { checkEncryption, encryptAll } from "./encrypted-messages.js";
+import { EncryptingDispatcher } from "./encrypting-dispatcher.js";
+import type { Encryption } from "./encryption.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
-import { isIdempotentRoute } from "./idempotency.js";
 import { listJobs, listWorkers } from "./listings.js";
 import type { JobInfo, JobState, WorkerList } from "./listings.js";
 import { randomHex } from "./message.js";
@@ -11,11 +13,14 @@ import type { ProducerOptions } from "./producer.js";
 import { ProducerRegistry } from "./producer-registry.js";
 import { MESSAGE_OPTIONS, PUBLISH_OPTIONS, Publisher, toFields } from "./publisher.js";
 import type { MessageOptions, Outgoing, Publishable, PublishOptions, Receipt } from "./publisher.js";
+import { prepareCall } from "./raw-call.js";
 import { Reader } from "./reader.js";
 import type { ReadOptions } from "./reader.js";
 import { newReplyAddress, receiveReply, REPLY_HEADER } from "./replies.js";
 import { TokenSource } from "./token.js";
 import type { Token } from "./token.js";
+import { runTransaction } from "./transaction.js";
+import type { Transaction, TransactionOptions } from "./transaction.js";
 import { FetchTransport } from "./transport.js";
 import type { Transport } from "./transport.js";
 import type { NodeUrls } from "./urls.js";
@@ -29,6 +34,8 @@ export interface ClientOptions {
   timeoutMs?: number;
   /** Replaces the HTTP implementation. */
   transport?: Transport;
+  /** Keys with which to encrypt and decrypt all payloads end to end. */
+  encryption?: Encryption;
 }
 
 /** The result of `Client.cancel`. `cancelled` is false if it was too late for a subscription. */
@@ -55,18 +62,20 @@ export class Client {
 
   /** @param urls One URL, a comma-separated list or an array. Later URLs are used for failover. */
   constructor(urls: NodeUrls = "http://localhost:8080", options: ClientOptions = {}) {
-    checkOptions("client", options, ["token", "timeoutMs", "transport"]);
-    const { token, timeoutMs = 30_000, transport = new FetchTransport() } = options;
+    checkOptions("client", options, ["token", "timeoutMs", "transport", "encryption"]);
+    const { token, timeoutMs = 30_000, transport = new FetchTransport(), encryption } = options;
     checkRange("timeoutMs", timeoutMs, 1);
     this.#caller = new Caller(urls, new TokenSource(token), transport, timeoutMs);
+    this.#caller.encryption = checkEncryption(encryption);
     this.#publisher = new Publisher(this.#caller);
-    this.#dispatcher = new Dispatcher(this.#publisher);
+    this.#dispatcher = new (encryption ? EncryptingDispatcher : Dispatcher)(this.#publisher);
   }
 
   /** Publishes one message, and resolves once it is acknowledged. A retry stores no second copy. */
   async publish(topic: string, message: Publishable, options: PublishOptions & MessageOptions = {}): Promise<Receipt> {
     checkOptions("publish", options, [...PUBLISH_OPTIONS, ...MESSAGE_OPTIONS]);
-    const encoded = this.#publisher.encode(toFields(message, options));
+    const [fields] = await encryptAll(this.#caller.encryption, [toFields(message, options)]);
+    const encoded = this.#publisher.encode(fields!);
     const [result] = await this.#publisher.publish(topic, [encoded], options);
     if (result instanceof SprawlError) throw result;
     return result!;
@@ -84,25 +93,37 @@ export class Client {
   ): Promise<Receipt[]> {
     checkOptions("publishBatch", options, PUBLISH_OPTIONS);
     if (!Array.isArray(messages)) throw new TypeError("messages must be an array");
-    const encoded = messages.map((message) => this.#publisher.encode(toFields(message)));
+    const batch = await encryptAll(this.#caller.encryption, messages.map((message) => toFields(message)));
+    const encoded = batch.map((fields) => this.#publisher.encode(fields));
     const results = await this.#publisher.publish(topic, encoded, options);
     const first = results.find((result) => result instanceof SprawlError);
     if (first) throw new SprawlError({ ...first.problem, outcome: first.outcome, results });
     return results as Receipt[];
   }
 
+  /**
+   * Stores all or none of the messages that `build` adds, and resolves with their receipts in order.
+   * If `build` throws, nothing is sent. A retry stores no second copy, and does not call it again.
+   */
+  transaction(build: (transaction: Transaction) => unknown, options: TransactionOptions = {}): Promise<Receipt[]> {
+    return runTransaction(this.#caller, build, options);
+  }
+
   /** Creates a producer, which collects single messages into batches. */
   producer(options: ProducerOptions = {}): Producer {
+    this.#caller.encryption?.checkPublisher();
     return new Producer(this.#dispatcher, options, this.#producers);
   }
 
   /** Creates a reader for a topic, or for a pattern such as `orders.*`. */
   read(topic: string, options: ReadOptions = {}): Reader {
+    this.#caller.encryption?.checkConsumer();
     return new Reader(this.#caller, topic, options);
   }
 
   /** Creates a worker for a subscription, or for several in priority order. Call its `run` method. */
   worker(name: string | readonly string[], handler: Handler, options: WorkerOptions = {}): Worker {
+    this.#caller.encryption?.checkConsumer();
     const onEnd = () => void this.#workers.delete(worker);
     const worker: Worker = new Worker(this.#caller, name, handler, options, onEnd, this.defaultWorkerName());
     this.#workers.add(worker);
@@ -121,6 +142,7 @@ export class Client {
   ): Promise<T> {
     checkOptions("request", options, ["timeoutMs"]);
     const { timeoutMs = this.#caller.timeoutMs } = options;
+    this.#caller.encryption?.checkConsumer();
     const signal = AbortSignal.timeout(Math.ceil(checkRange("timeoutMs", timeoutMs, 1)));
     const { secret, header } = newReplyAddress(topic);
     const isBare = typeof message === "string" || message instanceof Uint8Array;
@@ -177,8 +199,9 @@ export class Client {
     method = method.toUpperCase();
     if (!path.startsWith("/")) throw invalid(`path "${path}" must start with /`);
     try {
-      const isIdempotent = options.idempotent ?? isIdempotentRoute(method, path);
-      return await this.#caller.call<T>(method, path, { body, isIdempotent });
+      const call = await prepareCall(this.#caller.encryption, method, path, body);
+      const isIdempotent = options.idempotent ?? call.isIdempotent;
+      return await this.#caller.call<T>(method, path, { ...call, isIdempotent });
     } finally {
       const topic = /^\/v1\/topics\/([^/:?]+)(?:$|[:?])/.exec(path)?.[1];
       if (topic && method !== "GET") this.#dispatcher.invalidateMetadata(topic);

@@ -1,6 +1,7 @@
 /** A worker's requests to one subscription: pulls, lease extensions and settlements. */
 import { OUTAGE_MS_MAX } from "./caller.js";
 import type { CallOptions, Caller } from "./caller.js";
+import { decryptAll } from "./encrypted-messages.js";
 import { describeError, SprawlError } from "./errors.js";
 import { ACK, Lease } from "./job.js";
 import type { Settlement, WireJob } from "./job.js";
@@ -76,7 +77,15 @@ export class Consumer {
     const { lease_s, max_rate, topics } = this.config;
     const body = { max: Math.min(count, REQUEST_MESSAGES_MAX), wait_s: waitS, lease_s };
     const page = await this.#post<Page>("pull", body, this.#finished.splice(0, REQUEST_MESSAGES_MAX));
-    for (const wire of page.messages) this.#accept(wire, page.topic ?? topics[0] ?? "");
+    const topic = page.topic ?? topics[0] ?? "";
+    const { encryption } = this.#context.caller;
+    if (encryption) {
+      page.messages = await decryptAll(encryption, page.messages, (wire, error) => {
+        this.#context.report(error);
+        this.#settle({ verb: "nack", fields: { reason: error.message } }, [new Lease(wire, topic)]);
+      });
+    }
+    for (const wire of page.messages) this.#accept(wire, topic);
     // A released message has used up its share of `max_rate`, so it is kept until the next is due.
     this.bufferExpiryMs = performance.now() + Math.max(BUFFER_MS_MIN, max_rate ? 1000 / max_rate : 0);
     if (this.#isStopping) this.releaseBuffer();
@@ -165,7 +174,7 @@ export class Consumer {
     const earlier = this.#unconfirmed.get(wire.id);
     // The handler has already run, but its result came too late. A seek restarts the attempts.
     if (earlier && wire.attempt > earlier.attempt) return this.finish(lease, earlier.settlement);
-    this.#unconfirmed.delete(wire.id);
+    if (earlier) this.#unconfirmed.delete(wire.id);
     this.#leases.set(wire.id, lease);
     this.buffer.push(lease);
   }

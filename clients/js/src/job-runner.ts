@@ -32,7 +32,8 @@ export class JobRunner {
       if (!lease.isReleased) this.report(error, job);
       lease.hasEnded = true;
       failure = describeError(error);
-      const reason = `${failure.type}: ${failure.message}`;
+      // The text can quote a decrypted payload, and a reason is stored unencrypted.
+      const reason = this.caller.encryption ? failure.type : `${failure.type}: ${failure.message}`;
       // The requester is told of the failure, so a retry must not succeed unnoticed.
       settlement = lease.choice ?? { verb: replyId ? "term" : "nack", fields: { reason } };
     }
@@ -47,7 +48,7 @@ export class JobRunner {
 
   /** Throws if the result is invalid. A failure to deliver a valid one does not fail the job. */
   async #sendResult(job: Job, replyId: string, result: unknown): Promise<void> {
-    const reply = resultReply(result);
+    const reply = await resultReply(this.caller, result);
     try {
       await sendReply(this.caller, job.topic, replyId, reply);
     } catch (error) {

@@ -51,6 +51,7 @@ export class Puller {
 
   /** Reports that a handler or a long poll has finished. */
   wake(): void {
+    if (this.#hasChanged) return;
     this.#hasChanged = true;
     this.#changed.notify();
   }

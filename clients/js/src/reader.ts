@@ -1,5 +1,6 @@
 import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
+import { decryptWire } from "./encrypted-messages.js";
 import { checkRange, hasCode, SprawlError } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
@@ -95,35 +96,33 @@ export class Reader implements AsyncIterable<Message> {
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Message, void> {
+    const { signal } = this.#options;
     try {
-      yield* this.#iterate();
+      while (!signal?.aborted) {
+        const page = this.#page;
+        if (page) {
+          let wire = page.messages[this.#nextIndex++];
+          // After a failure, the cursor is still before the message, and iterating again skips it.
+          if (wire && this.#caller.encryption) wire = await decryptWire(this.#caller.encryption, wire);
+          const isLast = this.#nextIndex >= page.messages.length;
+          const hasGap = page.gaps?.length && this.#options.onGap !== "skip";
+          if (!wire && hasGap) {
+            this.#page = undefined;
+            this.#isAtEnd = false;
+            throw gapError(this.#topic, page);
+          }
+          if (isLast && !hasGap) [this.#cursor, this.#page] = [page.cursor, undefined];
+          if (wire) yield new Message(wire, this.#topic);
+        } else if (this.#isAtEnd || this.#remaining <= 0) {
+          return;
+        } else {
+          await this.#loadPage().catch((error: unknown) => {
+            if (!signal?.aborted) throw error;
+          });
+        }
+      }
     } finally {
       this.#closeSocket();
-    }
-  }
-
-  async *#iterate(): AsyncGenerator<Message, void> {
-    const { signal } = this.#options;
-    while (!signal?.aborted) {
-      const page = this.#page;
-      if (page) {
-        const wire = page.messages[this.#nextIndex++];
-        const isLast = this.#nextIndex >= page.messages.length;
-        const hasGap = page.gaps?.length && this.#options.onGap !== "skip";
-        if (!wire && hasGap) {
-          this.#page = undefined;
-          this.#isAtEnd = false;
-          throw gapError(this.#topic, page);
-        }
-        if (isLast && !hasGap) [this.#cursor, this.#page] = [page.cursor, undefined];
-        if (wire) yield new Message(wire, this.#topic);
-      } else if (this.#isAtEnd || this.#remaining <= 0) {
-        return;
-      } else {
-        await this.#loadPage().catch((error: unknown) => {
-          if (!signal?.aborted) throw error;
-        });
-      }
     }
   }
 

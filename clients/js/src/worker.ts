@@ -140,7 +140,7 @@ export class Worker {
         this.#runningCount--;
         if (!lease.isReleased) consumer.finish(lease, settlement);
         this.#puller!.wake();
-        this.#changed.notify();
+        if (!this.#runningCount) this.#changed.notify();
       },
     });
     this.#track(this.#puller.run());
