@@ -2,9 +2,10 @@
 
 import pytest
 
+from tests.clients.conftest import compiled_client
 from tests.compat.builds import release
 from tests.support.programs.in_process_ctl import sprawlctl
 
-__all__ = ["release", "sprawlctl"]
+__all__ = ["compiled_client", "release", "sprawlctl"]
 
 pytest.register_assert_rewrite("tests.compat.jobs", "tests.compat.transactions")
