@@ -11,6 +11,7 @@ import type { Transport } from "./transport.js";
 const SILENCE_MS_MAX = 1_000;
 const PROBE_OVERDUE_MS = 1_000;
 const PROBE_TIMEOUT_MS = 5_000;
+const RECENT_RESPONSE_MS = 10_000;
 
 interface NodeState {
   readonly url: string;
@@ -55,9 +56,10 @@ export class NodePool {
     }
   }
 
-  /** Prefers a node that has just responded, if any does. Precedes a request that has no retry. */
+  /** Prefers a node that has responded recently. Call it before a request that has no retry. */
   async findResponsive(timeoutMs: number): Promise<void> {
-    if (this.size > 1) await this.#check(this.#preferred, Math.min(timeoutMs, PROBE_TIMEOUT_MS));
+    if (this.size === 1 || performance.now() - this.#preferred.lastResponseMs < RECENT_RESPONSE_MS) return;
+    await this.#check(this.#preferred, Math.min(timeoutMs, PROBE_TIMEOUT_MS));
   }
 
   /** Runs a request to `url` with a signal that is also aborted if its node is unresponsive. */
