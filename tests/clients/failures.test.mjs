@@ -211,6 +211,17 @@ test("a job whose ack was stale does not run again in the same worker", async (c
   assert.deepEqual([attempts, isFirst, [...names]], [[1], false, [`${hostname()}:${process.pid}`]]);
 });
 
+test("a stopping worker's ack counts although a blocking handler has lost its lease", async (context) => {
+  const client = connect(context);
+  await createQueue(client, "blocked", ["x"], { lease_s: 1 });
+  const worker = client.worker("blocked", () => {
+    worker.stop();
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2_000);
+  });
+  await worker.run();
+  assert.equal((await show(client, "blocked")).backlog, 0);
+});
+
 test("a worker serves its subscriptions by priority, and starves none", async (context) => {
   const client = connect(context);
   await client.publishBatch("high", Array(25).fill("h"));
