@@ -7,13 +7,8 @@ import type { WireMessage } from "./message.js";
 import type { MessageFields } from "./publisher.js";
 import type { Reply } from "./replies.js";
 
-/** Validates the client's `encryption` option. Keys among its `others` would be ignored, so they throw. */
-export function checkEncryption(encryption: Encryption | undefined, others: object): Encryption | undefined {
-  const isMisplaced = ([name, value]: [string, Partial<Encryption> | undefined]) =>
-    value?.isEncryption || ["isEncryption", "recipients"].includes(name);
-  if (Object.entries(others).some(isMisplaced)) {
-    throw new TypeError("pass encryption keys as { encryption: new Encryption(keys) }");
-  }
+/** Validates the client's `encryption` option. */
+export function checkEncryption(encryption: Encryption | undefined): Encryption | undefined {
   if (encryption === undefined || encryption?.isEncryption) return encryption;
   throw new TypeError('encryption must be an Encryption from "sprawl-client/encryption"');
 }

@@ -1,4 +1,4 @@
-/** Keeps `Client.call` from storing a message twice, or unencrypted. */
+/** Keeps `Client.call` from repeating a change, or storing a message unencrypted. */
 import type { CallOptions } from "./caller.js";
 import { encryptSchedule } from "./encrypted-messages.js";
 import type { Encryption } from "./encryption.js";
@@ -9,6 +9,12 @@ const PUBLISH = /^POST \/v1\/(transactions|topics\/.+\/messages)$/;
 const LEGACY_PUBLISH = /^POST \/publish$/;
 const REPLY = /^PUT \/v1\/topics\/.+\/replies\//;
 const SCHEDULE = /^PUT \/v1\/schedules\//;
+const IDEMPOTENT = [
+  /^(GET|HEAD|OPTIONS|PUT|DELETE) /,
+  /^POST \/v1\/subscriptions\/[^/]+:(ack|nack|extend|term|pause|resume)$/,
+  /^POST \/v1\/messages\/.+:(cancel|promote)$/,
+  /^POST \/v1\/(tickets|topics\/[^/]+\/replies:receive)$/,
+];
 
 /** Returns the body, headers and retry policy for a request to any route. */
 export async function prepareCall(
@@ -28,7 +34,7 @@ export async function prepareCall(
     if (SCHEDULE.test(route)) return { body: await encryptSchedule(encryption, body) };
   }
   if (PUBLISH.test(route)) return { body, headers: { "Idempotency-Key": randomHex(16) } };
-  if (!LEGACY_PUBLISH.test(route)) return { body };
+  if (!LEGACY_PUBLISH.test(route)) return { body, isIdempotent: IDEMPOTENT.some((one) => one.test(route)) };
   // This route deduplicates by the id in the body.
   const message = JSON.parse(JSON.stringify(body ?? null)) as { id?: unknown } | null;
   return { body: { ...message, id: message?.id || randomHex(16) } };

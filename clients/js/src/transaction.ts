@@ -4,6 +4,7 @@ import type { Caller } from "./caller.js";
 import { encryptAll } from "./encrypted-messages.js";
 import { badAnswer, closed, invalid, SprawlError } from "./errors.js";
 import { randomHex } from "./message.js";
+import { checkOptions } from "./options.js";
 import { encodeMessage, toFields } from "./publisher.js";
 import type { MessageFields, Outgoing, Receipt } from "./publisher.js";
 
@@ -26,11 +27,11 @@ const BODY_BYTES_MAX = 16 * 1024 * 1024;
 export async function runTransaction(
   caller: Caller,
   build: (transaction: Transaction) => unknown,
-  { idempotencyKey = randomHex(16), signal, ...others }: TransactionOptions,
+  given: TransactionOptions,
 ): Promise<Receipt[]> {
   if (typeof build !== "function") throw new TypeError("transaction() needs a function that adds the messages");
-  const [unknown] = Object.keys(others);
-  if (unknown !== undefined) throw new TypeError(`unknown transaction option "${unknown}"`);
+  checkOptions("transaction", given, ["idempotencyKey", "signal"]);
+  const { idempotencyKey = randomHex(16), signal } = given;
   if (typeof idempotencyKey !== "string" || !/^[!-~]([ -~]*[!-~])?$/.test(idempotencyKey)) {
     throw invalid(`idempotency key "${idempotencyKey}" must be printable ASCII without surrounding spaces`);
   }
