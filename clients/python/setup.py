@@ -18,6 +18,7 @@ from setuptools.command.sdist import sdist
 HERE = Path(__file__).resolve().parent
 IS_SDIST = (HERE / "PKG-INFO").exists()
 SOURCE = (HERE if IS_SDIST else HERE.parent.parent) / "sprawl"
+PACKAGES = ("celery", "client")
 SHARED_FILES = (
     "__init__.py",
     "errors.py",
@@ -42,7 +43,8 @@ def read_version() -> str:
 def copy_package(target: Path) -> None:
     """Replace ``target`` with the client and the modules that it shares with the broker."""
     shutil.rmtree(target, ignore_errors=True)
-    for path in (*(SOURCE / name for name in SHARED_FILES), *SOURCE.glob("client/**/*.py")):
+    modules = [path for package in PACKAGES for path in SOURCE.glob(f"{package}/**/*.py")]
+    for path in (*(SOURCE / name for name in SHARED_FILES), *modules):
         copy = target / path.relative_to(SOURCE)
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, copy)

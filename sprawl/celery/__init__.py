@@ -1,0 +1,19 @@
+"""A Kombu transport that makes Sprawl a Celery broker. Importing it registers the URL schemes.
+
+Kombu calls ``_transport`` and ``_channel``. ``_topology`` maps queues and exchanges to topics and
+subscriptions. ``_receiver`` pulls messages on the client's event loop, and passes them to the
+application's thread through ``_inbox``.
+
+Kombu imports this module at startup, whichever broker it uses, so it must stay cheap to import.
+"""
+
+from typing import Final
+
+from kombu.transport import TRANSPORT_ALIASES
+
+TRANSPORT_ALIASES["sprawl"] = "sprawl.celery._transport:Transport"
+TRANSPORT_ALIASES["sprawls"] = "sprawl.celery._transport:TlsTransport"
+
+# Kombu has no entry point group for transports, so the package is loaded through the one for
+# serializers. This value has neither an encoder nor a decoder, and enables no content type.
+_ENTRY_POINT: Final = (None, None, "application/x-sprawl-transport")

@@ -1,0 +1,256 @@
+"""The AMQP channel methods that Kombu calls."""
+
+import logging
+import os
+import uuid
+from collections.abc import Callable
+from functools import cache
+from typing import Any, Final, Protocol
+
+from amqp.protocol import queue_declare_ok_t
+from kombu import Message
+from kombu.exceptions import ChannelError
+from kombu.exceptions import ConnectionError as KombuConnectionError
+from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
+
+from sprawl.celery import _envelope
+from sprawl.celery._inbox import Inbox
+from sprawl.celery._receiver import ACK, REQUEUE, Consumer, Delivery, Receiver
+from sprawl.celery._session import Session
+from sprawl.celery._topology import Topology, count_waiting
+from sprawl.client.exit_flush import UNFLUSHED
+
+EXCHANGE_TYPES: Final = frozenset({"direct", "topic", "fanout"})
+
+_log: Final = logging.getLogger("sprawl.celery")
+
+
+class ChannelOwner(Protocol):
+    """What the channels of a connection share."""
+
+    session: Session
+    topology: Topology
+    channels: "set[Channel]"
+
+    @property
+    def inbox(self) -> Inbox: ...
+
+
+class Channel(StdChannel):
+    """A channel. Kombu defines the method and parameter names."""
+
+    Message = Message
+
+    def __init__(self, connection: ChannelOwner, channel_id: int) -> None:
+        self.connection: ChannelOwner | None = connection
+        self.channel_id: Final = channel_id
+        self._topology = connection.topology
+        self._loop = connection.session.loop
+        # By process id: a forked child must not settle or release its parent's messages.
+        self._receivers: dict[int, Receiver] = {}
+
+    @property
+    def closed(self) -> bool:
+        return self.connection is None
+
+    @property
+    def _receiver(self) -> Receiver:
+        if self.connection is None:
+            raise KombuConnectionError("the channel is closed")
+        if (receiver := self._receivers.get(os.getpid())) is None:
+            receiver = Receiver(self.connection.session, self.connection.inbox)
+            self._receivers[os.getpid()] = receiver
+            UNFLUSHED.add(receiver)
+        return receiver
+
+    def close(self) -> None:
+        """Cancel the consumers and requeue the unacknowledged messages."""
+        connection, self.connection = self.connection, None
+        if connection is not None:
+            connection.channels.discard(self)
+        if receiver := self._receivers.pop(os.getpid(), None):
+            UNFLUSHED.discard(receiver)
+            self._loop.call(receiver.close())
+
+    # Exchanges and queues.
+
+    def exchange_declare(
+        self,
+        exchange: str,
+        type: str = "direct",  # noqa: A002
+        passive: bool = False,
+        **_: Any,
+    ) -> None:
+        if passive:
+            if self._topology.exchange_type(exchange) is None:
+                raise ChannelError(f"NOT_FOUND - no exchange {exchange!r}", reply_code=404)
+        elif type in EXCHANGE_TYPES:
+            self._topology.declare_exchange(exchange, type)
+        else:
+            raise ChannelError(
+                f"exchange {exchange!r} has the unsupported type {type!r}; "
+                "use direct, topic or fanout"
+            )
+
+    def exchange_delete(self, exchange: str, **_: Any) -> None:
+        self._topology.delete_exchange(exchange)
+
+    def exchange_bind(self, destination: str, **_: Any) -> None:
+        raise ChannelError(f"cannot bind exchange {destination!r}; bind its queues instead")
+
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> Any:
+        return to_rabbitmq_queue_arguments(arguments, **options)
+
+    def queue_declare(
+        self,
+        queue: str = "",
+        passive: bool = False,
+        *,
+        exclusive: bool = False,
+        auto_delete: bool = False,
+        arguments: dict[str, Any] | None = None,
+        **_: Any,
+    ) -> queue_declare_ok_t:
+        queue = queue or f"amq.gen-{uuid.uuid4()}"
+        expiry_s = (arguments or {}).get("x-expires", 0) / 1000
+        subscriptions = []
+        if passive:
+            if not self._topology.has_queue(queue):
+                raise ChannelError(f"NOT_FOUND - no queue {queue!r}", reply_code=404)
+            subscriptions = self._topology.describe(queue)
+        elif exclusive or auto_delete:
+            self._topology.declare_temporary(queue, expiry_s, is_exclusive=exclusive)
+        else:
+            subscriptions = self._topology.declare_durable(queue)
+        consumers_count = max((details.consumers for details in subscriptions), default=0)
+        return queue_declare_ok_t(queue, count_waiting(subscriptions), consumers_count)
+
+    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        self._topology.bind(queue, exchange, routing_key or "")
+        self._update_consumers(queue)
+
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        self._topology.unbind(queue, exchange, routing_key or "")
+        self._update_consumers(queue)
+
+    def queue_purge(self, queue: str, **_: Any) -> int:
+        return self._topology.purge(queue)
+
+    def queue_delete(
+        self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
+    ) -> None:
+        if (if_unused or if_empty) and self._topology.has_queue(queue):
+            for details in self._topology.describe(queue):
+                if (if_unused and details.consumers) or (if_empty and details.backlog):
+                    return
+        self._topology.delete_queue(queue)
+
+    def after_reply_message_received(self, queue: str) -> None:
+        self._topology.delete_queue(queue)
+
+    # Publishing.
+
+    def prepare_message(
+        self,
+        body: str | bytes,
+        priority: int | None = None,
+        content_type: str | None = None,
+        content_encoding: str | None = None,
+        headers: dict[str, Any] | None = None,
+        properties: dict[str, Any] | None = None,
+    ) -> _envelope.Envelope:
+        if priority:
+            _warn_about_priorities()
+        properties = {} if properties is None else properties
+        properties.setdefault("priority", priority or 0)
+        return {
+            "body": body,
+            "content-type": content_type,
+            "content-encoding": content_encoding,
+            "headers": headers or {},
+            "properties": properties,
+        }
+
+    def basic_publish(
+        self, message: _envelope.Envelope, exchange: str = "", routing_key: str = "", **_: Any
+    ) -> None:
+        self._topology.publish(message, exchange or "", routing_key or "")
+
+    # Consuming.
+
+    def basic_qos(
+        self,
+        prefetch_size: int = 0,  # noqa: ARG002
+        prefetch_count: int = 0,
+        apply_global: bool = False,  # noqa: ARG002
+    ) -> None:
+        self._receiver.set_prefetch(prefetch_count)
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
+    ) -> str:
+        def deliver(delivery: Delivery) -> bool:
+            if (message := self._decode(delivery, no_ack)) is not None:
+                callback(message)
+            return message is not None
+
+        consumer_tag = consumer_tag or str(uuid.uuid4())
+        self._receiver.consumers[consumer_tag] = Consumer(queue, no_ack, deliver)
+        self._update_consumers(queue)
+        return consumer_tag
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        if receiver := self._receivers.get(os.getpid()):
+            receiver.cancel(consumer_tag)
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        sources = self._topology.sources(queue)
+        while delivery := self._loop.call(self._receiver.get(sources)):
+            if (message := self._decode(delivery, no_ack)) is not None:
+                return message
+        return None
+
+    def message_to_python(self, raw_message: Any) -> Any:
+        """Return the message. Kombu enforces ``accept`` only if a channel has this method."""
+        return raw_message
+
+    def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
+        receiver = self._receiver
+        for tag in receiver.delivered_tags() if multiple else [delivery_tag]:
+            if tag <= delivery_tag:
+                receiver.settle(tag, ACK)
+
+    def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
+        if requeue:
+            self._receiver.settle(delivery_tag, REQUEUE)
+        else:
+            self._receiver.discard(delivery_tag, "rejected by the consumer")
+
+    def basic_recover(self, requeue: bool = False) -> None:  # noqa: ARG002
+        for tag in self._receiver.delivered_tags():
+            self._receiver.settle(tag, REQUEUE)
+
+    def _update_consumers(self, queue: str) -> None:
+        if receiver := self._receivers.get(os.getpid()):
+            for consumer in list(receiver.consumers.values()):
+                if consumer.queue == queue:
+                    self._loop.call(receiver.start(consumer, self._topology.sources(queue)))
+
+    def _decode(self, delivery: Delivery, no_ack: bool) -> Any:
+        """Return the Kombu message, or settle the delivery and return None if there is none."""
+        tag, leased, source = delivery
+        try:
+            message = _envelope.decode(leased.data, self, tag, is_redelivery=leased.attempt > 1)
+        except ValueError as error:
+            _log.warning("Rejecting message %s of %s: %s", leased.id, leased.topic, error)
+            self._receiver.discard(tag, str(error))
+            return None
+        is_match = source.accepts(str(message.delivery_info.get("routing_key")))
+        if no_ack or not is_match:
+            self._receiver.settle(tag, ACK)
+        return message if is_match else None
+
+
+@cache
+def _warn_about_priorities() -> None:
+    _log.warning("Sprawl ignores message priorities; route urgent tasks to their own queue")

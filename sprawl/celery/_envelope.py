@@ -1,0 +1,75 @@
+"""Encode Kombu messages as JSON, in the layout of Kombu's Redis transport."""
+
+import base64
+import math
+import time
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from kombu import Message
+from kombu.utils.json import dumps, loads
+
+from sprawl.limits import DELAY_S_MAX, TTL_S_MAX
+
+Envelope = dict[str, Any]
+"""A message's ``body``, ``content-type``, ``content-encoding``, ``headers`` and ``properties``."""
+
+# The margin allows for clock skew. The worker waits for the rest of a longer delay.
+_DELAY_S_MAX: Final = DELAY_S_MAX - 86_400
+
+
+def encode(envelope: Envelope, exchange: str, routing_key: str) -> bytes:
+    """Serialize a message. A text body stays readable, and a binary one becomes base64."""
+    body, encoding = envelope["body"], "utf-8"
+    if not isinstance(body, str):
+        body, encoding = base64.b64encode(body).decode(), "base64"
+    properties = envelope["properties"] | {
+        "body_encoding": encoding,
+        "delivery_info": {"exchange": exchange, "routing_key": routing_key},
+    }
+    text: str = dumps(envelope | {"body": body, "properties": properties})
+    return text.encode()
+
+
+def decode(data: bytes, channel: object, tag: int, *, is_redelivery: bool) -> Message:
+    """Deserialize a message. Raise ``ValueError`` if ``data`` is not an envelope."""
+    try:
+        envelope = loads(data)
+        body, properties = envelope["body"], envelope["properties"]
+        is_binary = properties.get("body_encoding") == "base64"
+        return Message(
+            body=base64.b64decode(body) if is_binary else body.encode(),
+            channel=channel,
+            delivery_tag=tag,
+            content_type=envelope.get("content-type"),
+            content_encoding=envelope.get("content-encoding"),
+            headers=envelope.get("headers"),
+            properties=properties,
+            delivery_info=properties["delivery_info"] | {"redelivered": is_redelivery},
+        )
+    except Exception as error:  # Kombu's JSON decoder runs the application's type hooks.
+        raise ValueError(f"not a Kombu message ({type(error).__name__})") from error
+
+
+def due_time(envelope: Envelope) -> datetime | None:
+    """Return when to deliver a task with a future ``eta``, or None to deliver it now."""
+    headers = envelope["headers"]
+    if not headers.get("eta") or "task" not in headers:
+        return None
+    try:
+        eta = datetime.fromisoformat(headers["eta"])
+    except (TypeError, ValueError):
+        return None  # The worker reports the invalid value.
+    now_s = time.time()
+    # Only the worker knows the time zone of a naive time.
+    if eta.tzinfo is None or eta.timestamp() <= now_s:
+        return None
+    return datetime.fromtimestamp(min(eta.timestamp(), now_s + _DELAY_S_MAX), UTC)
+
+
+def ttl_s(envelope: Envelope) -> int | None:
+    """Return a message's TTL. A task has none, because a worker must record that it expired."""
+    expiration_ms = envelope["properties"].get("expiration")
+    if expiration_ms is None or "task" in envelope["headers"]:
+        return None
+    return min(max(math.ceil(int(expiration_ms) / 1000), 1), TTL_S_MAX)

@@ -1,0 +1,94 @@
+"""Create the client for a Kombu connection's settings."""
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from kombu import Connection
+from kombu.utils.url import parse_url
+
+from sprawl.client import bounds
+from sprawl.client.credentials import options_from_env
+from sprawl.client.http import Request
+from sprawl.client.retry import Retry
+from sprawl.client.sync import Client
+from sprawl.errors import InvalidRequest
+from sprawl.limits import LEASE_S_MAX
+
+DEFAULT_PORT: Final = 8080
+_DEFAULT_LEASE_S: Final = 30
+_NAMESPACE: Final = re.compile(r"[A-Za-z0-9_-]{1,48}")
+# The keys of `broker_use_ssl`, which have the prefix `ssl_` in a URL and for Redis.
+_TLS_OPTIONS: Final = {"ca_certs": "ca_file", "certfile": "cert_file", "keyfile": "key_file"}
+
+# Celery opens many connections. Those with equal settings share a client and its thread.
+_clients: Final[WeakValueDictionary[frozenset[Any], Client]] = WeakValueDictionary()
+
+
+class Session:
+    """The validated settings of a connection, and its blocking and asyncio clients."""
+
+    def __init__(self, connection: Connection, *, requires_tls: bool) -> None:
+        self.namespace: Final[str] = connection.virtual_host.strip("/") or "celery"
+        if not _NAMESPACE.fullmatch(self.namespace):
+            raise _invalid(
+                f'invalid namespace "{self.namespace}" in the broker URL; '
+                'use up to 48 letters, digits, "_" and "-"'
+            )
+        self.lease_s: Final = _seconds(connection, "lease_s", _DEFAULT_LEASE_S)
+        options = _client_options(connection, requires_tls)
+        key = frozenset(options.items())
+        self.client: Final = _clients.get(key) or _clients.setdefault(key, Client(**options))
+        self.loop: Final = self.client._loop  # noqa: SLF001
+        self.async_client: Final = self.client._client  # noqa: SLF001
+
+    def check_connection(self, timeout_s: float | None) -> None:
+        """Raise ``SprawlError`` unless a node accepts the credentials. Kombu does the retries."""
+        caller = self.async_client._caller  # noqa: SLF001
+        timeout_s = timeout_s or bounds.CONNECT_TIMEOUT_S
+        retry = Retry(tries_max=1, timeout_s=timeout_s * len(caller.addresses))
+        request = Request("GET", "/v1/cluster")
+        self.loop.call(caller.call_alone(request, retry=retry, answer_timeout_s=timeout_s))
+
+
+def _client_options(connection: Connection, requires_tls: bool) -> dict[str, Any]:
+    """Return the arguments of ``Client``. Credentials in any of the URLs apply to all nodes."""
+    current = {name: getattr(connection, name) for name in ("hostname", "port", "password", "ssl")}
+    nodes = [parse_url(url if "://" in url else f"sprawl://{url}") for url in connection.alt]
+    options = options_from_env()
+    for node in [*nodes, current]:
+        tls = node.get("ssl")
+        requires_tls = requires_tls or bool(tls) or node.get("transport") == "sprawls"
+        if isinstance(tls, Mapping):
+            for name, option in _TLS_OPTIONS.items():
+                if path := tls.get(name) or tls.get(f"ssl_{name}"):
+                    options[option] = path
+        if node["password"]:
+            options["token"] = node["password"]
+    if token_file := connection.transport_options.get("token_file"):
+        options["token"] = Path(token_file)
+    options["urls"] = tuple(_http_url(node, requires_tls) for node in nodes or [current])
+    options["timeout_s"] = _seconds(connection, "timeout_s", bounds.CALL_TIMEOUT_S)
+    return options
+
+
+def _http_url(node: Mapping[str, Any], uses_tls: bool) -> str:
+    host = node["hostname"] or "localhost"
+    if ":" in host:
+        host = f"[{host}]"
+    return f"{'https' if uses_tls else 'http'}://{host}:{node['port'] or DEFAULT_PORT}"
+
+
+def _seconds(connection: Connection, name: str, default: float) -> float:
+    value = connection.transport_options.get(name, default)
+    if not isinstance(value, int | float) or not 1 <= value <= LEASE_S_MAX:
+        raise _invalid(
+            f"transport option {name} must be a number from 1 to {LEASE_S_MAX}, not {value!r}"
+        )
+    return value
+
+
+def _invalid(detail: str) -> InvalidRequest:
+    return InvalidRequest(detail, code="invalid_parameter")
