@@ -157,13 +157,13 @@ class Receiver:
     async def _open(self, source: Source) -> Subscription:
         # Each `inspect` call uses a new queue on the same channel.
         for name, (other, subscription) in list(self._subscriptions.items()):
-            if other.is_deleted and self._subscriptions.pop(name, None):
+            if other.is_deleted and self._subscriptions.pop(name, None) is not None:
                 await subscription.close()
         if source.name not in self._subscriptions:
             client = self._session.async_client
             config = (await source.ensure(client)).config
             config = msgspec.structs.replace(config, lease_s=self._session.lease_s)
-            subscription = client.subscription(source.name).open_with(config)
+            subscription = client.subscription(source.name).open_with(config, for_worker=True)
             self._subscriptions[source.name] = source, subscription
         return self._subscriptions[source.name][1]
 
@@ -212,7 +212,7 @@ class Receiver:
 
     def _release_cancelled(self) -> None:
         for tag, consumer in self._buffered.copy().items():
-            if consumer.is_cancelled and self._buffered.pop(tag, None):
+            if consumer.is_cancelled and self._buffered.pop(tag, None) is not None:
                 self._send(self._unacked.pop(tag).message, _RELEASE)
         self._capacity_changed.set()
 
