@@ -204,6 +204,16 @@ Client("http://localhost:{node.port}").producer(linger_ms=60_000).publish({topic
 
 
 @pytest.mark.long
+def test_celery_finds_the_transport_of_the_client(tmp_path, node, client_wheel):
+    environment = Environment(tmp_path, [name for name in EVERYTHING if name != "uvloop"])
+    environment.pip("install", f"{client_wheel}[celery]")
+    namespace = f"wheel-{uuid.uuid4().hex}"
+    celery = ["-m", "celery", "-b", f"sprawl://127.0.0.1:{node.port}/{namespace}"]
+    environment.python(*celery, "call", "add")
+    assert "Purged 1 message" in environment.python(*celery, "purge", "--force")
+
+
+@pytest.mark.long
 def test_type_checkers_find_the_client(client_only):
     command = ["-m", "mypy", "--strict", "--python-executable", client_only.path / "bin/python"]
     program = shutil.copy(ROOT / "tests/typing/client.py", client_only.path)

@@ -1,0 +1,38 @@
+"""Fixtures shared by the tests of the Celery transport."""
+
+import uuid
+
+import pytest
+
+from sprawl.client.sync import Client
+from tests.celery_transport.deployment import broker_url
+from tests.support.nodes.cluster import Nodes, close_and_report, nodes
+from tests.support.nodes.sharded import start_sharded
+
+__all__ = ["nodes"]  # fixtures
+
+
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(1, id="one-node"), pytest.param(4, id="cluster", marks=pytest.mark.long)],
+)
+def cluster(request, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("nodes")
+    for made in close_and_report(Nodes(folder, no_failover=True), folder):
+        yield [made.start("n0")] if request.param == 1 else start_sharded(made, request.param)
+
+
+@pytest.fixture
+def client(cluster):
+    with Client(cluster[0].url) as opened:
+        yield opened
+
+
+@pytest.fixture
+def namespace():
+    return f"app-{uuid.uuid4().hex[:8]}"
+
+
+@pytest.fixture
+def url(cluster, namespace):
+    return broker_url(cluster, namespace)

@@ -1,0 +1,49 @@
+"""The Celery app of the tests. Tasks append lines to the file ``runs`` in the working directory."""
+
+import os
+import time
+from pathlib import Path
+
+from celery import Celery
+
+app = Celery("tasks", set_as_current=False)
+
+
+@app.task(name="add")
+def add(left, right):
+    return left + right
+
+
+@app.task(name="total")
+def total(numbers):
+    return sum(numbers)
+
+
+@app.task(name="record")
+def record(label):
+    with Path("runs").open("a") as file:
+        file.write(f"{label}\n")
+    return time.time()
+
+
+@app.task(name="hold")
+def hold(label):
+    """Run until the file ``release`` exists."""
+    record(label)
+    while not Path("release").exists():
+        time.sleep(0.05)
+    record(f"{label} done")
+
+
+@app.task(name="flaky", bind=True)
+def flaky(self):
+    if self.request.retries < 2:
+        raise self.retry(countdown=0.2)
+    return self.request.retries
+
+
+@app.task(name="crash", bind=True)
+def crash(self):
+    if not self.request.delivery_info["redelivered"]:
+        os._exit(1)
+    return "redelivered"

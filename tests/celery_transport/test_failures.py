@@ -1,0 +1,71 @@
+"""Kill workers and nodes while tasks run."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from sprawl.client.sync import Client
+from tests.celery_transport.deployment import Deployment, broker_url, kill_group
+from tests.support.nodes.sharded import leader_first, start_sharded
+from tests.support.polling import until
+
+pytestmark = pytest.mark.long
+QUEUE = "celery.queue.celery"
+
+
+def enqueue_until(stop, deployment):
+    """Return the labels of the enqueued tasks, of which every fifth is delayed."""
+    labels = []
+    while not stop.wait(0.003):
+        labels.append(str(len(labels)))
+        deployment.send("record", labels[-1], countdown=None if len(labels) % 5 else 1)
+    return labels
+
+
+def until_progress(deployment):
+    count = len(deployment.runs())
+    until(lambda: len(deployment.runs()) > count + 200, "more tasks to run")
+
+
+def test_no_task_is_lost_when_a_worker_and_the_leader_are_killed(tmp_path, nodes):
+    cluster = leader_first(start_sharded(nodes, 4), QUEUE)
+    settings = {"broker_transport_options": {"lease_s": 5}, "result_backend": None}
+    stop = threading.Event()
+    with (
+        Deployment(tmp_path, broker_url(cluster), **settings) as deployment,
+        Client(cluster[1].url) as client,
+        ThreadPoolExecutor() as executor,
+    ):
+        victim = deployment.start_worker("w1")
+        deployment.send("hold", "interrupted")
+        until(deployment.runs)
+        deployment.start_worker("w2")
+        producer = executor.submit(enqueue_until, stop, deployment)
+        try:
+            until_progress(deployment)
+            kill_group(victim)
+            cluster[0].kill()
+            deployment.release()
+            until_progress(deployment)
+        finally:
+            stop.set()
+        expected = {*producer.result(), "interrupted", "interrupted done"}
+        until(lambda: set(deployment.runs()) == expected, lambda: expected - set(deployment.runs()))
+        until(lambda: client.subscriptions().get(QUEUE).backlog == 0)
+        assert deployment.inspect("w2").ping()
+
+
+def test_a_running_task_is_not_repeated_after_the_node_restarts(tmp_path, nodes):
+    node = nodes.start("n0")
+    with Deployment(tmp_path, broker_url([node])) as deployment, Client(node.url) as client:
+        deployment.start_worker()
+        deployment.send("hold", "running")
+        until(deployment.runs)
+        node.kill()
+        node.start()
+        assert deployment.call("add", 1, 2) == 3
+        assert deployment.inspect().ping()
+        deployment.release()
+        until(lambda: client.subscriptions().get(QUEUE).backlog == 0)
+        assert deployment.runs() == ["running", "running done"]

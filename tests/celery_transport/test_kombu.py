@@ -1,0 +1,241 @@
+"""Queues, exchanges and consumers through Kombu's API, on one node and on four."""
+
+import subprocess
+import sys
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from kombu import Connection, Exchange, Queue
+from kombu.exceptions import ChannelError, ContentDisallowed, OperationalError
+
+from sprawl.errors import InvalidRequest
+from tests.support.polling import TIMEOUT_S, until
+from tests.support.ports import free_port
+
+
+@pytest.fixture
+def connection(url):
+    with Connection(url) as opened:
+        yield opened
+
+
+def declare(connection, name="jobs", *arguments, **options):
+    queue = Queue(name, *arguments, channel=connection, **options)
+    queue.declare()
+    return queue
+
+
+def publish(connection, body, routing_key="jobs", **options):
+    connection.Producer().publish(body, routing_key=routing_key, **options)
+
+
+def consume(connection, *queues, **options):
+    received = []
+    connection.Consumer(queues, on_message=received.append, **options).consume()
+    return received
+
+
+def receive(connection, received):
+    connection.drain_events(timeout=TIMEOUT_S)
+    return received[-1]
+
+
+def test_bodies_and_headers_arrive_intact(connection):
+    queue, headers = declare(connection), {"at": datetime.now(UTC), "nested": {"a": [None]}}
+    for body, options in [
+        ({"é": "😀"}, {}),
+        ({"a": 1}, {"compression": "zlib"}),
+        (bytes(range(256)), {"content_type": "application/data"}),
+    ]:
+        publish(connection, body, headers=dict(headers), **options)
+        message = until(queue.get)
+        assert message.payload == body
+        assert {name: message.headers[name] for name in headers} == headers
+
+
+def test_a_consumer_decodes_only_accepted_content_types(connection):
+    received = consume(connection, declare(connection), accept=["pickle"])
+    publish(connection, {})
+    with pytest.raises(ContentDisallowed):
+        receive(connection, received).decode()
+
+
+def test_any_queue_name_gets_its_own_topic(connection):
+    names = ["a", "a.dead", "a@b", "a~40b", ".a..*.", "é" * 200, "é" * 201]
+    queues = [declare(connection, name) for name in names]
+    for name in names:
+        publish(connection, name, name)
+    assert [until(queue.get).payload for queue in queues] == names
+
+
+@pytest.mark.parametrize("exclusive", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "pattern", "expected"),
+    [
+        ("direct", "a.b", ["a.b"]),
+        ("topic", "a.*", ["a.b"]),
+        ("topic", "#.b", ["b", "a.c.b", "a.b"]),
+        ("fanout", "", ["a", "b", "a.c.b", "a.b"]),
+    ],
+)
+def test_bindings_apply_to_other_connections(connection, exclusive, kind, pattern, expected):
+    queue = declare(connection, "jobs", Exchange("news", kind), pattern, exclusive=exclusive)
+    with connection.clone() as other:
+        for key in ("a", "b", "a.c.b", "a.b"):
+            publish(other, key, key, exchange="news")
+    assert [until(queue.get).payload for _ in expected] == expected
+
+
+def test_durable_and_temporary_queues_share_an_exchange_until_unbound(connection):
+    exchange = Exchange("news", "fanout")
+    queues = [declare(connection, f"q{n}", exchange, exclusive=n == 1) for n in range(2)]
+    publish(connection, 1, exchange="news")
+    for queue in queues:
+        until(queue.get).ack()
+        queue.queue_unbind()
+    with connection.clone() as other:
+        publish(other, 2, exchange="news")
+        for queue in queues:
+            publish(other, 3, queue.name)
+    assert [until(queue.get).payload for queue in queues] == [3, 3]
+
+
+def test_queues_share_the_prefetch_limit_and_take_turns(connection):
+    queues = [declare(connection, name) for name in ("empty", "a", "b")]
+    for name in "a" * 10 + "b" * 10:
+        publish(connection, name, name)
+    received = consume(connection, *queues, prefetch_count=1)
+    receive(connection, received)
+    publish(connection, "late", "empty")
+    with pytest.raises(TimeoutError):
+        connection.drain_events(timeout=0.2)
+    for _ in range(8):
+        received[-1].ack()
+        receive(connection, received)
+    assert {message.payload for message in received} == {"a", "b", "late"}
+
+
+@pytest.mark.parametrize("prefetch_count", [0, 1])
+def test_a_consumer_without_acks_drains_a_backlog(connection, client, namespace, prefetch_count):
+    queue, topic = declare(connection), f"{namespace}.queue.jobs"
+    publish(connection, 1)
+    client.publish_batch(topic, [next(client.read(topic, limit=1)).data] * 599)
+    received = consume(connection, queue, no_ack=True, prefetch_count=prefetch_count)
+    for _ in range(600):
+        receive(connection, received)
+    until(lambda: client.subscriptions().get(topic).backlog == 0)
+
+
+def test_closing_returns_messages_without_waiting_for_their_leases(connection):
+    queue = declare(connection)
+    for number in range(3):
+        publish(connection, number)
+    with connection.clone(transport_options={"lease_s": 3600}) as other:
+        received = consume(other, queue, prefetch_count=2)
+        receive(other, received).ack()
+        receive(other, received)
+    returned = [until(queue.get) for _ in range(2)]
+    assert {m.payload: m.delivery_info["redelivered"] for m in returned} == {1: True, 2: False}
+
+
+def test_rejected_and_malformed_messages_become_dead_letters(connection, client, namespace):
+    queue = declare(connection)
+    client.publish_batch(f"{namespace}.queue.jobs", [b"\xff", b"[]"])
+    publish(connection, 1)
+    until(queue.get).requeue()
+    until(queue.get).reject()
+    until(lambda: client.topics().get(f"{namespace}.dead.jobs").messages == 3)
+
+
+def test_a_delayed_task_waits_in_the_broker_and_keeps_no_finished_ones(
+    connection, client, namespace
+):
+    queue = declare(connection)
+    for days in (1, 1000, -1):
+        eta = datetime.now(UTC) + timedelta(days=days)
+        publish(connection, days, headers={"task": "t", "eta": eta.isoformat()}, expiration=5)
+    assert until(lambda: queue.get(no_ack=True)).payload == -1
+    until(lambda: client.topics().get(f"{namespace}.queue.jobs").messages == 0)
+    assert queue.get() is None
+    assert queue.purge() == 2
+    assert queue.queue_declare(passive=True).message_count == 0
+
+
+def test_a_deleted_queue_is_unknown_and_starts_empty(connection):
+    queue = declare(connection)
+    publish(connection, 1)
+    queue.delete()
+    with pytest.raises(ChannelError, match="no queue 'jobs'"):
+        queue.queue_declare(passive=True)
+    assert declare(connection).get() is None
+
+
+def test_declaring_keeps_an_operators_settings(connection, client, namespace):
+    declare(connection)
+    client.subscriptions().edit(f"{namespace}.queue.jobs", max_attempts=3)
+    declare(connection)
+    assert client.subscriptions().get(f"{namespace}.queue.jobs").config.max_attempts == 3
+
+
+def test_temporary_queues_are_deleted_or_expire(url, client, namespace):
+    with Connection(url) as connection:
+        declare(connection, "a", Exchange("news"), exclusive=True, expires=3600)
+        declare(connection, "b", auto_delete=True, expires=1)
+    until(lambda: not list(client.subscriptions().list(namespace)))
+
+
+def test_a_consumer_recreates_its_temporary_queue(connection, client, namespace):
+    received = consume(connection, declare(connection, "a", Exchange("news"), "k", exclusive=True))
+    [subscription] = until(lambda: list(client.subscriptions().list(namespace)))
+    client.subscriptions().delete(subscription.name)
+
+    def is_receiving():
+        publish(connection, 1, "k", exchange="news")
+        with suppress(TimeoutError):
+            connection.drain_events(timeout=0.2)
+        return received
+
+    until(is_receiving)
+
+
+def test_deleting_a_durable_subscription_makes_celery_reconnect(connection, client, namespace):
+    consume(connection, declare(connection))
+    client.subscriptions().delete(f"{namespace}.queue.jobs")
+    with pytest.raises(connection.connection_errors, match="jobs"):
+        connection.drain_events(timeout=TIMEOUT_S)
+
+
+@pytest.mark.long
+def test_an_ack_survives_a_forked_childs_close_and_an_exit(connection, url, client, namespace):
+    declare(connection)
+    publish(connection, 1)
+    program = f"""if True:
+        import os, kombu, sprawl.celery
+        connection = kombu.Connection({url!r})
+        message = connection.SimpleQueue("jobs").get(timeout=60)
+        if os.fork() == 0:
+            connection.close()
+            os._exit(0)
+        assert os.wait()[1] == 0
+        message.ack()
+    """
+    subprocess.run([sys.executable, "-c", program], check=True)
+    until(lambda: client.subscriptions().get(f"{namespace}.queue.jobs").backlog == 0)
+
+
+def test_an_unreachable_broker_is_an_operational_error():
+    with (
+        Connection(f"sprawl://127.0.0.1:{free_port()}") as connection,
+        pytest.raises(OperationalError, match=str(connection.port)),
+    ):
+        connection.ensure_connection(max_retries=0)
+
+
+def test_invalid_settings_are_named(connection):
+    with pytest.raises(InvalidRequest, match='namespace "a b"'):
+        connection.clone(virtual_host="a b").connect()
+    with pytest.raises(InvalidRequest, match=r"lease_s .* not '5'"):
+        connection.clone(transport_options={"lease_s": "5"}).connect()
+    with pytest.raises(ChannelError, match="unsupported type 'headers'"):
+        declare(connection, "jobs", Exchange("news", "headers"))
