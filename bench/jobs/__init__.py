@@ -1,8 +1,9 @@
-"""Compare the job queue with Dramatiq and BullMQ: ``python -m bench.jobs``.
+"""Compare the job queue with Dramatiq, BullMQ and Celery on Redis: ``python -m bench.jobs``.
 
 Each row runs one client process on CPU 1, against a server on CPU 0: a node with its disk tier and
 default settings, or Redis with ``appendfsync always``. A worker has a concurrency of eight and an
-empty handler, and starts on a backlog. The enqueue row makes one blocking call at a time.
+empty handler, and starts on a backlog. The enqueue row makes one blocking call at a time. The
+Celery rows run the app of ``celery_jobs.py`` on both brokers, with its pool on CPU 1 too.
 
 ``value`` is jobs per second after a warm-up. Both systems run in every round, in alternating order.
 Install the peers with ``scripts/bench-peers.sh``.

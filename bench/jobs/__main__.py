@@ -18,6 +18,7 @@ from tests.support.ports import free_port
 HERE = Path(__file__).parent
 PEERS = ROOT / "build/bench-venv"
 PYTHON_JOBS = HERE / "python_jobs.py"
+CELERY_JOBS = HERE / "celery_jobs.py"
 NODE_JOBS = HERE / "node_jobs.mjs"
 
 
@@ -53,9 +54,18 @@ def python_row(work: str) -> dict[str, Callable[[Path], dict[str, float]]]:
     }
 
 
+def celery_row(work: str) -> dict[str, Callable[[Path], dict[str, float]]]:
+    return {
+        "sprawl": partial(on_sprawl, [sys.executable, CELERY_JOBS, work, "sprawl"]),
+        "redis": partial(on_redis, [PEERS / "bin/python", CELERY_JOBS, work, "redis"]),
+    }
+
+
 ROWS: dict[str, Comparison] = {
     "jobs-python-worker": ("plain Python handler", "jobs/s", python_row("worker")),
     "jobs-enqueue": ("blocking enqueue", "jobs/s", python_row("enqueue")),
+    "celery-enqueue": ("Celery delay()", "tasks/s", celery_row("enqueue")),
+    "celery-worker": ("Celery prefork worker", "tasks/s", celery_row("worker")),
     "jobs-js-worker": (
         "JavaScript worker",
         "jobs/s",
@@ -67,5 +77,5 @@ ROWS: dict[str, Comparison] = {
 }
 
 if __name__ == "__main__":
-    TITLE = "the job queue against Dramatiq and BullMQ"
+    TITLE = "the job queue against Dramatiq, BullMQ and Celery on Redis"
     raise SystemExit(run_benchmarks("bench.jobs", TITLE, ROWS, uses_load_generator=False))
