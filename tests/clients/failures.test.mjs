@@ -56,25 +56,66 @@ test("publish applies the message options in its third argument", async (context
   assert.deepEqual((await client.call("POST", "/v1/subscriptions/third:pull", {})).messages, []);
 });
 
-test("an argument that would have no effect is rejected before any request", async (context) => {
-  const client = connect(context, () => json({}, 400));
+test("an argument that version 0.3.0 ignores causes one warning", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const client = connect(context);
   const calls = [
-    () => new Client({ url: NODE_URL }),
-    () => new Client(NODE_URL, "token"),
-    () => new Client(NODE_URL, { timeout: 1 }),
+    () => new Client(NODE_URL, "secret"),
+    () => new Client(NODE_URL, { recipients: ["secret@example.com"] }),
     () => new Client(NODE_URL, { tls: { ca: "x" }, transport: {} }),
+    () => connect(context, undefined, NODE_URL.replace("//", "//a:secret@")).publish("t", "x"),
     () => client.publish("t", "x", { delay: 1 }),
     () => client.publish("t", "x", "key"),
-    () => client.publish("t", { data: "x", key: "a" }, { key: "b" }),
     () => client.publishBatch("t", ["x"], { delayMs: 1 }),
     () => client.producer({ linger: 1 }),
     () => client.producer().publish("t", "x", { durability: "disk" }),
     () => client.read("t", { start: "latest" }),
     () => client.read("t", { onGap: "ignore" }),
-    () => client.read("t", () => {}),
-    () => client.request("t", "x", 500),
-    () => client.request("t", "x", { timeout: 500 }),
-    () => client.call("POST", "/x", {}, { headers: {} }),
+    () => client.read("t", { follow: 0 }),
+    () => client.call("GET", "/v1/topics/t", undefined, { headers: {} }),
+  ];
+  for (const call of calls) {
+    mock.resetCalls();
+    await Promise.all([call(), call()]);
+    assert.equal(mock.callCount(), 1, String(call));
+    assert.doesNotMatch(mock.calls[0].arguments[0], /secret/);
+  }
+  await connect(context, undefined, NODE_URL.replace("http:", "")).publish("t", "x");
+});
+
+test("publish takes no key from a conflicting option or a received message", async (context) => {
+  const client = connect(context);
+  await client.publish("keys", { data: "x", key: "a" }, { key: "b", ttlMs: null });
+  for await (const message of client.read("keys", { limit: 1 })) {
+    const { id } = await client.publish("keys", message.text, message);
+    assert.equal(message.key, "a");
+    assert.ok(!(await client.call("GET", `/v1/messages/${id}`)).key);
+  }
+});
+
+test("a lossy reply, and a late or second settlement, cause only warnings", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const client = connect(context);
+  let last;
+  const handler = (job) => {
+    last = job;
+    if (job.text === "mean") return { count: 0, mean: NaN };
+    job.term("first");
+    job.nack(5_000);
+  };
+  client.worker("warnings", handler, { topics: ["warnings"], onError: null }).run();
+  await assert.rejects(client.request("warnings", "twice"), /Terminated: first/);
+  assert.deepEqual(await client.request("warnings", "mean", { extra: 1 }), { count: 0, mean: null });
+  last.nack();
+  const log = mock.calls.map((call) => call.arguments[0]).join();
+  assert.match(log, /type Number.*already called.*"extra".*NaN.*already ended/);
+});
+
+test("an invalid argument is rejected before any request", async (context) => {
+  const client = connect(context, () => json({}, 400));
+  const calls = [
+    () => new Client({ url: NODE_URL }),
+    () => client.worker("t", () => {}, { lease_s: 1 }),
     () => client.promote("id", "mailer"),
     () => client.listJobs("t", "delayed"),
     () => client.worker("t", async function* () {}),
@@ -83,7 +124,7 @@ test("an argument that would have no effect is rejected before any request", asy
   ];
   for (const call of calls) await assert.rejects(async () => call(), TypeError, String(call));
   assert.throws(() => new Client("/broker"), /works only in a browser/);
-  assert.throws(() => new Client(NODE_URL.replace("//", "//a:secret@")), /^(?!.*secret).*password/);
+  assert.throws(() => new Client(NODE_URL.replace("//", "//a:secret#@")), /^(?!.*secret).*invalid node URL/);
 });
 
 test("close reports an earlier producer failure only if nothing else has", async (context) => {
@@ -168,18 +209,13 @@ test("a handler's result or error reaches the requester intact, or fails the req
     [() => Promise.reject({ status: 402 }), /{"status":402}/],
     [() => Promise.reject(new AggregateError([new Error("refused")])), /AggregateError: Error: refused/],
     [() => Promise.reject(Object.assign(new Error("odd"), { name: 7 })), /Error: odd/],
-    [(job) => job.nack(5_000), /nack options must be an object/],
-    [(job) => job.nack({ delay: 5_000 }), /unknown nack option "delay"/],
-    [(job) => job.nack(job.term()), /term\(\) was already called/],
   ];
-  let last;
-  const handler = (job) => cases[(last = job).text]?.[0](job) ?? { at: new Date(0), list: [1] };
-  client.worker("results", handler, { topics: ["results"], onError() {} }).run();
+  const handler = (job) => cases[job.text]?.[0](job) ?? { at: new Date(0), list: [1] };
+  client.worker("results", handler, { topics: ["results"], strictReplies: true, onError() {} }).run();
   for (const [index, [, message]] of cases.entries()) {
     await assert.rejects(client.request("results", `${index}`), { code: "handler_failed", message });
   }
   assert.deepEqual(await client.request("results", "valid"), { at: new Date(0).toJSON(), list: [1] });
-  assert.throws(() => last.nack(), /handler has already ended/);
 });
 
 test("a nack whose delay an older node rejects fails the attempt with that error", async (context) => {

@@ -159,7 +159,8 @@ def test_relative_urls_resolve_against_the_page(page, site, broker):
     for url in ("/broker/", "./broker", "../broker", f"//{_HOST}:{site.server_port}/broker"):
         assert page(script, url, broker[1]) == "admin"
     for url in ("broker", "api/broker"):
-        rejection = "try { new Client(args[0]); } catch (error) { return error.message; }"
+        page("new Client(args[0])", url)
+        rejection = "try { new Client(args[0], { token: 't' }); } catch (e) { return e.message; }"
         assert "is ambiguous" in page(rejection, url)
 
 

@@ -58,7 +58,7 @@ export class Caller {
     readonly transport: Transport,
     readonly timeoutMs: number,
   ) {
-    this.nodes = new NodePool(parseUrls(urls), transport);
+    this.nodes = new NodePool(parseUrls(urls, token.isConfigured), transport);
     this.isInBrowser = transport instanceof FetchTransport && pageUrl() !== undefined;
   }
 

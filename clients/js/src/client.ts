@@ -7,7 +7,7 @@ import { checkRange, invalid, SprawlError } from "./errors.js";
 import { listJobs, listWorkers } from "./listings.js";
 import type { JobInfo, JobState, WorkerList } from "./listings.js";
 import { randomHex } from "./message.js";
-import { checkOptions, headersToObject } from "./options.js";
+import { checkOptions, headersToObject, warnUnknownOptions } from "./options.js";
 import { Producer } from "./producer.js";
 import type { ProducerOptions } from "./producer.js";
 import { ProducerRegistry } from "./producer-registry.js";
@@ -62,7 +62,7 @@ export class Client {
 
   /** @param urls One URL, a comma-separated list or an array. Later URLs are used for failover. */
   constructor(urls: NodeUrls = "http://localhost:8080", options: ClientOptions = {}) {
-    checkOptions("client", options, ["token", "timeoutMs", "transport", "encryption"]);
+    warnUnknownOptions("client", options, ["token", "timeoutMs", "transport", "encryption"]);
     const { token, timeoutMs = 30_000, transport = new FetchTransport(), encryption } = options;
     checkRange("timeoutMs", timeoutMs, 1);
     this.#caller = new Caller(urls, new TokenSource(token), transport, timeoutMs);
@@ -73,7 +73,7 @@ export class Client {
 
   /** Publishes one message, and resolves once it is acknowledged. A retry stores no second copy. */
   async publish(topic: string, message: Publishable, options: PublishOptions & MessageOptions = {}): Promise<Receipt> {
-    checkOptions("publish", options, [...PUBLISH_OPTIONS, ...MESSAGE_OPTIONS]);
+    warnUnknownOptions("publish", options, [...PUBLISH_OPTIONS, ...MESSAGE_OPTIONS]);
     const [fields] = await encryptAll(this.#caller.encryption, [toFields(message, options)]);
     const encoded = this.#publisher.encode(fields!);
     const [result] = await this.#publisher.publish(topic, [encoded], options);
@@ -91,7 +91,7 @@ export class Client {
     messages: readonly Publishable[],
     options: PublishOptions = {},
   ): Promise<Receipt[]> {
-    checkOptions("publishBatch", options, PUBLISH_OPTIONS);
+    warnUnknownOptions("publishBatch", options, PUBLISH_OPTIONS);
     if (!Array.isArray(messages)) throw new TypeError("messages must be an array");
     const batch = await encryptAll(this.#caller.encryption, messages.map((message) => toFields(message)));
     const encoded = batch.map((fields) => this.#publisher.encode(fields));
@@ -140,7 +140,7 @@ export class Client {
     message: string | Uint8Array | Omit<Outgoing, "idempotencyKey">,
     options: { timeoutMs?: number } = {},
   ): Promise<T> {
-    checkOptions("request", options, ["timeoutMs"]);
+    warnUnknownOptions("request", options, ["timeoutMs"]);
     const { timeoutMs = this.#caller.timeoutMs } = options;
     this.#caller.encryption?.checkConsumer();
     const signal = AbortSignal.timeout(Math.ceil(checkRange("timeoutMs", timeoutMs, 1)));
@@ -195,12 +195,12 @@ export class Client {
     body?: unknown,
     options: { idempotent?: boolean } = {},
   ): Promise<T> {
-    checkOptions("call", options, ["idempotent"]);
+    warnUnknownOptions("call", options, ["idempotent"]);
     method = method.toUpperCase();
     if (!path.startsWith("/")) throw invalid(`path "${path}" must start with /`);
     try {
       const call = await prepareCall(this.#caller.encryption, method, path, body);
-      const isIdempotent = options.idempotent ?? call.isIdempotent;
+      const isIdempotent = options?.idempotent ?? call.isIdempotent;
       return await this.#caller.call<T>(method, path, { ...call, isIdempotent });
     } finally {
       const topic = /^\/v1\/topics\/([^/:?]+)(?:$|[:?])/.exec(path)?.[1];

@@ -14,6 +14,7 @@ export class JobRunner {
     readonly caller: Caller,
     readonly handler: Handler,
     readonly timeoutMs: number | undefined,
+    readonly strictReplies: boolean,
     readonly report: (error: unknown, job: Job) => void,
   ) {}
 
@@ -48,7 +49,7 @@ export class JobRunner {
 
   /** Throws if the result is invalid. A failure to deliver a valid one does not fail the job. */
   async #sendResult(job: Job, replyId: string, result: unknown): Promise<void> {
-    const reply = await resultReply(this.caller, result);
+    const reply = await resultReply(this.caller, result, this.strictReplies);
     try {
       await sendReply(this.caller, job.topic, replyId, reply);
     } catch (error) {

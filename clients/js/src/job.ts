@@ -1,7 +1,8 @@
-import { checkRange, describeError, invalid } from "./errors.js";
+import { checkRange, describeError } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
-import { checkOptions } from "./options.js";
+import { warnUnknownOptions } from "./options.js";
+import { warnOnce } from "./reporting.js";
 
 const DELAY_MS_MAX = 366 * 86_400_000;
 
@@ -63,7 +64,7 @@ export class Job extends Message {
 
   /** Retries the message once the handler returns, by default on the `retry` schedule. */
   nack(options: { delayMs?: number; reason?: string } = {}): void {
-    checkOptions("nack", options, ["delayMs", "reason"]);
+    warnUnknownOptions("nack", options, ["delayMs", "reason"]);
     const { delayMs, reason } = options;
     const delay_s = delayMs === undefined ? undefined : checkRange("delayMs", delayMs, 0, DELAY_MS_MAX) / 1000;
     const text = reason === undefined ? undefined : describeError(reason).message;
@@ -81,7 +82,8 @@ export class Job extends Message {
     // An aborted handler has been told that the worker has settled its message.
     else if (!this.signal.aborted && JSON.stringify(choice) !== JSON.stringify(settlement)) {
       const cause = choice ? `${choice.verb}() was already called` : "its handler has already ended";
-      throw invalid(`cannot ${settlement.verb} message ${this.id}: ${cause}`);
+      // An exception in a timer or an event listener would end the process.
+      warnOnce(`ignoring ${settlement.verb}() for a message of ${this.topic}: ${cause}`);
     }
   }
 }

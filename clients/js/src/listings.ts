@@ -34,7 +34,7 @@ export interface WorkerInfo {
   last_seen: string | null;
   /** The number of leases, of which `messages` has the oldest. */
   leased: number;
-  messages: { id: string; attempts: number; leased_at: string | null; lease_expires_at: string }[];
+  messages: { id: string; attempts: number; leased_at: string | null; lease_expires_at: string | null }[];
 }
 
 export interface WorkerList {

@@ -7,7 +7,8 @@ import { Client as PortableClient } from "./client.js";
 import type { ClientOptions as PortableOptions } from "./client.js";
 import { invalid } from "./errors.js";
 import { NodeTransport } from "./node-transport.js";
-import { typeName } from "./options.js";
+import { isObject, warnUnknownOptions } from "./options.js";
+import { warnOnce } from "./reporting.js";
 import type { NodeUrls } from "./urls.js";
 
 export * from "./index.js";
@@ -20,10 +21,13 @@ export interface ClientOptions extends PortableOptions {
 /** A client for one Sprawl node or cluster. */
 export class Client extends PortableClient {
   constructor(urls?: NodeUrls, given: ClientOptions = {}) {
-    if (typeName(given) !== "Object") throw new TypeError("client options must be an object");
+    if (!isObject(given as unknown)) {
+      warnUnknownOptions("client", given, []);
+      given = {};
+    }
     const { tls, ...options } = given;
     if (options.transport && Object.values(tls ?? {}).some(Boolean)) {
-      throw new TypeError("tls does not apply to a custom transport; configure TLS in the transport");
+      warnOnce("tls does not apply to a custom transport; configure TLS in the transport");
     }
     const hasPlainUrl = !/^\s*https:/i.test(String(urls));
     if (options.token && (tls?.ca || tls?.cert) && hasPlainUrl) {
@@ -44,7 +48,7 @@ export class Client extends PortableClient {
       .map((path) => path && readFileSync(path, "utf8"));
     return new Client(variable("SPRAWL_URL"), {
       token: tokenFile ? () => readFile(tokenFile, "utf8") : token,
-      tls: options.transport ? undefined : { ca, cert, key: key ?? cert },
+      tls: { ca, cert, key: key ?? cert },
       ...options,
     });
   }

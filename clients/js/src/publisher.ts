@@ -2,8 +2,9 @@ import { segment } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { badAnswer, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
-import { randomHex, toBase64 } from "./message.js";
-import { headersToObject } from "./options.js";
+import { Message, randomHex, toBase64 } from "./message.js";
+import { headersToObject, isObject } from "./options.js";
+import { warnOnce } from "./reporting.js";
 
 /** A message with its metadata. Set either `data` or `json`. */
 export interface Outgoing {
@@ -100,11 +101,13 @@ export function toFields(given: Publishable, options?: MessageOptions): MessageF
 }
 
 function withOptions(message: Outgoing, options?: MessageOptions): Outgoing {
-  if (!options) return message;
+  // The headers of a received message, such as its reply address, do not belong to the new one.
+  if (!isObject(options) || options instanceof Message) return message;
   for (const name of MESSAGE_OPTIONS) {
-    if (options[name] === undefined) continue;
-    if (message[name] !== undefined) throw new TypeError(`${name} is set in both the message and the options`);
-    message = { ...message, [name]: options[name] };
+    const value = options[name];
+    if (value === undefined || value === null || value === message[name]) continue;
+    if (message[name] === undefined) message = { ...message, [name]: value };
+    else warnOnce(`ignoring the publish option "${name}", which the message also sets`);
   }
   return message;
 }

@@ -4,7 +4,7 @@ import { decryptWire } from "./encrypted-messages.js";
 import { checkRange, hasCode, SprawlError } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
-import { checkCallback, checkChoice, checkOptions, headersToObject } from "./options.js";
+import { checkCallback, headersToObject, warnUnknownChoice, warnUnknownOptions } from "./options.js";
 import { callOnError, logError, outageReporter } from "./reporting.js";
 import { TopicSocket } from "./topic-socket.js";
 import { queryString } from "./urls.js";
@@ -68,10 +68,10 @@ export class Reader implements AsyncIterable<Message> {
 
   /** @internal */
   constructor(caller: Caller, topic: string, options: ReadOptions) {
-    checkOptions("read", options, OPTIONS);
-    checkChoice("onGap", options.onGap, ["throw", "skip"]);
-    checkChoice("follow", options.follow, [true, false]);
-    checkChoice("waitForTopic", options.waitForTopic, [true, false]);
+    warnUnknownOptions("read", options, OPTIONS);
+    warnUnknownChoice("onGap", options.onGap, ["throw", "skip"]);
+    warnUnknownChoice("follow", options.follow, [true, false]);
+    warnUnknownChoice("waitForTopic", options.waitForTopic, [true, false]);
     checkCallback("onError", options.onError);
     this.#caller = caller;
     this.#topic = topic;

@@ -9,6 +9,7 @@ import { SprawlError } from "./errors.js";
 import { fromBase64, randomHex, toBase64, toHex } from "./message.js";
 import type { WireMessage } from "./message.js";
 import { typeName } from "./options.js";
+import { warnOnce } from "./reporting.js";
 import { sha256 } from "./sha256.js";
 
 /** Its value is `TOPIC/ID`. A copy of the message in another topic is not a request. */
@@ -41,8 +42,8 @@ export function replyIdOf(wire: WireMessage, topic: string): string | undefined 
 }
 
 /** Encodes what a handler returned. Throws if that is not JSON or is too large. */
-export async function resultReply(caller: Caller, result: unknown): Promise<Reply> {
-  const plain = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: toJson(result) };
+export async function resultReply(caller: Caller, result: unknown, isStrict: boolean): Promise<Reply> {
+  const plain = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: toJson(result, isStrict) };
   const reply = await encryptReply(caller.encryption, plain);
   const { length } = new TextEncoder().encode(JSON.stringify(reply));
   if (length > REPLY_BYTES_MAX) {
@@ -86,17 +87,18 @@ export async function receiveReply(
   }
 }
 
-function toJson(result: unknown): unknown {
-  return JSON.parse(JSON.stringify(result, rejectLossyValue) ?? "null");
-}
-
-/** A replacer for `JSON.stringify` that throws at a value whose content JSON would lose. */
-function rejectLossyValue(key: string, value: unknown): unknown {
-  const type = typeName(value);
-  const isLossy = typeof value === "number" ? !Number.isFinite(value) : LOSSY_TYPES.test(type);
-  if (!isLossy) return value;
-  const where = key ? ` in "${key}"` : "";
-  throw new TypeError(`the handler returned ${type === "Number" ? value : type}${where}, which JSON cannot represent`);
+/** Copies a result. If JSON loses part of it, this warns, or throws if `isStrict`. */
+function toJson(result: unknown, isStrict: boolean): unknown {
+  const check = (key: string, value: unknown) => {
+    const type = typeName(value);
+    const isLossy = typeof value === "number" ? !Number.isFinite(value) : LOSSY_TYPES.test(type);
+    if (!isLossy) return value;
+    const what = `the handler returned ${type === "Number" ? value : type}`;
+    if (isStrict) throw new TypeError(`${what}${key ? ` in "${key}"` : ""}, which JSON cannot represent`);
+    warnOnce(`${what}, which JSON cannot represent; set strictReplies to fail such requests`);
+    return value;
+  };
+  return JSON.parse(JSON.stringify(result, check) ?? "null");
 }
 
 function repliesPath(topic: string): string {

@@ -1,9 +1,19 @@
-/** Reports errors that no call can throw. */
+/** Reports warnings, and errors that no call can throw. */
 import type { SprawlError } from "./errors.js";
 
 export const REPORT_INTERVAL_MS = 10_000;
 // A few failures are routine, as in a failover.
 const ROUTINE_FAILURES_MAX = 5;
+const WARNINGS_MAX = 1_000;
+
+const warnings = new Set<string>();
+
+/** Logs each distinct warning once. */
+export function warnOnce(text: string): void {
+  if (warnings.has(text) || warnings.size >= WARNINGS_MAX) return;
+  warnings.add(text);
+  console.warn(`Sprawl: ${text}`);
+}
 
 /** Calls an application's `onError`, whose own failure must not stop the client. */
 export function callOnError(onError: () => unknown): void {

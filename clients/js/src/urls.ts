@@ -1,4 +1,5 @@
 import { invalid } from "./errors.js";
+import { warnOnce } from "./reporting.js";
 
 /** One URL, a comma-separated list or an array. */
 export type NodeUrls = string | URL | readonly (string | URL)[];
@@ -9,12 +10,12 @@ export function pageUrl(): string | undefined {
 }
 
 /** Returns the distinct absolute URLs, without trailing slashes. */
-export function parseUrls(given: NodeUrls): string[] {
+export function parseUrls(given: NodeUrls, hasToken: boolean): string[] {
   const names = [given].flat().flatMap((url) => {
     if (typeof url === "string" || url instanceof URL) return String(url).split(",");
     throw new TypeError("a node URL must be a string or a URL; pass options as the second argument");
   });
-  const urls = names.map((name) => name.trim()).filter(Boolean).map(parseUrl);
+  const urls = names.map((name) => name.trim()).filter(Boolean).map((name) => parseUrl(name, hasToken));
   if (!urls.length) throw invalid("at least one node URL is required");
   if (new Set(urls.map((url) => url.startsWith("https:"))).size > 1) {
     throw invalid("the node URLs mix http and https; use one scheme for every node");
@@ -30,18 +31,20 @@ export function queryString(parameters: Record<string, string | number | undefin
     .join("&");
 }
 
-function parseUrl(name: string): string {
-  if (/^(\w*:?\/\/)?[^/]*@/.test(name)) {
-    throw invalid("a node URL must not contain a user name or password; use the token option");
-  }
+function parseUrl(given: string, hasToken: boolean): string {
+  const name = given.replace(/^(\w*:?\/\/)?[^/\\?#]*@/, "$1");
+  if (name !== given) warnOnce("ignoring the user name and password in a node URL; use the token option");
   const base = pageUrl();
-  const isRelative = /^[./\\]/.test(name);
+  const isRelative = name.startsWith("//") ? !!base : /^[./\\]/.test(name);
   if (isRelative && !base) {
     throw invalid(`the relative node URL "${name}" works only in a browser; use http://host:port`);
   }
-  // A guess could send the token to another host.
-  if (base && /^(?!localhost(\/|$))[\w-]+(\/|$)/.test(name)) {
-    throw invalid(`the node URL "${name}" is ambiguous; use "/${name}" or "http://${name}"`);
+  const host = /^([\w-]+)(\/|$)/.exec(name)?.[1]?.toLowerCase();
+  if (base && host && host !== "localhost" && host !== new URL(base).hostname) {
+    const detail = `the node URL "${name}" is ambiguous; use "/${name}" or "http://${name}"`;
+    // If a path was meant, the token would go to another host.
+    if (hasToken) throw invalid(detail);
+    warnOnce(detail);
   }
   try {
     const absolute = name.includes("://") ? name : `http://${name}`;
@@ -52,5 +55,6 @@ function parseUrl(name: string): string {
   } catch {
     // Reported below.
   }
-  throw invalid(`invalid node URL "${name}": expected http://host:port or https://host:port`);
+  const redacted = name.replace(/^.*@/s, "***@");
+  throw invalid(`invalid node URL "${redacted}": expected http://host:port or https://host:port`);
 }

@@ -26,11 +26,13 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   drainTimeoutMs?: number;
   /** Identifies the worker in listings. In Node.js, the default is `HOST:PID`. */
   workerName?: string;
+  /** Fail a request, instead of warning, if JSON would lose part of the handler's result. */
+  strictReplies?: boolean;
   /** Receives the errors that do not stop the worker. The default is `console.error`. */
   onError?: (error: unknown, job?: Job) => void;
 }
 
-const OPTIONS = "topics settings update concurrency timeoutMs drainTimeoutMs workerName onError".split(" ");
+const OPTIONS = "topics settings update concurrency timeoutMs drainTimeoutMs workerName strictReplies onError".split(" ");
 // The time that a stopping worker waits for responses. The remaining leases expire.
 const SHUTDOWN_MS = 5_000;
 const HOLD_MS_MAX = 3_600_000;
@@ -81,7 +83,7 @@ export class Worker {
     this.#drainTimeoutMs = checkRange("drainTimeoutMs", options.drainTimeoutMs ?? 25_000, 0);
     this.#options = options;
     this.#onEnd = onEnd;
-    this.#runner = new JobRunner(caller, handler, timeoutMs, this.#report);
+    this.#runner = new JobRunner(caller, handler, timeoutMs, !!options.strictReplies, this.#report);
     const reportOutage = outageReporter(this.#report);
     this.#context = {
       caller,
