@@ -22,7 +22,7 @@ from sprawl.celery._source import Source, ensure_topic
 from sprawl.client.retry import Retry
 from sprawl.client.subscriptions import SubscriptionDetails, SubscriptionOptions
 from sprawl.errors import NotAllowed, SprawlError
-from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.limits import LEASE_S_MAX, SUBSCRIPTION_IN_FLIGHT_MAX
 
 _DAY_S: Final = 86_400
 _QUEUE_RETENTION: Final[dict[str, int]] = {"acknowledged": True}
@@ -90,11 +90,9 @@ class Topology:
         return [details]
 
     def declare_temporary(self, queue: str, expiry_s: float, *, is_exclusive: bool) -> None:
-        """Create a queue that is deleted after ``expiry_s`` without a consumer."""
+        """Create a queue that is deleted after ``expiry_s`` without a consumer. 0 is the default."""
         exclusive_id = secrets.token_hex(8) if is_exclusive else ""
-        state = self._temporary.setdefault(
-            queue, _TemporaryQueue(expiry_s or _DEFAULT_EXPIRY_S, exclusive_id)
-        )
+        state = self._temporary.setdefault(queue, _TemporaryQueue(expiry_s, exclusive_id))
         # The rpc backend declares its queue before every task.
         if not is_exclusive and time.monotonic() >= state.redeclare_at_s:
             self._subscribe(state, _default_binding(queue))
@@ -213,10 +211,15 @@ class Topology:
         topic, headers = self._name("exchange", binding.exchange), _header_filter(binding)
         suffix = digest(state.exclusive_id, binding.exchange, *headers.values())
         name = f"{self._name('temporary', binding.queue)}.{suffix}"
+        # The rpc backend has no consumer until the application asks for a result.
+        may_hold_results = not binding.exchange and not state.exclusive_id
         options: SubscriptionOptions = {
             **_OPTIONS,
             "from_": "latest" if binding.exchange else "earliest",
-            "idle_expiry_s": state.expiry_s,
+            "idle_expiry_s": state.expiry_s or (_DAY_S if may_hold_results else _DEFAULT_EXPIRY_S),
+            # Pulls request their own lease. This value only keeps the node from diagnosing a stuck
+            # handler when an application leaves results or events unread.
+            "lease_s": LEASE_S_MAX,
             "dead_letter": self._name("dead", ""),
         }
         if headers:

@@ -10,6 +10,7 @@ from kombu import Connection, Exchange, Queue
 from kombu.exceptions import ChannelError, ContentDisallowed, OperationalError
 
 from sprawl.errors import InvalidRequest
+from sprawl.limits import LEASE_S_MAX
 from tests.support.polling import TIMEOUT_S, until
 from tests.support.ports import free_port
 
@@ -185,6 +186,13 @@ def test_temporary_queues_are_deleted_or_expire(url, client, namespace):
     until(lambda: not list(client.subscriptions().list(namespace)))
 
 
+def test_a_result_queue_without_an_expiry_allows_late_reads(connection, client, namespace):
+    declare(connection, "results", auto_delete=True)
+    [subscription] = until(lambda: list(client.subscriptions().list(namespace)))
+    config = client.subscriptions().get(subscription.name).config
+    assert (config.idle_expiry_s, config.lease_s) == (86_400, LEASE_S_MAX)
+
+
 def test_a_consumer_recreates_its_temporary_queue(connection, client, namespace):
     received = consume(connection, declare(connection, "a", Exchange("news"), "k", exclusive=True))
     [subscription] = until(lambda: list(client.subscriptions().list(namespace)))
@@ -222,6 +230,17 @@ def test_an_ack_survives_a_forked_childs_close_and_an_exit(connection, url, clie
     """
     subprocess.run([sys.executable, "-c", program], check=True)
     until(lambda: client.subscriptions().get(f"{namespace}.queue.jobs").backlog == 0)
+
+
+@pytest.mark.long
+def test_users_of_other_brokers_import_only_the_entry_point():
+    program = """if True:
+        import sys, kombu
+        kombu.Connection("memory://").SimpleQueue("jobs").put(1)
+        print(*sorted(name for name in sys.modules if name.startswith("sprawl")))
+    """
+    imported = subprocess.check_output([sys.executable, "-c", program], text=True)
+    assert imported.split() == ["sprawl", "sprawl.celery"]
 
 
 def test_an_unreachable_broker_is_an_operational_error():
