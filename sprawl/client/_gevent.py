@@ -17,8 +17,6 @@ from gevent.event import Event
 from gevent.lock import Semaphore
 from gevent.monkey import get_original
 
-from sprawl.client._threads import Latch
-
 _T = TypeVar("_T")
 
 _WAIT_STEP_S: Final = 3_600
@@ -105,16 +103,14 @@ class GreenletQueue(Generic[_T]):
         return not self._items
 
 
-def start_native_thread(target: Callable[[], None]) -> Callable[[], None]:
-    """Run ``target`` in a daemon thread, and return a function that waits for it."""
-    finished = Latch()
+def start_native_thread(target: Callable[[], None], on_exit: Callable[[], None]) -> None:
+    """Run ``target`` and then ``on_exit`` in a daemon thread."""
 
     def run() -> None:
         try:
             target()
             gevent.get_hub().destroy(destroy_loop=True)  # Patched sockets create one per thread.
         finally:
-            finished.set()
+            on_exit()
 
     get_original("_thread", "start_new_thread")(run, ())
-    return finished.wait

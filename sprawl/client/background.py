@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from sprawl.client import forking
-from sprawl.client._threads import is_gevent_patched, native_lock, submit
+from sprawl.client._threads import Latch, is_gevent_patched, native_lock, submit
 from sprawl.client.exit_flush import InlineExecutor
 from sprawl.errors import Closed
 
@@ -67,7 +67,9 @@ class BackgroundLoop:
             from sprawl.client._gevent import GeventLoop, start_native_thread
 
             loop = GeventLoop()
-            self._join_thread = start_native_thread(partial(_run, loop, self._keep_alive))
+            exited = Latch()
+            start_native_thread(partial(_run, loop, self._keep_alive), exited.set)
+            self._join_thread: Callable[[], None] = exited.wait
         else:
             loop = new_event_loop()
             if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has its own resolver threads.
