@@ -323,8 +323,12 @@ class Subscription:
         if ack_ids:
             fields["ack_ids"] = ack_ids
         body = msgspec.json.encode(fields)
+        # Without explicit acks, the messages in an abandoned response are never redelivered.
+        request = Request(
+            "POST", f"{self._path}:pull", self._acks.headers, body, is_idempotent=self._is_explicit
+        )
         response = await self._caller.call_alone(
-            Request("POST", f"{self._path}:pull", self._acks.headers, body, is_idempotent=True),
+            request,
             retry=self.outage_retry,
             answer_timeout_s=wait_s + self._caller.answer_timeout_s,
         )

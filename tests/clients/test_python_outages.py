@@ -54,6 +54,23 @@ def test_a_publish_keeps_waiting_if_no_node_responds(node):
         assert (receipt.offset, receipt.is_duplicate) == (offset, False)
 
 
+async def test_a_pull_without_explicit_acks_waits_for_a_paused_node(node):
+    name = uuid.uuid4().hex
+    with open_proxy(node.url, Relay) as relay:
+        async with (
+            Client(node.url) as publisher,
+            Client([relay.url, node.url]) as client,
+            client.subscription(name, topics=[name], ack="none") as messages,
+        ):
+            fetching = asyncio.create_task(messages.fetch(1, wait_s=10))
+            await asyncio.sleep(1)
+            relay.is_frozen = True
+            await publisher.publish(name, "x")
+            await asyncio.sleep(bounds.HEALTH_INTERVAL_S + bounds.HEALTH_TIMEOUT_S + 2)
+            relay.is_frozen = False
+            assert [message.text for message in await fetching] == ["x"]
+
+
 async def test_requests_that_wait_for_a_tls_handshake_fail_over_together(tmp_path):
     with TlsNode(tmp_path) as node:
         node.start()
