@@ -6,6 +6,7 @@ from typing import Generic, TypeAlias, TypeVar
 
 from typing_extensions import disjoint_base
 
+from sprawl.client._values import TextLike
 from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
 
@@ -64,13 +65,13 @@ class Collector(Generic[_B]):
         data: bytes | str | None = None,
         *,
         json: object = ...,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
         delay_s: float | None = None,
         at: datetime | str | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: TextLike | None = None,
         tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""

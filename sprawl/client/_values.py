@@ -5,8 +5,20 @@ from collections import UserString
 from collections.abc import Mapping
 from datetime import date, time, tzinfo
 from enum import Enum
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 from urllib.parse import urlencode
+
+if TYPE_CHECKING:
+    from decimal import Decimal
+    from ipaddress import IPv4Address, IPv6Address
+    from pathlib import PurePath
+    from uuid import UUID
+
+    TextLike: TypeAlias = (
+        str | Enum | UUID | Decimal | date | time | tzinfo | PurePath | IPv4Address | IPv6Address
+    )
+else:
+    TextLike = str  # Avoids the imports at run time.
 
 _T = TypeVar("_T")
 

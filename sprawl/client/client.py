@@ -13,6 +13,7 @@ from msgspec import UNSET
 
 from sprawl.client import bounds
 from sprawl.client._jobs import Promotion, promote_message
+from sprawl.client._values import TextLike
 from sprawl.client.address import Address
 from sprawl.client.backend import Delivery
 from sprawl.client.caller import Caller
@@ -146,14 +147,14 @@ class Client:
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         delay_s: Seconds | None = None,
         at: datetime | str | None = None,
         durability: str | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: TextLike | None = None,
         partition: int | None = None,
         if_match: int | None = None,
         tombstone: bool = False,
@@ -187,7 +188,7 @@ class Client:
             SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
         """
 
-        def send(headers: Mapping[str, str | bytes] | None) -> Awaitable[Receipt]:
+        def send(headers: Mapping[str, TextLike | bytes] | None) -> Awaitable[Receipt]:
             message = self._publisher.prepare(
                 data, json, key, headers, content_type, ttl_s, delay_s, at,
                 idempotency_key or self._caller.state.next_idempotency_key(), tombstone,
@@ -206,8 +207,8 @@ class Client:
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
@@ -331,7 +332,7 @@ class Client:
             )
         return self._batchers[key]
 
-    def transaction(self, *, idempotency_key: str | None = None) -> Transaction:
+    def transaction(self, *, idempotency_key: TextLike | None = None) -> Transaction:
         """Create a transaction, which stores messages in any topics together or not at all.
 
         Call its ``publish`` method inside ``async with``. The messages are sent when the block ends,
@@ -398,8 +399,8 @@ class Client:
         partition: int | None = None,
         follow: bool = True,
         limit: int | None = None,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike] | None = None,
         on_gap: OnGap = "raise",
         wait_for_topic: bool = False,
     ) -> Reader:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from sprawl import limits
-from sprawl.client._values import plain_text
+from sprawl.client._values import TextLike, plain_text
 from sprawl.client.backend import (
     cursor_decode,
     cursor_encode,
@@ -56,10 +56,10 @@ class RepeatedHeaders(dict[str, bytes]):
 
 
 def headers_of(
-    headers: Mapping[str, str | bytes] | None,
+    headers: Mapping[str, TextLike | bytes] | None,
     content_type: str | None,
     ttl_s: WholeSeconds | None,
-    idempotency_key: str | None,
+    idempotency_key: TextLike | None,
 ) -> list[tuple[bytes, bytes]] | None:
     """Validate and encode a message's record headers.
 
@@ -95,10 +95,10 @@ def _check_type(name: str, value: object, expected: type) -> None:
         raise TypeError(f"{name} must be {expected.__name__}, not {type(value).__name__}")
 
 
-def _encode_idempotency_key(text: str) -> bytes:
+def _encode_idempotency_key(text: TextLike) -> bytes:
     text = plain_text(text)
     _check_type("idempotency_key", text, str)
-    key = text.encode()
+    key = str(text).encode()
     if not 1 <= len(key) <= limits.IDEMPOTENCY_KEY_BYTES_MAX:
         raise InvalidRequest(
             f"idempotency key has {len(key)} bytes, expected 1 to "
@@ -122,7 +122,7 @@ def _encode_content_type(text: str) -> bytes:
     return CONTENT_TYPE_CODES.get(text) or text.encode()
 
 
-def _encode_user_headers(headers: Mapping[str, str | bytes]) -> list[tuple[bytes, bytes]]:
+def _encode_user_headers(headers: Mapping[str, TextLike | bytes]) -> list[tuple[bytes, bytes]]:
     encoded: list[tuple[bytes, Any]] = []
     is_repeated = isinstance(headers, RepeatedHeaders)
     for name, value in headers.pairs if isinstance(headers, RepeatedHeaders) else headers.items():

@@ -6,6 +6,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import Final
 
+from sprawl.client._values import TextLike
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.errors import InvalidRequest
 from sprawl.limits import DELAY_S_MAX
@@ -18,8 +19,10 @@ _Record = tuple[object, object, Iterable[tuple[bytes, bytes]] | None, int]
 
 
 def with_delay(
-    headers: Mapping[str, str | bytes] | None, delay_s: Seconds | None, at: datetime | str | None
-) -> Mapping[str, str | bytes] | None:
+    headers: Mapping[str, TextLike | bytes] | None,
+    delay_s: Seconds | None,
+    at: datetime | str | None,
+) -> Mapping[str, TextLike | bytes] | None:
     """Return ``headers`` with the given delay.
 
     Raises:

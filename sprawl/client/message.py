@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from sprawl.client._values import TextLike
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.timestamps import milliseconds as milliseconds  # noqa: PLC0414 - re-exported
 from sprawl.client.timestamps import to_datetime
@@ -76,11 +77,11 @@ class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     data: bytes | str | None = None
     json: object = msgspec.UNSET
-    key: bytes | str | None = None
-    headers: Mapping[str, str | bytes] | None = None
+    key: bytes | TextLike | None = None
+    headers: Mapping[str, TextLike | bytes] | None = None
     content_type: str | None = None
     ttl_s: WholeSeconds | None = None
-    idempotency_key: str | None = None
+    idempotency_key: TextLike | None = None
     delay_s: Seconds | None = None
     at: datetime | str | None = None
     tombstone: bool = False

@@ -19,6 +19,7 @@ from msgspec import UNSET
 from sprawl import limits
 from sprawl.client import bounds, forking
 from sprawl.client._threads import running_loop, submit
+from sprawl.client._values import TextLike
 from sprawl.client.backend import IS_NATIVE, Collector, Delivery
 from sprawl.client.batch import Batch, Record
 from sprawl.client.caller import Caller
@@ -141,13 +142,13 @@ class Producer(Collector[Batch]):
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         delay_s: Seconds | None = None,
         at: datetime | str | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: TextLike | None = None,
         tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message, first waiting for capacity if ``on_full`` is ``"block"``.

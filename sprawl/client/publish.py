@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from sprawl.client._values import plain_text
+from sprawl.client._values import TextLike, plain_text
 from sprawl.client.backend import Delivery
 from sprawl.client.codec import RepeatedHeaders, encode_batch, headers_of
 from sprawl.client.delay import DELAY_HEADER, batch_marker, with_delay
@@ -68,7 +68,7 @@ def publish_request(
         headers.append(("Sprawl-Key", _to_text(message.key)))
     if message.ttl_s:
         headers.append(("Sprawl-TTL", str(message.ttl_s)))
-    headers.append(("Idempotency-Key", message.idempotency_key))
+    headers.append(("Idempotency-Key", _to_text(message.idempotency_key)))
     for name, value in (message.headers or {}).items():
         if name == DELAY_HEADER:
             field, _, text = _to_text(value).partition("=")
@@ -78,7 +78,7 @@ def publish_request(
     return Request("POST", target, tuple(headers), data)
 
 
-def _to_text(value: str | bytes) -> str:
+def _to_text(value: TextLike | bytes) -> str:
     return value if type(value) is str else to_bytes(value).decode("ascii")
 
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import NamedTuple
 
-from sprawl.client._values import plain_text
+from sprawl.client._values import TextLike, plain_text
 from sprawl.client.caller import Caller
 from sprawl.client.delay import with_delay
 from sprawl.client.durations import Seconds, WholeSeconds, to_whole_seconds
@@ -39,13 +39,13 @@ class Publisher:
         self,
         data: bytes | str | None,
         json: object,
-        key: bytes | str | None,
-        headers: Mapping[str, str | bytes] | None,
+        key: bytes | TextLike | None,
+        headers: Mapping[str, TextLike | bytes] | None,
         content_type: str | None,
         ttl_s: WholeSeconds | None,
         delay_s: Seconds | None,
         at: datetime | str | None,
-        idempotency_key: str | None,
+        idempotency_key: TextLike | None,
         tombstone: bool,
     ) -> Outgoing:
         """Encode and encrypt a message. Needs no event loop."""

@@ -20,7 +20,7 @@ from urllib.parse import quote
 import msgspec
 
 from sprawl.client import bounds, forking
-from sprawl.client._values import encode_query, plain_text, topic_name
+from sprawl.client._values import TextLike, encode_query, plain_text, topic_name
 from sprawl.client.caller import Caller
 from sprawl.client.codec import cursor_decode, decode_batches, topic_id_text
 from sprawl.client.decrypting import EncryptedPage
@@ -78,8 +78,8 @@ class Reader:
         partition: int | None,
         follow: bool,
         limit: int | None,
-        key: bytes | str | None,
-        headers: Mapping[str, str] | None,
+        key: bytes | TextLike | None,
+        headers: Mapping[str, TextLike] | None,
         on_gap: OnGap,
         encryption: Encryption | None = None,
         wait_for_topic: bool = False,
@@ -95,7 +95,7 @@ class Reader:
         self._is_following = follow
         self._remaining_count = limit
         self._on_gap = on_gap
-        self._filters = {} if key is None else key_filter(key)
+        self._filters: dict[str, object] = {} if key is None else {**key_filter(key)}
         for name, value in (headers or {}).items():
             self._filters[f"header.{plain_text(name)}"] = value
         self._retry = caller.retry
@@ -363,7 +363,7 @@ class Reader:
             headers.append(("Last-Event-ID", from_.removeprefix("cursor:")))
         request = Request(
             "GET",
-            self._request_target + encode_query(query | self._filters, safe=":"),
+            self._request_target + encode_query({**query, **self._filters}, safe=":"),
             tuple(headers),
         )
         retry = self._retry

@@ -12,13 +12,14 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 
 from sprawl import __version__, limits
+from sprawl.client._values import TextLike, plain_text
 from sprawl.client.address import Address
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
 
-_Headers = Mapping[str, str | bytes] | None
+_Headers = Mapping[str, TextLike | bytes] | None
 
 
 class Spans:
@@ -35,7 +36,7 @@ class Spans:
 
     @contextmanager
     def send(
-        self, topic: str, headers: _Headers, idempotency_key: str | None
+        self, topic: str, headers: _Headers, idempotency_key: TextLike | None
     ) -> Iterator[tuple[Span, _Headers]]:
         """Trace the publish of one message. Yield the span and the headers to publish."""
         injects = _may_inject(headers, idempotency_key)
@@ -48,7 +49,7 @@ class Spans:
         span.set_attributes(_position_attributes(receipt.id, receipt.partition))
         return receipt
 
-    def create(self, topic: str, headers: _Headers, idempotency_key: str | None) -> _Headers:
+    def create(self, topic: str, headers: _Headers, idempotency_key: TextLike | None) -> _Headers:
         """Trace the creation of a batched message, and return the headers to publish."""
         if not _may_inject(headers, idempotency_key):
             return headers
@@ -130,7 +131,7 @@ class Spans:
                 raise
 
 
-def _may_inject(headers: _Headers, idempotency_key: str | None) -> bool:
+def _may_inject(headers: _Headers, idempotency_key: TextLike | None) -> bool:
     """Return whether to add the trace context to a message.
 
     A node compares the headers of messages with the same idempotency key. A repeated publish has a
@@ -153,6 +154,7 @@ def _inject(headers: _Headers) -> _Headers:
 
 
 def _size_in_bytes(value: object) -> int:
+    value = plain_text(value)
     if isinstance(value, str):
         return len(value.encode(errors="replace"))
     return len(value) if isinstance(value, bytes | bytearray | memoryview) else 0

@@ -14,6 +14,7 @@ from msgspec import UNSET
 
 from sprawl.client import bounds
 from sprawl.client._jobs import Promotion
+from sprawl.client._values import TextLike
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.cancellation import Cancellation
 from sprawl.client.client import Client as AsyncClient
@@ -147,14 +148,14 @@ class Client:
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         delay_s: Seconds | None = None,
         at: datetime | str | None = None,
         durability: str | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: TextLike | None = None,
         partition: int | None = None,
         if_match: int | None = None,
         tombstone: bool = False,
@@ -189,7 +190,7 @@ class Client:
         """
         spans, publisher = self._tracing.spans, self._publisher
 
-        def send(headers: Mapping[str, str | bytes] | None) -> Receipt:
+        def send(headers: Mapping[str, TextLike | bytes] | None) -> Receipt:
             message = publisher.prepare(
                 data, json, key, headers, content_type, ttl_s, delay_s, at,
                 idempotency_key or publisher.new_idempotency_key(), tombstone,
@@ -209,8 +210,8 @@ class Client:
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
@@ -258,7 +259,7 @@ class Client:
         """
         return self._loop.call(self._client.publish_batch(topic, messages, durability=durability))
 
-    def transaction(self, *, idempotency_key: str | None = None) -> Transaction:
+    def transaction(self, *, idempotency_key: TextLike | None = None) -> Transaction:
         """Create a transaction, which stores messages in any topics together or not at all.
 
         Call its ``publish`` method inside ``with``. The messages are sent when the block ends,
@@ -325,8 +326,8 @@ class Client:
         partition: int | None = None,
         follow: bool = True,
         limit: int | None = None,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike] | None = None,
         on_gap: OnGap = "raise",
         wait_for_topic: bool = False,
     ) -> "Reader":

@@ -15,7 +15,7 @@ from msgspec import UNSET
 
 from sprawl.client import forking
 from sprawl.client._threads import Latch, native_lock
-from sprawl.client._values import topic_name
+from sprawl.client._values import TextLike, topic_name
 from sprawl.client.backend import Delivery as AsyncDelivery
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.codec import headers_of
@@ -142,13 +142,13 @@ class Producer:
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         delay_s: Seconds | None = None,
         at: datetime | str | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: TextLike | None = None,
         tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message. Blocks only at ``max_in_flight`` with ``on_full="block"``.

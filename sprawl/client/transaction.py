@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from contextlib import nullcontext
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Self, cast
 
 from msgspec import UNSET
 
 from sprawl import limits
-from sprawl.client._values import plain_text, topic_name
+from sprawl.client._values import TextLike, plain_text, topic_name
 from sprawl.client.codec import RepeatedHeaders, headers_of
 from sprawl.client.delay import DELAY_HEADER
 from sprawl.client.durations import Seconds, WholeSeconds
@@ -32,15 +32,18 @@ _BODY_TEMPLATE: Final = b'{"messages":[%b]}'
 class _TransactionBuffer:
     """The part of a transaction that needs no event loop."""
 
-    def __init__(self, publisher: Publisher, tracing: Tracing, idempotency_key: str | None) -> None:
-        if idempotency_key is not None:
-            _check_idempotency_key(idempotency_key := plain_text(idempotency_key))
+    def __init__(
+        self, publisher: Publisher, tracing: Tracing, idempotency_key: TextLike | None
+    ) -> None:
+        key = cast("str | None", plain_text(idempotency_key))
+        if key is not None:
+            _check_idempotency_key(key)
         self._publisher = publisher
         self._spans = tracing.spans
-        self._idempotency_key = idempotency_key
+        self._idempotency_key = key
         self._messages: list[bytes] = []
         self._topics: set[str] = set()
-        self._headers: list[Mapping[str, str | bytes] | None] = []
+        self._headers: list[Mapping[str, TextLike | bytes] | None] = []
         self._size = len(_BODY_TEMPLATE)
         self._has_ended = False
         self.receipts: list[Receipt] = []
@@ -52,8 +55,8 @@ class _TransactionBuffer:
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         delay_s: Seconds | None = None,
@@ -136,7 +139,7 @@ class BlockingTransaction(_TransactionBuffer):
         loop: "BackgroundLoop",
         publisher: Publisher,
         tracing: Tracing,
-        idempotency_key: str | None,
+        idempotency_key: TextLike | None,
     ) -> None:
         super().__init__(publisher, tracing, idempotency_key)
         self._loop = loop
@@ -195,7 +198,7 @@ def _text_or_base64(data: bytes, text_field: str, binary_field: str) -> dict[str
     return {binary_field: b64encode(data).decode()}
 
 
-def _header_fields(headers: Mapping[str, str | bytes]) -> dict[str, object]:
+def _header_fields(headers: Mapping[str, TextLike | bytes]) -> dict[str, object]:
     """Return ``headers``, and ``delay_s`` or ``at`` in place of the delay header."""
     if isinstance(headers, RepeatedHeaders):
         raise InvalidRequest(

@@ -4,7 +4,7 @@ from base64 import urlsafe_b64encode
 from contextlib import suppress
 from urllib.parse import quote, quote_plus
 
-from sprawl.client._values import plain_text
+from sprawl.client._values import TextLike, plain_text
 from sprawl.client.validation import to_bytes
 from sprawl.errors import InvalidRequest
 from sprawl.limits import KEY_BYTES_MAX
@@ -17,7 +17,7 @@ def path_segment(name: str, what: str) -> str:
     return quote(plain_text(name), safe="")
 
 
-def key_filter(key: bytes | str) -> dict[str, str]:
+def key_filter(key: bytes | TextLike) -> dict[str, str]:
     """Return the query parameter that selects the messages with ``key``.
 
     Base64 is for a key that is not UTF-8, or whose escapes could overflow the request line.

@@ -1,6 +1,7 @@
 """Type assertions for the client API. Checked by mypy --strict and never run."""
 
 from typing import assert_type
+from uuid import UUID
 
 from sprawl.client import Client, Delivery, Message, Outgoing, Producer, Reader, Receipt, sync
 from sprawl.client.topics import TopicDetails
@@ -32,6 +33,14 @@ def threads(client: sync.Client) -> None:
         assert_type(next(jobs).ack(), bool | None)
     with client.producer() as producer:
         assert_type(producer.publish_nowait("t", b"x"), sync.Delivery)
+
+
+async def text_values(client: Client, blocking: sync.Client, value: UUID) -> None:
+    await client.publish("t", "x", key=value, headers={"id": value}, idempotency_key=value)
+    client.producer().publish_nowait("t", "x", key=value, headers={"id": value})
+    client.read("t", key=value, headers={"id": value})
+    blocking.publish_batch("t", [Outgoing(data="x", key=value, idempotency_key=value)])
+    blocking.transaction(idempotency_key=value).publish("t", "x", key=value)
 
 
 async def refused(client: Client) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Generic, TypeVar
 
 from msgspec import UNSET
 
-from sprawl.client._values import topic_name
+from sprawl.client._values import TextLike, topic_name
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
@@ -81,7 +81,7 @@ class Collector(Generic[_B]):
     # Hooks that the subclass implements.
     as_bytes: Callable[..., bytes]
     encode_payload: Callable[..., tuple[bytes | None, str | None]]
-    with_delay: Callable[..., Mapping[str, str | bytes] | None]
+    with_delay: Callable[..., Mapping[str, TextLike | bytes] | None]
     extra_of: Callable[..., _Headers]
     checked_bytes: Callable[..., int]
     begin: Callable[..., _B]
@@ -103,13 +103,13 @@ class Collector(Generic[_B]):
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         delay_s: Seconds | None = None,
         at: datetime | str | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: TextLike | None = None,
         tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""

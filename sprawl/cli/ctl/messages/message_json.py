@@ -11,6 +11,7 @@ from sprawl.client import LeasedMessage, Message, Outgoing
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.delay import DELAY_HEADER, with_delay
 from sprawl.client.timestamps import format_timestamp
+from sprawl.client.validation import to_bytes
 from sprawl.errors import InvalidRequest
 
 _BATCH_START_REGEX: Final = re.compile(
@@ -154,10 +155,10 @@ def _headers_of(fields: _MessageObject, defaults: Outgoing) -> RepeatedHeaders:
     return RepeatedHeaders([(name, _header_bytes(value)) for name, value in pairs])
 
 
-def _header_bytes(value: str | bytes | _Binary | None) -> bytes | None:
+def _header_bytes(value: object) -> bytes | None:
     if isinstance(value, _Binary):
         return value.base64
-    return value.encode() if isinstance(value, str) else value
+    return None if value is None else to_bytes(value, "header value")
 
 
 def is_printed_message(line: bytes) -> bool:
