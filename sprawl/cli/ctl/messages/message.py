@@ -1,4 +1,4 @@
-"""``sprawlctl message``: fetch, explain or cancel a message in any storage tier."""
+"""``sprawlctl message``: fetch, explain, promote or cancel a message in any storage tier."""
 
 from typing import Final
 from urllib.parse import urlencode
@@ -25,7 +25,7 @@ _topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID on
 
 @click.group()
 def message() -> None:
-    """Look up or cancel a message by id."""
+    """Look up, promote or cancel a message by id."""
 
 
 @message.command("get")
@@ -104,6 +104,34 @@ def cancel(
             return exits.OK
         reason = "it is too late in some subscriptions" if results else "it has no subscription"
         out.print_stderr(f"sprawlctl: message {response.id} is not fully cancelled: {reason}")
+        return exits.FAILED
+
+    run(work())
+
+
+@message.command("promote")
+@click.argument("name", metavar="ID")
+@_topic_option
+@click.option("--subscription", metavar="NAME", help="Promote it only in this subscription.")
+@nodes_option
+@output_option
+def promote(
+    name: str, topic: str | None, subscription: str | None, nodes: tuple[str, ...], output: str
+) -> None:
+    """Make a delayed message, or one that waits for a retry, due now.
+
+    Exits with status 1 if it is not delayed in any subscription.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            response = await client.promote(name, subscription=subscription, topic=topic)
+        results = response.subscriptions
+        out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
+        if response.promoted:
+            return exits.OK
+        reason = "it is not delayed" if results else "it has no subscription"
+        out.print_stderr(f"sprawlctl: message {response.id} was not promoted: {reason}")
         return exits.FAILED
 
     run(work())

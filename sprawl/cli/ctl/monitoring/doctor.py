@@ -15,8 +15,9 @@ from sprawl.cli.ctl.common.options import nodes_option, output_option
 from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.common.transaction_names import with_transaction_names
+from sprawl.cli.ctl.monitoring.subscription_warnings import SubscriptionWarnings, fetch_warnings
 from sprawl.client import Client
-from sprawl.errors import Conflict, SprawlError
+from sprawl.errors import Conflict, NotFound, SprawlError
 
 _PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
 _TOPIC_ID: Final = re.compile(r"topic id ([a-z2-7]{13})")
@@ -98,6 +99,7 @@ class _Report:
         self.status = exits.OK
         self._rows: list[dict[str, object]] = []
         self._problems: dict[tuple[str, str | None, str], _Problem] = {}
+        self._subscriptions = SubscriptionWarnings()
 
     def _add_check_result(self, url: str, check: str, status: object, detail: str = "") -> None:
         self._rows.append({"node": url, "check": check, "status": status, "detail": detail})
@@ -167,16 +169,33 @@ class _Report:
         except SprawlError as error:
             self._add_failed_check(url, "rules", error)
 
+    async def check_subscriptions(self, url: str, client: Client) -> None:
+        # Any node reports on the whole cluster. A stuck queue is no broker fault, so it only warns.
+        if self._subscriptions.is_fetched:
+            return
+        try:
+            self._subscriptions = await fetch_warnings(client)
+        except NotFound:
+            detail = "the node is too old to diagnose subscriptions"
+            self._add_check_result(url, "subscriptions", "unknown", detail)
+        except SprawlError as error:
+            self._add_check_result(url, "subscriptions", "unknown", error.detail)
+        else:
+            self._add_check_result(url, "subscriptions", *self._subscriptions.summarize())
+
     def print(self, output: str) -> None:
         problems = self._problems.values()
         if output != "table":
-            out.rows([*self._rows, *map(_problem_row, problems)], output)
+            out.rows(
+                [*self._rows, *map(_problem_row, problems), *self._subscriptions.rows()], output
+            )
             return
         out.rows(self._rows, output)
         for one in problems:
             where = "" if one.node_id is None else f" on {one.node_id}"
             text = f"\n{one.severity.upper()} {one.code}{where}: {one.detail}\n  {one.action}"
             out.line(out.escaped(text))
+        self._subscriptions.print()
 
 
 def _problem_row(problem: _Problem) -> dict[str, object]:
@@ -205,6 +224,8 @@ def doctor(nodes: tuple[str, ...], output: str) -> None:
 
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
     disks, an unreachable bucket, nearly reached limits, and members with different access rules.
+    It also warns about subscriptions that are stuck or lose messages, which does not change the
+    exit status.
     """
     run(_run_checks(nodes, output, is_thorough=True))
 
@@ -219,6 +240,7 @@ async def _run_checks(nodes: tuple[str, ...], output: str, *, is_thorough: bool)
                     await report.check_endpoint(url, check, client.get(path))
                 await report.check_fencing(url, client)
                 await report.check_cluster(url, client)
+                await report.check_subscriptions(url, client)
     report.print(output)
     return report.status
 

@@ -23,13 +23,15 @@ from sprawl.cli.ctl.queues.subscription_config import (
     given_options,
     merge_options,
 )
+from sprawl.cli.ctl.queues.subscription_jobs import messages, workers
 from sprawl.cli.ctl.queues.subscription_progress import progress_rows
+from sprawl.cli.ctl.queues.subscription_table import print_subscription
 from sprawl.client import Client
 from sprawl.client.subscriptions import SubscriptionDetails, Subscriptions
 from sprawl.errors import Conflict, NotAllowed, NotFound
 
 
-@click.group()
+@click.group(commands=[messages, workers])
 def subscription() -> None:
     """Manage subscriptions."""
 
@@ -40,7 +42,7 @@ def _show(
     work: Callable[[Subscriptions], Coroutine[Any, Any, SubscriptionDetails]],
 ) -> None:
     async def print_result(client: Client) -> None:
-        out.record(msgspec.to_builtins(await work(client.subscriptions())), output)
+        print_subscription(await work(client.subscriptions()), output)
 
     run_with(nodes, print_result)
 
@@ -71,7 +73,7 @@ def ls(wide: bool, nodes: tuple[str, ...], output: str) -> None:
 @nodes_option
 @output_option
 def show(name: str, nodes: tuple[str, ...], output: str) -> None:
-    """Show a subscription's configuration and progress."""
+    """Show a subscription's configuration and progress, and why it is stuck if it is."""
     _show(nodes, output, lambda subscriptions: subscriptions.get(name))
 
 

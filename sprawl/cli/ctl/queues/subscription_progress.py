@@ -31,12 +31,18 @@ async def progress_rows(
         except SprawlError as error:
             failures.append(f"{summary['name']}: {error.detail}")
             return _row(summary, "unknown", None)
-        return _row(summary, "paused" if details.paused else "active", details)
+        return _row(summary, _state_of(details), details)
 
     rows = await asyncio.gather(*map(fetch_row, listed))
     if failures:
         out.print_stderr(f"warning: no counters for {len(failures)} subscription(s); {failures[0]}")
     return rows
+
+
+def _state_of(details: SubscriptionDetails) -> str:
+    if details.diagnosis is not None and details.diagnosis.severity == "warning":
+        return details.diagnosis.code
+    return "paused" if details.paused else "active"
 
 
 def _row(
@@ -47,7 +53,7 @@ def _row(
         "topics": summary["topics"],
         "state": state,
         "backlog": details and details.backlog,
-        "in_flight": details and details.in_flight,
+        "leased": details and details.in_flight,
         "dead_letters": details and details.dead_letter_depth,
         "consumers": details and details.consumers,
         "oldest_s": details and round(details.backlog_s),

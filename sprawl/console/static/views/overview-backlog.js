@@ -82,7 +82,7 @@ export function BackloggedSubscriptions() {
     (/** @type {AbortSignal} */ signal) => loadActivity({ scope: "subscriptions", count: 1 }, signal), [], POLL_MS);
   const all = html`<a href="#/subscriptions?sort=-backlog">All subscriptions</a>`;
   return html`
-    <${Card} title="Waiting messages" actions=${all}>
+    <${Card} title="Largest backlogs" actions=${all}>
       <${Loaded} resource=${resource}>
         ${(/** @type {Activity} */ activity) => html`
           <${Table} columns=${COLUMNS} rows=${rankSubscriptions(activity)}>

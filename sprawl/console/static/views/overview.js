@@ -1,3 +1,4 @@
+import { SubscriptionWarnings } from "../components/diagnosis.js";
 import { Loaded } from "../components/feedback.js";
 import { Card, Facts, Header, Stats } from "../components/page.js";
 import { get } from "../lib/api.js";
@@ -70,6 +71,7 @@ export function Overview() {
     <${Header} title="Overview" badge=${badge}>
       ${cluster.data && html`<span class="muted">Version ${cluster.data.version}</span>`}
     <//>
+    <${SubscriptionWarnings} />
     <${Loaded} resource=${cluster}>
       ${(data) => html`<${monitor ? Dashboard : Access} cluster=${data} />`}
     <//>`;

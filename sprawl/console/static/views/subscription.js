@@ -1,4 +1,5 @@
 import { Chart } from "../components/chart.js";
+import { DiagnosisNotice } from "../components/diagnosis.js";
 import { DialogButton } from "../components/dialog.js";
 import { Empty, Failure, Loaded, Notice } from "../components/feedback.js";
 import { Card, Header, Stats, Tabs } from "../components/page.js";
@@ -13,15 +14,16 @@ import { useRights } from "../lib/rights.js";
 import { link, navigate, queryString } from "../lib/router.js";
 import { loadSubscription } from "../lib/subscriptions.js";
 import { DeadLetters } from "./subscription-dead-letters.js";
+import { SubscriptionMessages } from "./subscription-messages.js";
 import { Seek } from "./subscription-seek.js";
 import { EditSubscription, SubscriptionSettings } from "./subscription-settings.js";
+import { SubscriptionWorkers } from "./subscription-workers.js";
 
 const BACKLOG = [
   { label: "Backlog", color: "accent", kind: "area" },
-  { label: "In flight", color: "teal" },
+  { label: "Leased", color: "teal" },
 ];
 const AGE = [{ label: "Age", color: "violet", kind: "area" }];
-const LOSS_WARNING_S = 3600;
 
 function Backlog({ subscription, rights }) {
   const { name, partitions, partitions_count, history } = subscription;
@@ -39,7 +41,7 @@ function Backlog({ subscription, rights }) {
     ["Position", (one) => String(one.cursor), "number mono"],
     ["End", (one) => String(one.end), "number mono"],
     ["Backlog", (one) => count(one.backlog), "number"],
-    ["In flight", (one) => count(one.in_flight), "number"],
+    ["Leased", (one) => count(one.in_flight), "number"],
     ["Oldest message", (one) => rights.consume && one.backlog > 0 && explain(one), "number"],
   ];
   const note = partitions.length < partitions_count && `${partitions.length} of ${count(partitions_count)}`;
@@ -62,16 +64,14 @@ function Backlog({ subscription, rights }) {
 function Summary({ subscription: one }) {
   return html`
     ${one.endpoint?.failures > 0 && html`<${Notice} tone="warn">The webhook fails: ${one.endpoint.cause}<//>`}
-    ${one.lost > 0 && html`<${Notice} tone="warn">Lost ${plural(one.lost, "unacknowledged message")}.<//>`}
-    ${(one.time_to_loss_s ?? Infinity) < LOSS_WARNING_S && html`
-      <${Notice} tone="warn">Unacknowledged messages start to expire in ${duration(one.time_to_loss_s)}.<//>`}
+    ${one.lost > 0 && one.diagnosis?.code !== "messages_lost" && html`<${Notice} tone="warn">Lost ${plural(one.lost, "unacknowledged message")}.<//>`}
     <${Stats} items=${[
-      ["Backlog", count(one.backlog), bytes(one.backlog_bytes)],
-      ["Oldest", duration(one.backlog ? one.backlog_s : null)],
-      ["In flight", count(one.in_flight)],
-      ["Delayed", count(one.delayed)],
+      ["Backlog", count(one.backlog), one.backlog > 0 && `${bytes(one.backlog_bytes)}, oldest ${duration(one.backlog_s)}`],
+      ["Waiting", count(one.states?.waiting)],
+      ["Delayed", count(one.states?.delayed), one.states?.retrying > 0 && `${count(one.states.retrying)} to retry`],
+      ["Blocked", count(one.states?.blocked)],
+      ["Leased", count(one.in_flight), plural(one.consumers, "consumer")],
       ["Dead letters", count(one.dead_letter_depth), one.dead_letters > one.dead_letter_depth && `${count(one.dead_letters)} so far`],
-      ["Open pulls", count(one.consumers)],
     ]} />`;
 }
 
@@ -85,6 +85,8 @@ export function Subscription({ name, tab, query }) {
   const remove = () => request("DELETE", path).then(() => navigate(link("subscriptions")));
   const tabs = [
     ["backlog", "Backlog", Backlog],
+    rights.consume && ["messages", "Messages", SubscriptionMessages],
+    rights.consume && !subscription.config.push && ["workers", "Workers", SubscriptionWorkers],
     rights.deadLetters && ["dead-letters", "Dead letters", DeadLetters],
     ["settings", "Settings", SubscriptionSettings],
   ];
@@ -103,6 +105,7 @@ export function Subscription({ name, tab, query }) {
     <${Failure} error=${toggle.error} />
     <${Loaded} resource=${resource}>
       ${() => html`
+        <${DiagnosisNotice} name=${name} diagnosis=${subscription.diagnosis} mayConsume=${rights.consume} />
         <${Summary} subscription=${subscription} />
         <${Tabs} base=${link("subscriptions", name)} tabs=${tabs} selected=${tab}
           ...${{ subscription, rights, query }} />`}

@@ -20,7 +20,7 @@ export const SUBSCRIPTION_COLUMNS = [
   ["Dead letters", (one) => count(one.dead_letter_depth), "number", "dead_letter_depth"],
   ["Oldest", (one) => duration(one.backlog ? one.backlog_s : null), "number", "backlog_s"],
   ["Acks/s", (one) => formatThroughput(one.rate), "number", "rate"],
-  ["In flight", (one) => count(one.in_flight), "number", "in_flight"],
+  ["Leased", (one) => count(one.in_flight), "number", "in_flight"],
   ["State", (one) => html`<${SubscriptionState} subscription=${one} />`],
   ["Topics", (one) => html`<${TopicLinks} topics=${one.topics} />`, "clip"],
 ];

@@ -1,0 +1,103 @@
+"""``sprawlctl subscription messages`` and ``workers``: list unsettled messages and their holders."""
+
+from typing import Any, Final
+from urllib.parse import urlencode
+
+import click
+from msgspec import Struct
+
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.responses import read
+from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.queues.subscription_table import STATES
+from sprawl.client import Client
+from sprawl.client.subscriptions import path_of
+
+_PAGE_MAX: Final = 1_000
+_MESSAGE_COLUMNS: Final = ("id", "key", "state", "attempts", "until", "blocked_by", "last_error")
+_WORKER_COLUMNS: Final = ("name", "address", "state", "leased", "last_seen")
+
+
+class _MessagePage(Struct):
+    messages: list[dict[str, Any]]
+    next_page_token: str | None
+    complete: bool
+
+
+class _Workers(Struct):
+    workers: list[dict[str, Any]]
+    complete: bool
+
+
+@click.command("messages")
+@click.argument("name")
+@click.option("--state", type=click.Choice(STATES), help="List only the messages in this state.")
+@click.option(
+    "--limit",
+    type=click.IntRange(min=1),
+    default=100,
+    show_default=True,
+    help="Maximum number of messages.",
+)
+@nodes_option
+@output_option
+def messages(name: str, state: str | None, limit: int, nodes: tuple[str, ...], output: str) -> None:
+    """List a subscription's unsettled messages with their attempts and last errors.
+
+    UNTIL is when a delayed message is due, or when a lease expires.
+    """
+
+    async def work(client: Client) -> None:
+        found: list[dict[str, Any]] = []
+        token: str | None = ""
+        is_complete = True
+        while token is not None and len(found) < limit:
+            query = {
+                "state": state,
+                "limit": min(limit - len(found), _PAGE_MAX),
+                "page_token": token,
+            }
+            given = urlencode({key: value for key, value in query.items() if value})
+            page = read(await client.get(f"{path_of(name)}/messages?{given}"), _MessagePage)
+            found += page.messages
+            token, is_complete = page.next_page_token, is_complete and page.complete
+        rows = _select(found, _MESSAGE_COLUMNS) if output == "table" else found
+        out.rows(rows, output, if_empty=f"no {state or 'unsettled'} messages")
+        if token is not None:
+            out.print_stderr(f"stopped at --limit {limit}; there may be more messages")
+        if not is_complete:
+            out.print_stderr("warning: blocked messages may be missing just after a crash")
+
+    run_with(nodes, work)
+
+
+@click.command("workers")
+@click.argument("name")
+@nodes_option
+@output_option
+def workers(name: str, nodes: tuple[str, ...], output: str) -> None:
+    """List a subscription's workers and the oldest messages that each one holds."""
+
+    async def work(client: Client) -> None:
+        found = read(await client.get(f"{path_of(name)}/workers"), _Workers)
+        if not found.complete:
+            out.print_stderr("warning: a partition leader did not report its leases")
+        if output != "table":
+            out.rows(found.workers, output)
+            return
+        out.rows(_select(found.workers, _WORKER_COLUMNS), output, if_empty="no workers")
+        held = [
+            {"worker": worker["name"], **message}
+            for worker in found.workers
+            for message in worker["messages"]
+        ]
+        if held:
+            out.line("\nmessages:")
+            out.rows(held, output)
+
+    run_with(nodes, work)
+
+
+def _select(rows: list[dict[str, Any]], columns: tuple[str, ...]) -> list[dict[str, Any]]:
+    return [{column: row.get(column) for column in columns} for row in rows]

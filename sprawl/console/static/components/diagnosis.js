@@ -1,0 +1,85 @@
+// @ts-check
+// Shows the node's diagnosis of why a subscription makes no progress or loses messages.
+import { get } from "../lib/api.js";
+import { plural, sentence } from "../lib/format.js";
+import { ClusterHealth } from "../lib/health.js";
+import { html, useContext } from "../lib/preact.js";
+import { useResource } from "../lib/resource.js";
+import { link } from "../lib/router.js";
+import { Badge, Notice } from "./feedback.js";
+
+/**
+ * @import { Member, Resource } from "../lib/types.js"
+ * @typedef {{code: string, severity: "warning" | "info", detail: string, action: string}} Diagnosis
+ * @typedef {Diagnosis & {subscription: string}} Warning
+ */
+
+const WARNINGS_POLL_MS = 30_000;
+const WARNINGS_SHOWN_MAX = 5;
+const PAGES_MAX = 3;
+
+/** @type {Record<string, [path: string, label: string]>} */
+const RELATED_TABS = {
+  retry_blocks_key: ["messages?state=delayed", "Show delayed messages"],
+  deliveries_failing: ["messages?state=delayed", "Show delayed messages"],
+  handler_stuck: ["workers", "Show workers"],
+  long_running: ["workers", "Show workers"],
+  leases_expiring: ["workers", "Show workers"],
+};
+
+/** @type {(diagnosis: Diagnosis) => string} */
+const toneOf = ({ severity }) => (severity === "warning" ? "warn" : "");
+
+/** @param {{diagnosis: Diagnosis}} props */
+export const DiagnosisBadge = ({ diagnosis }) => html`
+  <span title=${diagnosis.detail}>
+    <${Badge} tone=${toneOf(diagnosis)}>${sentence(diagnosis.code.replaceAll("_", " "))}<//>
+  </span>`;
+
+/** @param {{name: string, diagnosis?: Diagnosis | null, mayConsume: boolean}} props */
+export function DiagnosisNotice({ name, diagnosis, mayConsume }) {
+  if (!diagnosis) return null;
+  const related = mayConsume && RELATED_TABS[diagnosis.code];
+  const [advice, command] = diagnosis.action.split(/(?=sprawlctl )/);
+  return html`
+    <${Notice} tone=${toneOf(diagnosis)}>
+      <div class="problems">
+        <strong>${diagnosis.detail}</strong>
+        <span>${advice}${command && html`<code>${command}</code>`}</span>
+        ${related && html`<a href="${link("subscriptions", name)}/${related[0]}">${related[1]}</a>`}
+      </div>
+    <//>`;
+}
+
+/** @param {AbortSignal} signal */
+async function loadWarnings(signal) {
+  /** @type {Warning[]} */
+  const warnings = [];
+  let token = "";
+  for (let index = 0; index < PAGES_MAX && warnings.length <= WARNINGS_SHOWN_MAX; index++) {
+    const page = await get("v1/diagnoses", { page_token: token }, signal);
+    warnings.push(...page.diagnoses);
+    token = page.next_page_token;
+    if (!token) break;
+  }
+  return warnings;
+}
+
+/** List the first subscriptions that have a warning. While a node is down, the cluster banner has the cause. */
+export function SubscriptionWarnings() {
+  /** @type {Resource<Warning[]>} */
+  const { data: warnings = [] } = useResource(loadWarnings, [], WARNINGS_POLL_MS);
+  /** @type {Member[]} */
+  const members = useContext(ClusterHealth).data?.members ?? [];
+  if (!warnings.length || members.some(({ liveness }) => liveness !== "alive")) return null;
+  const hiddenCount = warnings.length - WARNINGS_SHOWN_MAX;
+  return html`
+    <${Notice} tone="warn">
+      <ul class="problems">
+        ${warnings.slice(0, WARNINGS_SHOWN_MAX).map(({ subscription, detail }) => html`
+          <li><a href=${link("subscriptions", subscription)}>${subscription}</a>: ${detail}</li>`)}
+        ${hiddenCount > 0 && html`
+          <li>At least ${plural(hiddenCount, "more warning")}; run <code>sprawlctl doctor</code>.</li>`}
+      </ul>
+    <//>`;
+}
