@@ -3,6 +3,7 @@ import type { Caller } from "./caller.js";
 import { badAnswer, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
 import { randomHex, toBase64 } from "./message.js";
+import { headersToObject } from "./options.js";
 
 /** A message with its metadata. Set either `data` or `json`. */
 export interface Outgoing {
@@ -20,6 +21,9 @@ export interface Outgoing {
   /** Deduplicates the message within the topic's window. */
   idempotencyKey?: string;
 }
+
+/** The metadata of a message, which `publish` also accepts as options. */
+export type MessageOptions = Omit<Outgoing, "data" | "json">;
 
 /** Text, bytes, or a message with metadata. */
 export type Publishable = string | Uint8Array | Outgoing;
@@ -52,23 +56,27 @@ export interface MessageFields {
   delayS: number | undefined;
   at: unknown;
   idempotencyKey: unknown;
+  /** If `data` is an envelope, the field that held the payload. */
+  encrypted?: "data" | "json";
 }
 
 export type Result = Receipt | SprawlError;
 
-const FIELDS = ["data", "json", "key", "headers", "ttlMs", "delayMs", "at", "idempotencyKey"];
+export const PUBLISH_OPTIONS = ["durability", "signal"];
+export const MESSAGE_OPTIONS = ["key", "headers", "ttlMs", "delayMs", "at", "idempotencyKey"] as const;
+const FIELDS = ["data", "json", ...MESSAGE_OPTIONS];
 export const BATCH_MESSAGES_MAX = 1_000;
 // A character takes at most three bytes, and a node accepts a body of 16 MiB.
 export const BATCH_LENGTH_MAX = 1024 * 1024;
 
 /** Validates and copies a message, so that the caller can reuse its objects and buffers. */
-export function toFields(given: Publishable): MessageFields {
+export function toFields(given: Publishable, options?: MessageOptions): MessageFields {
   const message = typeof given === "string" || given instanceof Uint8Array ? { data: given } : given;
   const unknown = Object.keys(message ?? {}).find((name) => !FIELDS.includes(name));
   if (unknown !== undefined) {
     throw new TypeError(`unknown message field "${unknown}"; pass { json: value } to send JSON`);
   }
-  const { data, json, key, headers, ttlMs, delayMs, at, idempotencyKey }: Outgoing = message ?? {};
+  const { data, json, key, headers, ttlMs, delayMs, at, idempotencyKey } = withOptions(message ?? {}, options);
   if ((data === undefined) === (json === undefined)) {
     throw new TypeError("a message needs either data or json");
   }
@@ -83,7 +91,7 @@ export function toFields(given: Publishable): MessageFields {
     data: data instanceof Uint8Array ? new Uint8Array(data) : data,
     json: json === undefined ? undefined : JSON.stringify(json),
     key: toJsonValue(key),
-    headers: toJsonValue(headers),
+    headers: toJsonValue(headersToObject(headers)),
     ttlS: ttlMs === undefined ? undefined : Math.ceil(ttlMs / 1000),
     delayS: delayMs === undefined ? undefined : delayMs / 1000,
     at: at instanceof Date ? at.toISOString() : toJsonValue(at),
@@ -91,10 +99,42 @@ export function toFields(given: Publishable): MessageFields {
   };
 }
 
+function withOptions(message: Outgoing, options?: MessageOptions): Outgoing {
+  if (!options) return message;
+  for (const name of MESSAGE_OPTIONS) {
+    if (options[name] === undefined) continue;
+    if (message[name] !== undefined) throw new TypeError(`${name} is set in both the message and the options`);
+    message = { ...message, [name]: options[name] };
+  }
+  return message;
+}
+
 /** Returns a value as a node reads it from JSON, where `toJSON` applies and null means absent. */
 function toJsonValue(value: unknown): unknown {
   if (value === undefined || typeof value === "string") return value;
   return JSON.parse(JSON.stringify(value) ?? "null") ?? undefined;
+}
+
+/** Returns the JSON text of a message in a batch or a transaction. */
+export function encodeMessage(
+  caller: Caller,
+  { data, json, key, headers, ttlS, delayS, at, encrypted }: MessageFields,
+  { topic, idempotencyKey }: { topic?: string; idempotencyKey?: unknown },
+): string {
+  if (caller.encryption && !encrypted) throw new Error("internal error: a message was not encrypted");
+  const text = JSON.stringify({
+    topic,
+    payload: typeof data === "string" ? data : undefined,
+    base64: data instanceof Uint8Array ? toBase64(data) : undefined,
+    content_type: encrypted === "json" ? "application/json" : undefined,
+    key,
+    headers,
+    ttl_s: ttlS,
+    delay_s: delayS,
+    at,
+    idempotency_key: idempotencyKey,
+  });
+  return json === undefined ? text : `{"json":${json},${text.slice(1)}`;
 }
 
 /** Publishes JSON batches. Every message has an idempotency key, so a retry stores no copy. */
@@ -105,18 +145,9 @@ export class Publisher {
   constructor(readonly caller: Caller) {}
 
   /** Returns the JSON text of a message. */
-  encode({ data, json, key, headers, ttlS, delayS, at, idempotencyKey }: MessageFields): string {
-    const text = JSON.stringify({
-      payload: typeof data === "string" ? data : undefined,
-      base64: data instanceof Uint8Array ? toBase64(data) : undefined,
-      key,
-      headers,
-      ttl_s: ttlS,
-      delay_s: delayS,
-      at,
-      idempotency_key: idempotencyKey ?? this.#keyPrefix + (this.#keysCount++).toString(36),
-    });
-    return json === undefined ? text : `{"json":${json},${text.slice(1)}`;
+  encode(fields: MessageFields): string {
+    const idempotencyKey = fields.idempotencyKey ?? this.#keyPrefix + (this.#keysCount++).toString(36);
+    return encodeMessage(this.caller, fields, { idempotencyKey });
   }
 
   /** Publishes encoded messages in order, and returns the receipt or error of each. */
