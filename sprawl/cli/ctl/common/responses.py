@@ -1,13 +1,13 @@
 """Fetch and validate node responses, including the member list. Malformed ones raise BadAnswer."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
 import msgspec
 
 from sprawl.cli.ctl.common import exits
 from sprawl.client import Client
-from sprawl.errors import BadAnswer, SprawlError
+from sprawl.errors import BadAnswer, NotAvailable, SprawlError
 
 _Response = TypeVar("_Response")
 
@@ -20,6 +20,17 @@ def read(response: object, kind: type[_Response]) -> _Response:
         return msgspec.convert(response, kind)
     except msgspec.ValidationError as error:
         raise BadAnswer(f"unexpected response from the node: {error}") from error
+
+
+async def require_endpoint(request: Awaitable[_Response], *, since: str) -> _Response:
+    """Await a request. Raise NotAvailable if the node is too old to have its endpoint."""
+    try:
+        return await request
+    except SprawlError as error:
+        if error.code not in {"not_found", "method_not_allowed"}:
+            raise
+        detail = f"this command needs nodes of version {since} or later ({error.detail})"
+        raise NotAvailable(detail) from error
 
 
 def list_field(response: object, name: str, node: str = "the node") -> list[dict[str, object]]:

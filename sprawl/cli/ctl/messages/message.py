@@ -11,6 +11,7 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.responses import require_endpoint
 from sprawl.cli.ctl.common.runner import run, run_with
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.cli.ctl.messages.sub import show
@@ -125,7 +126,8 @@ def promote(
 
     async def work() -> int:
         async with Client(nodes) as client:
-            response = await client.promote(name, subscription=subscription, topic=topic)
+            request = client.promote(name, subscription=subscription, topic=topic)
+            response = await require_endpoint(request, since="0.4.0")
         results = response.subscriptions
         out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
         if response.promoted:

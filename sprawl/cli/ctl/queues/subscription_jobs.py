@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
-from sprawl.cli.ctl.common.responses import read
+from sprawl.cli.ctl.common.responses import read, require_endpoint
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.queues.subscription_table import STATES
 from sprawl.client import Client
@@ -59,7 +59,8 @@ def messages(name: str, state: str | None, limit: int, nodes: tuple[str, ...], o
                 "page_token": token,
             }
             given = urlencode({key: value for key, value in query.items() if value})
-            page = read(await client.get(f"{path_of(name)}/messages?{given}"), _MessagePage)
+            request = client.get(f"{path_of(name)}/messages?{given}")
+            page = read(await require_endpoint(request, since="0.4.0"), _MessagePage)
             found += page.messages
             token, is_complete = page.next_page_token, is_complete and page.complete
         rows = _select(found, _MESSAGE_COLUMNS) if output == "table" else found
@@ -80,7 +81,8 @@ def workers(name: str, nodes: tuple[str, ...], output: str) -> None:
     """List a subscription's workers and the oldest messages that each one holds."""
 
     async def work(client: Client) -> None:
-        found = read(await client.get(f"{path_of(name)}/workers"), _Workers)
+        request = client.get(f"{path_of(name)}/workers")
+        found = read(await require_endpoint(request, since="0.4.0"), _Workers)
         if not found.complete:
             out.print_stderr("warning: a partition leader did not report its leases")
         if output != "table":
