@@ -1,5 +1,7 @@
 """The thresholds and priorities of a subscription's diagnosis, and the names that count as similar."""
 
+from dataclasses import replace
+
 import pytest
 
 from sprawl.broker.diagnosis.rules import Observation, diagnose
@@ -8,8 +10,9 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.rpc.states import Blocker, ConsumerLeases, Lease, StateSummary
-from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.limits import DIAGNOSIS_RECENT_S
 from sprawl.predictor.loss import Loss
 
 
@@ -75,6 +78,36 @@ def blocker(state, attempts=1, due_s=0):
 def test_finding(seen, expected):
     found = diagnose(seen)
     assert f"{found.severity} {found.code}" == expected
+
+
+def test_drops_are_reported_while_they_are_recent_and_the_policy_applies():
+    def after_drops(seconds, on_full):
+        seen = observe(has_idle_consumer=True)
+        seen.health.outcomes.record([0, 0, 0, 0, 0, 0, 3], 0, ago(seconds))
+        seen.stats.dropped = 3
+        return diagnose(replace(seen, config=SubscriptionConfig(topics=("jobs",), on_full=on_full)))
+
+    found = after_drops(DIAGNOSIS_RECENT_S - 1, "drop_oldest")
+    assert (found.severity, found.code) == ("info", "messages_dropped")
+    assert "dropped 3 messages" in found.detail
+    assert after_drops(DIAGNOSIS_RECENT_S, "drop_oldest") is None
+    assert after_drops(1, "block") is None
+
+
+def test_in_flight_limit_applies_per_partition():
+    def with_leases(*counts):
+        seen = observe(has_idle_consumer=True)
+        seen.stats.in_flight = sum(counts)
+        seen.stats.partitions = [
+            PartitionSummary("jobs", 1, number, 0, 60, 60, count, 0, 0, 0, None)
+            for number, count in enumerate(counts)
+        ]
+        return diagnose(replace(seen, config=SubscriptionConfig(topics=("jobs",), max_in_flight=5)))
+
+    found = with_leases(0, 5)
+    assert (found.severity, found.code) == ("info", "in_flight_limit")
+    assert "max_in_flight of 5, with 100 messages waiting" in found.detail
+    assert with_leases(4, 4) is None
 
 
 def test_cause_of_a_stall_is_followed_by_the_loss():
