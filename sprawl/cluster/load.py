@@ -65,6 +65,7 @@ class Load(Struct, frozen=True, array_like=True):
         limit_warnings: The limits that the node has nearly reached.
         kafka_listeners: The advertised address of each named listener. ``kafka_address`` is that
             of ``-kafkaPort``.
+        utilization_percent: As in ``SystemSample``. None from version 0.3.0 and earlier.
     """
 
     uptime_s: Figure
@@ -99,6 +100,7 @@ class Load(Struct, frozen=True, array_like=True):
     oldest_transaction_s: Figure = 0.0
     limit_warnings: tuple[LimitWarning, ...] = ()
     kafka_listeners: dict[str, str] = {}
+    utilization_percent: Figure | None = None
 
 
 class Reports(NamedTuple):

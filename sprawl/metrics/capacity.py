@@ -15,8 +15,19 @@ class Capacity:
     def __init__(self, cgroups: Cgroups | None = None) -> None:
         self._cgroups: Final = cgroups or Cgroups()
         self._last_quota = self._cgroups.cpu(len(_allowed_cpus()))
+        self._quota_cores: float | None = None
         # psutil reports usage since its previous call.
         psutil.cpu_percent(None, percpu=True)
+
+    @property
+    def quota_cores(self) -> float | None:
+        """The CPU quota that the latest ``cpu_percent`` refers to, or None if it is the host's."""
+        return self._quota_cores
+
+    @property
+    def cpus_count(self) -> int:
+        """The number of CPUs that this process may run on."""
+        return len(_allowed_cpus())
 
     def cpu_cores(self) -> float:
         """Return the number of usable cores, which is fractional under a quota."""
@@ -36,6 +47,7 @@ class Capacity:
         per_cpu = psutil.cpu_percent(None, percpu=True)
         last, quota = self._last_quota, self._cgroups.cpu(len(allowed))
         self._last_quota = quota
+        self._quota_cores = quota.cores if last and quota else None
         if last and quota:
             percent = 100 * (quota.used_s - last.used_s) / (quota.cores * elapsed_s)
         else:

@@ -5,6 +5,7 @@ usage is read from the group that sets it. Limits are read on every call because
 at run time. Missing or unreadable files mean that there is no limit.
 """
 
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
@@ -39,12 +40,14 @@ class Cgroups:
     """The control groups of the process that the ``/proc`` directory ``process`` describes."""
 
     def __init__(self, process: Path = _PROC_SELF_PATH) -> None:
-        self._cpu: Final = _find_hierarchy(process, "cpu")
-        self._cpuacct: Final = _find_hierarchy(process, "cpuacct")
-        self._memory: Final = _find_hierarchy(process, "memory")
+        self._process: Final = process
+        self._membership: bytes | None = None
+        self._cpu = self._cpuacct = self._memory = _Hierarchy(False, {})
+        self._follow_membership()
 
     def cpu(self, host_cores: int) -> CpuLimit | None:
         """Return the tightest CPU quota below ``host_cores``, if there is one."""
+        self._follow_membership()
         tightest = None
         for group, directory in self._cpu.directories.items():
             with suppress(*_NO_LIMIT):
@@ -71,6 +74,15 @@ class Cgroups:
                     tightest = MemoryLimit(limit, max(_read_int(directory / usage_file) - cache, 0))
         return tightest
 
+    def _follow_membership(self) -> None:
+        """Locate the groups again if the process was moved, as by ``cgclassify``."""
+        with suppress(OSError):
+            if (membership := (self._process / "cgroup").read_bytes()) != self._membership:
+                self._membership = membership
+                self._cpu, self._cpuacct, self._memory = (
+                    _find_hierarchy(self._process, name) for name in ("cpu", "cpuacct", "memory")
+                )
+
     def _quota_cores(self, directory: Path) -> float:
         if self._cpu.is_v2:
             quota, period = map(int, (directory / "cpu.max").read_bytes().split())
@@ -82,6 +94,9 @@ class Cgroups:
     def _cpu_used_s(self, group: PurePosixPath) -> float:
         if self._cpu.is_v2:
             return _read_stats(self._cpu.directories[group] / "cpu.stat")["usage_usec"] / 1e6
+        if group not in self._cpuacct.directories:
+            # In v1, accounting may be a separate hierarchy that lacks the group.
+            return time.process_time()
         return _read_int(self._cpuacct.directories[group] / "cpuacct.usage") / 1e9
 
 

@@ -46,6 +46,8 @@ class SystemSample(Struct, frozen=True, kw_only=True):
     cpu_seconds: float
     process_cpu_percent: float = 0.0
     """The CPU use of this process alone. 100 is one core, so it can be higher."""
+    utilization_percent: float = 0.0
+    """How busy the node is: the highest use of its event loop thread, CPU quota or allowed CPUs."""
 
 
 class Metric(Struct, frozen=True):
@@ -218,6 +220,12 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
 _SYSTEM: Final[tuple[tuple[str, str, str, str], ...]] = (
     # field of SystemSample, metric name, unit, help
     ("cpu_percent", "system_cpu_percent", "percent", "CPU usage of the cgroup quota or host"),
+    (
+        "utilization_percent",
+        "utilization_percent",
+        "percent",
+        "CPU usage of the event loop thread or of the CPU quota, whichever is higher",
+    ),
     (
         "memory_ratio",
         "system_memory_ratio",

@@ -6,6 +6,7 @@ A sample takes well under a millisecond. Rates cover the interval since the prev
 import gc
 import sys
 import threading
+import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
@@ -40,7 +41,7 @@ class GcClock:
 
 
 class SystemLoad:
-    """The system load sampler. Call ``close`` to unregister its ``gc`` callback."""
+    """The system load sampler, for the event loop thread. ``close`` removes its ``gc`` callback."""
 
     def __init__(
         self,
@@ -63,7 +64,8 @@ class SystemLoad:
         self._messages, self._traffic_bytes = self._read_counters()
         self._network_bytes = _network_bytes()
         self._gc_ns = 0
-        self._cpu_seconds = sum(self._process.cpu_times()[:2])
+        self._cpu_seconds = time.process_time()
+        self._loop_seconds = time.thread_time()
         self._cpu_trend = Trend()
         self._memory_trend = Trend()
         self.latest = self._sample(1.0)
@@ -91,10 +93,13 @@ class SystemLoad:
         self._gc_ns = self._gc.total_ns
         cpu_percent = self._capacity.cpu_percent(elapsed_s)
         memory_ratio = self._capacity.memory_ratio()
-        with self._process.oneshot():
-            memory, times = self._process.memory_info(), self._process.cpu_times()
-        cpu_seconds = times.user + times.system
+        memory = self._process.memory_info()
+        cpu_seconds, loop_seconds = time.process_time(), time.thread_time()
+        loop_s, self._loop_seconds = loop_seconds - self._loop_seconds, loop_seconds
         used_s, self._cpu_seconds = cpu_seconds - self._cpu_seconds, cpu_seconds
+        utilization = max(loop_s, used_s / self._capacity.cpus_count) * 100 / elapsed_s
+        if self._capacity.quota_cores:
+            utilization = max(utilization, cpu_percent)
         return SystemSample(
             cpu_percent=cpu_percent,
             memory_ratio=memory_ratio,
@@ -112,6 +117,7 @@ class SystemLoad:
             open_files=_open_files(),
             cpu_seconds=cpu_seconds,
             process_cpu_percent=round(100 * used_s / elapsed_s, 1),
+            utilization_percent=round(min(utilization, 100.0), 1),
         )
 
     def _read_counters(self) -> tuple[int, int]:

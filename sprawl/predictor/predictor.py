@@ -101,6 +101,7 @@ class Predictor:
             "disk": sample.disk_percent,
             "network": sample.traffic_bytes_per_s,
             "message_rate": sample.message_rate,
+            "utilization": sample.utilization_percent,
         }
         now_s = self._now_ns() // SECOND_NS
         self._topics.poll()
@@ -187,7 +188,7 @@ class Predictor:
             self._saved_ns = now_ns
             await self.save()
         self._calibrate()
-        if self._step_s() == MINUTE:
+        if self._step_s("message_rate") == MINUTE:
             for resource in RESOURCES:
                 await self._train_if_stale(resource)
             with suppress(SprawlError):
@@ -298,15 +299,15 @@ class Predictor:
             return resource not in self._saved_models
         if model_info.step_s == MINUTE:
             return False
-        return self._step_s() == MINUTE or self._age_s(model_info) >= _WARMUP_RETRAIN_S
+        return self._step_s(resource) == MINUTE or self._age_s(model_info) >= _WARMUP_RETRAIN_S
 
     def _age_s(self, model_info: ModelInfo) -> float:
         return abs(self._now_ns() - model_info.trained_ns) / SECOND_NS
 
-    def _step_s(self) -> int:
+    def _step_s(self, resource: str) -> int:
         """Return MINUTE if the last hour has enough per-minute samples, otherwise SECOND."""
         now_s = self._now_ns() // SECOND_NS
-        last_hour = self.samples.series("cpu", MINUTE, now_s, 60)
+        last_hour = self.samples.series(resource, MINUTE, now_s, 60)
         return MINUTE if _known_count(last_hour) >= PREDICTOR_MINUTES_MIN else SECOND
 
     async def _request_forecast(self, resource: str) -> Forecast:
@@ -325,7 +326,7 @@ class Predictor:
     async def _call(
         self, name: str, resource: str, urgency: int, lookback_s: int | None = None
     ) -> Response:
-        now_ns, step_s = self._now_ns(), self._step_s()
+        now_ns, step_s = self._now_ns(), self._step_s(resource)
         # Include the current second, so that three samples yield three points.
         end_s = now_ns // SECOND_NS + (1 if step_s == SECOND else 0)
         count = None if lookback_s is None else max(lookback_s // step_s, PREDICTOR_POINTS_MIN)

@@ -11,9 +11,14 @@ Serialized format, little-endian::
     per resolution:
         u64 newest step number
         u32 step count
-        f32 values, grouped by resource, oldest first
+        f32 values of the first five resources, grouped by resource, oldest first
+    per further resource and resolution:
+        f32 values, oldest first
+
+A reader ignores the resources that it does not know, and has gaps for those that the file lacks.
 """
 
+import io
 import math
 import struct
 import zlib
@@ -42,6 +47,7 @@ _SAMPLE_COUNT_BY_STEP_S: Final = {
 _MAGIC: Final = b"sprawl samples 1"
 _CHECKSUM: Final = struct.Struct("<I")
 _HEADER: Final = struct.Struct("<QI")
+_BASE_RESOURCES_COUNT: Final = 5
 _GAP: Final = math.nan
 
 
@@ -83,12 +89,10 @@ class Samples:
         """Serialize the history."""
         parts = []
         for ring in self._rings.values():
-            newest = ring.newest or 0
-            parts.append(_HEADER.pack(newest, ring.count))
-            parts += [
-                ring.read(column, newest + 1 - ring.count, newest + 1).tobytes()
-                for column in range(len(RESOURCES))
-            ]
+            parts.append(_HEADER.pack(ring.newest or 0, ring.count))
+            parts += map(ring.column_bytes, range(_BASE_RESOURCES_COUNT))
+        for column in range(_BASE_RESOURCES_COUNT, len(RESOURCES)):
+            parts += (ring.column_bytes(column) for ring in self._rings.values())
         body = b"".join(parts)
         return _MAGIC + _CHECKSUM.pack(zlib.crc32(body)) + body
 
@@ -104,21 +108,20 @@ class Samples:
         seconds = self._rings[SECOND]
         since = 0 if seconds.newest is None else seconds.newest
         recent = [(number, seconds.at(number)) for number in range(since - MINUTE, since + 1)]
-        offset = 0
+        file, saved = io.BytesIO(body), []
         for ring in self._rings.values():
-            newest, count = _HEADER.unpack_from(body, offset)
+            newest, count = _HEADER.unpack(file.read(_HEADER.size))
             if count > ring.count:
                 raise ValueError(f"samples file has {count} steps, expected at most {ring.count}")
-            before = array("f", [_GAP]) * (ring.count - count)
-            offset += _HEADER.size
-            columns = []
-            for _ in RESOURCES:
-                column = array("f")
-                column.frombytes(body[offset : offset + 4 * count])
-                columns.append(before + column)
-                offset += 4 * count
+            columns = [array("f", file.read(4 * count)) for _ in range(_BASE_RESOURCES_COUNT)]
+            saved.append((ring, newest, count, columns))
+        for _ in range(_BASE_RESOURCES_COUNT, len(RESOURCES)):
+            for _, _, count, columns in saved:
+                columns.append(array("f", file.read(4 * count)))
+        gap = array("f", [_GAP])
+        for ring, newest, _, columns in saved:
             if newest:
-                ring.fill(newest, columns)
+                ring.fill(newest, [gap * (ring.count - len(one)) + one for one in columns])
         for number, values in recent:
             if number > (seconds.newest or 0) and not math.isnan(values[0]):
                 seconds.put(number, values)
@@ -175,6 +178,11 @@ class _Ring:
         found = stored[first:last] if first < last else stored[first:] + stored[:last]
         gap = array("f", [_GAP])
         return gap * (low - start) + found + gap * (end - high)
+
+    def column_bytes(self, column: int) -> bytes:
+        """Serialize all steps of one resource, oldest first."""
+        end = (self.newest or 0) + 1
+        return self.read(column, end - self.count, end).tobytes()
 
     def fill(self, newest: int, columns: "Sequence[array[float]]") -> None:
         """Replace the contents. Each column has ``count`` steps, oldest first."""

@@ -14,7 +14,7 @@ from tests.support.api.tiers import Start
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sprawlctl import run_ctl
 
-RESOURCES = ["cpu", "memory", "disk", "network", "message_rate"]
+RESOURCES = ["cpu", "memory", "disk", "network", "message_rate", "utilization"]
 ERROR_FIELDS = ["error", "code", "status", "retryable", "outcome"]
 SUCCESS = ["error", "success", *ERROR_FIELDS[1:]]
 WAIT_S = 60

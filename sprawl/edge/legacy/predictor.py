@@ -49,6 +49,7 @@ def overview(call: Call) -> Response:
                 "disk": sample.disk_percent,
                 "network": sample.traffic_bytes_per_s,
                 "message_rate": sample.message_rate,
+                "utilization": sample.utilization_percent,
                 "timestamp": rfc3339(call.view.now_ns()),
             },
             "enabled": call.broker.predictor is not None,

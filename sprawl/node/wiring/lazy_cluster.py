@@ -293,6 +293,7 @@ class LazyCluster:
             uptime_s=round(self._view.uptime_s(), 3),
             cpu_percent=sample.cpu_percent,
             process_cpu_percent=sample.process_cpu_percent,
+            utilization_percent=sample.utilization_percent,
             memory_bytes=sample.resident_bytes,
             disk_percent=sample.disk_percent,
             connections=self._caps.count,

@@ -94,3 +94,10 @@ def test_host_values_apply_without_an_effective_limit(tree, limits):
 def test_host_values_apply_without_procfs(tmp_path):
     found = Capacity(Cgroups(tmp_path))
     assert (found.cpu_cores(), found.memory_bytes()) == (2, psutil.virtual_memory().total)
+
+
+def test_a_move_to_another_group_is_followed(tree):
+    tree.limit("limited", 50_000)
+    found = tree.mount("/")
+    tree.mount("/limited")
+    assert found.cpu_cores() == 0.5

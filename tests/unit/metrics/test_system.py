@@ -1,9 +1,13 @@
 """System and process load sampling."""
 
 import gc
+import time
 from pathlib import Path
 
+import pytest
+
 from sprawl.clock import SECOND_NS
+from sprawl.metrics.capacity import Capacity
 from sprawl.metrics.system import SystemLoad, Trend
 from tests.support.fakes.clock import ManualClock
 
@@ -47,3 +51,21 @@ def test_trend_requires_a_change_of_one_percentage_point() -> None:
     assert [trend.after(90.0) for _ in range(9)][-1] == 1
     assert [trend.after(1.0) for _ in range(80)][30] == -1
     assert trend.after(1.0) == 0
+
+
+@pytest.mark.parametrize(
+    ("loop_s", "cpu_percent", "quota_cores", "expected"),
+    [(0.02, 100, None, 2), (1, 6, None, 100), (0.2, 90, 0.25, 90), (0.9, 25, 4, 90)],
+    ids=["busy host", "busy loop on a large host", "small quota", "large quota"],
+)
+def test_utilization(tmp_path, monkeypatch, loop_s, cpu_percent, quota_cores, expected) -> None:
+    clock, used_s = ManualClock(), 0
+    monkeypatch.setattr(time, "thread_time", lambda: used_s)
+    monkeypatch.setattr(time, "process_time", lambda: used_s)
+    monkeypatch.setattr(Capacity, "cpu_percent", lambda *_: cpu_percent)
+    monkeypatch.setattr(Capacity, "quota_cores", quota_cores)
+    load = SystemLoad(clock, str(tmp_path), dict, lambda: 0, lambda: 0)
+    load.close()
+    clock.advance(SECOND_NS)
+    used_s = loop_s
+    assert load.sample().utilization_percent == expected

@@ -79,7 +79,9 @@ def feed_samples(
     for _ in range(seconds):
         clock.advance(SECOND_NS)
         value = load(clock.now_ns() // SECOND_NS)
-        predictor.observe(replace(SAMPLE, cpu_percent=value, message_rate=100 * value))
+        predictor.observe(
+            replace(SAMPLE, cpu_percent=value, utilization_percent=value, message_rate=100 * value)
+        )
 
 
 def wave(now_s: int) -> float:
@@ -102,6 +104,7 @@ async def test_forecast_requires_three_samples(new: New, clock: ManualClock) -> 
     assert (found.model_info.model, found.model_info.points) == ("naive", 3)
     assert predictor.trained == {
         "cpu": True, "memory": False, "disk": False, "network": False, "message_rate": False,
+        "utilization": False,
     }  # fmt: skip
 
 
@@ -220,7 +223,11 @@ async def test_a_sudden_load_is_an_anomaly(new: New, clock: ManualClock) -> None
     feed_samples(predictor, clock, 60 * MINUTE, lambda _: 20 + rng.random())
     assert not predictor.anomalies
     feed_samples(predictor, clock, 2 * MINUTE, lambda _: 90)
-    assert [found.resource for found in predictor.anomalies] == ["cpu", "message_rate"]
+    assert [found.resource for found in predictor.anomalies] == [
+        "cpu",
+        "message_rate",
+        "utilization",
+    ]
 
 
 async def test_only_stale_models_are_retrained(new: New, clock: ManualClock) -> None:

@@ -127,3 +127,21 @@ def test_corrupt_file_is_rejected_without_changing_state(place: int) -> None:
 def test_truncated_file_is_rejected(length: int) -> None:
     with pytest.raises(ValueError, match="samples file is corrupt"):
         Samples().restore(Samples().data()[:length])
+
+
+def test_files_with_five_resources_are_compatible_in_both_directions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    current = Samples()
+    now_s = run(current, START_S, [1.0] * 130)
+    data = current.data()
+    with monkeypatch.context() as five:
+        five.setattr(samples_module, "RESOURCES", list(RESOURCES)[:5])
+        earlier = Samples()
+        earlier.restore(data)
+        earlier_data = earlier.data()
+    for saved, utilization in ((earlier_data, None), (data, 6.0)):
+        restored = Samples()
+        restored.restore(saved)
+        assert known(restored.series("message_rate", MINUTE, now_s, 2)) == [5.0, 5.0]
+        assert known(restored.series("utilization", MINUTE, now_s, 2)) == [utilization] * 2
