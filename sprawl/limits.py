@@ -823,6 +823,22 @@ PREDICTOR_TRAIN_TIMEOUT_S: Final = 60.0
 PREDICTOR_FORECAST_TIMEOUT_S: Final = 30.0
 # Ratio of sleep to work during training, which leaves the CPU to publishes.
 PREDICTOR_IDLE_FACTOR: Final = 20
+# Interval between the samples of topic and disk growth, and the time over which they are averaged.
+CAPACITY_STEP_S: Final = 5
+CAPACITY_WINDOW_S: Final = 900
+# Topics whose growth one node tracks, and the partitions that it samples per second.
+CAPACITY_TOPICS_MAX: Final = 50
+CAPACITY_PARTITIONS_PER_S: Final = 100
+# Time above a threshold that advises scaling up without a forecast.
+CAPACITY_SUSTAINED_S: Final = 300
+# How far disk usage is projected, and how soon a full disk causes advice, or a health problem.
+CAPACITY_HORIZON_S: Final = 365 * 86_400
+CAPACITY_DISK_ADVICE_S: Final = 7 * 86_400
+DISK_FILLING_WARN_S: Final = 6 * 3_600
+# The largest `growth` of `/v1/capacity`, the step of its history, and its wait for another node.
+CAPACITY_GROWTH_MAX: Final = 100
+CAPACITY_HISTORY_STEP_S: Final = 20
+CAPACITY_WAIT_S: Final = 5
 # Anomalies that are remembered; the oldest goes first.
 PREDICTOR_ANOMALIES_MAX: Final = 100
 # Topics whose rates are watched, the busiest ones; each takes up to 50 KB in a day.

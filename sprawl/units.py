@@ -76,3 +76,15 @@ def parse_nanoseconds(text: str) -> int:
     if not body or position < len(body):
         raise ValueError("is not a duration such as 300ms, 45s, 1h30m or 7d")
     return sign * total
+
+
+def approximate_duration(seconds: float) -> str:
+    """Round an estimated duration to one unit.
+
+    >>> approximate_duration(90), approximate_duration(20_000)
+    ('90 s', '6 h')
+    """
+    for unit, size in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 3 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.0f} s"

@@ -65,6 +65,15 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full."
           description: Add space or shorten retention.
 
+      - alert: SprawlDiskFillingUp
+        expr: sprawl_disk_time_to_full_seconds > 0 < 6 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} will reject publishes in {{ $value | humanizeDuration }}."
+          description: Run sprawlctl capacity to find the topics and a retention limit.
+
       - alert: SprawlDiskFull
         expr: sprawl_disk_refuses == 1
         for: 1m

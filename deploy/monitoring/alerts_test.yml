@@ -77,6 +77,20 @@ tests:
           - {labels: '{alertname="SprawlDiskNearlyFull", instance="b"}', value: 1}
           - {labels: '{alertname="SprawlDiskFull", instance="a"}', value: 1}
 
+  - name: one disk keeps filling, and another takes a burst
+    interval: 1m
+    input_series:
+      - series: 'sprawl_disk_time_to_full_seconds{job="sprawl", instance="a"}'
+        values: 90000x9 7200-60x20
+      - series: 'sprawl_disk_time_to_full_seconds{job="sprawl", instance="b"}'
+        values: 90000x9 7200x9 90000x10
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 26m
+        exp_samples:
+          - {labels: '{alertname="SprawlDiskFillingUp", instance="a"}', value: 1}
+
   - name: the bucket is unreachable
     interval: 1m
     input_series:

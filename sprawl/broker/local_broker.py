@@ -54,7 +54,9 @@ from sprawl.delivery.rpc.messages import Cancel, CursorEntry, Inspect, MessageSt
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.watcher import Watcher
+from sprawl.errors import NotAvailable
 from sprawl.metrics.limit_usage import LimitMonitor
+from sprawl.predictor.capacity.report import NodeReport
 from sprawl.predictor.predictor import Predictor
 from sprawl.security.authenticator import RuleAuthenticator
 
@@ -304,6 +306,8 @@ class LocalBroker:
                 result = await self.group_listing.local_page(principal, operation)
             case requests.ReportActivity():
                 result = self.activity.report(operation)
+            case requests.ReportCapacity():
+                result = self._capacity_report()
             case requests.DescribeGroupConfig(group):
                 self.delivery.require_local_slot(group_subscription_name(group))
                 result = self.groups.configs.get(group)
@@ -329,6 +333,11 @@ class LocalBroker:
                 self.groups.configure(name, updated)
                 await self.wait_durable()
                 return updated, 200
+
+    def _capacity_report(self) -> NodeReport:
+        if self.predictor is None:
+            raise NotAvailable("its predictor is off (SPRAWL_ENABLE_AI)")
+        return self.predictor.capacity_report(self.view.node_id)
 
     def _log_legacy_delivery(self, delivery: Delivery) -> None:
         # The subscription may have moved to another node and been deleted there.

@@ -18,6 +18,7 @@ from sprawl.limits import (
     VOLUME_WARN_PERCENT,
 )
 from sprawl.metrics.limit_usage import LimitWarning
+from sprawl.units import approximate_duration
 
 Severity = Literal["critical", "warning"]
 
@@ -74,6 +75,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     ),
     "replica_lagging": ("warning", "If it does not catch up, check the node's disk and network."),
     "disk_nearly_full": ("warning", _FREE_SPACE),
+    "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
     "disk_corrupt": ("warning", "Check the disk. GET /v1/tiers on the node lists the ranges."),
     "old_transaction": (
         "warning",
@@ -232,6 +234,10 @@ def _node_problems(node_id: str, load: Load) -> Iterator[Problem]:
     if load.disk_state in ("ok", "damaged") and load.disk_percent >= VOLUME_WARN_PERCENT:
         detail = f"the data volume is {load.disk_percent:.0f}% full"
         yield _problem("disk_nearly_full", detail, node_id)
+    if load.disk_full_in_s and load.disk_state not in ("refusing", "full"):
+        left = approximate_duration(load.disk_full_in_s)
+        detail = f"at its current growth, the disk tier rejects publishes in about {left}"
+        yield _problem("disk_filling", detail, node_id)
     if load.oldest_transaction_s >= TRANSACTION_AGE_WARN_S:
         detail = (
             f"a transaction has been open for {load.oldest_transaction_s:.0f} s, "

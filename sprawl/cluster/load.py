@@ -66,6 +66,7 @@ class Load(Struct, frozen=True, array_like=True):
         kafka_listeners: The advertised address of each named listener. ``kafka_address`` is that
             of ``-kafkaPort``.
         utilization_percent: As in ``SystemSample``. None from version 0.3.0 and earlier.
+        disk_full_in_s: The time until the disk rejects publishes, if that deserves a warning.
     """
 
     uptime_s: Figure
@@ -101,6 +102,7 @@ class Load(Struct, frozen=True, array_like=True):
     limit_warnings: tuple[LimitWarning, ...] = ()
     kafka_listeners: dict[str, str] = {}
     utilization_percent: Figure | None = None
+    disk_full_in_s: Figure | None = None
 
 
 class Reports(NamedTuple):

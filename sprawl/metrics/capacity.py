@@ -41,6 +41,10 @@ class Capacity:
         limit = self._cgroups.memory(total)
         return limit.limit_bytes if limit else total
 
+    def has_memory_limit(self) -> bool:
+        """Return True if ``memory_ratio`` refers to a limit rather than to the whole host."""
+        return self._cgroups.memory(psutil.virtual_memory().total) is not None
+
     def cpu_percent(self, elapsed_s: float) -> float:
         """Return the CPU usage, 0 to 100, over the ``elapsed_s`` since the previous call."""
         allowed = _allowed_cpus()

@@ -181,6 +181,11 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "disk_shed_bytes": ("log bytes pruned locally and retained by other nodes", "bytes"),
     "disk_lacking_slots": ("assigned slots whose local history is incomplete", ""),
     "disk_bytes_max": ("size limit of the disk tier in bytes", ""),
+    "disk_time_to_full_seconds": (
+        "estimated time until the disk tier rejects publishes; absent if that is not expected",
+        "seconds",
+    ),
+    "saturation_percent": ("load as a share of the estimated most that the CPU can serve", ""),
     "disk_refuses": ("1 if publishes are being rejected for lack of disk space", ""),
     "disk_oldest_reader_seconds": ("age of the oldest active disk read", "seconds"),
     "cloud_degraded": ("1 if the last cloud tier operation failed", ""),

@@ -92,6 +92,9 @@ class PredictorService(Protocol):
     async def run(self) -> None:
         """Train periodically until cancelled."""
 
+    async def monitor_capacity(self) -> None:
+        """Update the capacity estimates until cancelled."""
+
     async def follow_thresholds(self) -> None:
         """Watch the scaling thresholds file until cancelled."""
 

@@ -128,6 +128,7 @@ class Node:
         self.tasks.start("node.sample-load", self._sample_load(view.load, components.predictor))
         if components.predictor is not None:
             self.tasks.start("predictor.run", components.predictor.run())
+            self.tasks.start("predictor.capacity", components.predictor.monitor_capacity())
             self.tasks.start("predictor.thresholds", components.predictor.follow_thresholds())
         heap = HeapTrimmer(lambda: held_bytes(components.engine.stats()["gauges"]))
         self.tasks.start("node.heap", self._every_second(heap.tick))

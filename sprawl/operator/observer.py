@@ -102,12 +102,13 @@ async def _query_node(nodes: NodeApi, cluster: Cluster, pod: Pod) -> Pod:
         health = await nodes.request(pod.address, "GET", "/health")
     except NodeError as error:
         return replace(pod, fault=str(error))
-    advice = []
-    if "autoscaling" in cluster.spec:
+    recommended_nodes = None
+    # Any node reports on all, and autoscaling waits until every pod is ready.
+    if "autoscaling" in cluster.spec and pod.ordinal == 0:
         # A predictor failure only suspends autoscaling.
         with suppress(NodeError):
-            response = await nodes.request(pod.address, "GET", "/ai/recommendations")
-            advice = response["recommendations"]
+            response = await nodes.request(pod.address, "GET", "/v1/capacity")
+            recommended_nodes = response["recommended_nodes"]
     reassignment = membership.get("reassignment", {})
     view = View(
         cluster_id=membership["cluster_id"],
@@ -120,6 +121,6 @@ async def _query_node(nodes: NodeApi, cluster: Cluster, pod: Pod) -> Pod:
         },
         problems=frozenset(problem["code"] for problem in health["problems"]),
         is_reassigning=any(map(reassignment.get, ("pending_slots", "under_replicated_slots"))),
-        advice={entry["resource"]: entry["recommendation"] for entry in advice},
+        recommended_nodes=recommended_nodes,
     )
     return replace(pod, node_id=identity["node_id"], view=view)

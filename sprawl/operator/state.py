@@ -1,7 +1,7 @@
 """The observed state of a cluster, as input to the planner."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
 
 
@@ -14,13 +14,13 @@ class Member(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One node's view of the cluster. ``advice`` is its scaling recommendation by resource."""
+    """One node's view of the cluster. ``recommended_nodes`` is from its capacity plan, if asked."""
 
     cluster_id: str
     members: Mapping[str, Member]
     problems: frozenset[str] = frozenset()
     is_reassigning: bool = False
-    advice: Mapping[str, str] = field(default_factory=dict)
+    recommended_nodes: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""Turn forecasts and thresholds into one scaling recommendation per resource.
+"""Turn measurements, forecasts and thresholds into one scaling recommendation per resource.
 
 A recommendation needs a minimum confidence. Once issued, it stays until the forecast or its
 confidence crosses back over the threshold by the hysteresis margin. The thresholds move apart while
@@ -6,9 +6,9 @@ recommendations oscillate, and decay back afterwards. The caller supplies the ti
 """
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
@@ -18,6 +18,9 @@ from sprawl.predictor.forecast import Forecast
 from sprawl.predictor.thresholds import PAIRS, Thresholds
 
 Action = Literal["scale_up", "scale_down", "maintain"]
+
+SERIES: Final[Mapping[str, str]] = {name: name for name in PAIRS} | {"cpu": "saturation"}
+"""The series behind each resource's advice. The ``cpu`` series includes other processes."""
 
 _SIGNS: Final[Mapping[Action, int]] = {"scale_up": 1, "maintain": 0, "scale_down": -1}
 _HOUR_NS: Final = 3_600 * SECOND_NS
@@ -40,6 +43,14 @@ class Advice(Struct, frozen=True, kw_only=True):
     confidence: float
     made_ns: int
     reason: str
+    trusted_forecast: Sequence[float] = ()
+
+
+class Sustained(NamedTuple):
+    """A level that the measured load has stayed above for the last minutes."""
+
+    value: float
+    confidence: float
 
 
 @dataclass(slots=True)
@@ -56,7 +67,8 @@ class _ResourceState:
 class Advisor:
     """Issues scaling recommendations and tracks them to damp oscillation."""
 
-    def __init__(self, thresholds: Thresholds) -> None:
+    def __init__(self, thresholds: Thresholds, *, has_memory_limit: bool = False) -> None:
+        self._has_memory_limit = has_memory_limit
         self._thresholds = thresholds
         self._states = {resource: _ResourceState() for resource in PAIRS}
         self.latest: Mapping[str, Advice] = {}
@@ -75,6 +87,27 @@ class Advisor:
         highest = (up + 100) / 2 if resource in {"cpu", "memory"} else up + margin
         return min(up + margin, highest), max(down - margin, down / 2)
 
+    def capacity(self, resource: str) -> float | None:
+        """Return a resource's limit in its unit, or None if it is unknown and causes no advice."""
+        thresholds = self._thresholds
+        is_set = thresholds.is_set(*PAIRS[resource])
+        if resource == "message_rate":
+            return self.bounds(resource)[0] if is_set else None
+        if resource == "network":
+            is_known = is_set or thresholds.is_set("max_network_mb")
+            return thresholds.number("max_network_mb") * _MEGABYTE_BYTES if is_known else None
+        return 100.0 if resource == "cpu" or is_set or self._has_memory_limit else None
+
+    def trusts(self, confidence: float) -> bool:
+        """Return True if ``confidence`` is enough for new advice."""
+        return confidence >= self._thresholds.number("min_confidence_threshold")
+
+    def fresh_advice(self, now_ns: int) -> Mapping[str, Advice]:
+        """Return the latest advice, without what is stale."""
+        return {
+            name: one for name, one in self.latest.items() if abs(now_ns - one.made_ns) < _FRESH_NS
+        }
+
     def stats(self, now_ns: int) -> ScalingStats:
         """Return the values to export as metrics, omitting stale advice."""
         thresholds = {
@@ -88,25 +121,64 @@ class Advisor:
             oscillation_count=self.oscillation_count,
             thresholds=thresholds,
             advice={
-                name: _SIGNS[advice.action]
-                for name, advice in self.latest.items()
-                if abs(now_ns - advice.made_ns) < _FRESH_NS
+                name: _SIGNS[advice.action] for name, advice in self.fresh_advice(now_ns).items()
             },
         )
 
     def update(
-        self, forecasts: Mapping[str, Forecast], current: Mapping[str, float], now_ns: int
+        self,
+        forecasts: Mapping[str, Forecast],
+        current: Mapping[str, float],
+        now_ns: int,
+        sustained: Mapping[str, Sustained] | None = None,
+        *,
+        is_throttled: bool = False,
     ) -> None:
-        """Recompute the advice from new forecasts. Called once a minute."""
-        self.latest = {
-            resource: self._advise(forecasts[resource], current[resource], now_ns)
-            for resource in PAIRS
-            if resource in forecasts
-        }
+        """Recompute the advice. Sustained overload needs no forecast. Called once a minute."""
+        latest = {}
+        for resource, state in self._states.items():
+            forecast, load = forecasts.get(resource), (sustained or {}).get(resource)
+            if load is not None and self._is_overloaded(resource, load):
+                latest[resource] = self._advise_overload(
+                    resource, load, forecast, current[resource], now_ns
+                )
+            elif forecast is not None:
+                latest[resource] = self._advise(
+                    resource, forecast, current[resource], now_ns, is_throttled=is_throttled
+                )
+            else:
+                state.action = "maintain"
+        self.latest = latest
 
-    def _advise(self, forecast: Forecast, current: float, now_ns: int) -> Advice:
-        resource, predicted = forecast.resource, forecast.peak
-        state, (up, down) = self._states[resource], self.bounds(forecast.resource)
+    def _is_overloaded(self, resource: str, load: Sustained) -> bool:
+        if self.capacity(resource) is None or not self.trusts(load.confidence):
+            return False
+        before = self._states[resource].action
+        return self._choose_action(before, load.value, *self.bounds(resource)) == "scale_up"
+
+    def _advise_overload(
+        self, resource: str, load: Sustained, forecast: Forecast | None, current: float, now_ns: int
+    ) -> Advice:
+        trusted = (
+            forecast.values if forecast and self.trusts(forecast.model_info.confidence) else ()
+        )
+        threshold = self.bounds(resource)[0]
+        self._record(self._states[resource], "scale_up", now_ns)
+        return Advice(
+            resource=resource,
+            current=current,
+            predicted=max((load.value, *trusted)),
+            action="scale_up",
+            confidence=load.confidence,
+            made_ns=now_ns,
+            reason=f"the load of the last minutes was at least {load.value:g} (threshold {threshold:g})",
+            trusted_forecast=trusted,
+        )
+
+    def _advise(
+        self, resource: str, forecast: Forecast, current: float, now_ns: int, *, is_throttled: bool
+    ) -> Advice:
+        predicted, state, (up, down) = forecast.peak, self._states[resource], self.bounds(resource)
         confidence = forecast.model_info.confidence
         confidence_min = self._thresholds.number("min_confidence_threshold")
         action = self._choose_action(state.action, predicted, up, down)
@@ -121,6 +193,13 @@ class Advisor:
             # A withdrawal caused by low confidence does not count as an oscillation.
             state.action = action = "maintain"
             reason = f"confidence {confidence:g} is below {confidence_min:g}"
+        elif self.capacity(resource) is None:
+            action, reason = (
+                "maintain",
+                f"no limit is known; set {PAIRS[resource][0]} to get advice",
+            )
+        elif action == "scale_down" and is_throttled:
+            action, reason = "maintain", "the load is low because the disk holds back publishes"
         self._record(state, action, now_ns)
         return Advice(
             resource=resource,
@@ -130,6 +209,7 @@ class Advisor:
             confidence=confidence,
             made_ns=now_ns,
             reason=reason,
+            trusted_forecast=forecast.values if confidence >= confidence_min else (),
         )
 
     @property

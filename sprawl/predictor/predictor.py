@@ -29,8 +29,11 @@ from sprawl.limits import (
     PREDICTOR_TRAIN_TIMEOUT_S,
 )
 from sprawl.metrics.registry import SystemSample
-from sprawl.predictor.advice import Advice
+from sprawl.predictor.advice import SERIES, Advice
 from sprawl.predictor.anomalies import Anomaly, Detector
+from sprawl.predictor.capacity.monitor import CapacityMonitor
+from sprawl.predictor.capacity.report import NodeReport
+from sprawl.predictor.capacity.usage import node_report, sustained_load
 from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.growth import Growth
 from sprawl.predictor.resources import RESOURCES
@@ -38,7 +41,6 @@ from sprawl.predictor.samples import MINUTE, SECOND, Samples
 from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.slots import SlotForecasts
 from sprawl.predictor.storage import SAMPLES, SLOTS, read_if_exists, saved_models, write_atomically
-from sprawl.predictor.thresholds import PAIRS
 from sprawl.predictor.topics import TopicRates
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
 from sprawl.worker.work import Response
@@ -64,7 +66,10 @@ class Predictor:
         growth: Growth,
         *,
         now_ns: Callable[[], int],
+        capacity: CapacityMonitor,
     ) -> None:
+        self.capacity: Final = capacity
+        self.saturation_percent = 0.0
         self.samples: Final = Samples()
         self.scaling: Final = scaling
         self.growth: Final = growth
@@ -95,6 +100,7 @@ class Predictor:
 
     def observe(self, sample: SystemSample) -> None:
         """Record the current second's load."""
+        self.saturation_percent = self.capacity.saturation_percent(sample)
         values = {
             "cpu": sample.cpu_percent,
             "memory": sample.memory_ratio * 100,
@@ -102,6 +108,7 @@ class Predictor:
             "network": sample.traffic_bytes_per_s,
             "message_rate": sample.message_rate,
             "utilization": sample.utilization_percent,
+            "saturation": self.saturation_percent,
         }
         now_s = self._now_ns() // SECOND_NS
         self._topics.poll()
@@ -121,15 +128,31 @@ class Predictor:
         if not self._has_points.is_set():
             return advisor.latest
         age_ns = min((self._now_ns() - a.made_ns for a in advisor.latest.values()), default=-1)
-        if not 0 <= age_ns < MINUTE * SECOND_NS:
+        if len(advisor.latest) < len(SERIES) or not 0 <= age_ns < MINUTE * SECOND_NS:
             # Reset first, so that a stale estimate cannot trigger data moves if forecasting fails.
             self.growth.ahead_bytes = 0.0
-            forecasts = {name: await self.forecast(name) for name in PAIRS}
-            current = self.samples.newest()
-            assert current is not None, "there is no forecast without samples"
-            advisor.update(forecasts, current, self._now_ns())
+            try:
+                forecasts = {name: await self.forecast(series) for name, series in SERIES.items()}
+            except SprawlError:
+                # A saturated node may starve its worker.
+                self._update_advice({})
+                raise
+            self._update_advice(forecasts)
             self._update_growth(forecasts["message_rate"])
         return advisor.latest
+
+    def capacity_report(self, node_id: str) -> NodeReport:
+        """Return this node's part of the capacity plan, without waiting for the worker."""
+        return node_report(
+            node_id, self.samples, self.scaling.advisor, self.capacity, self._now_ns()
+        )
+
+    def gauges(self) -> dict[str, int]:
+        """Return the capacity estimates to export as metrics."""
+        gauges = {"saturation_percent": round(self.saturation_percent)}
+        if self.capacity.disk_full_in_s is not None:
+            gauges["disk_time_to_full_seconds"] = round(self.capacity.disk_full_in_s)
+        return gauges
 
     async def forecast(self, resource: str) -> Forecast:
         """Forecast the next hour of ``resource``.
@@ -197,6 +220,11 @@ class Predictor:
         else:
             # A forecast made before a gap in the samples is no longer valid.
             self.growth.ahead_bytes = 0.0
+            self._update_advice({})
+
+    async def monitor_capacity(self) -> None:
+        """Update the capacity estimates until cancelled."""
+        await self.capacity.run()
 
     async def follow_thresholds(self) -> None:
         """Watch the scaling thresholds file, if one is configured, until cancelled."""
@@ -243,6 +271,19 @@ class Predictor:
                 self._report_anomaly(found, name)
         for found in self._topics.end_minute(now_s * SECOND_NS):
             self._report_anomaly(found, f"{found.resource} of topic {found.topic}")
+
+    def _update_advice(self, forecasts: Mapping[str, Forecast]) -> None:
+        if (newest := self.samples.newest()) is None:
+            return
+        now_ns = self._now_ns()
+        current = {name: newest[series] for name, series in SERIES.items()}
+        sustained = {
+            name: sustained_load(self.samples, series, now_ns // SECOND_NS)
+            for name, series in SERIES.items()
+        }
+        self.scaling.advisor.update(
+            forecasts, current, now_ns, sustained, is_throttled=self.capacity.was_throttled
+        )
 
     def _update_growth(self, forecast: Forecast) -> None:
         """Update the log growth estimate if the forecast's confidence is high enough."""

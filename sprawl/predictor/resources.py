@@ -29,6 +29,7 @@ _ALL: Final = (
     Resource("network", "bytes/s", None, 0.25, 100_000.0, 0.5),
     Resource("message_rate", "messages/s", None, 0.25, 100.0, 0.5),
     Resource("utilization", "percent", 100.0, 10.0, 15.0, 0.0),
+    Resource("saturation", "percent", 100.0, 10.0, 15.0, 0.0),
 )
 
 RESOURCES: Final[Mapping[str, Resource]] = MappingProxyType({row.name: row for row in _ALL})

@@ -39,7 +39,9 @@ class Scaling:
         found = detect_capacity()
         self._has_network_speed = "max_network_mb" in found
         self.thresholds: Final = Thresholds({**found, **given}, source, now_ns())
-        self.advisor: Final = Advisor(self.thresholds)
+        self.advisor: Final = Advisor(
+            self.thresholds, has_memory_limit=Capacity().has_memory_limit()
+        )
         self._file = file
         self._reload_s = reload_s
         self._now_ns = now_ns

@@ -117,6 +117,8 @@ class Thresholds:
 
     def __init__(self, given: Mapping[str, Value], source: str, now_ns: int) -> None:
         self._base_values = {name: row.default for name, row in ROWS.items()} | dict(given)
+        self._given_names = set(given)
+        self._file_names: set[str] = set()
         self._file_overrides: Mapping[str, Value] = {}
         self._api_overrides: Mapping[str, Value] = {}
         self.values: Mapping[str, Value] = {}
@@ -127,6 +129,10 @@ class Thresholds:
     def number(self, name: str) -> float:
         """Return a numeric threshold."""
         return float(self.values[name])
+
+    def is_set(self, *names: str) -> bool:
+        """Return True if any of ``names`` was given, rather than a default or part of a profile."""
+        return not (self._given_names | self._file_names).isdisjoint(names)
 
     def to_response(self, updated: str, *, both_casings: bool) -> dict[str, object]:
         """Return the API representation. ``updated`` is the formatted time of the last change.
@@ -152,6 +158,7 @@ class Thresholds:
         api = {**self._api_overrides, **_read(members)}
         self._apply(self._base_values, self._file_overrides, api)
         self._api_overrides = api
+        self._given_names |= _known_names(members)
         self.source, self.updated_ns = "api", now_ns
 
     def apply_file(self, members: Mapping[str, object], now_ns: int) -> list[str]:
@@ -161,6 +168,7 @@ class Thresholds:
         """
         found = _read(members)
         self._apply(self._base_values, found, self._api_overrides)
+        self._file_names = _known_names(members)
         if found != self._file_overrides:
             self._file_overrides = found
             self.source, self.updated_ns = "file", now_ns
@@ -178,6 +186,10 @@ class Thresholds:
                 "; ".join(violations), code="invalid_member", members={"violations": violations}
             )
         self.values = {name: _typed(row, merged[name]) for name, row in ROWS.items()}
+
+
+def _known_names(members: Mapping[str, object]) -> set[str]:
+    return {_NAMES.get(name, name) for name in members} & ROWS.keys()
 
 
 def _read(members: Mapping[str, object]) -> dict[str, Value]:

@@ -520,10 +520,13 @@ class Settings:
         high=86_400,
     )
     cpu_scale_up_threshold: float = _percentage(
-        80, 100, "CPU percent above which to scale up", "SPRAWL_CPU_SCALE_UP_THRESHOLD"
+        80, 100, "CPU saturation percent above which to scale up", "SPRAWL_CPU_SCALE_UP_THRESHOLD"
     )
     cpu_scale_down_threshold: float = _percentage(
-        20, 100, "CPU percent below which to scale down", "SPRAWL_CPU_SCALE_DOWN_THRESHOLD"
+        20,
+        100,
+        "CPU saturation percent below which to scale down",
+        "SPRAWL_CPU_SCALE_DOWN_THRESHOLD",
     )
     mem_scale_up_threshold: float = _percentage(
         85, 100, "memory percent above which to scale up", "SPRAWL_MEM_SCALE_UP_THRESHOLD"
@@ -532,10 +535,16 @@ class Settings:
         30, 100, "memory percent below which to scale down", "SPRAWL_MEM_SCALE_DOWN_THRESHOLD"
     )
     msg_rate_scale_up_threshold: float = _threshold(
-        5000, None, "messages/s above which to scale up", "SPRAWL_MSG_RATE_SCALE_UP_THRESHOLD"
+        5000,
+        None,
+        "messages/s above which to scale up; used only if set",
+        "SPRAWL_MSG_RATE_SCALE_UP_THRESHOLD",
     )
     msg_rate_scale_down_threshold: float = _threshold(
-        500, None, "messages/s below which to scale down", "SPRAWL_MSG_RATE_SCALE_DOWN_THRESHOLD"
+        500,
+        None,
+        "messages/s below which to scale down; used only if set",
+        "SPRAWL_MSG_RATE_SCALE_DOWN_THRESHOLD",
     )
     min_confidence_threshold: float = _threshold(
         0.7, 1, "minimum confidence for scaling advice", "SPRAWL_MIN_CONFIDENCE_THRESHOLD"

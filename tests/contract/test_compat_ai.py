@@ -14,7 +14,7 @@ from tests.support.api.tiers import Start
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sprawlctl import run_ctl
 
-RESOURCES = ["cpu", "memory", "disk", "network", "message_rate", "utilization"]
+RESOURCES = ["cpu", "memory", "disk", "network", "message_rate", "utilization", "saturation"]
 ERROR_FIELDS = ["error", "code", "status", "retryable", "outcome"]
 SUCCESS = ["error", "success", *ERROR_FIELDS[1:]]
 WAIT_S = 60
@@ -241,7 +241,7 @@ def test_disabled_predictor_is_reported_without_fake_values(off: NodeProcess) ->
     with httpx.Client(base_url=off.url, timeout=WAIT_S) as http:
         assert http.get("/ai/status").text == (
             '{"enabled":false,"models":{"cpu":false,"memory":false,"disk":false,"network":false,'
-            '"message_rate":false},"sample_rate":"1s"}\n'
+            '"message_rate":false,"utilization":false,"saturation":false},"sample_rate":"1s"}\n'
         )
         assert http.get("/ai/anomalies").text == '{"anomalies":[],"enabled":false}\n'
         reported = http.get("/ai/recommendations").json()
@@ -256,6 +256,7 @@ def test_disabled_predictor_is_reported_without_fake_values(off: NodeProcess) ->
             response = http.request(method, path)
             assert (response.status_code, response.json()["code"]) == (501, "not_available")
             assert "SPRAWL_ENABLE_AI" in response.json()["error"]
+        assert "SPRAWL_ENABLE_AI" in http.get("/v1/capacity").json()["detail"]
     assert psutil.Process(off.pid).children(recursive=True) == []
 
 

@@ -135,7 +135,7 @@ def test_autoscaling_follows_the_predictor_after_the_cooldown(create_cluster):
         {"name": f"SPRAWL_{name}_THRESHOLD", "value": value} for name, value in thresholds.items()
     ]
     cluster = create_cluster("auto", env=env, autoscaling={"maxReplicas": 4}).wait()
-    wait_for(lambda: "scale_up" in cluster.request("GET", "/ai/recommendations").text)
+    wait_for(lambda: "add_nodes" in cluster.request("GET", "/v1/capacity").text)
     cluster.wait_passes(2)
     assert cluster.get()["spec"]["replicas"] == 3
     cluster.change(autoscaling={"cooldownSeconds": 1})

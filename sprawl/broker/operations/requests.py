@@ -10,7 +10,7 @@ from msgspec import Meta, Struct
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.client.routing import partition_of
-from sprawl.cluster.control.commands import FEATURE_SHARED_TRANSACTIONS
+from sprawl.cluster.control.commands import FEATURE_CAPACITY_REPORTS, FEATURE_SHARED_TRANSACTIONS
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
@@ -27,6 +27,7 @@ from sprawl.delivery.transactions.records import (
 from sprawl.delivery.transactions.state_machine import Reason
 from sprawl.limits import ACTIVITY_SAMPLES_MAX, SLOTS_COUNT
 from sprawl.model import COORDINATOR_SLOT
+from sprawl.predictor.capacity.report import NodeReport
 from sprawl.security.principal import Principal
 
 PutMode = Literal["any", "create", "update"]
@@ -259,6 +260,8 @@ class Operation(Struct, Generic[Result], array_like=True, frozen=True):
     """A write needs a quorum, and is not retried once it may have reached the leader."""
     is_delivery: ClassVar[bool] = False
     """Whether the slot is that of a subscription, a consumer group or a schedule."""
+    is_node_local: ClassVar[bool] = False
+    """Whether it runs on the node that receives it; see ``OperationRouter.run_on``."""
     allows_stale_errors: ClassVar[bool] = False
     """Whether a missing or conflicting object is reported without a Raft barrier."""
     feature_level: ClassVar[int] = 0
@@ -381,6 +384,13 @@ class ReportActivity(Operation[ActivityReport], tag=32, frozen=True):
     count: Annotated[int, Meta(ge=1, le=ACTIVITY_SAMPLES_MAX)]
     name: str | None
     leader_of: Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)] = 0
+
+
+class ReportCapacity(Operation[NodeReport], tag=71, frozen=True):
+    """Return a node's resource usage and the growth of its topics."""
+
+    is_node_local: ClassVar[bool] = True
+    feature_level: ClassVar[int] = FEATURE_CAPACITY_REPORTS
 
 
 class DescribeGroupConfig(Operation[GroupConfig], tag=10, frozen=True):
@@ -619,6 +629,7 @@ AnyOperation = (
     | ExplainDelivery
     | ListGroups
     | ReportActivity
+    | ReportCapacity
     | DescribeGroupConfig
     | ConfigureGroup
     | CancelDelivery
@@ -686,5 +697,5 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return next(iter(operation.leader_epochs))
         case DescribeGroupConfig(group) | ConfigureGroup(group):
             return slot_of_group(group)
-        case ListTopics():
+        case ListTopics() | ReportCapacity():
             return COORDINATOR_SLOT

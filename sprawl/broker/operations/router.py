@@ -94,6 +94,17 @@ class OperationRouter:
                     raise
             await asyncio.sleep(_RETRY_INTERVAL_S)
 
+    async def run_on(self, node_id: str, operation: Operation[Result]) -> Result:
+        """Run a node-local operation on a member, with all rights. Raises its error or Unavailable."""
+        request = _Request(cast("AnyOperation", operation), None, hops=0)
+        if node_id == self._node_view.node_id:
+            return cast("Result", await self._route(request))
+        if self._node_view.cluster.members_below(operation.feature_level):
+            raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
+        if self.rpc is None or not self.rpc.is_linked(node_id):
+            raise Unavailable(f"there is no link to node {short_id(node_id)}", retry_after_s=1)
+        return cast("Result", await self._forward(node_id, request))
+
     async def serve(self, body: bytes) -> bytes:
         """Handle a peer's encoded request. Only the node at which it originated retries it."""
         try:
@@ -104,6 +115,8 @@ class OperationRouter:
 
     async def _route(self, request: _Request) -> object:
         operation, cluster = request.operation, self._node_view.cluster
+        if operation.is_node_local:
+            return await self._execute(operation, request.caller)
         slot = slot_of_operation(operation, self._engine)
         if operation.is_delivery and not self._is_delivery_sharded():
             slot = COORDINATOR_SLOT

@@ -28,6 +28,7 @@ from sprawl.cli.ctl.messages.request import request
 from sprawl.cli.ctl.messages.sub import sub
 from sprawl.cli.ctl.monitoring.ai import ai
 from sprawl.cli.ctl.monitoring.bench import bench
+from sprawl.cli.ctl.monitoring.capacity import capacity
 from sprawl.cli.ctl.monitoring.doctor import doctor, health
 from sprawl.cli.ctl.monitoring.top import top
 from sprawl.cli.ctl.queues.dlq import dlq
@@ -64,7 +65,7 @@ def help_(path: tuple[str, ...]) -> None:
 root.add_section("Messages", pub, sub, pull, request, message)
 root.add_section("Topics and queues", topic, subscription, schedule, group, dlq, transaction)
 root.add_section("Cluster and storage", cluster, node, slots, tier, backup)
-root.add_section("Monitoring", health, top, doctor, ai, bench)
+root.add_section("Monitoring", health, top, doctor, capacity, ai, bench)
 root.add_section("Security", secure, token, key)
 root.add_section("Legacy API", publish, subscribe, selftest, diagnose)
 root.add_section("Setup and help", context, completion, help_)

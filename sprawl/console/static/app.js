@@ -6,6 +6,7 @@ import { html, render, useErrorBoundary, useEvent } from "./lib/preact.js";
 import { useResource } from "./lib/resource.js";
 import { Caller } from "./lib/rights.js";
 import { useRoute } from "./lib/router.js";
+import { Capacity } from "./views/capacity.js";
 import { Explain } from "./views/explain.js";
 import { Group } from "./views/group.js";
 import { Groups } from "./views/groups.js";
@@ -28,6 +29,7 @@ function viewFor({ section, name, query }) {
   if (section === "subscriptions") return name ? Subscription : Subscriptions;
   if (section === "schedules") return name ? SchedulePage : Schedules;
   if (section === "groups") return name ? Group : Groups;
+  if (section === "capacity") return Capacity;
   return section === "messages" ? Explain : NotFound;
 }
 

@@ -12,12 +12,13 @@ from sprawl.edge.endpoints import openapi
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.schemas import responses
 from sprawl.edge.schemas.activity import Activity
+from sprawl.edge.schemas.capacity import Capacity
 from sprawl.edge.schemas.credentials import Caller, IssuedTicket, TicketRequest
 from sprawl.edge.schemas.fields import JsonObject
-from sprawl.edge.v1 import activity, cluster, credentials
+from sprawl.edge.v1 import activity, capacity, cluster, credentials
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
-from sprawl.limits import ACTIVITY_LIST_SAMPLES_MAX, ACTIVITY_SAMPLES_MAX
+from sprawl.limits import ACTIVITY_LIST_SAMPLES_MAX, ACTIVITY_SAMPLES_MAX, CAPACITY_GROWTH_MAX
 from sprawl.predictor.resources import RESOURCES
 
 
@@ -77,6 +78,24 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: Activity},
         errors=("invalid_parameter", "forbidden"),
         since="0.3.0",
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/capacity",
+        name="get_capacity",
+        summary="Estimate how full the cluster is, what runs out first, and what to do.",
+        permission="monitor",
+        handler=capacity.get,
+        parameters=(
+            Parameter(
+                "growth",
+                Annotated[float, Meta(ge=1, le=CAPACITY_GROWTH_MAX)],
+                "Plan for this multiple of the current load. Defaults to 1.",
+            ),
+        ),
+        responses={200: Capacity},
+        errors=("invalid_parameter", "not_available"),
+        since="0.4.0",
     )
     yield Endpoint(
         method="POST",

@@ -48,6 +48,8 @@ def _metric_families(call: Call) -> Iterator[Family]:
     broker, view = call.broker, call.view
     stats, predictor = call.context.stats(), broker.predictor
     stats["gauges"] |= health_gauges(broker)
+    if predictor is not None:
+        stats["gauges"] |= predictor.gauges()
     yield from families(
         stats,
         view.system(),

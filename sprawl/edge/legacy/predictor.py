@@ -39,6 +39,7 @@ _WRITABLE_THRESHOLD_NAMES: Final = {name for row in ROWS.values() for name in (r
 def overview(call: Call) -> Response:
     """Return the predictor's endpoints, its status and the latest load sample."""
     sample = call.view.system()
+    predictor = call.broker.predictor
     return json_response(
         {
             "endpoints": list(_ENDPOINTS),
@@ -50,9 +51,12 @@ def overview(call: Call) -> Response:
                 "network": sample.traffic_bytes_per_s,
                 "message_rate": sample.message_rate,
                 "utilization": sample.utilization_percent,
+                "saturation": sample.utilization_percent
+                if predictor is None
+                else predictor.saturation_percent,
                 "timestamp": rfc3339(call.view.now_ns()),
             },
-            "enabled": call.broker.predictor is not None,
+            "enabled": predictor is not None,
         }
     )
 

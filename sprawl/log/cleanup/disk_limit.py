@@ -32,6 +32,7 @@ class DiskLimit:
         self._log: Final = log
         self._engine: Final = log.engine
         self._configured_bytes: Final = configured_bytes
+        self.is_configured: Final = configured_bytes > 0
         self._logged_state = "ok"
         # The file system capacity available to the log at the last measurement.
         self._capacity_bytes = 1

@@ -126,7 +126,7 @@ def _wire_components(
             snapshot_bytes_per_second=settings.snapshot_rate,
             is_volatile=not settings.has_disk,
         )
-    predictor = build_predictor(context, storage)
+    predictor = build_predictor(context, storage, cloud)
     cluster: LazyCluster = LazyCluster(
         context,
         engine,
@@ -179,6 +179,7 @@ def _wire_components(
     )
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
+    cluster.capacity = None if predictor is None else predictor.capacity
     cluster.serve_compaction = broker.compactions.serve
     edge = EdgeServer(
         broker,

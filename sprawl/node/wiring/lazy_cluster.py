@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.edge.transport.interfaces import Listener as Listening
     from sprawl.node.wiring.replica_storage import ReplicaStorage
+    from sprawl.predictor.capacity.monitor import CapacityMonitor
     from sprawl.predictor.slots import SlotForecasts
 
 _log: Final = logging.getLogger("sprawl.node")
@@ -69,6 +70,7 @@ class LazyCluster:
         settings, view, directory = context.settings, context.view, context.directory
         self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
+        self.capacity: CapacityMonitor | None = None
         self.serve_compaction: Callable[[bytes], bytes] | None = None
         self._partitions = partitions
         self._storage = storage
@@ -320,6 +322,7 @@ class LazyCluster:
             lost_ranges=() if self._storage is None else self._storage.lost_ranges(),
             oldest_transaction_s=self._oldest_transaction_s(),
             limit_warnings=self.limit_warnings(),
+            disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
         )
 
     def _oldest_transaction_s(self) -> float:

@@ -11,14 +11,18 @@ from sprawl.node.wiring.storage import Storage
 from sprawl.settings.table import TABLE
 
 if TYPE_CHECKING:
+    from sprawl.cloud.tier import CloudTier
     from sprawl.predictor.predictor import Predictor
 
 
-def build_predictor(context: NodeContext, storage: Storage) -> "Predictor | None":
+def build_predictor(
+    context: NodeContext, storage: Storage, cloud: "CloudTier | None"
+) -> "Predictor | None":
     """Build the predictor if it is enabled. Its worker process starts on demand."""
     settings, view, engine = context.settings, context.view, storage.engine
     if not settings.enable_ai:
         return None
+    from sprawl.node.wiring.capacity import build_capacity_monitor
     from sprawl.predictor.growth import Growth, appended_bytes
     from sprawl.predictor.predictor import WORK_MODULE, Predictor
     from sprawl.predictor.scaling import Scaling
@@ -36,7 +40,9 @@ def build_predictor(context: NodeContext, storage: Storage) -> "Predictor | None
         rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter
         share=SPARE,
     )
-    given = {name: getattr(settings, name) for name in ROWS if name in TABLE}
+    given = {
+        name: getattr(settings, name) for name in ROWS if name in TABLE and settings.is_given(name)
+    }
     sources = {settings.origin(name).source for name in given}
     scaling = Scaling(
         given,
@@ -55,4 +61,5 @@ def build_predictor(context: NodeContext, storage: Storage) -> "Predictor | None
         TopicRates(engine),
         growth,
         now_ns=view.now_ns,
+        capacity=build_capacity_monitor(context, storage, cloud),
     )

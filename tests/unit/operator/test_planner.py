@@ -9,7 +9,6 @@ from sprawl.operator.planner import Action, max_unavailable, plan
 from sprawl.operator.state import Claim, Member, Pod, Removal, State, View
 
 _DOWN = {"is_ready": False, "is_running": False, "view": None}
-_IDLE = {"cpu": "scale_down", "message_rate": "scale_down"}
 
 
 def healthy(size, *, members=None, is_outdated=False, **view):
@@ -101,20 +100,21 @@ def test_scale_up_that_cannot_be_scheduled_can_be_reverted():
 
 
 @pytest.mark.parametrize(
-    ("size", "advice", "cooldown_s", "expected"),
+    ("size", "recommended", "cooldown_s", "expected"),
     [
-        (4, {"cpu": "scale_up"}, 60, 5),
-        (4, {"cpu": "scale_up"}, 600, 4),
-        (5, {"cpu": "scale_up"}, 60, 5),
-        (4, _IDLE, 60, 3),
-        (3, _IDLE, 60, 3),
-        (4, {"cpu": "scale_down"}, 60, 4),
-        (4, {}, 60, 4),
+        (3, 9, 60, 4),
+        (4, 5, 60, 5),
+        (4, 5, 600, 4),
+        (5, 6, 60, 5),
+        (4, 3, 60, 3),
+        (3, 2, 60, 3),
+        (4, 4, 60, 4),
+        (4, None, 60, 4),
     ],
 )
-def test_autoscaling(size, advice, cooldown_s, expected):
+def test_autoscaling(size, recommended, cooldown_s, expected):
     options = {"minReplicas": 3, "maxReplicas": 5, "cooldownSeconds": cooldown_s}
-    found = step(healthy(size, advice=advice), size, autoscaling=options)
+    found = step(healthy(size, recommended_nodes=recommended), size, autoscaling=options)
     assert (found.action, found.size) == (
         (Action.NONE, 0) if expected == size else (Action.AUTOSCALE, expected)
     )

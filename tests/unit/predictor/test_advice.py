@@ -121,3 +121,9 @@ def test_each_adjustment_can_be_disabled(switch: str) -> None:
         actions(subject, [99, 60] * 3)
     assert none.bounds("cpu") == (80, 20)
     assert 80 < one.bounds("cpu")[0] < both.bounds("cpu")[0]
+
+
+def test_a_throttled_node_is_not_told_to_scale_down() -> None:
+    subject = advisor()
+    subject.update({"cpu": forecast(5)}, {"cpu": 5.0}, 0, is_throttled=True)
+    assert subject.latest["cpu"].action == "maintain"

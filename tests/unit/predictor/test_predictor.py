@@ -13,12 +13,14 @@ from msgspec.structs import replace
 
 from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.errors import Unavailable
+from sprawl.metrics.capacity import Capacity
 from sprawl.predictor.growth import Growth
 from sprawl.predictor.predictor import WORK_MODULE, Predictor
 from sprawl.predictor.samples import MINUTE
 from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.topics import TopicRates
 from sprawl.worker.host import Worker
+from tests.support.fakes.capacity import FakeStorage
 from tests.support.fakes.clock import ManualClock
 from tests.support.fakes.plain_node import SAMPLE
 
@@ -63,6 +65,7 @@ async def new(tmp_path: Path, clock: ManualClock) -> AsyncIterator[New]:
                 # The log grows by one kilobyte per second.
                 Growth(lambda: clock.now_ns() // SECOND_NS * 1_000),
                 now_ns=clock.now_ns,
+                capacity=FakeStorage(clock).monitor,
             )
         )
         return made[-1]
@@ -104,7 +107,7 @@ async def test_forecast_requires_three_samples(new: New, clock: ManualClock) -> 
     assert (found.model_info.model, found.model_info.points) == ("naive", 3)
     assert predictor.trained == {
         "cpu": True, "memory": False, "disk": False, "network": False, "message_rate": False,
-        "utilization": False,
+        "utilization": False, "saturation": False,
     }  # fmt: skip
 
 
@@ -227,6 +230,7 @@ async def test_a_sudden_load_is_an_anomaly(new: New, clock: ManualClock) -> None
         "cpu",
         "message_rate",
         "utilization",
+        "saturation",
     ]
 
 
@@ -276,3 +280,35 @@ async def test_gap_in_samples_resets_the_growth_estimate(new: New, clock: Manual
     # There are not enough per-minute samples for a forecast yet.
     await predictor.tick()
     assert predictor.growth.ahead_bytes == 0
+
+
+@pytest.mark.medium
+async def test_a_light_load_on_a_busy_host_is_not_told_to_scale_up(
+    new: New, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Capacity, "has_memory_limit", lambda _: False)
+    predictor = new()
+    light = replace(
+        SAMPLE, cpu_percent=100, memory_ratio=0.95, utilization_percent=2, message_rate=6_000
+    )
+    for _ in range(3 * 3600):
+        clock.advance(SECOND_NS)
+        predictor.observe(light)
+    await predictor.tick()
+    actions = [one.action for one in (await predictor.advise()).values()]
+    assert actions[0] == "scale_down"
+    assert "scale_up" not in actions
+    assert predictor.capacity_report("n").usage["cpu"].may_scale_down
+    predictor.scaling.thresholds.change({"MsgRateScaleUpThreshold": 5_000}, clock.now_ns())
+    clock.advance(MINUTE * SECOND_NS)
+    assert (await predictor.advise())["message_rate"].action == "scale_up"
+
+
+async def test_saturation_is_advised_without_the_worker(new: New, clock: ManualClock) -> None:
+    predictor, advice = new(), []
+    for load in (100, 100, 100, 100, 75, 10):
+        feed_samples(predictor, clock, MINUTE, lambda _, load=load: load)
+        await predictor.tick()
+        advice.append(predictor.scaling.advisor.stats(clock.now_ns()).advice.get("cpu"))
+    assert advice == [None, None, None, 1, 1, None]
+    assert predictor._worker.pid is None

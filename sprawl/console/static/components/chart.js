@@ -8,12 +8,12 @@ const HEIGHT = 190;
 const SPAN_S_MIN = 60;
 const clockAt = (seconds) => clock(new Date(seconds * 1000));
 
-function plotOptions(element, { series, band, format }, onCursor) {
+function plotOptions(element, { series, band, format, formatTime }, onCursor) {
   const style = getComputedStyle(element);
   const color = (name) => style.getPropertyValue(`--${name}`).trim();
   const axis = { stroke: color("muted"), font: `11px ${style.fontFamily}`, ticks: { show: false } };
   const timeLabels = (_plot, ticks, _axis, _space, step) =>
-    ticks.map((at) => clockAt(at).slice(0, step < 60 ? 8 : 5));
+    ticks.map((at) => formatTime?.(at) ?? clockAt(at).slice(0, step < 60 ? 8 : 5));
   return {
     width: element.clientWidth,
     height: HEIGHT,
@@ -51,14 +51,14 @@ function plotOptions(element, { series, band, format }, onCursor) {
  * Plot `data`, given as [times, ...columns], with one {label, color, kind} in `series` per column.
  * `band` shades the area between an upper and a lower column.
  */
-export function Chart({ label, data, series, band, format = compact }) {
+export function Chart({ label, data, series, band, format = compact, formatTime }) {
   const element = useRef();
   const plot = useRef();
   const [index, setIndex] = useState(null);
   const theme = useTheme();
   useLayoutEffect(() => {
     const target = element.current;
-    const chart = new uPlot(plotOptions(target, { series, band, format }, setIndex), data, target);
+    const chart = new uPlot(plotOptions(target, { series, band, format, formatTime }, setIndex), data, target);
     const resize = () => chart.setSize({ width: target.clientWidth, height: HEIGHT });
     const observer = new ResizeObserver(resize);
     observer.observe(target);
@@ -80,7 +80,7 @@ export function Chart({ label, data, series, band, format = compact }) {
             ${valueOf(at + 1) !== null && html`
               <b>${(one.kind === "bound" ? band.toReversed() : [at + 1]).map(valueOf).map(format).join(" to ")}</b>`}
           </span>`)}
-        ${valueOf(0) && html`<span>${clockAt(valueOf(0))}</span>`}
+        ${valueOf(0) !== null && html`<span>${(formatTime ?? clockAt)(valueOf(0))}</span>`}
       </figcaption>
     </figure>`;
 }

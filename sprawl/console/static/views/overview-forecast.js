@@ -14,6 +14,8 @@ import { columnsOf } from "../lib/samples.js";
 const RESOURCES = {
   message_rate: "Messages/s",
   network: "Network/s",
+  saturation: "CPU saturation",
+  utilization: "Utilization",
   cpu: "Host CPU",
   memory: "Memory",
   disk: "Disk",

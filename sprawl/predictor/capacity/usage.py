@@ -1,0 +1,73 @@
+"""Build a node's report from its samples, forecasts and thresholds."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.limits import CAPACITY_HISTORY_STEP_S, CAPACITY_SUSTAINED_S
+from sprawl.predictor.advice import SERIES, Advisor, Sustained
+from sprawl.predictor.capacity.monitor import CapacityMonitor
+from sprawl.predictor.capacity.report import NodeReport, Usage
+from sprawl.predictor.samples import MINUTE, SECOND, Samples
+
+_THRESHOLD_MIN: Final = 1e-6
+
+
+def sustained_load(samples: Samples, series: str, now_s: int) -> Sustained:
+    """Return the lowest minute of the last five. Its confidence is the share that was measured."""
+    values = samples.series(series, SECOND, now_s, CAPACITY_SUSTAINED_S)
+    minutes = [one for one in _means(values, MINUTE) if one is not None]
+    measured = sum(value >= 0 for value in values) / CAPACITY_SUSTAINED_S
+    return Sustained(min(minutes, default=0.0), round(measured, 2))
+
+
+def node_report(
+    node_id: str, samples: Samples, advisor: Advisor, monitor: CapacityMonitor, now_ns: int
+) -> NodeReport:
+    """Describe the resources whose capacity is known."""
+    now_s = now_ns // SECOND_NS
+
+    def last_minute(series: str) -> float:
+        return _mean(samples.series(series, SECOND, now_s + 1, MINUTE)) or 0.0
+
+    usage = {}
+    for resource, series in SERIES.items():
+        if (capacity := advisor.capacity(resource)) is None:
+            continue
+        scale, sustained = 100 / capacity, sustained_load(samples, series, now_s)
+        percent = low = high = scale * last_minute(series)
+        if resource == "cpu":
+            low = min(_mean(monitor.lowest_saturations) or 0.0, percent)
+            high = last_minute("utilization")
+        advice = advisor.fresh_advice(now_ns).get(resource)
+        forecast = advice.trusted_forecast if advice else ()
+        # Memory use does not fall with load.
+        is_low = resource == "memory" or (advice is not None and advice.action == "scale_down")
+        usage[resource] = Usage(
+            percent=percent,
+            low=low,
+            high=high,
+            threshold=max(scale * advisor.bounds(resource)[0], _THRESHOLD_MIN),
+            sustained=scale * sustained.value if advisor.trusts(sustained.confidence) else None,
+            forecast=tuple(scale * max(value, 0) for value in forecast),
+            may_scale_down=is_low and not monitor.was_throttled,
+        )
+    history = samples.series("saturation", SECOND, now_s + 1)
+    return NodeReport(
+        node_id=node_id,
+        observed_s=sum(value >= 0 for value in history),
+        message_rate=last_minute("message_rate"),
+        usage=usage,
+        disk=monitor.disk(),
+        topics=monitor.topics,
+        history=tuple(_means(history, CAPACITY_HISTORY_STEP_S)),
+    )
+
+
+def _means(values: Sequence[float], count: int) -> list[float | None]:
+    return [_mean(values[at : at + count]) for at in range(0, len(values), count)]
+
+
+def _mean(values: Sequence[float]) -> float | None:
+    known = [value for value in values if value >= 0]
+    return sum(known) / len(known) if known else None
