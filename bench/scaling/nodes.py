@@ -28,6 +28,7 @@ class Shape(NamedTuple):
     processes: int = 1
     binary: str | None = None
     cpus: tuple[int, ...] = CORES
+    flags: tuple[str, ...] = ()
 
 
 def get(port: int, path: str) -> Any:
@@ -59,7 +60,7 @@ class Cluster:
         for number, port in enumerate(self._entry_ports):
             node_dir, bind_port = folder / f"n{number}", _consecutive_ports(shape.processes)
             node_dir.mkdir(parents=True)
-            command = [binary, "-httpAddr=127.0.0.1", "-bindAddr=127.0.0.1"]
+            command = [binary, "-httpAddr=127.0.0.1", "-bindAddr=127.0.0.1", *shape.flags]
             command += [f"-httpPort={port}", f"-bindPort={bind_port}"]
             command += [f"-processes={shape.processes}"] if shape.processes > 1 else []
             settings = {
@@ -90,7 +91,7 @@ class Cluster:
         for server in self._servers:
             if server.process.poll() is not None:
                 raise Invalid(f"a node exited: {server.tail()}")
-        nodes, processes, binary, _ = self._shape
+        nodes, processes, binary, *_ = self._shape
         if binary is None:
             return all(is_spread(port, nodes * processes) for port in self._entry_ports)
         tables = (get(port, "/v1/slots") for port in self._entry_ports)

@@ -1,0 +1,1 @@
+"""Benchmarks of the capacity estimates. Run ``python -m bench.capacity --help``."""
