@@ -46,6 +46,8 @@ class SystemSample(Struct, frozen=True, kw_only=True):
     cpu_seconds: float
     process_cpu_percent: float = 0.0
     """The CPU use of this process alone. 100 is one core, so it can be higher."""
+    utilization_percent: float = 0.0
+    """How busy the node is: the highest use of its event loop thread, CPU quota or allowed CPUs."""
 
 
 class Metric(Struct, frozen=True):
@@ -179,6 +181,11 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "disk_shed_bytes": ("log bytes pruned locally and retained by other nodes", "bytes"),
     "disk_lacking_slots": ("assigned slots whose local history is incomplete", ""),
     "disk_bytes_max": ("size limit of the disk tier in bytes", ""),
+    "disk_time_to_full_seconds": (
+        "estimated time until the disk tier rejects publishes; absent if that is not expected",
+        "seconds",
+    ),
+    "saturation_percent": ("load as a share of the estimated most that the CPU can serve", ""),
     "disk_refuses": ("1 if publishes are being rejected for lack of disk space", ""),
     "disk_oldest_reader_seconds": ("age of the oldest active disk read", "seconds"),
     "cloud_degraded": ("1 if the last cloud tier operation failed", ""),
@@ -218,6 +225,12 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
 _SYSTEM: Final[tuple[tuple[str, str, str, str], ...]] = (
     # field of SystemSample, metric name, unit, help
     ("cpu_percent", "system_cpu_percent", "percent", "CPU usage of the cgroup quota or host"),
+    (
+        "utilization_percent",
+        "utilization_percent",
+        "percent",
+        "CPU usage of the event loop thread or of the CPU quota, whichever is higher",
+    ),
     (
         "memory_ratio",
         "system_memory_ratio",

@@ -29,8 +29,11 @@ from sprawl.limits import (
     PREDICTOR_TRAIN_TIMEOUT_S,
 )
 from sprawl.metrics.registry import SystemSample
-from sprawl.predictor.advice import Advice
+from sprawl.predictor.advice import SERIES, Advice
 from sprawl.predictor.anomalies import Anomaly, Detector
+from sprawl.predictor.capacity.monitor import CapacityMonitor
+from sprawl.predictor.capacity.report import NodeReport
+from sprawl.predictor.capacity.usage import node_report, sustained_load
 from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.growth import Growth
 from sprawl.predictor.resources import RESOURCES
@@ -38,7 +41,6 @@ from sprawl.predictor.samples import MINUTE, SECOND, Samples
 from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.slots import SlotForecasts
 from sprawl.predictor.storage import SAMPLES, SLOTS, read_if_exists, saved_models, write_atomically
-from sprawl.predictor.thresholds import PAIRS
 from sprawl.predictor.topics import TopicRates
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
 from sprawl.worker.work import Response
@@ -64,7 +66,10 @@ class Predictor:
         growth: Growth,
         *,
         now_ns: Callable[[], int],
+        capacity: CapacityMonitor,
     ) -> None:
+        self.capacity: Final = capacity
+        self.saturation_percent = 0.0
         self.samples: Final = Samples()
         self.scaling: Final = scaling
         self.growth: Final = growth
@@ -95,12 +100,15 @@ class Predictor:
 
     def observe(self, sample: SystemSample) -> None:
         """Record the current second's load."""
+        self.saturation_percent = self.capacity.saturation_percent(sample)
         values = {
             "cpu": sample.cpu_percent,
             "memory": sample.memory_ratio * 100,
             "disk": sample.disk_percent,
             "network": sample.traffic_bytes_per_s,
             "message_rate": sample.message_rate,
+            "utilization": sample.utilization_percent,
+            "saturation": self.saturation_percent,
         }
         now_s = self._now_ns() // SECOND_NS
         self._topics.poll()
@@ -120,15 +128,31 @@ class Predictor:
         if not self._has_points.is_set():
             return advisor.latest
         age_ns = min((self._now_ns() - a.made_ns for a in advisor.latest.values()), default=-1)
-        if not 0 <= age_ns < MINUTE * SECOND_NS:
+        if len(advisor.latest) < len(SERIES) or not 0 <= age_ns < MINUTE * SECOND_NS:
             # Reset first, so that a stale estimate cannot trigger data moves if forecasting fails.
             self.growth.ahead_bytes = 0.0
-            forecasts = {name: await self.forecast(name) for name in PAIRS}
-            current = self.samples.newest()
-            assert current is not None, "there is no forecast without samples"
-            advisor.update(forecasts, current, self._now_ns())
+            try:
+                forecasts = {name: await self.forecast(series) for name, series in SERIES.items()}
+            except SprawlError:
+                # A saturated node may starve its worker.
+                self._update_advice({})
+                raise
+            self._update_advice(forecasts)
             self._update_growth(forecasts["message_rate"])
         return advisor.latest
+
+    def capacity_report(self, node_id: str) -> NodeReport:
+        """Return this node's part of the capacity plan, without waiting for the worker."""
+        return node_report(
+            node_id, self.samples, self.scaling.advisor, self.capacity, self._now_ns()
+        )
+
+    def gauges(self) -> dict[str, int]:
+        """Return the capacity estimates to export as metrics."""
+        gauges = {"saturation_percent": round(self.saturation_percent)}
+        if self.capacity.disk_full_in_s is not None:
+            gauges["disk_time_to_full_seconds"] = round(self.capacity.disk_full_in_s)
+        return gauges
 
     async def forecast(self, resource: str) -> Forecast:
         """Forecast the next hour of ``resource``.
@@ -187,7 +211,7 @@ class Predictor:
             self._saved_ns = now_ns
             await self.save()
         self._calibrate()
-        if self._step_s() == MINUTE:
+        if self._step_s("message_rate") == MINUTE:
             for resource in RESOURCES:
                 await self._train_if_stale(resource)
             with suppress(SprawlError):
@@ -196,6 +220,11 @@ class Predictor:
         else:
             # A forecast made before a gap in the samples is no longer valid.
             self.growth.ahead_bytes = 0.0
+            self._update_advice({})
+
+    async def monitor_capacity(self) -> None:
+        """Update the capacity estimates until cancelled."""
+        await self.capacity.run()
 
     async def follow_thresholds(self) -> None:
         """Watch the scaling thresholds file, if one is configured, until cancelled."""
@@ -242,6 +271,19 @@ class Predictor:
                 self._report_anomaly(found, name)
         for found in self._topics.end_minute(now_s * SECOND_NS):
             self._report_anomaly(found, f"{found.resource} of topic {found.topic}")
+
+    def _update_advice(self, forecasts: Mapping[str, Forecast]) -> None:
+        if (newest := self.samples.newest()) is None:
+            return
+        now_ns = self._now_ns()
+        current = {name: newest[series] for name, series in SERIES.items()}
+        sustained = {
+            name: sustained_load(self.samples, series, now_ns // SECOND_NS)
+            for name, series in SERIES.items()
+        }
+        self.scaling.advisor.update(
+            forecasts, current, now_ns, sustained, is_throttled=self.capacity.was_throttled
+        )
 
     def _update_growth(self, forecast: Forecast) -> None:
         """Update the log growth estimate if the forecast's confidence is high enough."""
@@ -298,15 +340,15 @@ class Predictor:
             return resource not in self._saved_models
         if model_info.step_s == MINUTE:
             return False
-        return self._step_s() == MINUTE or self._age_s(model_info) >= _WARMUP_RETRAIN_S
+        return self._step_s(resource) == MINUTE or self._age_s(model_info) >= _WARMUP_RETRAIN_S
 
     def _age_s(self, model_info: ModelInfo) -> float:
         return abs(self._now_ns() - model_info.trained_ns) / SECOND_NS
 
-    def _step_s(self) -> int:
+    def _step_s(self, resource: str) -> int:
         """Return MINUTE if the last hour has enough per-minute samples, otherwise SECOND."""
         now_s = self._now_ns() // SECOND_NS
-        last_hour = self.samples.series("cpu", MINUTE, now_s, 60)
+        last_hour = self.samples.series(resource, MINUTE, now_s, 60)
         return MINUTE if _known_count(last_hour) >= PREDICTOR_MINUTES_MIN else SECOND
 
     async def _request_forecast(self, resource: str) -> Forecast:
@@ -325,7 +367,7 @@ class Predictor:
     async def _call(
         self, name: str, resource: str, urgency: int, lookback_s: int | None = None
     ) -> Response:
-        now_ns, step_s = self._now_ns(), self._step_s()
+        now_ns, step_s = self._now_ns(), self._step_s(resource)
         # Include the current second, so that three samples yield three points.
         end_s = now_ns // SECOND_NS + (1 if step_s == SECOND else 0)
         count = None if lookback_s is None else max(lookback_s // step_s, PREDICTOR_POINTS_MIN)

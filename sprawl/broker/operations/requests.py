@@ -10,7 +10,11 @@ from msgspec import Meta, Struct
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.client.routing import partition_of
-from sprawl.cluster.control.commands import FEATURE_QUEUES, FEATURE_SHARED_TRANSACTIONS
+from sprawl.cluster.control.commands import (
+    FEATURE_CAPACITY_REPORTS,
+    FEATURE_QUEUES,
+    FEATURE_SHARED_TRANSACTIONS,
+)
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
@@ -27,6 +31,7 @@ from sprawl.delivery.transactions.records import (
 from sprawl.delivery.transactions.state_machine import Reason
 from sprawl.limits import ACTIVITY_SAMPLES_MAX, SLOTS_COUNT
 from sprawl.model import COORDINATOR_SLOT
+from sprawl.predictor.capacity.report import NodeReport
 from sprawl.security.principal import Principal
 
 PutMode = Literal["any", "create", "update"]
@@ -279,6 +284,8 @@ class Operation(Struct, Generic[Result], array_like=True, frozen=True):
     """A write needs a quorum, and is not retried once it may have reached the leader."""
     is_delivery: ClassVar[bool] = False
     """Whether the slot is that of a subscription, a consumer group or a schedule."""
+    is_node_local: ClassVar[bool] = False
+    """Whether it runs on the node that receives it; see ``OperationRouter.run_on``."""
     allows_stale_errors: ClassVar[bool] = False
     """Whether a missing or conflicting object is reported without a Raft barrier."""
     feature_level: ClassVar[int] = 0
@@ -409,6 +416,13 @@ class ListDiagnoses(Operation[DiagnosisPage], tag=37, frozen=True):
     feature_level: ClassVar[int] = FEATURE_QUEUES
     leader_of: Slot
     after: str
+
+
+class ReportCapacity(Operation[NodeReport], tag=71, frozen=True):
+    """Return a node's resource usage and the growth of its topics."""
+
+    is_node_local: ClassVar[bool] = True
+    feature_level: ClassVar[int] = FEATURE_CAPACITY_REPORTS
 
 
 class DescribeGroupConfig(Operation[GroupConfig], tag=10, frozen=True):
@@ -657,6 +671,7 @@ AnyOperation = (
     | ListDiagnoses
     | ListGroups
     | ReportActivity
+    | ReportCapacity
     | DescribeGroupConfig
     | ConfigureGroup
     | CancelDelivery
@@ -727,5 +742,5 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return next(iter(operation.leader_epochs))
         case DescribeGroupConfig(group) | ConfigureGroup(group):
             return slot_of_group(group)
-        case ListTopics():
+        case ListTopics() | ReportCapacity():
             return COORDINATOR_SLOT
