@@ -1,7 +1,7 @@
 """Collect a cluster's state from the Kubernetes API and from its nodes."""
 
 import asyncio
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -11,6 +11,7 @@ from sprawl.operator.kube import Kube
 from sprawl.operator.model import RESTART_ANNOTATION, Cluster, Json, is_deleted
 from sprawl.operator.node_api import NodeApi, NodeError
 from sprawl.operator.state import Claim, Member, Pod, Removal, State, View
+from sprawl.upgrade import scaling_advice
 
 
 async def by_ordinal(kube: Kube, cluster: Cluster, kind: str) -> dict[int, Json]:
@@ -41,7 +42,10 @@ async def observe(
         _pod(ordinal, pod, rollout.get("updateRevision"), node_ids.get(pod["metadata"]["name"], ""))
         for ordinal, pod in pods.items()
     )
-    queried = await asyncio.gather(*(_query_node(nodes, cluster, pod) for pod in known))
+    queried = await asyncio.gather(*(_query_node(nodes, pod) for pod in known))
+    recommended_nodes = None
+    if "autoscaling" in cluster.spec:
+        recommended_nodes = await query_recommended_nodes(nodes, queried)
     claims = await by_ordinal(kube, cluster, "PersistentVolumeClaim")
     removal = status.get("removal")
     return State(
@@ -51,7 +55,30 @@ async def observe(
         removal=Removal(removal["ordinal"], removal["nodeId"]) if removal else None,
         is_current=rollout.get("observedGeneration") == stateful_set["metadata"]["generation"],
         since_scaling_s=_age_s(status.get("lastScaleTime")),
+        recommended_nodes=recommended_nodes,
     )
+
+
+async def query_recommended_nodes(nodes: NodeApi, pods: Sequence[Pod]) -> int | None:
+    """Return the node count that the cluster recommends, or None to suspend autoscaling."""
+    if not pods or any(pod.view is None for pod in pods):
+        return None
+    try:
+        # Any node reports on all.
+        capacity = await nodes.request(pods[0].address, "GET", "/v1/capacity")
+    except NodeError as error:
+        if error.code != "not_found":
+            return None
+        responses = await asyncio.gather(*(_query_recommendations(nodes, pod) for pod in pods))
+        return scaling_advice.recommended_nodes(responses)
+    return int(capacity["recommended_nodes"])
+
+
+async def _query_recommendations(nodes: NodeApi, pod: Pod) -> Json:
+    try:
+        return await nodes.request(pod.address, "GET", "/ai/recommendations")
+    except NodeError:
+        return {}
 
 
 def _age_s(time: str | None) -> float:
@@ -93,7 +120,7 @@ def _claim(cluster: Cluster, claim: Json) -> Claim:
     return Claim(phase == "Lost", is_deleted(claim), phase == "Bound" and size < wanted)
 
 
-async def _query_node(nodes: NodeApi, cluster: Cluster, pod: Pod) -> Pod:
+async def _query_node(nodes: NodeApi, pod: Pod) -> Pod:
     if not pod.is_ready:
         return pod
     try:
@@ -102,13 +129,6 @@ async def _query_node(nodes: NodeApi, cluster: Cluster, pod: Pod) -> Pod:
         health = await nodes.request(pod.address, "GET", "/health")
     except NodeError as error:
         return replace(pod, fault=str(error))
-    recommended_nodes = None
-    # Any node reports on all, and autoscaling waits until every pod is ready.
-    if "autoscaling" in cluster.spec and pod.ordinal == 0:
-        # A predictor failure only suspends autoscaling.
-        with suppress(NodeError):
-            response = await nodes.request(pod.address, "GET", "/v1/capacity")
-            recommended_nodes = response["recommended_nodes"]
     reassignment = membership.get("reassignment", {})
     view = View(
         cluster_id=membership["cluster_id"],
@@ -121,6 +141,5 @@ async def _query_node(nodes: NodeApi, cluster: Cluster, pod: Pod) -> Pod:
         },
         problems=frozenset(problem["code"] for problem in health["problems"]),
         is_reassigning=any(map(reassignment.get, ("pending_slots", "under_replicated_slots"))),
-        recommended_nodes=recommended_nodes,
     )
     return replace(pod, node_id=identity["node_id"], view=view)

@@ -213,5 +213,5 @@ def advised_replicas(spec: Json, state: State) -> int:
     options = spec.get("autoscaling")
     if not options or state.since_scaling_s < options["cooldownSeconds"]:
         return bounded_replicas(spec)
-    wanted = next(filter(None, (view.recommended_nodes for view in state.views)), state.size)
+    wanted = state.recommended_nodes or state.size
     return bounded_replicas(spec, max(-1, min(wanted - state.size, 1)))

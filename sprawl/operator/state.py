@@ -14,13 +14,12 @@ class Member(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One node's view of the cluster. ``recommended_nodes`` is from its capacity plan, if asked."""
+    """One node's view of the cluster."""
 
     cluster_id: str
     members: Mapping[str, Member]
     problems: frozenset[str] = frozenset()
     is_reassigning: bool = False
-    recommended_nodes: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +73,7 @@ class State:
     removal: Removal | None = None
     is_current: bool = True
     since_scaling_s: float = 0
+    recommended_nodes: int | None = None
 
     @property
     def views(self) -> list[View]:

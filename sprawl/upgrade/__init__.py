@@ -1,6 +1,6 @@
 """Code that only the data and the peers of earlier releases need.
 
-Each module can be deleted once its release is no longer supported. Only the node
+Each module can be deleted once its release is no longer supported. Only the node, the operator
 and the commands import them; the packages below see at most an interface. Before ``pruning`` is
 deleted, backups must fetch corrupt batches through ``sprawl.log.repair``, which 0.2.0 does not serve.
 
@@ -12,6 +12,7 @@ deleted, backups must fetch corrupt batches through ``sprawl.log.repair``, which
 | ``http_operations`` | A cluster in which a member still runs 0.2.0 |
 | ``unshared_transactions`` | HTTP transactions in a cluster in which a member still runs 0.3.0 |
 | ``single_records`` | A cluster in which a member still runs 0.2.0 or 0.3.0 |
+| ``scaling_advice`` | Autoscaling of a cluster that still runs 0.3.0 |
 | ``backup_pages`` | A backup taken by the ``sprawlctl`` of 0.2.0 |
 | ``raw_backup`` | A backup of a 0.2.0 node without peers |
 """

@@ -114,7 +114,7 @@ def test_scale_up_that_cannot_be_scheduled_can_be_reverted():
 )
 def test_autoscaling(size, recommended, cooldown_s, expected):
     options = {"minReplicas": 3, "maxReplicas": 5, "cooldownSeconds": cooldown_s}
-    found = step(healthy(size, recommended_nodes=recommended), size, autoscaling=options)
+    found = step(replace(healthy(size), recommended_nodes=recommended), size, autoscaling=options)
     assert (found.action, found.size) == (
         (Action.NONE, 0) if expected == size else (Action.AUTOSCALE, expected)
     )
