@@ -158,7 +158,9 @@ class CapacityMonitor:
         disk = self.disk()
         self.disk_full_in_s = None if disk is None else time_to_full_s(disk, self.topics)
         self.disk_warning_s = None
-        if disk is not None and self.disk_full_in_s is not None and observed_s >= MINUTE:
+        # Many partitions make readings rare, and too few cannot tell a burst from steady growth.
+        is_measured = observed_s >= MINUTE and len(self._readings) > _WINDOW_PARTS
+        if disk is not None and self.disk_full_in_s is not None and is_measured:
             # A short measurement justifies only a short extrapolation.
             horizon_s = DISK_FILLING_WARN_S * observed_s / CAPACITY_WINDOW_S
             latest_s = time_to_full_s(disk, self.topics, disk.slowest)

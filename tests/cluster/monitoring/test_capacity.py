@@ -43,8 +43,12 @@ def test_following_the_retention_advice_clears_a_filling_disk(nodes, capsys, cou
         }
 
     publish_until(first, lambda: len(warned_nodes()) == min(count, 3))
-    assert main(["doctor", "-n", last.url]) == 1
-    assert "rejects publishes in about" in capsys.readouterr().out
+
+    def doctor_only_warns():
+        status = main(["doctor", "-n", last.url])
+        return "rejects publishes in about" in capsys.readouterr().out and status == 0
+
+    publish_until(first, doctor_only_warns)
     assert len(values(cluster, "disk_time_to_full_seconds")) == min(count, 3)
 
     report, grown = ask(last, "/v1/capacity"), ask(last, "/v1/capacity?growth=10")

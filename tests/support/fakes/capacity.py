@@ -25,11 +25,11 @@ class FakeStorage:
             clock.now_ns,
         )
 
-    async def write(self, seconds, **bytes_per_s):
-        for _ in range(seconds // CAPACITY_STEP_S):
-            self._clock.advance(CAPACITY_STEP_S * SECOND_NS)
+    async def write(self, seconds, step_s=CAPACITY_STEP_S, **bytes_per_s):
+        for _ in range(seconds // step_s):
+            self._clock.advance(step_s * SECOND_NS)
             for name, rate in bytes_per_s.items():
-                self._sizes[name] = self._sizes.get(name, 0) + rate * CAPACITY_STEP_S
+                self._sizes[name] = self._sizes.get(name, 0) + rate * step_s
             await self.monitor.update()
 
     def topics_page(self, *_):

@@ -89,6 +89,12 @@ async def test_a_limit_counts_before_it_is_reached(storage, retention):
     assert storage.monitor.disk_full_in_s is None
 
 
+async def test_a_burst_between_rare_readings_is_not_a_warning(storage):
+    await storage.write(10, t=30_000_000)
+    await storage.write(60, step_s=60)
+    assert storage.monitor.disk_warning_s is None
+
+
 async def test_a_burst_is_not_a_warning(storage):
     await storage.write(30, t=10_000_000)
     await storage.write(60)

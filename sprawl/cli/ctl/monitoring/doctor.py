@@ -152,7 +152,10 @@ class _Report:
             )
         elif problems:
             # Ordinary transactions delay uploads too. A stuck one is also an ``old_transaction``.
-            has_failed = any(one.code != "uploads_blocked" for one in problems)
+            # ``disk_filling`` is a projection, which a bulk load or a benchmark also causes.
+            has_failed = any(
+                one.code not in {"uploads_blocked", "disk_filling"} for one in problems
+            )
             status = "failed" if has_failed else "warning"
             self._add_check_result(url, "cluster", status, _join_problem_codes(problems))
             named = await _with_names(client, problems)
