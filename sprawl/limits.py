@@ -831,11 +831,14 @@ PREDICTOR_TOPICS_MAX: Final = 50
 PREDICTOR_SCAN_MAX: Final = 10_000
 # Interval between training runs.
 PREDICTOR_RETRAIN_S: Final = 900
-# Slots that are forecast, the busiest ones, and minutes of them that are remembered: 184 KB.
+# Slots that are forecast, the busiest ones, and their history: twelve hours and six days, 332 KB.
 PREDICTOR_SLOTS_MAX: Final = 64
 PREDICTOR_SLOT_MINUTES_COUNT: Final = 720
-# Messages per second that a slot must have reached to be forecast.
-PREDICTOR_SLOT_WORK_MIN: Final = 1_000
+PREDICTOR_SLOT_QUARTERS_COUNT: Final = 576
+# Messages per second, weighted by size, that a slot must have reached to be forecast.
+PREDICTOR_SLOT_WORK_MIN: Final = 100
+# Slot models trained per minute at each resolution.
+PREDICTOR_SLOT_TRAININGS_MAX: Final = 8
 # Minutes of the forecast that the balancer uses.
 PREDICTOR_SLOT_STEPS_COUNT: Final = 2
 
@@ -1138,8 +1141,15 @@ REPLICA_IDLE_TICK_INTERVAL: Final = 10
 
 # Bytes that count as one extra message. Load is measured in messages per second.
 BALANCE_MESSAGE_BYTES: Final = KIB
-# Load at which a leader starts to transfer slots, about a fifth of one CPU.
-BALANCE_WORK_MIN: Final = 20_000
+# Utilization, measured or forecast, at which a leader starts to transfer slots.
+BALANCE_UTILIZATION_PERCENT_MIN: Final = 50
+# Load below which a node's utilization is not attributed to the slots that it leads.
+BALANCE_WORK_MIN: Final = 1_000
+# Load that is assumed to saturate a node whose cost per message cannot be measured.
+BALANCE_NOMINAL_WORK: Final = 100_000
+# Leader moves that are remembered, and the time after which an unfinished one counts as failed.
+BALANCE_HISTORY_MAX: Final = 100
+BALANCE_MOVE_TIMEOUT_S: Final = 30.0
 # Excess over the mean load at which balancing starts, and at which it stops.
 BALANCE_EXCESS_BEGIN: Final = 0.15
 BALANCE_EXCESS_END: Final = 0.05

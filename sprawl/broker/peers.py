@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from sprawl.cluster.balance import Plan
+from sprawl.cluster.balance import MoveRecord, Plan
 from sprawl.cluster.load import Load, Reports
 
 if TYPE_CHECKING:
@@ -73,6 +73,9 @@ class Peers(Protocol):
 
         Raises Conflict while a storage node is unreachable.
         """
+
+    async def leader_moves(self) -> Sequence[MoveRecord]:
+        """Return the recent leader moves of load balancing, newest first."""
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership transfers and start them unless ``is_dry``. Runs on the coordinator."""

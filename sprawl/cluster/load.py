@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.errors import LinkBroken
-from sprawl.limits import BALANCE_MESSAGE_BYTES, SLOTS_COUNT
+from sprawl.limits import BALANCE_MESSAGE_BYTES, BALANCE_NOMINAL_WORK, BALANCE_WORK_MIN, SLOTS_COUNT
 from sprawl.metrics.limit_usage import LimitWarning
 
 LOAD_REQUEST: Final = b"load"
@@ -24,6 +24,20 @@ DELIVERY_WORK: Final = 0.5
 def work(messages: float, size: float) -> float:
     """Combine a message count and a byte count (or their rates) into a cost in messages."""
     return messages + size / BALANCE_MESSAGE_BYTES
+
+
+def projected_utilization(percent: float | None, current_work: float, added_work: float) -> float:
+    """Extrapolate a node's utilization, in percent, to ``added_work`` more per second.
+
+    Group commit makes the real growth slower than linear, so the result tends to be high. A nominal
+    cost applies to a node that is nearly idle or reports no utilization.
+    """
+    nominal_cost = 100 / BALANCE_NOMINAL_WORK
+    if percent is None:
+        return (current_work + added_work) * nominal_cost
+    if current_work < BALANCE_WORK_MIN:
+        return percent + added_work * max(percent / BALANCE_WORK_MIN, nominal_cost)
+    return percent + added_work * percent / current_work
 
 
 Figure = Annotated[float, Meta(ge=-1e15, le=1e15)]

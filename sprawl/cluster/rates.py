@@ -6,6 +6,7 @@ with byte offsets, is little-endian::
     0 u8 version = 1 · 1 f32 CPU · 5 f32 appended messages · 9 f32 appended bytes
     13 f32 delivered messages · 17 u16 n · 19 u16 m
     21 n slot rates, then m slot peaks: u24 = slot · 4096 + round(128 · log2(1 + 10 · work))
+    then, optionally, u8 utilization in percent
 
 Later versions may add bytes at the end.
 """
@@ -28,20 +29,26 @@ _VALUE_MAX: Final = 1e15
 
 
 class Rates(NamedTuple):
-    """A node's message and byte rates, the load of its busiest slots, and the machine's CPU use."""
+    """A node's message and byte rates, the load of its busiest slots, and its CPU use.
+
+    ``cpu_percent`` is the machine's. ``utilization_percent`` is None from version 0.3.0 and earlier.
+    """
 
     cpu_percent: float = 0.0
     appended_per_s: float = 0.0
     appended_bytes_per_s: float = 0.0
     delivered_per_s: float = 0.0
     slots: tuple[SlotLoad, ...] = ()
+    utilization_percent: int | None = None
 
 
 def encode_rates(rates: Rates) -> bytes:
     """Encode rates as the body of a gossip report."""
     works = [_pack_slot_rate(entry.slot, entry.work) for entry in rates.slots if entry.work]
     peaks = [_pack_slot_rate(entry.slot, entry.peak) for entry in rates.slots if entry.peak]
-    return b"".join([_HEADER.pack(_VERSION, *rates[:-1], len(works), len(peaks)), *works, *peaks])
+    header = _HEADER.pack(_VERSION, *rates[:4], len(works), len(peaks))
+    utilization = [] if rates.utilization_percent is None else [rates.utilization_percent]
+    return b"".join([header, *works, *peaks, bytes(utilization)])
 
 
 # The same report is read repeatedly until the next one arrives.
@@ -61,7 +68,8 @@ def decode_rates(body: bytes) -> Rates | None:
     )
     slots = (SlotLoad(slot, works.get(slot, 0.0), peaks.get(slot, 0.0)) for slot in works | peaks)
     cpu_percent, appended, appended_bytes, delivered = (round(x, 1) for x in totals)
-    return Rates(cpu_percent, appended, appended_bytes, delivered, tuple(slots))
+    utilization = min(body[end], 100) if len(body) > end else None
+    return Rates(cpu_percent, appended, appended_bytes, delivered, tuple(slots), utilization)
 
 
 def _pack_slot_rate(slot: int, work: float) -> bytes:

@@ -35,6 +35,8 @@ _ENSEMBLE_ERROR_RATIO_MAX: Final = 1.15
 _MODELS_MAX: Final = 4
 # Number of seasonal baselines per season to use as a base for regressions.
 _REPEATED_MAX: Final = 2
+# The autocorrelation that a period needs to be worth a backtest.
+_AUTOCORRELATION_MIN: Final = 0.25
 _EPSILON: Final = 1e-9
 # Half-width of a normal distribution's central 80% interval, in standard deviations.
 _NORMAL_80: Final = 1.2816
@@ -70,6 +72,18 @@ def fill_gaps(series: Floats) -> Floats:
     """Fill the gaps in ``series`` by linear interpolation."""
     known = np.flatnonzero(np.isfinite(series))
     return np.interp(np.arange(len(series)), known, series[known])
+
+
+def propose_season(series: Floats, periods: Sequence[int]) -> int | None:
+    """Return the period with the highest autocorrelation, if it is worth a backtest."""
+    centered = np.nan_to_num(series - np.nanmean(series))
+    covariance = np.correlate(centered, centered, "full")[len(series) - 1 :]
+    # Any smooth series correlates at short lags. A season follows a lag at which it does not.
+    covariance[1 : (covariance < 0).argmax()] = 0
+    best = max(periods, key=lambda period: covariance[period], default=None)
+    if best is None or covariance[best] <= _AUTOCORRELATION_MIN * covariance[0] + _EPSILON:
+        return None
+    return best
 
 
 def select_forecaster(

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from sprawl.errors import ModelDamaged, StorageFull
-from sprawl.limits import PREDICTOR_IDLE_FACTOR, PREDICTOR_STEPS_COUNT
+from sprawl.limits import PREDICTOR_IDLE_FACTOR, PREDICTOR_SLOT_MINUTES_COUNT, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE
 from sprawl.worker.work import Call, Handler, Response
@@ -23,6 +23,7 @@ from sprawl.worker.work import Call, Handler, Response
 if TYPE_CHECKING:
     from sprawl.predictor.models import Floats
     from sprawl.predictor.serving import LoadedModel
+    from sprawl.predictor.slot_models import SlotModels
 
 _log: Final = logging.getLogger("sprawl.predictor")
 
@@ -63,13 +64,15 @@ class PredictorWork:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._models: dict[Path, LoadedModel] = {}
+        self._slots_lock = threading.Lock()
+        self._slot_models: SlotModels | None = None
 
     def handlers(self) -> Mapping[str, Handler]:
         """Return the handlers by request name."""
         return {
             "predictor.train": self.train,
             "predictor.forecast": self.forecast,
-            "predictor.peaks": _forecast_slot_peaks,
+            "predictor.peaks": self.forecast_peaks,
         }
 
     def train(self, call: Call) -> Response:
@@ -128,23 +131,30 @@ class PredictorWork:
             }
         )
 
+    def forecast_peaks(self, call: Call) -> Response:
+        """Return each slot's peak, or 0. The body has each slot's minutes and quarter hours."""
+        request = msgspec.convert(call.members, _PeaksRequest)
+        _limit_blas_threads()
+        import numpy as np
 
-def _forecast_slot_peaks(call: Call) -> Response:
-    """Forecast slot peaks. The body holds ``count`` equal-length series, negative for gaps."""
-    request = msgspec.convert(call.members, _PeaksRequest)
-    _limit_blas_threads()
-    import numpy as np
+        from sprawl.predictor.slot_models import SlotModels
 
-    from sprawl.predictor.cycles import peaks
-
-    series = np.frombuffer(call.body, np.float32).astype(np.float64).reshape(request.count, -1)
-    series[series < 0] = np.nan
-    return Response({"peaks": peaks(series, request.steps).round(1).tolist()})
+        slots = request.slots
+        rows = np.frombuffer(call.body, np.float32).astype(np.float64).reshape(len(slots), -1)
+        rows[rows < 0] = np.nan
+        minutes, quarters = (
+            dict(zip(slots, part, strict=True))
+            for part in np.hsplit(rows, [PREDICTOR_SLOT_MINUTES_COUNT])
+        )
+        with self._slots_lock:
+            models = self._slot_models = self._slot_models or SlotModels()
+            peaks = models.peaks(minutes, quarters, request.minute, _CpuThrottle(call).rest)
+        return Response({"peaks": [round(peaks.get(slot, 0.0)) for slot in slots]})
 
 
 class _PeaksRequest(msgspec.Struct, frozen=True):
-    count: int
-    steps: int
+    slots: list[int]
+    minute: int
 
 
 def _limit_blas_threads() -> None:

@@ -109,6 +109,22 @@ def restore_a_topic_through_another_node(page, cluster):
     page.expect_values(["back"])
 
 
+def check_leader_moves(page, cluster):
+    with Api(cluster.nodes[0], "sprawl_ops") as api:
+        partitions = api.ok("GET", "topics/payroll")["partitions"]
+        led = [one["partition"] for one in partitions if one["leader"] == "n2"]
+
+        def has_moved():
+            for partition in led:
+                api.post(f"/v1/topics/payroll/messages?partition={partition}", content=b"x")
+            return api.post("/v1/cluster:rebalance").json().get("moves")
+
+        wait_for(has_moved)
+    sign_in(page, cluster.nodes[3], "", "ops")
+    page.expect("Manual", "td[data-label=Cause]")
+    page.expect("above the mean load", "td[data-label=Reason]")
+
+
 def check_that_a_failed_node_is_reported_once(page, cluster):
     cluster.nodes[3].kill()
     for name in RIGHTS:
@@ -124,4 +140,5 @@ def test_the_console_on_four_nodes(page, cluster):
     check_overview(page, cluster)
     work_with_a_restricted_token(page, cluster)
     restore_a_topic_through_another_node(page, cluster)
+    check_leader_moves(page, cluster)
     check_that_a_failed_node_is_reported_once(page, cluster)

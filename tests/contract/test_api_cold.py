@@ -50,6 +50,7 @@ def test_single_node_reports_its_load_and_no_rebalancing(http: httpx.Client, top
     (row,) = http.get("/v1/slots?load=true").json()["slots"]
     assert (row["start"], row["end"], row["leader"]) == (0, 4096, member["node_id"])
     assert row["work_per_s"] >= 0
+    assert http.get("/v1/cluster/moves").json() == {"moves": []}
     plan = http.post("/v1/cluster:rebalance?dry_run=true").json()
     assert plan == {"dry_run": True, "reason": "this node is alone", "moves": [], "nodes": []}
     assert http.post("/v1/cluster:rebalance?dry_run=perhaps").json()["code"] == "invalid_parameter"

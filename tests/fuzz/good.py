@@ -16,6 +16,7 @@ from kio.index import load_request_schema
 from msgspec import structs
 
 from sprawl.cluster import load
+from sprawl.cluster.balance import MoveRecord
 from sprawl.cluster.control.commands import encode_request
 from sprawl.cluster.control.snapshot import Snapshot, encode_snapshot
 from sprawl.cluster.control.state_machine import Machine
@@ -206,7 +207,13 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)
     return {
         "load": {"stuck-2": load.encode_load(structs.replace(stuck, is_store_unreachable=True))},
-        "rates": {"busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots))},
+        "rates": {
+            "busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots)),
+            "utilized": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots, 70)),
+        },
+        "leader_moves": {
+            "one": msgspec.msgpack.encode([MoveRecord(1, "a", "b", (7,), "load", "a is busy")])
+        },
         "join_request": {
             "was-a-member-2": join_protocol.encode(question),
             "replaces": join_protocol.encode(structs.replace(question, replaces=7)),

@@ -20,6 +20,7 @@ from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.slot_requests import SlotRequest, decode_message
 from sprawl.cloud.plan.permits import Permits
+from sprawl.cluster.balance import decode_moves
 from sprawl.cluster.control.commands import Join, encode_request
 from sprawl.cluster.control.snapshot import decode_snapshot
 from sprawl.cluster.control.state import ClusterState
@@ -469,6 +470,7 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "command": command,
     "snapshot": snapshot,
     "load": lambda data: _is_read(decode_load, LinkBroken, data),
+    "leader_moves": lambda data: _is_read(decode_moves, LinkBroken, data),
     "rates": lambda data: decode_rates(data) is not None,
     "join_request": lambda data: _is_read(join_protocol.decode_request, LinkBroken, data),
     "join_response": lambda data: _is_read(join_protocol.decode_response, LinkBroken, data),

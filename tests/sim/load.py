@@ -27,7 +27,12 @@ def balance(coordinator: "Host", slots: Sequence[int]) -> None:
             reported[leader].append(SlotLoad(slot, rng.uniform(0, _WORK_MAX)))
     for name, host in world.hosts.items():
         appended = sum(slot.work for slot in reported[name])
-        rates = Rates(rng.uniform(0, 100), appended, slots=tuple(reported[name]))
+        rates = Rates(
+            rng.uniform(0, 100),
+            appended,
+            slots=tuple(reported[name]),
+            utilization_percent=min(round(100 * appended / _WORK_MAX), 100),
+        )
         world.report(name, world.now_ns, encode_rates(rates), host.disk.boot_count)
         if host is coordinator:
             world.at(coordinator, 20 * MS, _move, coordinator, rates)

@@ -21,7 +21,7 @@ WORKER_ONLY = {
     "sprawl.cloud.store.s3_credentials",
     *(
         f"sprawl.predictor.{name}"
-        for name in ("cycles", "models", "onnx_model", "selection", "serving", "training")
+        for name in ("models", "onnx_model", "selection", "serving", "slot_models", "training")
     ),
 }
 HEAVY = {"numpy", "onnx", "onnxruntime", "pyarrow", "minio", "pandas", "scipy"}

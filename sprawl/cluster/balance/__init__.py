@@ -1,12 +1,14 @@
 """Load balancing: moves slot leadership from busy nodes to less busy ones.
 
 Each node measures its own load (``meter``). The coordinator (``driver``) decides when to rebalance
-(``balancer``) and which slots to move (``planning``). See docs/design/replication.md.
+(``balancer``) and which slots to move (``planning``), and records the moves (``history``). See
+docs/design/replication.md.
 """
 
 from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.balance.driver import Balancing
+from sprawl.cluster.balance.history import MoveRecord, decode_moves
 from sprawl.cluster.balance.meter import Meter
 from sprawl.cluster.balance.planning import Move, Plan
 
-__all__ = ["Balancer", "Balancing", "Meter", "Move", "Plan"]
+__all__ = ["Balancer", "Balancing", "Meter", "Move", "MoveRecord", "Plan", "decode_moves"]

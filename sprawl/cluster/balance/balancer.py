@@ -1,15 +1,16 @@
 """Decides when to rebalance, using thresholds and cooldowns to avoid oscillation.
 
-Rebalancing starts only under significant load and a sustained imbalance. Slot 0 is never moved,
-because its leader is the coordinator.
+Rebalancing starts only at high utilization and a sustained imbalance, measured or forecast. Slot 0
+is never moved, because its leader is the coordinator.
 """
 
 from collections.abc import Container, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.balance.planning import Plan, Workload, excess, moves
-from sprawl.cluster.load import DELIVERY_WORK, work
+from sprawl.cluster.balance.planning import Cause, Plan, Workload, excess, moves
+from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, projected_utilization, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import (
     BALANCE_COOLDOWN_S,
@@ -18,6 +19,7 @@ from sprawl.limits import (
     BALANCE_FORCED_S,
     BALANCE_STEP_S,
     BALANCE_SUSTAINED_S,
+    BALANCE_UTILIZATION_PERCENT_MIN,
     BALANCE_WORK_MIN,
 )
 from sprawl.model import COORDINATOR_SLOT
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
 
 # A step that moves less than this fraction of the mean load is not worth pausing publishes.
 _GAIN_MIN: Final = 0.02
-# Once started, rebalancing continues for this long even if the load falls below the minimum.
+# Once started, rebalancing continues for this long even if utilization falls below the minimum.
 _CONTINUE_NS: Final = int(BALANCE_FORCED_S * SECOND_NS)
 
 
@@ -39,6 +41,7 @@ class Balancer:
         self._step_ns: int | None = None
         self._cooldowns: dict[int, int] = {}
         self._continue_until_ns = 0
+        self._started_by: Cause = "load"
 
     def next_step(self, loads: Mapping[str, Rates], table: "SlotTable", now_ns: int) -> Plan:
         """Plan the next automatic rebalancing step from ``loads``, each node's reported rates.
@@ -49,11 +52,13 @@ class Balancer:
         self._cooldowns = {slot: until for slot, until in self._cooldowns.items() if until > now_ns}
         is_moving = self._step_ns is not None
         workloads = _workloads(loads, table, self._cooldowns)
-        most = max((workload.total for workload in workloads.values()), default=0.0)
-        if most < BALANCE_WORK_MIN and now_ns >= self._continue_until_ns:
-            plan = Plan(f"every node handles fewer than {BALANCE_WORK_MIN} messages per second")
-        else:
+        is_continuing = now_ns < self._continue_until_ns
+        if is_continuing or _has_busy_node(workloads):
             plan = _plan(workloads, BALANCE_EXCESS_END if is_moving else BALANCE_EXCESS_BEGIN)
+        else:
+            plan = Plan(
+                f"no node above the mean load is {BALANCE_UTILIZATION_PERCENT_MIN}% utilized"
+            )
         if not plan.moves:
             # The best slots may be cooling down. They are considered again afterwards.
             self._since_ns = self._step_ns = None
@@ -65,8 +70,9 @@ class Balancer:
             pause_s, from_ns = BALANCE_STEP_S, self._step_ns
         if now_ns - from_ns < pause_s * SECOND_NS:
             return Plan(f"{plan.reason}; waiting to see if it persists", before=plan.before)
-        if not is_moving and now_ns >= self._continue_until_ns:
-            self._continue_until_ns = now_ns + _CONTINUE_NS
+        plan = self._explain(plan, loads, table, is_continuing=is_continuing)
+        if not is_moving and not is_continuing:
+            self._continue_until_ns, self._started_by = now_ns + _CONTINUE_NS, plan.cause
         self._record_step(plan, now_ns)
         return plan
 
@@ -75,14 +81,38 @@ class Balancer:
         self._since_ns = self._step_ns = None
 
     def plan_manual(self, loads: Mapping[str, Rates], table: "SlotTable") -> Plan:
-        """Plan the first step of a manual rebalance, ignoring the minimum load and cooldowns."""
-        return _plan(_workloads(loads, table, ()), BALANCE_EXCESS_END)
+        """Plan the first step of a manual rebalance, ignoring utilization and cooldowns."""
+        return replace(_plan(_workloads(loads, table, ()), BALANCE_EXCESS_END), cause="manual")
 
     def begin(self, plan: Plan, now_ns: int) -> None:
         """Record that a manual step was executed, so that ``next_step`` continues the rebalance."""
         self._since_ns = now_ns
-        self._continue_until_ns = now_ns + _CONTINUE_NS
+        self._continue_until_ns, self._started_by = now_ns + _CONTINUE_NS, "manual"
         self._record_step(plan, now_ns)
+
+    def _explain(
+        self, plan: Plan, loads: Mapping[str, Rates], table: "SlotTable", *, is_continuing: bool
+    ) -> Plan:
+        """Add the cause to an automatic step: a forecast, if measured load would not justify it."""
+        measured = _workloads(
+            {name: _without_peaks(load) for name, load in loads.items()}, table, ()
+        )
+        totals = {name: workload.total for name, workload in measured.items()}
+        source = max((move.source for move in plan.moves), key=plan.before.__getitem__)
+        above = f"{_excess_of(source, plan.before):.0%} above the mean load"
+        is_busy = _has_busy_node(measured)
+        is_uneven = _excess_of(source, totals) > BALANCE_EXCESS_BEGIN
+        expects_more = plan.before[source] > totals[source] * (1 + BALANCE_EXCESS_END)
+        if (expects_more and not (is_busy and is_uneven)) or not (is_busy or is_continuing):
+            change = f"from {totals[source]:,.0f} to {plan.before[source]:,.0f} messages per second"
+            reason = f"{source} is forecast to go {change}, {above}"
+            return replace(plan, cause="forecast", reason=reason)
+        percent = min(measured[source].utilization_percent, 100)
+        return replace(
+            plan,
+            cause="manual" if self._started_by == "manual" and not is_busy else "load",
+            reason=f"{source} is {above}, at {percent:.0f}% utilization",
+        )
 
     def _record_step(self, plan: Plan, now_ns: int) -> None:
         self._step_ns = now_ns
@@ -90,6 +120,27 @@ class Balancer:
         self._cooldowns |= dict.fromkeys(
             (slot for move in plan.moves for slot in move.slots), until_ns
         )
+
+
+def _has_busy_node(workloads: Mapping[str, Workload]) -> bool:
+    """Return whether a node above the mean load is highly utilized by the slots that it leads."""
+    total = sum(workload.total for workload in workloads.values())
+    return any(
+        workload.utilization_percent >= BALANCE_UTILIZATION_PERCENT_MIN
+        and workload.total >= max(BALANCE_WORK_MIN, total / len(workloads))
+        for workload in workloads.values()
+    )
+
+
+def _excess_of(name: str, totals: Mapping[str, float]) -> float:
+    """Return how far a node is above the mean load, as a fraction of the mean."""
+    return totals[name] * len(totals) / sum(totals.values()) - 1 if totals[name] else -1.0
+
+
+def _without_peaks(load: Rates) -> Rates:
+    return load._replace(
+        slots=tuple(SlotLoad(one.slot, one.work) for one in load.slots if one.work)
+    )
 
 
 def _workloads(
@@ -108,10 +159,10 @@ def _workloads(
         if load is None:
             continue
         fixed, movable = transferred.get(at, 0.0), {}
-        unattributed = work(load.appended_per_s, load.appended_bytes_per_s)
-        unattributed += load.delivered_per_s * DELIVERY_WORK
+        current = work(load.appended_per_s, load.appended_bytes_per_s)
+        current += load.delivered_per_s * DELIVERY_WORK
+        fixed += max(current - sum(reported.work for reported in load.slots), 0.0)
         for reported in load.slots:
-            unattributed -= reported.work
             expected = max(reported.work, reported.peak)
             if leader(reported.slot) != at:
                 # The slot was transferred after this report.
@@ -121,8 +172,13 @@ def _workloads(
             else:
                 movable[reported.slot] = expected
         replicas = {slot: [names[index] for index in table.replicas(slot)] for slot in movable}
+        added = max(fixed + sum(movable.values()) - current, 0.0)
         workloads[names[at]] = Workload(
-            fixed + max(unattributed, 0.0), movable, load.cpu_percent, replicas
+            fixed,
+            movable,
+            load.cpu_percent,
+            replicas,
+            projected_utilization(load.utilization_percent, current, added),
         )
     return workloads
 

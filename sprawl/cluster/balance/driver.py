@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from sprawl.clock import Clock
 from sprawl.cluster.balance.balancer import Balancer
+from sprawl.cluster.balance.history import MoveHistory, MoveRecord
 from sprawl.cluster.balance.planning import Plan
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_CHECK_S
@@ -44,6 +45,7 @@ class Balancing:
         self._table: Final = table
         self._clock: Final = clock
         self._balancer: Final = Balancer()
+        self._history: Final = MoveHistory()
 
     async def run(self) -> None:
         """Check the balance every few seconds until cancelled."""
@@ -53,6 +55,7 @@ class Balancing:
 
     def step(self) -> None:
         """Execute the next rebalancing step, if one is due."""
+        self._update_history()
         table = self._table()
         if table is not None and self._mover.may_balance:
             self._execute_plan(
@@ -75,7 +78,17 @@ class Balancing:
             self._execute_plan(plan)
         return plan
 
+    def recent_moves(self) -> list[MoveRecord]:
+        """Return the moves that this node has requested, oldest first."""
+        self._update_history()
+        return list(self._history.records)
+
+    def _update_history(self) -> None:
+        if (table := self._table()) is not None:
+            self._history.update(table.leader_id, self._clock.now_ns())
+
     def _execute_plan(self, plan: Plan) -> None:
+        self._history.add(plan, self._clock.now_ns())
         for move in plan.moves:
             count = len(move.slots)
             _log.info(

@@ -11,6 +11,10 @@ from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_CHECK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
+from sprawl.metrics.registry import SystemSample
+
+# Utilization is noisy, so it is read this often per interval and averaged.
+_READINGS_COUNT: Final = 5
 
 
 class Forecaster(Protocol):
@@ -25,7 +29,7 @@ class Forecaster(Protocol):
 
 
 class Meter:
-    """Measures one node's append and delivery rates.
+    """Measures one node's append and delivery rates, and its utilization.
 
     ``delivered`` returns the total deliveries since startup. ``take_delivered`` returns the
     subscription deliveries per slot since its previous call.
@@ -36,7 +40,7 @@ class Meter:
         log: Engine,
         clock: Clock,
         delivered: Callable[[], int],
-        cpu_percent: Callable[[], float],
+        system: Callable[[], SystemSample],
         forecasts: Forecaster | None = None,
         take_delivered: Callable[[], Mapping[int, int]] = dict,
     ) -> None:
@@ -44,7 +48,7 @@ class Meter:
         self._log: Final = log
         self._clock: Final = clock
         self._delivered: Final = delivered
-        self._cpu_percent: Final = cpu_percent
+        self._system: Final = system
         self._forecasts: Final = forecasts
         self._take_delivered: Final = take_delivered
         self._sampled_ns = clock.monotonic_ns()
@@ -53,11 +57,14 @@ class Meter:
     async def run(self, measured: Callable[[Rates], None]) -> None:
         """Sample periodically and pass each result to ``measured``, until cancelled."""
         while True:
-            await asyncio.sleep(BALANCE_CHECK_S)
-            self.sample()
+            total = 0.0
+            for _ in range(_READINGS_COUNT):
+                await asyncio.sleep(BALANCE_CHECK_S / _READINGS_COUNT)
+                total += self._system().utilization_percent
+            self.sample(total / _READINGS_COUNT)
             measured(self.rates)
 
-    def sample(self) -> None:
+    def sample(self, utilization_percent: float) -> None:
         """Update ``rates`` from the activity since the previous sample."""
         now_ns, delivered = self._clock.monotonic_ns(), self._delivered()
         seconds = max(now_ns - self._sampled_ns, 1) / SECOND_NS
@@ -74,7 +81,7 @@ class Meter:
             self._forecasts.add(rates | others)
             peaks = self._forecasts.peaks
         self.rates = Rates(
-            self._cpu_percent(),
+            self._system().cpu_percent,
             round(messages / seconds, 1),
             round(size / seconds, 1),
             round((delivered - self._delivered_count) / seconds, 1),
@@ -82,5 +89,6 @@ class Meter:
                 SlotLoad(slot, rates.get(slot, 0.0), peaks.get(slot, 0.0))
                 for slot in {**rates, **peaks}
             ),
+            round(utilization_percent),
         )
         self._sampled_ns, self._delivered_count = now_ns, delivered

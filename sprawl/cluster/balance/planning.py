@@ -6,7 +6,7 @@ never rises, and slots cannot oscillate under constant load.
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -14,6 +14,10 @@ from sprawl.limits import BALANCE_CPU_PERCENT_MAX, BALANCE_EXCESS_END, BALANCE_S
 
 # Slots below this fraction of the load gap between two nodes are not worth moving.
 _GAP_FRACTION_MIN: Final = 1e-4
+# Nodes whose CPU use differs by fewer percentage points count as equally busy.
+_CPU_NOISE_POINTS: Final = 10
+
+Cause = Literal["load", "forecast", "manual"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +32,8 @@ class Workload:
     cpu_percent: float = 0.0
     replicas: Mapping[int, Collection[str]] = field(default_factory=dict)
     """The nodes that can lead each slot. A slot that is not listed can move to any node."""
+    utilization_percent: float = 0.0
+    """The node's utilization, extrapolated to ``total``."""
 
     @property
     def total(self) -> float:
@@ -51,6 +57,7 @@ class Plan:
     moves: tuple[Move, ...] = ()
     before: Mapping[str, float] = field(default_factory=dict)
     after: Mapping[str, float] = field(default_factory=dict)
+    cause: Cause = "load"
 
 
 def excess(loads: Mapping[str, float]) -> float:
@@ -112,7 +119,7 @@ def _pick_move(
     between the two nodes. Skipped slots are consumed, because gaps only shrink. A node above both
     the CPU limit and the source's CPU takes none.
     """
-    bound = max(workloads[source].cpu_percent, BALANCE_CPU_PERCENT_MAX)
+    bound = max(workloads[source].cpu_percent + _CPU_NOISE_POINTS, BALANCE_CPU_PERCENT_MAX)
     eligible = {name for name, workload in workloads.items() if workload.cpu_percent <= bound}
     for slot, work in slots:
         options = eligible.intersection(workloads[source].replicas.get(slot, eligible))

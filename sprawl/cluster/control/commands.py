@@ -76,6 +76,8 @@ FEATURE_BUCKET_RECLAIM: Final = 10
 FEATURE_BROKER_IDS: Final = 10
 # A member serves Kafka Fetch requests as a follower.
 FEATURE_FOLLOWER_FETCH: Final = 10
+# The request for a node's recent leader moves.
+FEATURE_MOVE_HISTORY: Final = 10
 # The level that this version advertises. Version 0.2.0 advertises 8, and 0.3.0 advertises 9.
 SUPPORTED_FEATURE_LEVEL: Final = 10
 

@@ -7,8 +7,7 @@ import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
-from sprawl.cluster.load import Load, work
-from sprawl.limits import BALANCE_WORK_MIN
+from sprawl.cluster.load import DELIVERY_WORK, Load, projected_utilization, work
 
 if TYPE_CHECKING:
     from sprawl._native import SlotTable
@@ -21,7 +20,7 @@ _BUSY_MAX: Final = 0.8
 
 
 class Latencies:
-    """Node ``me``'s latency estimates, from each peer's round-trip time and CPU use."""
+    """Node ``me``'s latency estimates, from each peer's round-trip time and utilization."""
 
     def __init__(self, me: str) -> None:
         self._me: Final = me
@@ -55,6 +54,9 @@ class Latencies:
 def _peak_cpu_utilization(node_id: str, load: Load, table: "SlotTable") -> float:
     """Return a node's CPU utilization as a fraction, scaled up to its forecast peak load."""
     led = [entry for entry in load.slots if table.leader_id(entry.slot) == node_id]
-    now = work(load.appended_per_s, load.appended_bytes_per_s)
+    now = (
+        work(load.appended_per_s, load.appended_bytes_per_s) + load.delivered_per_s * DELIVERY_WORK
+    )
     more = sum(max(entry.peak - entry.work, 0.0) for entry in led)
-    return min(load.cpu_percent / 100 * (1 + more / max(now, BALANCE_WORK_MIN)), _BUSY_MAX)
+    percent = load.cpu_percent if load.utilization_percent is None else load.utilization_percent
+    return min(projected_utilization(percent, now, more) / 100, _BUSY_MAX)

@@ -122,6 +122,15 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: responses.Slots},
     )
     yield Endpoint(
+        method="GET",
+        path="/v1/cluster/moves",
+        name="list_leader_moves",
+        summary="List the recent leader moves of load balancing, with their reasons.",
+        permission="monitor",
+        handler=cluster.moves,
+        responses={200: responses.LeaderMoves},
+    )
+    yield Endpoint(
         method="POST",
         path="/v1/cluster:rebalance",
         name="rebalance",

@@ -358,6 +358,21 @@ class Slots(TypedDict):
 Move = TypedDict("Move", {"from": str, "to": str, "slots": list[Count]})
 
 
+class LeaderMove(Move):
+    """A leadership transfer that load balancing requested."""
+
+    time: Time
+    cause: Literal["load", "forecast", "manual"]
+    reason: str
+    status: Literal["pending", "completed", "partial", "failed"]
+
+
+class LeaderMoves(TypedDict):
+    """Recent leader moves, newest first."""
+
+    moves: list[LeaderMove]
+
+
 class NodeWork(TypedDict):
     """A node's load before and after a rebalance."""
 

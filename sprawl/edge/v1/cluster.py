@@ -12,7 +12,7 @@ from sprawl.cluster.load import Load
 from sprawl.cluster.view import ClusterView, Reassignment
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
-from sprawl.edge.request.formats import json_response
+from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.query import flag
 from sprawl.errors import NotAvailable
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
@@ -201,6 +201,23 @@ async def upgrade(call: Call) -> Response:
     """Report that the upgrade is finished. The coordinator migrates stored data by itself."""
     await call.broker.wait_durable()
     return json_response({"status": "finished", "changed": False})
+
+
+async def moves(call: Call) -> Response:
+    """List the recent leader moves of load balancing, newest first."""
+    rows = [
+        {
+            "time": rfc3339(move.time_ns),
+            "from": move.source,
+            "to": move.target,
+            "slots": move.slots,
+            "status": move.status,
+            "cause": move.cause,
+            "reason": move.reason,
+        }
+        for move in await _require_cluster(call).leader_moves()
+    ]
+    return json_response({"moves": rows})
 
 
 async def rebalance(call: Call) -> Response:

@@ -13,7 +13,7 @@ from msgspec import structs
 from sprawl import limits
 from sprawl.broker.topics.lookup import listed_topics
 from sprawl.cluster.alone import is_alone
-from sprawl.cluster.balance import Meter, Plan
+from sprawl.cluster.balance import Meter, MoveRecord, Plan
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
@@ -93,7 +93,7 @@ class LazyCluster:
             engine,
             view.clock,
             lambda: counter(engine.stats(), "messages_delivered"),
-            lambda: view.system().cpu_percent,
+            view.system,
             forecasts,
             delivery.subscriptions.metrics.take_delivered,
         )
@@ -357,6 +357,10 @@ class LazyCluster:
                 raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
             return set()
         return await self._cluster.accept_data_loss()
+
+    async def leader_moves(self) -> Sequence[MoveRecord]:
+        """Return the recent leader moves of load balancing, newest first."""
+        return () if self._cluster is None else await self._cluster.admin.leader_moves()
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership transfers on the coordinator, and start them unless ``is_dry``."""

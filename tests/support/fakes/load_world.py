@@ -2,6 +2,7 @@
 
 import itertools
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
@@ -11,6 +12,8 @@ from sprawl.cluster.rates import Rates, decode_rates, encode_rates
 from sprawl.limits import BALANCE_CHECK_S, LOAD_SLOTS_MAX, SLOTS_COUNT
 
 NODES = ("a", "b", "c")
+# The load that saturates a node.
+CAPACITY = 40_000
 
 Work = Callable[[float], Mapping[int, float]]
 """Maps a time in seconds to each slot's messages per second."""
@@ -19,7 +22,7 @@ Work = Callable[[float], Mapping[int, float]]
 class World:
     """Storage nodes with three replicas per slot. Node a leads the slots not in ``leaders``.
 
-    ``peaks`` supplies the load forecasts.
+    ``peaks`` supplies the load forecasts, and ``utilization`` maps a node's load to a percentage.
     """
 
     def __init__(
@@ -31,7 +34,9 @@ class World:
         peaks: Work = lambda _: {},
         leaders: Mapping[int, int] | None = None,
         nodes: Sequence[str] = NODES,
+        utilization: Callable[[float], float] = lambda work: 100 * work / CAPACITY,
     ) -> None:
+        self._utilization = utilization
         self.nodes = nodes
         self.leaders = [0] * SLOTS_COUNT
         for slot, leader in (leaders or {}).items():
@@ -81,7 +86,7 @@ class World:
     def loads(self) -> dict[str, Rates]:
         """Return each node's load report after a round trip through its encoding."""
         now, soon = self._work(self.time_s), self._peaks(self.time_s)
-        loads = {}
+        loads, totals = {}, self.totals()
         for at, name in enumerate(self.nodes):
             led = {slot: work for slot, work in now.items() if self.leaders[slot] == at}
             reported = sorted(led, key=lambda slot: -led[slot])[:LOAD_SLOTS_MAX]
@@ -94,6 +99,7 @@ class World:
                     SlotLoad(slot, round(led.get(slot, 0)), round(soon.get(slot, 0)))
                     for slot in reported
                 ),
+                utilization_percent=min(round(self._utilization(totals[name])), 100),
             )
             arrived = decode_rates(encode_rates(rates))
             assert arrived is not None
@@ -111,9 +117,13 @@ class World:
             self.table = self._new_table()
 
     def _new_table(self) -> SlotTable:
-        entries = []
-        for slot, leader in enumerate(self.leaders):
-            others = [at for at in range(len(self.nodes)) if at != leader]
-            replicas = [leader, *(others[(slot + step) % len(others)] for step in range(2))]
-            entries.append((leader, 1, replicas, 7))
+        entries = [
+            _entry(slot, leader, len(self.nodes)) for slot, leader in enumerate(self.leaders)
+        ]
         return SlotTable([*self.nodes, "proxy"], entries, next(self._epochs))
+
+
+@cache
+def _entry(slot: int, leader: int, nodes_count: int) -> tuple[int, int, list[int], int]:
+    others = [at for at in range(nodes_count) if at != leader]
+    return leader, 1, [leader, *(others[(slot + step) % len(others)] for step in range(2))], 7

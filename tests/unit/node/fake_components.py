@@ -6,7 +6,7 @@ import socket
 from collections.abc import Mapping, Sequence
 
 from sprawl.broker.engine import Stats
-from sprawl.cluster.balance import Plan
+from sprawl.cluster.balance import MoveRecord, Plan
 from sprawl.cluster.load import Load
 from sprawl.errors import StartError
 from sprawl.node.components import Components
@@ -130,6 +130,9 @@ class FakeCluster:
 
     async def drain(self, node_id: str) -> None:
         raise NotImplementedError
+
+    async def leader_moves(self) -> list[MoveRecord]:
+        return []
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         raise NotImplementedError

@@ -2,19 +2,19 @@
 
 import asyncio
 import random
+import struct
+import zlib
 from collections.abc import AsyncIterator, Mapping
 
-import numpy as np
 import pytest
 
 from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.limits import (
     PREDICTOR_SLOT_MINUTES_COUNT,
-    PREDICTOR_SLOT_STEPS_COUNT,
     PREDICTOR_SLOTS_MAX,
 )
-from sprawl.predictor.cycles import peaks
 from sprawl.predictor.predictor import WORK_MODULE
+from sprawl.predictor.slot_history import SlotHistory
 from sprawl.predictor.slots import SlotForecasts
 from sprawl.worker.host import Worker
 from tests.support.fakes.clock import ManualClock
@@ -48,26 +48,28 @@ def _feed_minutes(
         clock.advance(30 * SECOND_NS)
 
 
+@pytest.mark.medium
 async def test_a_slot_that_is_busy_every_ten_minutes_is_forecast(
     worker: Worker, clock: ManualClock
 ) -> None:
     forecasts = SlotForecasts(worker, clock.now_ns)
-    for _ in range(3):
+    for _ in range(9):
         _feed_minutes(forecasts, clock, 8, {1: 5_000})
         _feed_minutes(forecasts, clock, 2, {1: 5_000, 7: 30_000})
     _feed_minutes(forecasts, clock, 8, {1: 5_000})
     forecasts.add({})
     await forecasts.refresh()
-    assert forecasts.peaks == {7: 30_000}
+    assert forecasts.peaks == {7: pytest.approx(30_000, rel=0.05)}
     _feed_minutes(forecasts, clock, 2, {1: 5_000, 7: 30_000})
     forecasts.add({})
     await forecasts.refresh()
     assert forecasts.peaks == {}
 
 
+@pytest.mark.medium
 async def test_slot_history_survives_a_restart(worker: Worker, clock: ManualClock) -> None:
     first = SlotForecasts(worker, clock.now_ns)
-    for _ in range(3):
+    for _ in range(9):
         _feed_minutes(first, clock, 8, {1: 5_000})
         _feed_minutes(first, clock, 2, {1: 5_000, 7: 30_000})
     _feed_minutes(first, clock, 3, {1: 5_000})
@@ -79,7 +81,7 @@ async def test_slot_history_survives_a_restart(worker: Worker, clock: ManualCloc
     _feed_minutes(second, clock, 2, {1: 5_000})
     second.add({})
     await second.refresh()
-    assert second.peaks == {7: 30_000}
+    assert second.peaks == {7: pytest.approx(30_000, rel=0.05)}
 
 
 @pytest.mark.parametrize("damage", [b"", b"no", None])
@@ -96,7 +98,7 @@ async def test_worker_is_not_called_for_low_load_or_after_a_gap(
     forecasts = SlotForecasts(worker, clock.now_ns)
     for _ in range(4):
         _feed_minutes(forecasts, clock, 8, {})
-        _feed_minutes(forecasts, clock, 2, {7: 900})
+        _feed_minutes(forecasts, clock, 2, {7: 90})
     await forecasts.refresh()
     _feed_minutes(forecasts, clock, 20, {7: 5_000})
     clock.advance(60 * PREDICTOR_SLOT_MINUTES_COUNT * SECOND_NS)
@@ -106,16 +108,17 @@ async def test_worker_is_not_called_for_low_load_or_after_a_gap(
     assert worker.pid is None
 
 
+@pytest.mark.medium
 async def test_busier_slots_displace_others(worker: Worker, clock: ManualClock) -> None:
     forecasts = SlotForecasts(worker, clock.now_ns)
     _feed_minutes(forecasts, clock, 2, {slot: 2_000 + slot for slot in range(PREDICTOR_SLOTS_MAX)})
-    for _ in range(3):
+    for _ in range(9):
         _feed_minutes(forecasts, clock, 8, {})
         _feed_minutes(forecasts, clock, 2, {4_000: 9_000, 4_001: 100})
     _feed_minutes(forecasts, clock, 8, {})
     forecasts.add({})
     await forecasts.refresh()
-    assert forecasts.peaks == {4_000: 9_000}
+    assert forecasts.peaks == {4_000: pytest.approx(9_000, rel=0.05)}
 
 
 async def test_history_before_a_slot_was_tracked_is_a_gap(
@@ -126,24 +129,15 @@ async def test_history_before_a_slot_was_tracked_is_a_gap(
     _feed_minutes(forecasts, clock, 20, busier | {99: 2_000})
     _feed_minutes(forecasts, clock, 2, busier | {99: 5_000})
     forecasts.add({})
-    assert forecasts._series[99].tolist() == [-1] * 20 + [5_000] * 2
+    assert forecasts._history.minutes[99][-22:].tolist() == [-1] * 20 + [5_000] * 2
 
 
-def test_newly_tracked_slot_needs_no_earlier_history() -> None:
-    hot = np.where(np.arange(40) % 10 < 2, 30_000.0, 0.0)
-    unknown = np.full(PREDICTOR_SLOT_MINUTES_COUNT - len(hot), np.nan)
-    found = peaks(np.concatenate([unknown, hot])[np.newaxis], PREDICTOR_SLOT_STEPS_COUNT)
-    assert found.tolist() == [30_000]
-
-
-@pytest.mark.parametrize("period", [4, 15, 60, 240])
-def test_periods_are_detected_in_noise_without_false_positives(period: int) -> None:
-    rng = np.random.default_rng(period)
-    steps = np.arange(PREDICTOR_SLOT_MINUTES_COUNT)
-    noise = rng.uniform(0.8, 1.2, steps.shape)
-    hot = np.where(steps % period < 2, 10_000.0, 500.0) * noise
-    steady = 3_000 * noise
-    walk = np.abs(rng.normal(0, 200, steps.shape).cumsum()) + 1_000
-    found = peaks(np.stack([hot, steady, walk]), PREDICTOR_SLOT_STEPS_COUNT)
-    assert 7_500 < found[0] < 12_500
-    assert found[1:].tolist() == [0, 0]
+def test_a_file_without_quarter_hours_is_read() -> None:
+    body = struct.pack("<QIII6f", 1_500, 3, 1, 7, 0, 0, 0, 30, 20, 10)
+    history, again = SlotHistory(), SlotHistory()
+    history.restore(b"sprawl slots 1" + struct.pack("<I", zlib.crc32(body)) + body)
+    assert history.minutes[7][-4:].tolist() == [-1, 30, 20, 10]
+    assert history.quarters[7][-3:].tolist() == [-1, 30, 10]
+    history.advance(3_000)
+    again.restore(history.data())
+    assert again.quarters == history.quarters

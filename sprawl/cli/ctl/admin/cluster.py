@@ -239,6 +239,26 @@ def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
     run(work())
 
 
+@cluster.command("moves")
+@nodes_option
+@output_option
+def moves(nodes: tuple[str, ...], output: str) -> None:
+    """Show the recent leader moves of load balancing, and why.
+
+    Use -o json to list the slots.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            rows = list_field(await client.get("/v1/cluster/moves"), "moves")
+        if output == "table":
+            rows = [{**row, "slots": len(read(row, _Move).slots)} for row in rows]
+        out.rows(rows, output)
+        return exits.OK
+
+    run(work())
+
+
 @cluster.command("upgrade")
 @click.option("--finish", is_flag=True, required=True, help="Required; has no effect.")
 @nodes_option

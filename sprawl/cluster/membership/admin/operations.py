@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
-from sprawl.cluster.balance import Balancing, Plan
-from sprawl.cluster.control.commands import Decommission
+from sprawl.cluster.balance import Balancing, MoveRecord, Plan, decode_moves
+from sprawl.cluster.control.commands import FEATURE_MOVE_HISTORY, Decommission
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.admin.drain import DRAIN_TIMEOUT_S, Drainer
@@ -27,14 +27,17 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
+from sprawl.limits import BALANCE_HISTORY_MAX
 
 # Request bodies on the ``TABLE`` channel.
 _TOPICS_REQUEST: Final = b""
 _DRAIN_REQUEST: Final = b"drain"
 _EVICT_REQUEST: Final = b"let go"
+_MOVES_REQUEST: Final = b"moves"
 _COMPACTION_PREFIX: Final = b"compaction"
 
 _TOPICS_TIMEOUT_S: Final = 2.0
+_MOVES_TIMEOUT_S: Final = 2.0
 _EVICT_TIMEOUT_S: Final = 30.0
 _COMPACTION_TIMEOUT_S: Final = 5.0
 
@@ -86,6 +89,8 @@ class Admin:
             return self.serve_compaction(request.removeprefix(_COMPACTION_PREFIX))
         if request == LOAD_REQUEST:
             return encode_load(self._monitor.local_load())
+        if request == _MOVES_REQUEST:
+            return msgspec.msgpack.encode(self._local_moves())
         if request == _TOPICS_REQUEST:
             return msgspec.msgpack.encode(self._list_topics())
         raise LinkBroken(f"unknown status request {request[:16]!r}")
@@ -173,6 +178,29 @@ class Admin:
         if self._balancing is None:
             raise Unavailable("this node holds no slots", code="no_leader", retry_after_s=1)
         return self._balancing.rebalance(is_dry=is_dry)
+
+    async def leader_moves(self) -> list[MoveRecord]:
+        """Return the recent moves of every coordinator, past or present, that responds."""
+        peers = [
+            node_id
+            for node_id, member in self._raft.state.members.items()
+            if node_id in self._links.node_ids and member.feature_level >= FEATURE_MOVE_HISTORY
+        ]
+        records = self._local_moves()
+        for history in await asyncio.gather(*map(self._peer_moves, peers)):
+            records += history
+        return sorted(records, key=lambda record: -record.time_ns)[:BALANCE_HISTORY_MAX]
+
+    def _local_moves(self) -> list[MoveRecord]:
+        return [] if self._balancing is None else self._balancing.recent_moves()
+
+    async def _peer_moves(self, node_id: str) -> list[MoveRecord]:
+        try:
+            return decode_moves(
+                await self._links.call(node_id, Channel.TABLE, _MOVES_REQUEST, _MOVES_TIMEOUT_S)
+            )
+        except SprawlError:
+            return []
 
     async def _evict_peer(self, node_id: str) -> None:
         await self._links.call(node_id, Channel.TABLE, _EVICT_REQUEST, _EVICT_TIMEOUT_S)

@@ -8,6 +8,7 @@ import { useRights } from "../lib/rights.js";
 import { BacklogChart, BackloggedSubscriptions, ThroughputChart, backlogStats, useClusterActivity } from "./overview-backlog.js";
 import { Anomalies, Forecast } from "./overview-forecast.js";
 import { HealthBadge } from "./overview-health.js";
+import { LeaderMoves } from "./overview-moves.js";
 import { Nodes, Storage } from "./overview-nodes.js";
 
 const total = (cluster, field) => sum(cluster.members, (member) => member.load?.[field]);
@@ -36,6 +37,7 @@ function Dashboard({ cluster }) {
       <${Forecast} cluster=${cluster} nodeId=${nodeId} anomalies=${anomalies} />
     </div>
     <${Nodes} cluster=${cluster} nodeId=${nodeId} withLoad />
+    ${cluster.members.length > 1 && html`<${LeaderMoves} />`}
     <div class="columns">
       <${Storage} nodeId=${nodeId} />
       <${Anomalies} nodeId=${nodeId} anomalies=${anomalies} />

@@ -35,6 +35,8 @@ PROGRAMS: Final = {
     # Each of three nodes leads a third of the slots.
     "spread": ["-c", _SPREAD],
     "spread-fast-step-down": _with_timers("fast-step-down", _SPREAD),
+    # Balances on faster timers, and loads a slot history on request.
+    "balancing": ["-m", "tests.support.nodes.variants.balancing"],
     # Compacts keys in small steps, and can crash between them.
     "compacting": ["-m", "tests.support.nodes.variants.compacting"],
     # Empties the trash at once, and rewrites the bucket on request.

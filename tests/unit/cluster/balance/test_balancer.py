@@ -5,8 +5,12 @@ import random
 
 import pytest
 
+from sprawl.clock import SECOND_NS
+from sprawl.cluster import load
+from sprawl.cluster.load import SlotLoad
+from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_SLOTS_MAX, BALANCE_WORK_MIN, SLOTS_COUNT
-from tests.support.fakes.load_world import World
+from tests.support.fakes.load_world import CAPACITY, World
 
 
 def _even(work: float) -> dict[int, float]:
@@ -28,13 +32,48 @@ def test_single_leader_transfers_two_thirds_of_its_load_in_steps() -> None:
 
 
 def test_light_load_is_rebalanced_only_on_request() -> None:
-    work = _even(BALANCE_WORK_MIN * 0.9)
+    work = _even(CAPACITY * 0.45)
     world = World(lambda _: work)
     assert max(world.live(300)) == 2
     assert world.moved_count == 0
     world.begin()
     world.live(300)
-    assert max(world.totals().values()) < BALANCE_WORK_MIN * 0.3 * 1.06
+    assert max(world.totals().values()) < CAPACITY * 0.15 * 1.06
+
+
+@pytest.mark.parametrize(
+    ("work", "percent", "moves"),
+    [
+        (3_000, 90, True),
+        (300_000, 20, False),
+        (6_000, 2, False),
+        (BALANCE_WORK_MIN / 2, 100, False),
+    ],
+)
+def test_utilization_from_led_slots_starts_balancing_on_a_busy_host(
+    work: float, percent: float, moves: bool
+) -> None:
+    slots = dict.fromkeys(range(1, 13), work / 12)
+    cpu = {"a": 97, "b": 100, "c": 100}
+    world = World(lambda _: slots, cpu=cpu, utilization=lambda led: percent * led / work)
+    world.live(60)
+    assert bool(world.moved_count) == moves
+
+
+@pytest.mark.parametrize(("size", "moves"), [(100, False), (100_000, True)])
+def test_bytes_count_as_load(size: int, moves: bool) -> None:
+    world = World(lambda _: {})
+    slots = tuple(SlotLoad(slot, load.work(10, 10 * size)) for slot in range(1, 7))
+    loads = world.loads() | {"a": Rates(10, 60, 60 * size, 0, slots, 80)}
+    world.balancer.next_step(loads, world.table, 0)
+    assert bool(world.balancer.next_step(loads, world.table, 60 * SECOND_NS).moves) == moves
+
+
+def test_a_forecast_moves_the_slots_of_an_idle_node() -> None:
+    world = World(lambda _: {}, peaks=lambda _: dict.fromkeys(range(1, 4), 20_000))
+    plans = [plan for _ in range(12) if (plan := world.step()).moves]
+    assert [plan.cause for plan in plans] == ["forecast"] * 2
+    assert plans[0].reason.startswith("a is forecast to go from 0 to ")
 
 
 def test_rebalance_finishes_after_the_load_falls_below_the_threshold() -> None:

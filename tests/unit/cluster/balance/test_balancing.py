@@ -8,7 +8,7 @@ import pytest
 
 from sprawl._native import Engine, SlotTable
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.balance import Balancing, Meter
+from sprawl.cluster.balance import Balancing, Meter, Move, Plan
 from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.load import Load, SlotLoad, decode_load, encode_load
 from sprawl.cluster.rates import Rates
@@ -47,6 +47,20 @@ def test_manual_rebalance_returns_its_plan_and_executes_it_unless_dry() -> None:
     assert mover.moved == [(move.slots, move.target)]
 
 
+@pytest.mark.parametrize(("count", "status"), [(0, "failed"), (4, "partial"), (10, "completed")])
+def test_a_move_is_recorded_with_its_outcome(count: int, status: str) -> None:
+    world, clock = World(lambda _: dict.fromkeys(range(1, 31), 3)), ManualClock()
+    balancing = Balancing(
+        FakeMover(may_balance=True), loads=world.loads, table=lambda: world.table, clock=clock
+    )
+    balancing.rebalance(is_dry=True)
+    (move,) = balancing.rebalance(is_dry=False).moves
+    assert [(one.cause, one.status) for one in balancing.recent_moves()] == [("manual", "pending")]
+    world.apply(Plan("", (Move(move.slots[:count], move.source, move.target),)))
+    clock.advance(60 * SECOND_NS)
+    assert [one.status for one in balancing.recent_moves()] == [status]
+
+
 def test_nothing_moves_while_balancing_is_not_allowed() -> None:
     mover = FakeMover(may_balance=False)
     balancing = _balancing(mover, 10_000)
@@ -66,29 +80,35 @@ def test_meter_reports_append_and_delivery_rates() -> None:
         node_id="N1",
     )
     clock, delivered = ManualClock(), 0
-    meter = Meter(engine, clock, lambda: delivered, lambda: 7.5)
+    meter = Meter(engine, clock, lambda: delivered, lambda: Mock(cpu_percent=7.5))
     for topic, count in (("busy", 40), ("calm", 10)):
         for _ in range(count):
             engine.publish_json(topic, b'{"payload":"%s"}' % (b"x" * 1_024), 0)
     engine.end_tick(0)
     clock.advance(5 * SECOND_NS)
     delivered = 100
-    meter.sample()
-    cpu_percent, appended, size, delivered_per_s, slots = meter.rates
+    meter.sample(3)
+    cpu_percent, appended, size, delivered_per_s, slots, _ = meter.rates
     assert (cpu_percent, appended, delivered_per_s) == (7.5, 10, 20)
     assert 10 * 1_024 < size < 10 * 1_200
     assert [round(slot.work) for slot in slots] == [16, 4]
     clock.advance(5 * SECOND_NS)
-    meter.sample()
-    assert meter.rates == (7.5, 0, 0, 0, ())
+    meter.sample(3)
+    assert meter.rates == (7.5, 0, 0, 0, (), 3)
 
 
 def test_deliveries_count_toward_the_slot_of_their_subscription() -> None:
     engine, clock = Mock(), ManualClock()
     engine.take_work.return_value = [(1, 50, 0)], [], (50, 0)
-    meter = Meter(engine, clock, lambda: 300, lambda: 0, take_delivered=lambda: {1: 100, 2: 200})
+    meter = Meter(
+        engine,
+        clock,
+        lambda: 300,
+        lambda: Mock(cpu_percent=0),
+        take_delivered=lambda: {1: 100, 2: 200},
+    )
     clock.advance(5 * SECOND_NS)
-    meter.sample()
+    meter.sample(3)
     assert {load.slot: load.work for load in meter.rates.slots} == {1: 20, 2: 20}
     table = SlotTable(["a", "b"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
     plan = Balancer().plan_manual({"a": meter.rates, "b": Rates()}, table)
