@@ -143,7 +143,9 @@ def is_spread(port: int, nodes: int) -> bool:
     """Return whether ``nodes`` nodes store slots, and every slot has its preferred leader."""
     status, data = send_request(port, "GET", "/v1/cluster", timeout_s=FAILOVER_TIMEOUT_S)
     members = json.loads(data)["members"] if status == 200 else []
-    if len(members) != nodes or any(m["incoming"] or m["outgoing"] for m in members):
+    if len(members) != nodes or any(
+        m["incoming"] or m["outgoing"] or not m["leads"] for m in members
+    ):
         return False
     placement = placement_of(tuple(PlacedNode(m["node_id"]) for m in members))
     # The coordinator keeps slot 0.

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -43,9 +44,20 @@ def cpu_s(pid: int) -> float:
 
 
 class Cluster:
-    """Running nodes, which ``stack`` kills on exit. Call ``wait`` before anything else."""
+    """Running nodes, which ``stack`` kills on exit. Call ``wait`` before anything else.
 
-    def __init__(self, stack: ExitStack, folder: Path, shape: Shape) -> None:
+    ``program`` replaces the ``sprawl`` command, and ``environment`` adds variables.
+    """
+
+    def __init__(
+        self,
+        stack: ExitStack,
+        folder: Path,
+        shape: Shape,
+        *,
+        program: Sequence[str] = (),
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
         binary = shape.binary or sprawl_binary()
         if binary is None:
             raise Missing("no sprawl; make build first")
@@ -59,7 +71,7 @@ class Cluster:
         for number, port in enumerate(self._entry_ports):
             node_dir, bind_port = folder / f"n{number}", _consecutive_ports(shape.processes)
             node_dir.mkdir(parents=True)
-            command = [binary, "-httpAddr=127.0.0.1", "-bindAddr=127.0.0.1"]
+            command = [*(program or [binary]), "-httpAddr=127.0.0.1", "-bindAddr=127.0.0.1"]
             command += [f"-httpPort={port}", f"-bindPort={bind_port}"]
             command += [f"-processes={shape.processes}"] if shape.processes > 1 else []
             settings = {
@@ -67,6 +79,7 @@ class Cluster:
                 "SPRAWL_CLUSTER_SEEDS": seed,
                 "SPRAWL_HEALTH_PORT": str(_consecutive_ports(shape.processes)),
                 "SPRAWL_STORAGE_DISK_PATH": str(node_dir / "data"),
+                **(environment or {}),
             }
             server = Server(Launch(command, lambda: True, settings), node_dir, *shape.cpus)
             self._servers.append(stack.enter_context(server))

@@ -17,6 +17,10 @@ class Quota:
     def __init__(self, path: Path) -> None:
         self._path = path
 
+    def add(self, pid: int) -> None:
+        """Make another process share the limit."""
+        (self._path / "cgroup.procs").write_text(str(pid))
+
     def periods(self) -> tuple[int, int]:
         """Return the number of elapsed periods, and of those in which the limit was reached."""
         stats = dict(line.split() for line in (self._path / "cpu.stat").read_text().splitlines())

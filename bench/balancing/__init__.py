@@ -1,0 +1,1 @@
+"""Benchmarks of load balancing and forecasts. Run ``python -m bench.balancing --help``."""

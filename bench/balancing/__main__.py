@@ -1,0 +1,40 @@
+"""``python -m bench.balancing [name …]``: measure what load balancing and forecasts gain and cost.
+
+All rows but ``balancing-irregular`` run three nodes under CPU quotas, which need write access to
+cgroups. Keys with ``base`` describe the variant without the feature. See docs/benchmarks.md for the
+method.
+"""
+
+import sys
+from pathlib import Path
+
+from bench.balancing.cost import predictor_cost
+from bench.balancing.latency import bursts, skew
+from bench.runner import Benchmark, run_benchmarks
+from tests.support.fakes.burst_loads import irregular, model_forecast, no_forecast, simulate
+
+SEEDS = 5
+MINUTES = range(360)
+
+
+def irregular_bursts(_folder: Path) -> dict[str, float]:
+    """Count the slots that move in the load model, starting without a history."""
+    loads = [irregular(seed) for seed in range(SEEDS)]
+    base = sum(simulate(load, no_forecast, MINUTES).moved_count for load in loads)
+    moved = sum(simulate(load, model_forecast(), MINUTES).moved_count for load in loads)
+    return {"value": moved / base, "moved": moved, "base_moved": base}
+
+
+FIGURES: dict[str, Benchmark] = {
+    "balancing-skew": ("publish p99 under a skewed load", "× without balancing", skew),
+    "balancing-bursts": ("publish p99 under recurring bursts", "× without forecasts", bursts),
+    "balancing-irregular": (
+        "moves under irregular bursts",
+        "× without forecasts",
+        irregular_bursts,
+    ),
+    "predictor-throughput": ("throughput lost to the predictor", "%", predictor_cost),
+}
+
+if __name__ == "__main__":
+    sys.exit(run_benchmarks("bench.balancing", __doc__ or "", FIGURES, uses_load_generator=False))

@@ -1,0 +1,84 @@
+"""The throughput of two overloaded clusters side by side, with and without the predictor.
+
+Timers are not shortened. The measurement covers two minutes of forecasts from a full history, and
+the training of one resource model, which is slightly more than the usual rate.
+"""
+
+import asyncio
+import time
+from pathlib import Path
+
+import psutil
+
+from bench.balancing.nodes import Nodes, three_nodes
+from bench.nodes import send_request
+from bench.peers.measure import Invalid
+from bench.predictor import history
+from bench.scaling.nodes import cpu_s
+from sprawl.limits import PREDICTOR_SLOT_MINUTES_COUNT, PREDICTOR_SLOTS_MAX
+from sprawl.predictor.storage import SAMPLES, SLOTS
+from tests.support.fakes.burst_loads import history_of
+
+CORES = 0.14
+PERIODIC_SLOTS = 8
+# Long enough for the first training of every model.
+WARMUP_S = 80
+LOAD_S = 120
+
+
+def predictor_cost(_folder: Path) -> dict[str, float]:
+    """Return the lost throughput, and the workers' share of the CPU quota, in percent."""
+    samples = history()
+    with (
+        three_nodes(CORES, 1, balances=False, predicts=False) as base,
+        three_nodes(CORES, 1, balances=False, predicts=True) as other,
+    ):
+        now = int(time.time()) // 60
+        slots = history_of(_slot_loads, range(now - PREDICTOR_SLOT_MINUTES_COUNT, now))
+        other.load_history({SAMPLES: samples, SLOTS: slots.data()})
+        time.sleep(WARMUP_S)
+        before_s = _children_cpu_s(other)
+        base_rate, rate = asyncio.run(_measure(base, other))
+        used_s = _children_cpu_s(other) - before_s
+    return {
+        "value": round(100 * (1 - rate / base_rate), 2),
+        "per_s": round(rate),
+        "base_per_s": round(base_rate),
+        "worker_percent": round(100 * used_s / (3 * CORES * LOAD_S), 2),
+    }
+
+
+def _slot_loads(minute: int) -> dict[int, float]:
+    return {
+        slot: 9_000.0 if slot < PERIODIC_SLOTS and (minute + slot) % 60 < 5 else 3_000.0
+        for slot in range(PREDICTOR_SLOTS_MAX)
+    }
+
+
+def _children_cpu_s(nodes: Nodes) -> float:
+    """Return the CPU time of the workers, including those that have exited."""
+    return sum(
+        sum(node.cpu_times()[2:4]) + sum(cpu_s(child.pid) for child in node.children())
+        for node in map(psutil.Process, nodes.cluster.pids)
+    )
+
+
+async def _measure(base: Nodes, other: Nodes) -> tuple[float, float]:
+    base_rate, rate, _ = await asyncio.gather(
+        _overload(base), _overload(other), asyncio.to_thread(_train_one_model, other)
+    )
+    return base_rate, rate
+
+
+async def _overload(nodes: Nodes) -> float:
+    partitions = [one for row in zip(*nodes.publisher.led, strict=False) for one in row]
+    return await nodes.publisher.saturate(partitions, LOAD_S)
+
+
+def _train_one_model(nodes: Nodes) -> None:
+    for port in nodes.cluster.ports.values():
+        status, body = send_request(
+            port, "POST", "/ai/train", '{"resource":"cpu"}', timeout_s=LOAD_S
+        )
+        if status != 200:
+            raise Invalid(f"training failed with status {status}: {body!r}")
