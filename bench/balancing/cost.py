@@ -21,8 +21,8 @@ from tests.support.fakes.burst_loads import history_of
 
 CORES = 0.14
 PERIODIC_SLOTS = 8
-# Long enough for the first training of every model.
-WARMUP_S = 80
+# Long enough for the first training of every model, and for starved workers to be restarted.
+WARMUP_S = 90
 LOAD_S = 120
 
 
@@ -36,9 +36,9 @@ def predictor_cost(_folder: Path) -> dict[str, float]:
         now = int(time.time()) // 60
         slots = history_of(_slot_loads, range(now - PREDICTOR_SLOT_MINUTES_COUNT, now))
         other.load_history({SAMPLES: samples, SLOTS: slots.data()})
-        time.sleep(WARMUP_S)
+        asyncio.run(_measure(base, other, WARMUP_S))
         before_s = _children_cpu_s(other)
-        base_rate, rate = asyncio.run(_measure(base, other))
+        base_rate, rate = asyncio.run(_measure(base, other, LOAD_S))
         used_s = _children_cpu_s(other) - before_s
     return {
         "value": round(100 * (1 - rate / base_rate), 2),
@@ -63,16 +63,18 @@ def _children_cpu_s(nodes: Nodes) -> float:
     )
 
 
-async def _measure(base: Nodes, other: Nodes) -> tuple[float, float]:
+async def _measure(base: Nodes, other: Nodes, seconds: float) -> tuple[float, float]:
     base_rate, rate, _ = await asyncio.gather(
-        _overload(base), _overload(other), asyncio.to_thread(_train_one_model, other)
+        _overload(base, seconds),
+        _overload(other, seconds),
+        asyncio.to_thread(_train_one_model, other),
     )
     return base_rate, rate
 
 
-async def _overload(nodes: Nodes) -> float:
+async def _overload(nodes: Nodes, seconds: float) -> float:
     partitions = [one for row in zip(*nodes.publisher.led, strict=False) for one in row]
-    return await nodes.publisher.saturate(partitions, LOAD_S)
+    return await nodes.publisher.saturate(partitions, seconds)
 
 
 def _train_one_model(nodes: Nodes) -> None:

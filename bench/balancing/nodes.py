@@ -58,6 +58,7 @@ def three_nodes(cores: float, speed: int, *, balances: bool, predicts: bool) -> 
             )
         for pid in cluster.pids:
             quota = stack.enter_context(cpu_quota(pid, cores))
+            quota.raise_weight()
             for child in psutil.Process(pid).children():
                 quota.add(child.pid)
         yield Nodes(cluster, publisher, folder)

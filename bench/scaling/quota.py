@@ -21,6 +21,13 @@ class Quota:
         """Make another process share the limit."""
         (self._path / "cgroup.procs").write_text(str(pid))
 
+    def raise_weight(self) -> None:
+        """Give the group ten times the default weight, so that it gets its quota on a busy host."""
+        if (self._path / "cpu.weight").exists():
+            (self._path / "cpu.weight").write_text("1000")
+        else:
+            (self._path / "cpu.shares").write_text("10240")
+
     def periods(self) -> tuple[int, int]:
         """Return the number of elapsed periods, and of those in which the limit was reached."""
         stats = dict(line.split() for line in (self._path / "cpu.stat").read_text().splitlines())

@@ -170,6 +170,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.syspath_prepend(str(ROOT))
+    from bench.balancing.__main__ import FIGURES as BALANCING_FIGURES
     from bench.cloud import FIGURES as CLOUD_FIGURES
     from bench.cluster import FIGURES as CLUSTER_FIGURES
     from bench.cluster_pulls import FIGURES as CLUSTER_PULL_FIGURES
@@ -191,6 +192,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.webhooks import FIGURES as WEBHOOK_FIGURES
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
+    figures |= BALANCING_FIGURES
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
     figures |= CLUSTER_PULL_FIGURES | DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)
