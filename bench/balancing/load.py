@@ -46,7 +46,7 @@ class Publisher:
         """The number of moved slots by cause."""
         self._cluster = cluster
         self._ports = {slot_of(TOPIC, one): port for port, led in routes.items() for one in led}
-        self._queues = {port: asyncio.Queue[_Group]() for port in routes}
+        self._queues: dict[int, asyncio.Queue[_Group]] = {}
         self._pending_count = 0
 
     async def offer(self, schedule: Schedule, until_s: float) -> None:
@@ -85,6 +85,7 @@ class Publisher:
 
     @asynccontextmanager
     async def _connected(self, *, follows_moves: bool) -> AsyncIterator[None]:
+        self._queues = {port: asyncio.Queue() for port in self._cluster.ports.values()}
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(self._send(port)) for port in [*self._queues] * CONNECTIONS]
             if follows_moves:
