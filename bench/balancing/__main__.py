@@ -13,8 +13,8 @@ from bench.balancing.latency import bursts, skew
 from bench.runner import Benchmark, run_benchmarks
 from tests.support.fakes.burst_loads import irregular, model_forecast, no_forecast, simulate
 
-SEEDS = 5
-MINUTES = range(360)
+SEEDS = 3
+MINUTES = range(240)
 
 
 def irregular_bursts(_folder: Path) -> dict[str, float]:
