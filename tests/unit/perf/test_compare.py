@@ -171,6 +171,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
 ) -> None:
     monkeypatch.syspath_prepend(str(ROOT))
     from bench.balancing.__main__ import FIGURES as BALANCING_FIGURES
+    from bench.capacity.__main__ import FIGURES as CAPACITY_FIGURES
     from bench.cloud import FIGURES as CLOUD_FIGURES
     from bench.cluster import FIGURES as CLUSTER_FIGURES
     from bench.cluster_pulls import FIGURES as CLUSTER_PULL_FIGURES
@@ -193,6 +194,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
     figures |= BALANCING_FIGURES
+    figures |= CAPACITY_FIGURES
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
     figures |= CLUSTER_PULL_FIGURES | DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)
