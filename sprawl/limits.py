@@ -470,12 +470,18 @@ SCHEDULE_DEDUP_WINDOW_S_MIN: Final = 60
 EXPLAIN_SUBSCRIPTIONS_MAX: Final = 100
 # Time that an explanation may spend searching a dead-letter topic.
 EXPLAIN_SEARCH_S: Final = 5
+# Messages in one page of a subscription's listing, and the time that a leader searches for them.
+MESSAGE_LIST_PAGE_MAX: Final = 1_000
+MESSAGE_LIST_SCAN_S: Final = 0.5
+# Consumers in a subscription's statistics, and the leases that are described for each.
+STATS_CONSUMERS_MAX: Final = 1_024
+STATS_LEASES_MAX: Final = 100
 # Messages with the same idempotency key that a cancellation considers, per partition.
 KEY_MATCHES_MAX: Final = 16
 # Time that a search for an idempotency key may spend reading the cloud tier.
 KEY_SCAN_S_MAX: Final = 10
-# Interrupted scans whose progress a node keeps, so that a repeated request continues them.
-KEY_SCANS_SAVED_MAX: Final = 64
+# Scanned ranges that a node keeps, one per key and partition, so that a repeated request continues.
+KEY_SCAN_RANGES_MAX: Final = 50_000
 # Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
 # WebSocket commands processed and fsynced as one group.
@@ -600,6 +606,21 @@ KNOWN_PATHS_MAX: Final = 4_096
 # Parsed pull bodies cached per subscription, and the largest cached body.
 KNOWN_PULLS_MAX: Final = 16
 KNOWN_PULL_BYTES_MAX: Final = 256
+# Workers that a node remembers in total, and per subscription. Further workers can still consume.
+WORKERS_MAX: Final = 50_000
+SUBSCRIPTION_WORKERS_MAX: Final = 1_024
+# Characters of a `Worker-Name` header that are kept.
+WORKER_NAME_LENGTH_MAX: Final = 128
+# Leased messages that are listed per worker.
+WORKER_MESSAGES_LISTED_MAX: Final = 20
+# How long a worker without a connection or a lease stays listed.
+WORKER_LISTED_S: Final = 300
+# How long a subscription may make no progress before its diagnosis becomes a warning.
+DIAGNOSIS_STALL_S: Final = 60
+# How long lost messages and failed deliveries stay in a diagnosis.
+DIAGNOSIS_RECENT_S: Final = 900
+# Time after which a node ends its part of a page of `/v1/diagnoses`.
+DIAGNOSIS_PAGE_S: Final = 1
 # Bytes of one reply to a request.
 REPLY_BYTES_MAX: Final = COLD_BODY_BYTES_MAX
 # Bytes of the replies that a node holds while no requester waits for them.

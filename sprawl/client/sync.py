@@ -13,6 +13,8 @@ from typing import Any, Self, Unpack
 from msgspec import UNSET
 
 from sprawl.client import bounds
+from sprawl.client._jobs import Promotion
+from sprawl.client._values import TextLike
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.cancellation import Cancellation
 from sprawl.client.client import Client as AsyncClient
@@ -73,7 +75,7 @@ class Client:
         key_file: PEM file of its private key, unless ``cert_file`` contains it.
         encryption: Keys with which to encrypt and decrypt all payloads end to end.
         timeout_s: Deadline of a call, including retries.
-        tries_max: Maximum attempts per call. Each attempt may try every URL.
+        tries_max: Maximum attempts per call, unlimited by default. Each may try every URL.
         answer_timeout_s: Time to wait for a single response.
         tracer_provider: OpenTelemetry provider to use instead of the global one.
 
@@ -91,7 +93,7 @@ class Client:
         key_file: FilePath | None = None,
         encryption: Encryption | None = None,
         timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
-        tries_max: int = bounds.TRIES_MAX,
+        tries_max: int | None = None,
         answer_timeout_s: Seconds = bounds.ANSWER_TIMEOUT_S,
         tracer_provider: object = None,
     ) -> None:
@@ -146,14 +148,14 @@ class Client:
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         delay_s: Seconds | None = None,
         at: datetime | str | None = None,
         durability: str | None = None,
-        idempotency_key: str | None = None,
+        idempotency_key: TextLike | None = None,
         partition: int | None = None,
         if_match: int | None = None,
         tombstone: bool = False,
@@ -188,7 +190,7 @@ class Client:
         """
         spans, publisher = self._tracing.spans, self._publisher
 
-        def send(headers: Mapping[str, str | bytes] | None) -> Receipt:
+        def send(headers: Mapping[str, TextLike | bytes] | None) -> Receipt:
             message = publisher.prepare(
                 data, json, key, headers, content_type, ttl_s, delay_s, at,
                 idempotency_key or publisher.new_idempotency_key(), tombstone,
@@ -208,8 +210,8 @@ class Client:
         data: bytes | str | None = None,
         *,
         json: object = UNSET,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str | bytes] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: WholeSeconds | None = None,
         timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
@@ -257,7 +259,7 @@ class Client:
         """
         return self._loop.call(self._client.publish_batch(topic, messages, durability=durability))
 
-    def transaction(self, *, idempotency_key: str | None = None) -> Transaction:
+    def transaction(self, *, idempotency_key: TextLike | None = None) -> Transaction:
         """Create a transaction, which stores messages in any topics together or not at all.
 
         Call its ``publish`` method inside ``with``. The messages are sent when the block ends,
@@ -324,9 +326,10 @@ class Client:
         partition: int | None = None,
         follow: bool = True,
         limit: int | None = None,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str] | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike] | None = None,
         on_gap: OnGap = "raise",
+        wait_for_topic: bool = False,
     ) -> "Reader":
         """Create a reader for a topic or pattern.
 
@@ -341,6 +344,8 @@ class Client:
             headers: Return only messages with all of these headers.
             on_gap: Whether to ``raise`` or ``skip`` when messages have expired, were lost, or were
                 deleted with their topic.
+            wait_for_topic: Treat a topic that does not exist yet as empty, instead of raising
+                ``NotFound``.
 
         Returns:
             An iterator over the messages. It sends no request until it is used.
@@ -356,6 +361,7 @@ class Client:
                 key=key,
                 headers=headers,
                 on_gap=on_gap,
+                wait_for_topic=wait_for_topic,
             )
 
         return Reader(self._loop, self._loop.call(create()))
@@ -366,6 +372,7 @@ class Client:
         *,
         topics: Sequence[str] | None = None,
         prefetch: int = bounds.PREFETCH,
+        worker_name: str | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
         """Create a consumer for a subscription (a work queue).
@@ -375,6 +382,7 @@ class Client:
             topics: Topics or patterns with which to create the subscription. If omitted, the
                 subscription must exist.
             prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
+            worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
             **options: Settings for a new subscription. See ``SubscriptionOptions``.
 
         Returns:
@@ -385,7 +393,9 @@ class Client:
         """
 
         async def create() -> AsyncSubscription:
-            return self._client.subscription(name, topics=topics, prefetch=prefetch, **options)
+            return self._client.subscription(
+                name, topics=topics, prefetch=prefetch, worker_name=worker_name, **options
+            )
 
         return Subscription(self._loop, self._loop.call(create()))
 
@@ -399,6 +409,7 @@ class Client:
         timeout_s: Seconds | None = None,
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
+        worker_name: str | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> BlockingWorker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -413,6 +424,7 @@ class Client:
             timeout_s=timeout_s,
             drain_timeout_s=drain_timeout_s,
             update=update,
+            worker_name=worker_name,
             **options,
         )
         return BlockingWorker(worker)
@@ -448,6 +460,14 @@ class Client:
         """Withdraw a delayed or waiting message. See ``sprawl.client.Client.cancel``."""
         return self._loop.call(
             self._client.cancel(message_id, subscription=subscription, topic=topic)
+        )
+
+    def promote(
+        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+    ) -> Promotion:
+        """Make a delayed or retrying message due now. See ``sprawl.client.Client.promote``."""
+        return self._loop.call(
+            self._client.promote(message_id, subscription=subscription, topic=topic)
         )
 
     def schedules(self) -> Schedules:
@@ -489,6 +509,8 @@ class Client:
 
     def post(self, path: str, body: object = None) -> object:
         """Send a ``POST`` request to a JSON route that is safe to retry.
+
+        A publish or a transaction under ``/v1`` gets an idempotency key.
 
         Args:
             path: Encoded path and query.

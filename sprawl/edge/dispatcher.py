@@ -17,6 +17,7 @@ from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replic
 from sprawl.broker.subscriptions.access import require_consume
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
+from sprawl.edge.request.consumer_requests import identify_worker
 from sprawl.edge.request.ignored_input import (
     WARNING_HEADER,
     encode_warnings,
@@ -34,7 +35,7 @@ from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn, W
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
-from sprawl.security.rights import require_read
+from sprawl.security.rights import require_fetch
 
 SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
 """Message formats for clients that cannot set ``Accept``. The default is JSON."""
@@ -123,7 +124,7 @@ class Dispatcher:
                 if protocol.guard is not None:
                     require_consume(protocol.guard.principal, self._subscriptions, name)
                 self._open_websocket(
-                    protocol, request, partial(self._new_subscription_socket, name)
+                    protocol, request, partial(self._new_subscription_socket, name, protocol)
                 )
             else:
                 self._asgi.request(protocol, request)
@@ -187,7 +188,7 @@ class Dispatcher:
     ) -> WebSocketApplication:
         assert self._watcher is not None, "attach is called before the port opens"
         if protocol.guard is not None:
-            require_read(protocol.guard.principal, topic)
+            require_fetch(protocol.guard.principal, topic)
         is_binary = _wants_binary(headers)
         reader = self._engine.reader(
             topic,
@@ -211,10 +212,12 @@ class Dispatcher:
     def _new_subscription_socket(
         self,
         subscription: str,
-        request: ParsedRequest,  # noqa: ARG002 # limits arrive as credit commands
-        headers: dict[str, str],  # noqa: ARG002
+        protocol: Connection,
+        request: ParsedRequest,
+        headers: dict[str, str],  # noqa: ARG002 # limits arrive as credit commands
     ) -> WebSocketApplication:
-        return SubscriptionSocket(self._pulls, self._acks, subscription, spawn=self._spawn)
+        worker = identify_worker(request.headers, protocol.peer[0])
+        return SubscriptionSocket(self._pulls, self._acks, subscription, worker, spawn=self._spawn)
 
     async def _confirm_and_reject(
         self, protocol: Connection, path: str, error: SprawlError, table_epoch: int

@@ -47,6 +47,7 @@ from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import LogPosition, encode_positions, encode_transfer
 from sprawl.delivery.rpc import messages as shard_rpc
+from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from sprawl.kafka.codec import encode_frame as encode_kafka_frame
 from tests.fuzz.targets import (
@@ -152,8 +153,12 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.Sent(7),
         shard_rpc.Poll(),
         shard_rpc.GetStats(),
+        shard_rpc.GetStatsWithLeases(10),
+        shard_rpc.AcknowledgeLate("ack", ["one"], None, ""),
         shard_rpc.FlushDeadLetters(),
         shard_rpc.AwaitDeadLetters(),
+        shard_rpc.Promote(last, 3, 9),
+        shard_rpc.ListMessages("delayed", (last, 3, 9), 100),
         shard_rpc.Seek([((last, 3), 9, 1_700_000_000_000_000_000)]),
         shard_rpc.NextChunk(1),
         shard_rpc.Resolve(last, "work", ("jobs.>",), "work.dead", [("jobs.eu", 3, 9)]),
@@ -177,7 +182,9 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         ),
         "outcome": shard_rpc.Response(outcome=["ok", "stale"]),
         "standings": shard_rpc.Response(
-            stats=SubscriptionStats(partitions_count=1, backlog=3, partitions=[shown])
+            stats=SubscriptionStats(
+                partitions_count=1, backlog=3, partitions=[shown], health=DeliveryHealth()
+            )
         ),
     }
     return {

@@ -4,15 +4,21 @@
  */
 import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
+import { decryptReply, encryptReply } from "./encrypted-messages.js";
 import { SprawlError } from "./errors.js";
 import { fromBase64, randomHex, toBase64, toHex } from "./message.js";
 import type { WireMessage } from "./message.js";
+import { typeName } from "./options.js";
+import { warnOnce } from "./reporting.js";
+import { sha256 } from "./sha256.js";
 
 /** Its value is `TOPIC/ID`. A copy of the message in another topic is not a request. */
 export const REPLY_HEADER = "sprawl-reply-to";
 
 const POLL_S = 2;
 const REPLY_BYTES_MAX = 1024 * 1024;
+const LOSSY_TYPES =
+  /(Map|Set|Function|Generator|Iterator|\d\w*Array|ArrayBuffer|Stream)$|^(Symbol|Promise|Error|RegExp|DataView|Blob|File|Headers|Response)$/;
 
 export interface Reply {
   json?: unknown;
@@ -22,10 +28,10 @@ export interface Reply {
 }
 
 /** Returns a new secret, and the value of `REPLY_HEADER` that belongs to it. */
-export async function newReplyAddress(topic: string): Promise<{ secret: string; header: string }> {
+export function newReplyAddress(topic: string): { secret: string; header: string } {
   const secret = randomHex(32);
-  const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(secret));
-  return { secret, header: `${topic}/${toHex(new Uint8Array(hash))}` };
+  const hash = sha256(new TextEncoder().encode(secret));
+  return { secret, header: `${topic}/${toHex(hash)}` };
 }
 
 /** Returns the id under which to reply to a message, or undefined if it is not a request. */
@@ -36,8 +42,9 @@ export function replyIdOf(wire: WireMessage, topic: string): string | undefined 
 }
 
 /** Encodes what a handler returned. Throws if that is not JSON or is too large. */
-export function resultReply(result: unknown): Reply {
-  const reply = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: result ?? null };
+export async function resultReply(caller: Caller, result: unknown, isStrict: boolean): Promise<Reply> {
+  const plain = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: toJson(result, isStrict) };
+  const reply = await encryptReply(caller.encryption, plain);
   const { length } = new TextEncoder().encode(JSON.stringify(reply));
   if (length > REPLY_BYTES_MAX) {
     throw new RangeError(`reply of ${length} bytes exceeds the limit of ${REPLY_BYTES_MAX}`);
@@ -45,7 +52,8 @@ export function resultReply(result: unknown): Reply {
   return reply;
 }
 
-export function sendReply(caller: Caller, topic: string, id: string, body: Reply): Promise<void> {
+export async function sendReply(caller: Caller, topic: string, id: string, reply: Reply): Promise<void> {
+  const body = await encryptReply(caller.encryption, reply);
   return caller.call("PUT", `${repliesPath(topic)}/${id}`, { body });
 }
 
@@ -56,12 +64,15 @@ export async function receiveReply(
   secret: string,
   signal: AbortSignal,
 ): Promise<unknown> {
-  const body = { secret, wait_s: POLL_S };
-  const options = { body, waitMs: POLL_S * 1000, timeoutMs: OUTAGE_MS_MAX, signal };
+  const path = `${repliesPath(topic)}:receive`;
+  const poll = (waitS: number) => {
+    const options = { waitMs: waitS * 1000, timeoutMs: OUTAGE_MS_MAX, signal };
+    return caller.call<{ reply: Reply | null }>("POST", path, { ...options, body: { secret, wait_s: waitS } });
+  };
   for (;;) {
-    const path = `${repliesPath(topic)}:receive`;
-    const { reply } = await caller.call<{ reply: Reply | null }>("POST", path, options);
+    let { reply } = await caller.longPoll(POLL_S, poll, signal);
     if (!reply) continue;
+    if (caller.encryption) reply = await decryptReply(caller.encryption, reply);
     if (reply.error) {
       const { type: error_type, message: error_message } = reply.error;
       const detail = `${error_type}: ${error_message}`;
@@ -69,11 +80,25 @@ export async function receiveReply(
       throw new SprawlError({ ...problem, outcome: "unknown" });
     }
     if (reply.encrypted !== undefined) {
-      const detail = "the reply is encrypted, which this client does not support";
+      const detail = "the reply is encrypted, but this client has no encryption keys";
       throw new SprawlError({ code: "decryption_failed", detail, outcome: "unknown" });
     }
     return reply.base64 === undefined ? reply.json : fromBase64(reply.base64);
   }
+}
+
+/** Copies a result. If JSON loses part of it, this warns, or throws if `isStrict`. */
+function toJson(result: unknown, isStrict: boolean): unknown {
+  const check = (key: string, value: unknown) => {
+    const type = typeName(value);
+    const isLossy = typeof value === "number" ? !Number.isFinite(value) : LOSSY_TYPES.test(type);
+    if (!isLossy) return value;
+    const what = `the handler returned ${type === "Number" ? value : type}`;
+    if (isStrict) throw new TypeError(`${what}${key ? ` in "${key}"` : ""}, which JSON cannot represent`);
+    warnOnce(`${what}, which JSON cannot represent; set strictReplies to fail such requests`);
+    return value;
+  };
+  return JSON.parse(JSON.stringify(result, check) ?? "null");
 }
 
 function repliesPath(topic: string): string {

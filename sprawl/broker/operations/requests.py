@@ -10,7 +10,11 @@ from msgspec import Meta, Struct
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.client.routing import partition_of
-from sprawl.cluster.control.commands import FEATURE_CAPACITY_REPORTS, FEATURE_SHARED_TRANSACTIONS
+from sprawl.cluster.control.commands import (
+    FEATURE_CAPACITY_REPORTS,
+    FEATURE_QUEUES,
+    FEATURE_SHARED_TRANSACTIONS,
+)
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
@@ -48,6 +52,9 @@ DeliveryState = Literal[
 
 CancelResult = Literal["cancelled", "leased", "settled"]
 """A cancellation comes too late for a message that is ``leased`` or ``settled``."""
+
+PromoteResult = Literal["promoted", "waiting", "blocked", "leased", "settled"]
+"""Either ``promoted``, or the state of a message that was not delayed."""
 
 ActivityScope = Literal["cluster", "topics", "subscriptions"]
 """The kind of object that each series of an activity report describes."""
@@ -123,6 +130,23 @@ class GroupList(Struct, array_like=True, frozen=True):
     groups: list[GroupEntry]
     has_more: bool
     node_id: str
+
+
+class Diagnosis(Struct, array_like=True, frozen=True):
+    """Why a subscription makes no progress or loses messages, and what to do about it."""
+
+    code: str
+    severity: Literal["warning", "info"]
+    detail: str
+    action: str
+
+
+class DiagnosisPage(Struct, array_like=True, frozen=True):
+    """Warnings by subscription. Unless ``last_name`` is None, later names were not checked."""
+
+    warnings: dict[str, Diagnosis]
+    last_name: str | None
+    is_complete: bool = True
 
 
 class ActivitySeries(Struct, array_like=True, frozen=True):
@@ -386,6 +410,14 @@ class ReportActivity(Operation[ActivityReport], tag=32, frozen=True):
     leader_of: Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)] = 0
 
 
+class ListDiagnoses(Operation[DiagnosisPage], tag=37, frozen=True):
+    """Diagnose the subscriptions after a name, on the node that leads the slot ``leader_of``."""
+
+    feature_level: ClassVar[int] = FEATURE_QUEUES
+    leader_of: Slot
+    after: str
+
+
 class ReportCapacity(Operation[NodeReport], tag=71, frozen=True):
     """Return a node's resource usage and the growth of its topics."""
 
@@ -411,6 +443,15 @@ class ConfigureGroup(Operation[GroupConfig], tag=11, frozen=True):
 
 class CancelDelivery(Operation[CancelResult], tag=12, frozen=True):
     """Cancel a message in one subscription."""
+
+    is_write: ClassVar[bool] = True
+    is_delivery: ClassVar[bool] = True
+    subscription: str
+    message_id: str
+
+
+class PromoteDelivery(Operation[PromoteResult], tag=41, frozen=True):
+    """Make a delayed or retrying message due now in one subscription."""
 
     is_write: ClassVar[bool] = True
     is_delivery: ClassVar[bool] = True
@@ -627,12 +668,14 @@ AnyOperation = (
     | PublishRecords
     | ReadPartition
     | ExplainDelivery
+    | ListDiagnoses
     | ListGroups
     | ReportActivity
     | ReportCapacity
     | DescribeGroupConfig
     | ConfigureGroup
     | CancelDelivery
+    | PromoteDelivery
     | ScheduleOperation
     | AppendTransaction
     | AwaitStableOffsets
@@ -661,6 +704,7 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
         case (
             ExplainDelivery(name)
             | CancelDelivery(name)
+            | PromoteDelivery(name)
             | PutSchedule(name)
             | DescribeSchedule(name)
             | DeleteSchedule(name)
@@ -670,6 +714,7 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return slots[0]
         case (
             ListGroups(leader_of)
+            | ListDiagnoses(leader_of)
             | ListOpenTransactions(leader_of)
             | ReportActivity(leader_of=leader_of)
         ):

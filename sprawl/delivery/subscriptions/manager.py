@@ -22,7 +22,10 @@ from sprawl.delivery.rpc.messages import (
     CursorEntry,
     Form,
     Inspect,
+    ListMessages,
+    MessagePage,
     MessageState,
+    Promote,
     RejectedLetter,
 )
 from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
@@ -56,6 +59,7 @@ from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
+from sprawl.delivery.subscriptions.workers import WORKER_ID_BIT, WorkerTable
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict
 from sprawl.limits import (
@@ -66,7 +70,7 @@ from sprawl.limits import (
 from sprawl.metrics.limit_usage import Usage
 from sprawl.security.fair_share import owner_of
 
-_CONSUMER_ID_MAX: Final = (1 << 32) - 1
+_CONSUMER_ID_MAX: Final = WORKER_ID_BIT - 1
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -85,6 +89,12 @@ class Broker(Protocol):
 
     async def cancel_message(self, live: LiveSubscription, request: Cancel) -> MessageState:
         """Durably cancel a message in a local partition. Raises Unavailable or Timeout."""
+
+    async def promote_message(self, live: LiveSubscription, request: Promote) -> MessageState:
+        """Durably promote a message in a local partition. Raises Unavailable or Timeout."""
+
+    async def list_messages(self, live: LiveSubscription, request: ListMessages) -> MessagePage:
+        """List the unsettled messages of the local partitions. Raises Unavailable."""
 
     async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
         """Return the diverged entries of local partitions, rewound. Raises Unavailable."""
@@ -124,6 +134,7 @@ class Subscriptions:
             self.table, self.writer, self.scheduler, records.has_disk, now_ns
         )
         self.losses: Final = LossMonitor(engine, has_disk=records.has_disk, now_ns=now_ns)
+        self.workers: Final = WorkerTable(now_ns)
         # Shards track consumers by id. A random start avoids the ids of a previous owner.
         self._last_consumer_id = secrets.randbits(31)
         self.keyring: Final = Keyring(found.get(ACK_KEYS_KEY), records, self.table.slots, now_ns)
@@ -155,10 +166,15 @@ class Subscriptions:
     def __iter__(self) -> Iterator[LiveSubscription]:
         return iter(self.table.by_name.values())
 
-    async def stats(self, live: LiveSubscription) -> SubscriptionStats:
-        """Collect a subscription's statistics from the leaders of all of its partitions."""
+    async def stats(self, live: LiveSubscription, leases_max: int = 1) -> SubscriptionStats:
+        """Collect a subscription's statistics from the leaders of all of its partitions.
+
+        They describe up to ``leases_max`` leases of each consumer.
+        """
         shards = remote_shards_of(live)
-        return await (collect_stats(live) if shards is None else shards.stats())
+        return await (
+            collect_stats(live, leases_max) if shards is None else shards.stats(leases_max)
+        )
 
     async def flush_remote_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
         """Make the other partition leaders publish a subscription's pending dead letters.
@@ -292,6 +308,7 @@ class Subscriptions:
             self._write_unsharded(live, known, has_new=has_new)
         if known is not None:
             live.failure_reasons = known.failure_reasons
+            live.outcomes = known.outcomes
             live.disconnected = known.disconnected
             live.dead_letter_depth = known.dead_letter_depth
             known.close_as_replaced()

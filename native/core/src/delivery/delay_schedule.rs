@@ -37,6 +37,26 @@ impl Schedule {
         self.index.len() as u64 + self.unloaded_count
     }
 
+    /// Returns the number of pending records that are not known to be due, and a lower bound for their
+    /// due times.
+    pub fn count_after(&self, now_ns: i64) -> (u64, i64) {
+        if self.due_ns() > now_ns {
+            return (self.count(), self.due_ns());
+        }
+        let loaded = self.index.count_after(now_ns, |()| false);
+        (u64::from(loaded.total) + self.unloaded_count, loaded.next_ns.min(self.unloaded_due_ns()))
+    }
+
+    /// Iterates over the loaded records at or above offset `from`, in offset order.
+    pub fn loaded_from(&self, from: u64) -> impl Iterator<Item = Due> + '_ {
+        self.index.iter_from(from).map(|(due, ())| due)
+    }
+
+    /// Returns the restored ranges that are still to be read.
+    pub fn unloaded(&self) -> &[Range<u64>] {
+        &self.unloaded
+    }
+
     /// Returns a lower bound for the pending offsets; `None` if there are none.
     pub fn floor(&self) -> Option<u64> {
         self.ranges.first().into_iter().chain(self.unloaded.first()).map(|range| range.start).min()
