@@ -52,7 +52,10 @@ class Balancer:
         self._cooldowns = {slot: until for slot, until in self._cooldowns.items() if until > now_ns}
         is_moving = self._step_ns is not None
         workloads = _workloads(loads, table, self._cooldowns)
-        is_continuing = now_ns < self._continue_until_ns
+        has_load = any(workload.total >= BALANCE_WORK_MIN for workload in workloads.values())
+        is_continuing = now_ns < self._continue_until_ns and (
+            has_load or self._started_by == "manual"
+        )
         if is_continuing or _has_busy_node(workloads):
             plan = _plan(workloads, BALANCE_EXCESS_END if is_moving else BALANCE_EXCESS_BEGIN)
         else:

@@ -76,6 +76,16 @@ def test_a_forecast_moves_the_slots_of_an_idle_node() -> None:
     assert plans[0].reason.startswith("a is forecast to go from 0 to ")
 
 
+def test_no_slots_move_for_the_light_load_after_a_burst() -> None:
+    work = dict.fromkeys(range(1, 13), CAPACITY / 12)
+    world = World(lambda _: work)
+    world.live(60)
+    moved_count = world.moved_count
+    work = dict.fromkeys(range(20, 32), 1.0)
+    world.live(300)
+    assert world.moved_count == moved_count > 0
+
+
 def test_rebalance_finishes_after_the_load_falls_below_the_threshold() -> None:
     # The topics' rates fluctuate out of phase.
     def work(time_s: float) -> dict[int, float]:
