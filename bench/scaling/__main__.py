@@ -22,10 +22,14 @@ from bench.runner import Benchmark, run_benchmarks
 from bench.scaling.load import Run, Workload, check_limited_by_quota
 from bench.scaling.nodes import Cluster, Shape, cpu_s
 from bench.scaling.quota import cpu_quota
+from sprawl.limits import BALANCE_CHECK_S
 
 ROUNDS = 3
 ROUND_S = 3.0
 IDLE_S = 2.0
+# The generators cannot follow leader moves. One workload is too short to start load balancing, and
+# this pause resets the balancer's timer before the next.
+PAUSE_S = 3 * BALANCE_CHECK_S
 KILLS = 5
 BATCHES = "--connections 4 --pipeline 4 --form binary --batch 100"
 PARTITIONED = (
@@ -45,6 +49,8 @@ def compare(
             cluster.wait()
         figures = dict(zip(("base_idle_ms", "idle_ms"), idle_ms(clusters), strict=True))
         for workload in workloads:
+            if cores and workload != workloads[0]:
+                time.sleep(PAUSE_S)
             found = side_by_side(clusters, workload, cores)
             figures |= {f"{workload.topic}_{key}": value for key, value in found.items()}
     value = min(figures[f"{workload.topic}_ratio"] for workload in workloads)
