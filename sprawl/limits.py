@@ -865,9 +865,10 @@ PREDICTOR_ANOMALIES_MAX: Final = 100
 # Topics whose rates are watched, the busiest ones; each takes up to 50 KB in a day.
 PREDICTOR_TOPICS_MAX: Final = 50
 # Batches sampled per second to find the busiest topics.
-PREDICTOR_SCAN_MAX: Final = 10_000
-# Interval between training runs.
+PREDICTOR_SCAN_MAX: Final = 2_500
+# Shortest and longest interval between training runs. It grows with the history.
 PREDICTOR_RETRAIN_S: Final = 900
+PREDICTOR_RETRAIN_S_MAX: Final = 3_600
 # Slots that are forecast, the busiest ones, and their history: twelve hours and six days, 332 KB.
 PREDICTOR_SLOTS_MAX: Final = 64
 PREDICTOR_SLOT_MINUTES_COUNT: Final = 720

@@ -26,6 +26,7 @@ from sprawl.limits import (
     PREDICTOR_MINUTES_MIN,
     PREDICTOR_POINTS_MIN,
     PREDICTOR_RETRAIN_S,
+    PREDICTOR_RETRAIN_S_MAX,
     PREDICTOR_TRAIN_TIMEOUT_S,
 )
 from sprawl.metrics.registry import SystemSample
@@ -50,6 +51,8 @@ WORK_MODULE: Final = "sprawl.predictor.work"
 
 # Maximum age of a warm-up model, which trains on per-second samples in about a millisecond.
 _WARMUP_RETRAIN_S: Final = 5
+# A model is retrained once the new samples amount to this share of its training data.
+_NEW_SAMPLES_SHARE: Final = 0.01
 
 _log: Final = logging.getLogger("sprawl.predictor")
 
@@ -323,7 +326,7 @@ class Predictor:
         if (
             model_info is not None
             and model_info.step_s == MINUTE
-            and self._age_s(model_info) < PREDICTOR_RETRAIN_S
+            and self._age_s(model_info) < _retrain_interval_s(model_info)
         ):
             return
         try:
@@ -407,6 +410,11 @@ class _ForecastResponse(msgspec.Struct, frozen=True):
     lower: list[float]
     upper: list[float]
     metadata: dict[str, str]
+
+
+def _retrain_interval_s(model_info: ModelInfo) -> float:
+    interval_s = _NEW_SAMPLES_SHARE * model_info.points * model_info.step_s
+    return min(max(interval_s, PREDICTOR_RETRAIN_S), PREDICTOR_RETRAIN_S_MAX)
 
 
 def _known_count(series: Sequence[float]) -> int:

@@ -14,7 +14,7 @@ from statistics import fmean
 from typing import Final, NamedTuple
 
 # Each second, this many consecutive commits are timed. A fit uses the latest runs.
-_RUN_COMMITS: Final = 64
+_RUN_COMMITS: Final = 32
 _RUNS_COUNT: Final = 30
 _COMMITS_MIN: Final = 32
 # Clients have a limited number of requests in flight, so groups are not expected to grow further.

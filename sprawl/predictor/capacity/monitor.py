@@ -27,6 +27,8 @@ from sprawl.predictor.samples import MINUTE
 _MESSAGE_OVERHEAD_BYTES_MAX: Final = 160
 # The window is split into this many parts to find the range of the write rate.
 _WINDOW_PARTS: Final = 3
+# Consecutive fits of the CPU model share most of their samples, so a fit serves this many updates.
+_UPDATES_PER_FIT: Final = 3
 
 
 class Counters(NamedTuple):
@@ -70,6 +72,7 @@ class CapacityMonitor:
         self._counters = read_counters()
         self._cpu_seconds = 0.0
         self._fixed_costs = FixedCost(), FixedCost()
+        self._updates_count = 0
         self._readings: Final[deque[_Reading]] = deque()
         self._throttled_ns = 0
 
@@ -113,7 +116,9 @@ class CapacityMonitor:
 
     async def update(self) -> None:
         """Fit the CPU model, and sample the topics and the disk."""
-        self._fixed_costs = fit_fixed_cost(self._commits.commits())
+        self._updates_count += 1
+        if self._updates_count % _UPDATES_PER_FIT == 0 or not self._fixed_costs[0].cpu_s:
+            self._fixed_costs = fit_fixed_cost(self._commits.commits())
         now_ns, disk, readings = self._now_ns(), self._read_disk(), self._readings
         now = _Reading(
             now_ns / SECOND_NS, self._read_counters().log_bytes, disk.used_bytes if disk else 0

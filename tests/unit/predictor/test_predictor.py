@@ -247,6 +247,19 @@ async def test_only_stale_models_are_retrained(new: New, clock: ManualClock) -> 
     assert (await predictor.forecast("cpu")).model_info.points > first.points
 
 
+@pytest.mark.medium
+async def test_models_of_a_long_history_are_retrained_less_often(
+    new: New, clock: ManualClock
+) -> None:
+    predictor = new()
+    feed_samples(predictor, clock, 2_000 * MINUTE, wave)
+    first = await predictor.train("cpu")
+    for minutes, is_retrained in ((19, False), (2, True)):
+        feed_samples(predictor, clock, minutes * MINUTE, wave)
+        await predictor.tick()
+        assert ((await predictor.forecast("cpu")).model_info != first) == is_retrained
+
+
 async def test_training_failure_during_shutdown_is_not_logged(
     new: New, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
