@@ -6,6 +6,7 @@ Loads are fractions of the rate that saturates one leader, which is measured fir
 import asyncio
 import time
 from pathlib import Path
+from statistics import median
 
 from bench.balancing.load import MESSAGE_BYTES, TOPIC
 from bench.balancing.nodes import Nodes, three_nodes
@@ -17,7 +18,8 @@ from tests.support.fakes.burst_loads import history_of
 CORES = 0.25
 SPEED = 12
 MINUTE_S = 60 // SPEED
-CALIBRATION_S = 10
+CALIBRATION_S = 4
+CALIBRATION_ROUNDS = 5
 
 SKEWED_LOAD = 1.1
 SKEW_WARMUP_S = 15
@@ -35,7 +37,10 @@ HISTORY_MINUTES = 120
 def saturation_rate() -> float:
     """Return the messages per second that one leader of three can take."""
     with three_nodes(CORES, SPEED, balances=False, predicts=False) as (_, publisher, _):
-        return asyncio.run(publisher.saturate(publisher.led[1], CALIBRATION_S))
+        return median(
+            asyncio.run(publisher.saturate(publisher.led[1], CALIBRATION_S))
+            for _ in range(CALIBRATION_ROUNDS)
+        )
 
 
 def skew(_folder: Path) -> dict[str, float]:

@@ -30,6 +30,15 @@ class Nodes(NamedTuple):
         for number, pid in enumerate(self.cluster.pids):
             balancing.load_history(pid, self.folder / f"n{number}" / "data", files)
 
+    def predictor_cpu_s(self) -> float:
+        """Return the predictor's total CPU time on the event loops. Call ``load_history`` first."""
+        reports = [
+            balancing.request_cpu_report(pid, self.folder / f"n{number}" / "data")
+            for number, pid in enumerate(self.cluster.pids)
+        ]
+        until(lambda: all(report.exists() for report in reports), REQUEST_S)
+        return sum(float(report.read_text()) for report in reports)
+
 
 @contextmanager
 def three_nodes(cores: float, speed: int, *, balances: bool, predicts: bool) -> Iterator[Nodes]:
