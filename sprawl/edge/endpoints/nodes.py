@@ -148,6 +148,7 @@ def endpoints() -> Iterator[Endpoint]:
         permission="monitor",
         handler=cluster.moves,
         responses={200: responses.LeaderMoves},
+        since="0.4.0",
     )
     yield Endpoint(
         method="POST",

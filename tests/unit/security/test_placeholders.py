@@ -49,7 +49,7 @@ def test_ambiguous_rules_are_rejected(options, error):
 
 def test_a_publisher_cannot_take_a_transactional_id_that_a_claim_granted():
     rules = parse_rules("jwt sub=ann read=in subscription={org}\njwt sub=bob publish=out")
-    auth = RuleAuthenticator(rules, ManualClock(0), list)
+    auth = RuleAuthenticator(rules.values(), ManualClock(0), list)
     publisher = auth.current_rights("jwt:bob")
     assert not may_use_id(publisher, auth, "acme", SimpleNamespace(owner="jwt:ann"))
     assert may_use_id(publisher, auth, "acme", SimpleNamespace(owner="jwt:revoked"))
