@@ -9,6 +9,7 @@ import multiprocessing
 import os
 import signal
 import sys
+import threading
 import time
 
 from celery import Celery
@@ -31,7 +32,8 @@ def job(payload: object) -> None:
         if finished_count.value in (WARMUP_COUNT, WARMUP_COUNT + MEASURED_COUNT):
             timestamps.put(time.monotonic())
         if finished_count.value == WARMUP_COUNT + MEASURED_COUNT:
-            os.kill(os.getppid(), signal.SIGTERM)
+            # A signal that coincides with this task's result can stall the pool's shutdown for 30 s.
+            threading.Timer(0.5, os.kill, (os.getppid(), signal.SIGTERM)).start()
 
 
 def measure_enqueue() -> dict[str, float]:
