@@ -35,12 +35,13 @@ def until_full(workload: Workload) -> None:
 
 def assert_reads_go_on(node: NodeProcess) -> None:
     """Read ten messages. A response from disk ends with its page, so it can have fewer."""
-    count, start = 0, "earliest"
+    count, start = 0, 0
     while count < 10:
-        query = {"partition": 0, "limit": 10, "from": start}
+        query = {"partition": 0, "limit": 10, "from": f"offset:{start}"}
         read = httpx.get(f"{node.url}/v1/topics/faults-0/messages", params=query, timeout=60)
         assert read.status_code == 200 and read.json()["messages"], read.text
-        count, start = count + len(read.json()["messages"]), f"cursor:{read.json()['cursor']}"
+        messages = read.json()["messages"]
+        count, start = count + len(messages), messages[-1]["offset"] + 1
 
 
 @pytest.mark.parametrize("leave_bytes", [0, 4 << 20], ids=["at-once", "gradually"])
