@@ -276,3 +276,10 @@ def test_unsupported_method_returns_405_with_allow(
     response = http.request(method, path)
     assert (response.status_code, response.headers["allow"]) == (405, allow)
     assert response.json()["code"] == "method_not_allowed"
+
+
+def test_a_tiny_network_limit_gives_a_finite_capacity_estimate(own_http):
+    own_http.put("/ai/thresholds", json={"max_network_mb": 5e-324}).raise_for_status()
+    resources = own_http.get("/v1/capacity?growth=99").json()["resources"]
+    (network,) = (one for one in resources if one["resource"] == "network")
+    assert network["used_percent"]["value"] >= 0

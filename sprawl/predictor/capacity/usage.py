@@ -34,7 +34,9 @@ def node_report(
     for resource, series in SERIES.items():
         if (capacity := advisor.capacity(resource)) is None:
             continue
-        scale, sustained = 100 / capacity, sustained_load(samples, series, now_s)
+        # A capacity can be a configured threshold, which may be small enough to overflow.
+        scale = 100 / max(capacity, _THRESHOLD_MIN)
+        sustained = sustained_load(samples, series, now_s)
         percent = low = high = scale * last_minute(series)
         if resource == "cpu":
             low = min(_mean(monitor.lowest_saturations) or 0.0, percent)
