@@ -59,7 +59,7 @@ async def _run_job(connection: Connection) -> None:
 
 
 class Workload(NamedTuple):
-    """What a client repeats, and how many messages that publishes."""
+    """The operation that a client repeats, and the number of messages that it publishes."""
 
     step: Callable[[Connection], Awaitable[None]]
     messages: int = 1

@@ -26,7 +26,7 @@ _log: Final = logging.getLogger("sprawl.celery")
 
 
 class ChannelOwner(Protocol):
-    """What the channels of a connection share."""
+    """The state shared by the channels of a connection."""
 
     session: Session
     topology: Topology

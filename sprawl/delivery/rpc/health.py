@@ -1,4 +1,4 @@
-"""What a partition leader reports for a subscription's diagnosis, besides its message counts."""
+"""A partition leader's inputs to a subscription's diagnosis, other than message counts."""
 
 import asyncio
 from dataclasses import dataclass, field
