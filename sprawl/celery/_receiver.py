@@ -9,8 +9,8 @@ import asyncio
 import itertools
 import logging
 import math
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -29,6 +29,7 @@ from sprawl.errors import NotFound
 # unavailable until their leases expire.
 _PULL_WAIT_S: Final = 1.0
 _CLOSE_WAIT_S: Final = 3.0
+_RESERVATION_S: Final = 1.0
 # Messages that were pulled but not yet passed to the application.
 _BUFFERED_MAX: Final = 256
 
@@ -195,13 +196,8 @@ class Receiver:
                 self._capacity_changed.clear()
                 await self._capacity_changed.wait()
                 continue
-            reserved_count = count if has_backlog else 0
-            self._reserved_count += reserved_count
-            try:
+            with self._reserve(count if has_backlog else 0):
                 messages = await subscription.fetch(count, 0 if has_backlog else _PULL_WAIT_S)
-            finally:
-                self._reserved_count -= reserved_count
-                self._capacity_changed.set()
             capacity = 0 if consumer.is_cancelled else self._capacity(consumer)
             has_backlog = len(messages) == count or len(messages) > capacity
             for message in messages[capacity:]:
@@ -209,6 +205,24 @@ class Receiver:
             deliveries = [self._track(message, source, consumer) for message in messages[:capacity]]
             self._inbox.put([partial(self.dispatch, delivery) for delivery in deliveries])
             await asyncio.sleep(0)  # Queues that were waiting for capacity go first.
+
+    @contextmanager
+    def _reserve(self, count: int) -> Iterator[None]:
+        """Reserve capacity for a limited time, so that an unavailable queue blocks no other."""
+
+        def release() -> None:
+            nonlocal count
+            self._reserved_count -= count
+            count = 0
+            self._capacity_changed.set()
+
+        self._reserved_count += count
+        timer = asyncio.get_running_loop().call_later(_RESERVATION_S, release)
+        try:
+            yield
+        finally:
+            timer.cancel()
+            release()
 
     def _release_cancelled(self) -> None:
         for tag, consumer in self._buffered.copy().items():

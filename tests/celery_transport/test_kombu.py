@@ -11,6 +11,8 @@ from kombu.exceptions import ChannelError, ContentDisallowed, OperationalError
 
 from sprawl.errors import InvalidRequest
 from sprawl.limits import LEASE_S_MAX
+from tests.celery_transport.deployment import broker_url
+from tests.clients.proxy import open_proxy
 from tests.support.polling import TIMEOUT_S, until
 from tests.support.ports import free_port
 
@@ -115,6 +117,19 @@ def test_queues_share_the_prefetch_limit_and_take_turns(connection):
         received[-1].ack()
         receive(connection, received)
     assert {message.payload for message in received} == {"a", "b", "late"}
+
+
+def test_an_unavailable_queue_does_not_block_the_others(cluster, connection, namespace):
+    queues = [declare(connection, name) for name in ("down", "up")]
+    for name in ("down", "up"):
+        publish(connection, name, name)
+    with open_proxy(cluster[0].url) as proxy, Connection(broker_url([proxy], namespace)) as worker:
+        proxy.rejections[f"/v1/subscriptions/{namespace}.queue.down:pull"] = 503
+        received = consume(worker, *queues, prefetch_count=1)
+        receive(worker, received).ack()
+        proxy.rejections.clear()
+        receive(worker, received).ack()
+    assert [message.payload for message in received] == ["up", "down"]
 
 
 @pytest.mark.parametrize("prefetch_count", [0, 1])

@@ -17,7 +17,7 @@ class Proxy(ThreadingHTTPServer):
         publishes: The content type and body of each POST.
         faults: Functions for the next POSTs. Each runs after the node has responded, and the
             client then gets a truncated response.
-        rejections: The status with which to reject requests, by method.
+        rejections: The status with which to reject requests, by method or by path.
         delay_s: Time for which each POST is held before it is forwarded.
     """
 
@@ -42,7 +42,7 @@ class _Handler(BaseHTTPRequestHandler):
         if self.command == "POST":
             time.sleep(proxy.delay_s)
         with proxy.lock, closing(HTTPConnection(proxy.target.removeprefix("http://"))) as upstream:
-            if status := proxy.rejections.get(self.command):
+            if status := proxy.rejections.get(self.command) or proxy.rejections.get(self.path):
                 self.respond(status, [("Access-Control-Allow-Origin", "*")], b"")
                 return
             upstream.request(self.command, self.path, body, dict(self.headers))
