@@ -20,7 +20,8 @@ def format_sample(sample: dict[str, Any]) -> str:
 
     return (
         f"minute {sample['minute']:4.1f}: p99 {sample['p99_ms']:.1f} ms;"
-        f" memory {per_node('memory_mib')} MiB; descriptors {per_node('descriptors')};"
+        f" memory {per_node('memory_mib')} MiB,"
+        f" {per_node('node_memory_mib')} without workers; descriptors {per_node('descriptors')};"
         f" disk {per_node('disk_used_bytes', 2**-20)} MiB"
     )
 
@@ -51,6 +52,7 @@ def main() -> int:
     result = run.result
     print(f"acknowledged: {result['acknowledged']}\nold reads by tier: {dict(result['reads'])}")
     print(f"numbered stream: {result['sequence']['sent']:,} messages; {result['kills']} kills")
+    print(f"Python jobs: {dict(result['jobs'])}; JavaScript jobs: {result['javascript']['sent']:,}")
     ratios = ", ".join(f"{name} {ratio:.2f}×" for name, ratio in result["growth"].items())
     remark = "" if result["has_steady_state"] else " (not judged: the run is too short)"
     print(f"last third against middle third: {ratios}{remark}")

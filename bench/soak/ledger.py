@@ -13,15 +13,15 @@ class Ledger:
     def __init__(self, topic: str, size: int) -> None:
         self.topic = topic
         self._size = size
-        self._sent_s = array("d")
+        self.sent_s = array("d")
         self._acknowledged = bytearray()
         #: One byte per message, set once the topic's consumer has received it.
         self.delivered = bytearray()
 
     def allocate(self, count: int, now_s: float) -> tuple[range, list[bytes]]:
         """Return the numbers and payloads of the next ``count`` messages."""
-        numbers = range(len(self._sent_s), len(self._sent_s) + count)
-        self._sent_s.extend([now_s] * count)
+        numbers = range(len(self.sent_s), len(self.sent_s) + count)
+        self.sent_s.extend([now_s] * count)
         self._acknowledged.extend(bytes(count))
         self.delivered.extend(bytes(count))
         return numbers, [payload.encode(number, self._size) for number in numbers]
@@ -32,7 +32,7 @@ class Ledger:
     def number_of(self, data: bytes) -> int:
         """Return a payload's message number. Raise ``Invalid`` if it is corrupt or was not sent."""
         number = payload.decode(data, self._size)
-        if number is None or number >= len(self._sent_s):
+        if number is None or number >= len(self.sent_s):
             raise Invalid(f"topic {self.topic} returned a corrupt payload: {data[:16].hex()}")
         return number
 
@@ -42,7 +42,7 @@ class Ledger:
 
     def count_missing(self, found: bytearray, since_s: float = 0) -> int:
         """Count the acknowledged messages that were sent after ``since_s`` and not ``found``."""
-        first = bisect_left(self._sent_s, since_s)
+        first = bisect_left(self.sent_s, since_s)
         return (
             int.from_bytes(self._acknowledged[first:]) & ~int.from_bytes(found[first:])
         ).bit_count()

@@ -13,7 +13,7 @@ from typing import Any
 from aiokafka import AIOKafkaProducer
 
 from bench.cloud import minio
-from bench.soak import sequence, verdict
+from bench.soak import jobs, sequence, verdict
 from bench.soak.sampler import sample_node
 from bench.soak.workload import PARTITIONS, Workload
 from bench.sustained.meter import BOTH_CORES
@@ -72,21 +72,24 @@ class Soak:
     async def _run_load(self, cluster: SprawlCluster) -> None:
         first = cluster.nodes[0]
         servers = ",".join(f"127.0.0.1:{node.kafka_port}" for node in cluster.nodes)
+        urls = [f"http://127.0.0.1:{node.port}" for node in cluster.nodes]
         async with (
-            Client([f"http://127.0.0.1:{node.port}" for node in cluster.nodes]) as client,
+            Client(urls) as client,
+            client.producer() as job_producer,
             AIOKafkaProducer(
                 bootstrap_servers=servers, enable_idempotence=True, max_batch_size=1 << 18
             ) as producer,
             asyncio.TaskGroup() as tasks,
         ):
-            workload = Workload(client, producer, self._retention_s)
+            workload = Workload(client, job_producer, producer, self._retention_s)
             config = {"partitions": PARTITIONS, "retention": {"age_s": self._retention_s}}
-            for ledger in workload.ledgers:
-                first.request("PUT", f"/v1/topics/{ledger.topic}", config)
+            for topic in {*jobs.TOPICS, *(ledger.topic for ledger in workload.ledgers)}:
+                first.request("PUT", f"/v1/topics/{topic}", config)
             first.request(
                 "PUT", f"/v1/topics/{sequence.TOPIC}", config | {"partitions": sequence.PARTITIONS}
             )
             numbered = tasks.create_task(self._run_sequence(servers))
+            javascript = tasks.create_task(jobs.run_javascript(urls, self._seconds, DRAIN_S))
             consumers = [tasks.create_task(consumer) for consumer in workload.consumers()]
             publishers = tasks.create_task(workload.publish(self._seconds))
             await self._sample(cluster, workload)
@@ -104,6 +107,8 @@ class Soak:
                     n["retired_messages_total"] for n in self.result["samples"][-1]["nodes"]
                 ),
                 "sequence": await numbered,
+                "jobs": workload.jobs.outcomes,
+                "javascript": await javascript,
                 "growth": verdict.growth(self.result["samples"]),
             }
         self.result["failures"] = verdict.failures(self.result)

@@ -7,6 +7,9 @@ from bench.sustained.meter import MIB, anonymous_bytes, cpu_seconds
 from bench.sustained.sprawl_cluster import Node
 
 METRICS = (
+    "memory_bytes",
+    "dedup_memory_bytes",
+    "process_heap_objects",
     "disk_used_bytes",
     "disk_windows_dropped_total",
     "cloud_stored_bytes",
@@ -24,6 +27,7 @@ def sample_node(node: Node) -> dict[str, float]:
     metrics = node.metrics()
     return {
         "memory_mib": anonymous_bytes([node.server]) / MIB,
+        "node_memory_mib": node.server.first_bytes() / MIB,
         "descriptors": descriptors,
         "cpu_s": cpu_seconds([node.server]),
         **{name: metrics[name] for name in METRICS},

@@ -34,6 +34,7 @@ def failures(result: Mapping[str, Any]) -> list[str]:
     ]
     found += [f"{count} requests failed: {error}" for error, count in result["errors"].items()]
     found += [f"numbered stream, {kind}: {n}" for kind, n in result["sequence"]["faults"].items()]
+    found += [f"JavaScript jobs, {kind}: {n}" for kind, n in result["javascript"]["faults"].items()]
     found += [f"no read of the {tier} tier" for tier in TIERS if not result["reads"].get(tier)]
     if not any(node["cloud_reads_total"] for node in nodes):
         found.append("no node read from the bucket")

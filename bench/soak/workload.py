@@ -12,8 +12,9 @@ from aiokafka import AIOKafkaProducer
 from aiokafka.errors import KafkaError
 
 from bench.peers.measure import Invalid
+from bench.soak.jobs import JobQueue
 from bench.soak.ledger import Ledger
-from sprawl.client import Client, Receipt
+from sprawl.client import Client, Producer, Receipt
 from sprawl.errors import SprawlError
 
 PARTITIONS = 3
@@ -27,15 +28,18 @@ RETENTION_MARGIN_S = 20.0
 class Workload:
     """Generates the load and records its outcomes."""
 
-    def __init__(self, client: Client, producer: AIOKafkaProducer, retention_s: float) -> None:
+    def __init__(
+        self, client: Client, job_producer: Producer, producer: AIOKafkaProducer, retention_s: float
+    ) -> None:
         self.singles, self.batches = Ledger("singles", 128), Ledger("batches", 1024)
-        self.jobs, self.records = Ledger("jobs", 128), Ledger("records", 1024)
-        self.ledgers = (self.singles, self.batches, self.jobs, self.records)
+        #: Requests that failed after the client's retries, and wrong deliveries, by error.
+        self.errors: Counter[str] = Counter()
+        self.jobs = JobQueue(client, job_producer, self.errors)
+        self.records = Ledger("records", 1024)
+        self.ledgers = (self.singles, self.batches, self.jobs.ledger, self.records)
         #: Latencies of single publishes, from their scheduled time. The sampler clears the list.
         self.latencies_s: list[float] = []
         self.reads_by_tier: Counter[str] = Counter()
-        #: Requests that failed after the client's retries, by error.
-        self.errors: Counter[str] = Counter()
         self._client = client
         self._producer = producer
         self._readable_s = retention_s - RETENTION_MARGIN_S
@@ -48,7 +52,7 @@ class Workload:
             for rate, request in (
                 (SINGLE_RATE, self._publish_single),
                 (BATCH_RATE, self._publish_batch),
-                (JOB_RATE, self._publish_jobs),
+                (JOB_RATE, self.jobs.publish),
                 (KAFKA_RATE, self._produce),
                 (OLD_READ_RATE, self._read_old),
             ):
@@ -57,7 +61,7 @@ class Workload:
     def consumers(self) -> list[Coroutine[Any, Any, None]]:
         """Return one consumer per topic. Each runs until it is cancelled."""
         streams = (self.singles, self.batches, self.records)
-        return [*map(self._follow, streams), self._work()]
+        return [*map(self._follow, streams), self.jobs.work(), self.jobs.read_dead_letters()]
 
     def count_undelivered(self) -> int:
         return sum(ledger.count_missing(ledger.delivered) for ledger in self.ledgers)
@@ -103,11 +107,6 @@ class Workload:
         self.batches.acknowledge(numbers)
         self._history.append((due_s, numbers[0], receipts[0]))
 
-    async def _publish_jobs(self, due_s: float) -> None:
-        numbers, payloads = self.jobs.allocate(BATCH, due_s)
-        await self._client.publish_batch(self.jobs.topic, payloads)
-        self.jobs.acknowledge(numbers)
-
     async def _produce(self, due_s: float) -> None:
         numbers, payloads = self.records.allocate(BATCH, due_s)
         topic, partition = self.records.topic, numbers[0] // BATCH % PARTITIONS
@@ -138,12 +137,3 @@ class Workload:
         async for page in self._client.read(ledger.topic).pages():
             for message in page:
                 ledger.delivered[ledger.number_of(message.data)] = 1
-
-    async def _work(self) -> None:
-        topics = [self.jobs.topic]
-        async with self._client.subscription("workers", topics=topics, from_="earliest") as jobs:
-            while True:
-                messages = await jobs.fetch(BATCH, 5)
-                await asyncio.gather(*(message.ack() for message in messages))
-                for message in messages:
-                    self.jobs.delivered[self.jobs.number_of(message.data)] = 1

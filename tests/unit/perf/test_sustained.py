@@ -104,6 +104,7 @@ def soak_result(memory_mib: list[float], **changes: object) -> dict[str, Any]:
         "deleted": 1,
         "errors": {},
         "sequence": {"sent": 1, "faults": {}},
+        "javascript": {"sent": 1, "faults": {}},
         "reads": dict.fromkeys(verdict.TIERS, 1),
         **changes,
     }
@@ -121,6 +122,7 @@ def test_soak_ignores_growth_during_warm_up_but_not_after_it() -> None:
         {"undelivered": 1},
         {"unreadable": 1},
         {"deleted": 0},
+        {"javascript": {"sent": 9, "faults": {"undelivered": 1}}},
         {"errors": {"produce: Timeout": 1}},
         {"sequence": {"sent": 9, "faults": {"tail: skipped": 1}}},
         {"reads": {"memory": 1, "cloud": 1}},
