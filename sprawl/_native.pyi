@@ -274,8 +274,13 @@ class ExtentWriter:
     def interrupt_wait(self) -> None:
         """End the current or next ``wait_until_file_is_needed``."""
 
-    def set_next_file(self, path: os.PathLike[str], number: int, salt: int) -> None:
-        """Supply the next file. Its header and its name must be synced."""
+    def set_next_file(
+        self, path: os.PathLike[str], number: int, salt: int, *, is_direct: bool = False
+    ) -> None:
+        """Supply the next file. Its header and its name must be synced.
+
+        With ``is_direct``, its writes bypass the page cache if the file system allows that.
+        """
 
     def append(self, lsn: int, parts: Sequence[_Buffer]) -> bool:
         """Write and sync entries as one extent. Return False if there is no file yet."""
@@ -296,7 +301,8 @@ class ExtentWriter:
 class CommitWriter:
     """Makes commits durable, in the journal or in a log file. I/O releases the GIL.
 
-    Both methods can raise OSError, and return False if ``extents`` needs its first file.
+    The methods are thread-safe, can raise OSError, and return False if ``extents`` needs its first
+    file. After any error but a full disk, every later write fails too.
     """
 
     def __new__(
@@ -312,6 +318,9 @@ class CommitWriter:
 
     def flush(self) -> bool:
         """Move the journal's pending bytes to a log file."""
+
+    def erase(self) -> bool:
+        """Flush the journal and overwrite its records, with no commit in between."""
 
 @final
 class JournalFile:

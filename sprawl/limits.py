@@ -711,8 +711,6 @@ CHUNK_BYTES: Final = 1 * MIB
 LOG_MAP_BYTES_MIN: Final = 64 * GIB
 # Log bytes of one commit; what is above waits for the next one.
 COMMIT_BYTES_MAX: Final = 4 * MIB
-# Log bytes of a commit for each additional maintenance transaction that may follow it.
-COMMIT_BYTES_PER_JOB_STEP: Final = 1 * MIB
 # Interval between a single node's commits while all publishes are at level `memory`.
 MEMORY_COMMIT_INTERVAL_S: Final = 0.02
 # Size of the write-ahead journal, which takes small commits and is replayed after a crash.
@@ -725,6 +723,8 @@ LOG_READ_BYTES_MAX: Final = 64 * MIB
 LOG_FILE_BYTES_MIN: Final = 1 * MIB
 LOG_FILE_BYTES_MAX: Final = 64 * MIB
 LOG_FILE_SHARE: Final = 32
+# Mean size of the recent commits from which a new log file may be written with direct I/O.
+LOG_DIRECT_EXTENT_BYTES_MIN: Final = 2 * MIB
 # Released log files that are kept for reuse, and the time after which released space is returned to
 # the file system.
 LOG_SPARE_FILES_MAX: Final = 16

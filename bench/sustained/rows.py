@@ -86,6 +86,7 @@ _sprawl_memory_batches = partial(
 )
 _sprawl_singles = partial(publish.sprawl, load=HTTP_SINGLES, retention_bytes=SINGLE_RETENTION_BYTES)
 _SYNCED_BATCHES = Side(partial(_sprawl_produce, durability="disk"), SYNCED)
+_GROWING_BATCHES = Side(partial(_sprawl_produce, durability="disk", retention_bytes=None), SYNCED)
 _BACKLOG_READS = {
     "sprawl": partial(backlog.sprawl, fill=PRODUCE),
     "kafka": partial(backlog.kafka, fill=PRODUCE),
@@ -190,10 +191,19 @@ ROWS = {
             "growing-batch",
             "batches of 100 x 1 KiB, synced, without retention, against Kafka without fsync",
             {
-                "sprawl": Side(
-                    partial(_sprawl_produce, durability="disk", retention_bytes=None), SYNCED
-                ),
+                "sprawl": _GROWING_BATCHES,
                 "kafka": Side(partial(_kafka_produce, retention_bytes=None), PAGE_CACHE),
+            },
+        ),
+        Row(
+            "growing-batch-disk",
+            "batches of 100 x 1 KiB, synced, without retention, against the disk's rate for new files",
+            {
+                "sprawl": _GROWING_BATCHES,
+                "disk": Side(
+                    partial(disk_rate.synced_writes, size=PRODUCE.size, grows=True),
+                    "fdatasync after each write",
+                ),
             },
         ),
         Row(

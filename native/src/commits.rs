@@ -1,7 +1,7 @@
 //! The GIL-free commit loop: takes commits from the engine, makes them durable and notifies the
 //! event loop.
 //!
-//! The commit thread stays in [`follow`] until it has other work, so it does not compete with the
+//! The commit thread stays in [`follow`] until it is stopped or a write fails, so it does not compete with the
 //! event loop for the GIL. Commits are reported after fsync and in log order.
 use crate::journal::CommitWriter;
 use crate::slice::Slice;
@@ -27,7 +27,7 @@ pub type PyUnwritten = (PyCommit, Option<(i32, String)>);
 struct Wakeups {
     /// New log data is ready to commit.
     has_data: bool,
-    /// The commit thread should return to Python for other work.
+    /// The commit thread should return to Python.
     is_interrupted: bool,
 }
 

@@ -1,6 +1,6 @@
 //! Journal file I/O, and the choice between the journal and a log file for each commit.
 use crate::commits::locked;
-use crate::log_files::{os_error, sync_linked, ExtentWriter};
+use crate::log_files::{evict, os_error, sync_linked, ExtentWriter};
 use crate::slice::View;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -10,6 +10,7 @@ use std::fs::{File, OpenOptions};
 use std::io::Error;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 
 /// The file offset of the first record.
@@ -42,7 +43,24 @@ fn padded(mut record: Vec<u8>) -> Vec<u8> {
     record
 }
 
+fn is_disk_full(error: &Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT | libc::EFBIG))
+}
+
 impl JournalFile {
+    /// Overwrites the records of a rewound journal of `file_bytes` with zeros.
+    fn erase(&self, file_bytes: u64) -> Result<(), Error> {
+        let mut first = [0; JOURNAL_PAGE_LEN];
+        self.file.read_exact_at(&mut first, FIRST_RECORD_AT)?;
+        // The end marker stays, because it proves that the last extent was synced.
+        let is_end_marker = first[JOURNAL_RECORD_HEADER_LEN..].iter().all(|byte| *byte == 0);
+        let start = FIRST_RECORD_AT + if is_end_marker { JOURNAL_PAGE_LEN as u64 } else { 0 };
+        self.write_synced(start, &vec![0; (file_bytes - start) as usize])?;
+        // That write leaves large folios, which would slow down every small write and sync.
+        evict(&self.file, 0..file_bytes);
+        Ok(())
+    }
+
     fn write_synced(&self, at: u64, data: &[u8]) -> Result<(), Error> {
         self.file.write_all_at(data, at)?;
         if self.is_volatile {
@@ -56,9 +74,7 @@ impl JournalFile {
     fn write_end_marker(&self, at: u64, salt: u64, end_lsn: u64) -> Result<(), Error> {
         match self.file.write_all_at(&padded(disk::journal_record(salt, end_lsn, &[])), at) {
             // On a copy-on-write file system. The commit is durable, and must not be written again.
-            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT | libc::EFBIG)) => {
-                Ok(())
-            }
+            Err(error) if is_disk_full(&error) => Ok(()),
             result => result,
         }
     }
@@ -70,12 +86,14 @@ struct Pending {
     offset: u64,
     lsn: u64,
     bytes: Vec<u8>,
+    /// Describes the I/O error that has ended all writing.
+    failure: Option<String>,
 }
 
 /// Makes commits durable: small ones in the journal, and large ones in a log file.
 ///
 /// The log files always hold the log up to the first pending byte. The journal is reused only after
-/// its pending bytes are synced in an extent.
+/// its pending bytes are synced in an extent. One thread commits, and another may flush or erase.
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct CommitWriter {
     journal: Py<JournalFile>,
@@ -83,7 +101,12 @@ pub struct CommitWriter {
     salt: u64,
     journal_bytes: u64,
     pending_bytes_max: usize,
+    /// Held during I/O.
     pending: Mutex<Pending>,
+    /// Held while waiting for `pending`, so that consecutive commits cannot starve a flush.
+    turnstile: Mutex<()>,
+    /// Whether a completed commit is only in the journal.
+    needs_flush: AtomicBool,
 }
 
 #[pymethods]
@@ -96,8 +119,18 @@ impl CommitWriter {
         journal_bytes: u64,
         pending_bytes_max: usize,
     ) -> Self {
-        let pending = Mutex::new(Pending { offset: FIRST_RECORD_AT, lsn: 0, bytes: Vec::new() });
-        Self { journal, extents, salt, journal_bytes, pending_bytes_max, pending }
+        let pending =
+            Mutex::new(Pending { offset: FIRST_RECORD_AT, lsn: 0, bytes: Vec::new(), failure: None });
+        Self {
+            journal,
+            extents,
+            salt,
+            journal_bytes,
+            pending_bytes_max,
+            pending,
+            turnstile: Mutex::default(),
+            needs_flush: AtomicBool::new(false),
+        }
     }
 
     #[pyo3(name = "put")]
@@ -107,14 +140,20 @@ impl CommitWriter {
     }
 
     fn flush(&self, py: Python<'_>) -> PyResult<bool> {
-        let flush = || {
-            let pending = &mut *locked(&self.pending);
-            if pending.bytes.is_empty() {
-                return Ok(true);
+        if !self.needs_flush.load(Ordering::Acquire) {
+            return Ok(true);
+        }
+        py.detach(|| self.write_exclusively(|pending| self.flush_pending(pending))).map_err(os_error)
+    }
+
+    fn erase(&self, py: Python<'_>) -> PyResult<bool> {
+        let erase = |pending: &mut Pending| {
+            if !self.flush_pending(pending)? {
+                return Ok(false);
             }
-            self.append_extent(pending, &[])
+            self.journal.get().erase(self.journal_bytes).map(|()| true)
         };
-        py.detach(flush).map_err(os_error)
+        py.detach(|| self.write_exclusively(erase)).map_err(os_error)
     }
 }
 
@@ -125,7 +164,38 @@ impl CommitWriter {
         if length == 0 {
             return Ok(true);
         }
+        self.write_exclusively(|pending| self.write_commit(pending, lsn, parts, length))
+    }
+
+    /// Runs `write`, unless an earlier one has failed for a reason other than a full disk. Linux
+    /// reports a writeback error only once, so the other thread's next fsync would succeed.
+    fn write_exclusively(
+        &self,
+        write: impl FnOnce(&mut Pending) -> Result<bool, Error>,
+    ) -> Result<bool, Error> {
+        let turn = locked(&self.turnstile);
         let pending = &mut *locked(&self.pending);
+        drop(turn);
+        if let Some(failure) = &pending.failure {
+            return Err(Error::other(failure.clone()));
+        }
+        let result = write(pending);
+        pending.failure = result.as_ref().err().filter(|error| !is_disk_full(error)).map(Error::to_string);
+        self.needs_flush.store(!pending.bytes.is_empty(), Ordering::Release);
+        result
+    }
+
+    fn flush_pending(&self, pending: &mut Pending) -> Result<bool, Error> {
+        Ok(pending.bytes.is_empty() || self.append_extent(pending, &[])?)
+    }
+
+    fn write_commit(
+        &self,
+        pending: &mut Pending,
+        lsn: u64,
+        parts: &[&[u8]],
+        length: usize,
+    ) -> Result<bool, Error> {
         if pending.bytes.is_empty() {
             pending.lsn = lsn;
         }

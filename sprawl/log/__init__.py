@@ -1,4 +1,4 @@
-"""The local log: a write-ahead journal in front of LMDB, both written by one committer thread.
+"""The local log: a write-ahead journal, log files and their index in LMDB.
 
 Start with ``tier``, which creates the components, and see docs/design/storage.md. Each layer
 imports only from those below it:

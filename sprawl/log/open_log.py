@@ -75,6 +75,8 @@ class OpenLog:
         self.pins: Final = WindowPins(clock)
 
         self.pool: Final = DiskPool()
+        if self.has_cloud:
+            store.expect_reads()
         writer = JournaledWriter(store, recovered.journal)
         self.committer: Final = Committer(
             store,

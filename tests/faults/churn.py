@@ -2,6 +2,7 @@
 
 Large messages bypass the journal, and small ones wait in it for the next extent. Retention keeps
 only the newest messages of all topics but the first, so every window soon needs cleaning.
+Files alternate between direct and buffered writes.
 """
 
 from typing import Any, Final
@@ -31,6 +32,8 @@ class Churn:
     def __init__(self, harness: Harness, **plan: Any) -> None:
         self._harness: Final = harness
         harness.node.settings.update(SMALL_FILES)
+        if harness.node.program == "sprawl":
+            harness.node.program = "direct-writes"
         shared = {**_TOPICS, "producers": 2, "readers": 1, "pace_s": 0.02, **plan}
         self.large: Final = harness.begin(**shared, body_bytes=LARGE_BYTES)
         self.small: Final = harness.clients(**shared | {"readers": 0})

@@ -23,14 +23,12 @@ impl FileRange {
 #[cfg(all(target_os = "linux", target_endian = "little"))]
 mod linux {
     use super::FileRange;
+    use crate::log_files::aligned::{AlignedBuffer, BUFFER_BYTES};
     use sprawl_core::disk::extent::PAGE_LEN;
     use std::io::{Error, ErrorKind};
     use std::os::fd::AsRawFd;
     use std::ptr::null_mut;
 
-    /// In a huge page, each read is one contiguous transfer for the device.
-    const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
-    const BUFFER_BYTES: usize = 2 * HUGE_PAGE_BYTES;
     const READS_MAX: usize = 96;
     /// From `linux/fs.h`; the `libc` crate does not have it for every C library.
     const RWF_NOWAIT: libc::c_long = 8;
@@ -63,8 +61,7 @@ mod linux {
     /// An AIO context and the aligned buffer that it reads into.
     pub struct DirectReader {
         context: libc::c_ulong,
-        /// Contains the buffer. The bytes before and after it are never touched.
-        memory: Vec<u8>,
+        buffer: AlignedBuffer,
     }
 
     impl DirectReader {
@@ -75,21 +72,13 @@ mod linux {
             if unsafe { libc::syscall(libc::SYS_io_setup, READS_MAX, &raw mut context) } != 0 {
                 return None;
             }
-            let mut reader = Self { context, memory: vec![0; BUFFER_BYTES + HUGE_PAGE_BYTES] };
-            // SAFETY: the range is within `memory`, and the advice does not change its contents.
-            unsafe { libc::madvise(reader.buffer().as_mut_ptr().cast(), BUFFER_BYTES, libc::MADV_HUGEPAGE) };
-            Some(reader)
-        }
-
-        fn buffer(&mut self) -> &mut [u8] {
-            let start = self.memory.as_ptr().align_offset(HUGE_PAGE_BYTES);
-            &mut self.memory[start..start + BUFFER_BYTES]
+            Some(Self { context, buffer: AlignedBuffer::new() })
         }
 
         /// Fills `out` with the concatenated ranges. Returns `None` if they are too large or too
         /// many, or if any read fails; a buffered read then finds the cause.
         pub fn read(&mut self, ranges: &[FileRange], mut out: &mut [u8]) -> Option<()> {
-            let address = self.buffer().as_mut_ptr().expose_provenance();
+            let address = self.buffer.as_mut_ptr().expose_provenance();
             let (mut requests, mut starts, mut used) = (Vec::new(), Vec::new(), 0);
             for range in ranges {
                 let skipped = range.offset as usize % PAGE_LEN;
@@ -111,7 +100,7 @@ mod linux {
             for (range, start) in ranges.iter().zip(starts) {
                 let part;
                 (part, out) = out.split_at_mut(range.length);
-                part.copy_from_slice(&self.buffer()[start..start + range.length]);
+                part.copy_from_slice(&self.buffer[start..start + range.length]);
             }
             Some(())
         }

@@ -2,6 +2,7 @@
 //!
 //! `sprawl_core::disk` has the format. `sprawl.log.store.files` decides which files exist, and keeps
 //! the map from log positions to extents in LMDB.
+mod aligned;
 mod descriptors;
 mod direct;
 mod format;
@@ -14,6 +15,7 @@ pub use descriptors::LogFiles;
 pub use direct::{DirectReader, FileRange};
 pub use format::register;
 pub use reader::ExtentReader;
+pub use sys::evict;
 pub use writer::ExtentWriter;
 
 use pyo3::exceptions::PyOSError;

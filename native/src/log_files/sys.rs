@@ -76,6 +76,20 @@ mod linux {
         File::options().read(true).custom_flags(libc::O_DIRECT).open(path)
     }
 
+    /// Makes a descriptor bypass the page cache, or use it again.
+    pub fn set_direct(file: &File, is_direct: bool) -> Result<()> {
+        let flags = if is_direct { libc::O_DIRECT } else { 0 };
+        // SAFETY: the call takes no pointers.
+        let status = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) };
+        (status == 0).then_some(()).ok_or_else(Error::last_os_error)
+    }
+
+    /// Asks for transparent huge pages for page-aligned memory.
+    pub fn request_huge_pages(memory: &mut [u8]) {
+        // SAFETY: the range is that of `memory`, and the advice does not change its contents.
+        unsafe { libc::madvise(memory.as_mut_ptr().cast(), memory.len(), libc::MADV_HUGEPAGE) };
+    }
+
     /// Drops the clean pages of a range from the page cache.
     pub fn evict(file: &File, range: Range<u64>) {
         advise(file, range, libc::POSIX_FADV_DONTNEED);
@@ -97,7 +111,9 @@ mod linux {
     }
 }
 #[cfg(target_os = "linux")]
-pub use linux::{evict, punch_hole, reopen_direct, start_writeback, will_need};
+pub use linux::{
+    evict, punch_hole, reopen_direct, request_huge_pages, set_direct, start_writeback, will_need,
+};
 
 #[cfg(target_os = "macos")]
 mod macos {
@@ -108,6 +124,12 @@ mod macos {
     pub fn will_need(_: &File, _: Range<u64>) {}
 
     pub fn evict(_: &File, _: Range<u64>) {}
+
+    pub fn request_huge_pages(_: &mut [u8]) {}
+
+    pub fn set_direct(_: &File, _: bool) -> Result<()> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
 
     pub fn reopen_direct(_: &File) -> Result<File> {
         Err(std::io::ErrorKind::Unsupported.into())
@@ -122,7 +144,9 @@ mod macos {
     }
 }
 #[cfg(target_os = "macos")]
-pub use macos::{evict, punch_hole, reopen_direct, start_writeback, will_need};
+pub use macos::{
+    evict, punch_hole, reopen_direct, request_huge_pages, set_direct, start_writeback, will_need,
+};
 
 /// Creates a zeroed `bytes` object of each length, and lets `fill` write to them without the GIL.
 pub fn fill_bytes<T: Send>(

@@ -1,4 +1,5 @@
 //! Appends extents to log files.
+use super::aligned::{AlignedBuffer, BUFFER_BYTES};
 use super::{os_error, sync_linked, sys};
 use crate::commits::locked;
 use crate::slice::View;
@@ -17,6 +18,12 @@ const WRITEBACK_BYTES: u64 = 512 * 1024;
 const REQUEST_NEXT_AT_SHARE: u64 = 8;
 static PADDING: [u8; PAGE_LEN] = [0; PAGE_LEN];
 
+/// Returns the bytes of an extent in its file: the header, the data and the padding.
+fn file_parts<'a>(extent: &Extent, header: &'a [u8], data: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+    let padding = &PADDING[..(extent.file_len() - extent.data_len()) as usize - header.len()];
+    [header].into_iter().chain(data.iter().copied()).chain([padding])
+}
+
 /// A log file and the offset of its next extent.
 pub(super) struct FileWriter {
     file: File,
@@ -24,13 +31,17 @@ pub(super) struct FileWriter {
     number: u64,
     salt: u64,
     offset: u64,
+    /// Whether `file` bypasses the page cache.
+    is_direct: bool,
+    /// The buffer for direct writes, which consecutive direct files pass on.
+    staging: Option<AlignedBuffer>,
 }
 
 impl FileWriter {
     /// Opens a file that has its header and no extents.
     pub(super) fn open(path: &Path, kind: ExtentKind, number: u64, salt: u64) -> Result<Self> {
         let file = OpenOptions::new().write(true).open(path)?;
-        Ok(Self { file, kind, number, salt, offset: PAGE_LEN as u64 })
+        Ok(Self { file, kind, number, salt, offset: PAGE_LEN as u64, is_direct: false, staging: None })
     }
 
     pub(super) fn next_extent(&self, lsn: u64, spans: Vec<Span>) -> Extent {
@@ -41,10 +52,9 @@ impl FileWriter {
     /// kernel need not read the old contents of a recycled file.
     pub(super) fn write(&self, extent: &Extent, data: &[&[u8]], starts_writeback: bool) -> Result<()> {
         let header = extent.encode();
-        let padding = &PADDING[..(extent.file_len() - extent.data_len()) as usize - header.len()];
         let end = extent.offset + extent.file_len();
         let (mut buffers, mut start, mut at) = (Vec::new(), extent.offset, extent.offset);
-        for mut part in [&header[..]].into_iter().chain(data.iter().copied()).chain([padding]) {
+        for mut part in file_parts(extent, &header, data) {
             while !part.is_empty() {
                 let boundary = (start + 1).next_multiple_of(WRITEBACK_BYTES);
                 let stop = if starts_writeback { end.min(boundary) } else { end };
@@ -63,6 +73,41 @@ impl FileWriter {
             }
         }
         Ok(())
+    }
+
+    /// Like `write`, but bypasses the page cache. The device may still cache the data.
+    fn write_direct(&mut self, extent: &Extent, data: &[&[u8]]) -> Result<()> {
+        let (header, end) = (extent.encode(), extent.offset + extent.file_len());
+        let staging = self.staging.get_or_insert_with(AlignedBuffer::new);
+        let (mut start, mut used) = (extent.offset, 0);
+        for mut part in file_parts(extent, &header, data) {
+            while !part.is_empty() {
+                let head;
+                (head, part) = part.split_at(part.len().min(BUFFER_BYTES - used));
+                staging[used..][..head.len()].copy_from_slice(head);
+                used += head.len();
+                if used == BUFFER_BYTES || start + used as u64 == end {
+                    sys::write_all_vectored_at(&self.file, &mut [IoSlice::new(&staging[..used])], start)?;
+                    (start, used) = (start + used as u64, 0);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a commit's extent in the file's mode.
+    fn write_commit(&mut self, extent: &Extent, data: &[&[u8]], starts_writeback: bool) -> Result<()> {
+        if self.is_direct {
+            match self.write_direct(extent, data) {
+                // The file system needs a larger alignment, or a short write has ended within a block.
+                Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+                    sys::set_direct(&self.file, false)?;
+                    self.is_direct = false;
+                }
+                result => return result,
+            }
+        }
+        self.write(extent, data, starts_writeback)
     }
 
     /// Moves past `extent`. Until then, the next write replaces it.
@@ -128,9 +173,18 @@ impl ExtentWriter {
         self.standby_changed.notify_all();
     }
 
-    fn set_next_file(&self, py: Python<'_>, path: PathBuf, number: u64, salt: u64) -> PyResult<()> {
-        let file =
+    #[pyo3(signature = (path, number, salt, *, is_direct=false))]
+    fn set_next_file(
+        &self,
+        py: Python<'_>,
+        path: PathBuf,
+        number: u64,
+        salt: u64,
+        is_direct: bool,
+    ) -> PyResult<()> {
+        let mut file =
             py.detach(|| FileWriter::open(&path, ExtentKind::Append, number, salt)).map_err(os_error)?;
+        file.is_direct = is_direct && sys::set_direct(&file.file, true).is_ok();
         let mut standby = locked(&self.standby);
         (standby.file, standby.is_requested) = (Some(file), false);
         Ok(())
@@ -182,14 +236,17 @@ impl ExtentWriter {
             |open: &FileWriter| open.offset > PAGE_LEN as u64 && open.offset + needed > self.file_bytes;
         if active.as_ref().is_none_or(is_full) {
             let next = locked(&self.standby).file.take();
-            *active = next.or(active.take());
+            if let Some(mut next) = next {
+                next.staging = active.take().and_then(|full| full.staging).filter(|_| next.is_direct);
+                *active = Some(next);
+            }
         }
         let Some(open) = active else { return Ok(false) };
         if open.offset + needed >= self.file_bytes / REQUEST_NEXT_AT_SHARE {
             self.request_file();
         }
         let extent = open.next_extent(lsn, spans);
-        if let Err(error) = open.write(&extent, parts, !self.is_volatile) {
+        if let Err(error) = open.write_commit(&extent, parts, !self.is_volatile) {
             if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) {
                 // A partial extent would keep the space that deleting data needs.
                 let _ = open.file.set_len(open.offset);

@@ -313,7 +313,7 @@ class BatchRepair:
             )
 
     async def _write(self, window: Window, change: Callable[[], None]) -> None:
-        """Change a window's bytes on the committer thread. Raises Unavailable."""
+        """Change a window's bytes in a committer job. Raises Unavailable."""
         log, failures = self._log, list[SprawlError]()
 
         def attempt() -> None:

@@ -1,23 +1,22 @@
 """Group commit: one thread makes many publishes durable with each sync.
 
-The thread takes whole ticks (the appends of one event loop iteration) from a source, and runs
-background jobs such as index writes between commits. It is the only writer of the store.
-``on_durable`` is called in log order, and only after the sync. After ``on_failed`` no callback
-runs, and the failed commit has not been reported durable.
+The commit thread takes whole ticks (the appends of one event loop iteration) from a source, which
+normally writes them in native code (``wait_for_commit``). ``on_durable`` is called in log order, and
+only after the sync. After ``on_failed`` no callback runs, and the failed commit has not been reported
+durable.
 
-While no job is queued, the source writes the commits in native code (``wait_for_commit``).
-Otherwise the thread alternates between one commit and steps of the oldest jobs.
+The job thread runs all LMDB transactions, such as index writes, so that no commit waits for one.
+Jobs run in the order of their submission, but are not ordered with commits. A job that depends on an
+append must be submitted after that is synced, and the reverse.
 
-When the disk is full, the thread calls ``on_full(True)``, gives up the space reserve, and retries the
-same write every second. It takes no other commit meanwhile, so the source bounds the backlog, but
-it runs jobs, which may free space. It calls ``on_full(False)`` once the reserve is restored.
+On a full disk each thread retries its write; see ``full_disk``. The commit thread takes no other
+commit meanwhile, so the source bounds the backlog. Jobs continue, and may free space.
 """
 
 import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, Protocol
@@ -29,18 +28,20 @@ from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
 from sprawl.limits import (
     COMMIT_BYTES_MAX,
-    COMMIT_BYTES_PER_JOB_STEP,
     DISK_FULL_RETRY_S,
     DISK_STUCK_S,
     LOG_JOBS_MAX,
     READER_CHECK_INTERVAL_S,
 )
+from sprawl.log.store.full_disk import FullDiskHandler
 from sprawl.log.store.index_store import Item
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import Buffer, Rewrite
 
 _LATENCY_BUCKETS: Final = 40
 _NO_MORE_STEPS: Final = object()
+# The commit thread has no periodic work.
+_COMMIT_WAIT_S: Final = 3_600.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +60,7 @@ class Commit:
 
 
 class CommitSource(Protocol):
-    """The supplier of commits. Called on the committer thread."""
+    """The supplier of commits. Called on the commit thread."""
 
     def take_commit(self, bytes_max: int) -> Commit | None:
         """Take up to ``bytes_max`` bytes of unwritten appends, or return None if there are none.
@@ -78,7 +79,7 @@ class CommitSource(Protocol):
 
 
 class LogWriter(Protocol):
-    """The destination of commits. Called only on the committer thread."""
+    """The destination of commits. The commit thread calls ``put``, and the job thread the rest."""
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
         """Make log bytes durable. DiskFull means that nothing was written."""
@@ -112,7 +113,7 @@ class _Job(Struct):
 
 
 class Committer:
-    """The ``sprawl-committer`` thread. Create, start and stop it on the event loop.
+    """The commit thread and the job thread. Create, start and stop them on the event loop.
 
     Callbacks run on the loop. ``on_durable(end_lsn, tick)`` follows commits, with increasing ticks.
     ``on_full`` reports when the disk fills and when space returns. ``on_failed`` is called at most
@@ -145,17 +146,26 @@ class Committer:
         self._jobs: deque[_Job] = deque()
         self._signal: Final = CommitSignal()
         self._stop = threading.Event()
-        self._thread_ended = asyncio.Event()
-        self._is_drained = False
-        self._is_full = False
+        self._job_wakeup: Final = threading.Event()
+        self._full_disk: Final = FullDiskHandler(store, self._stop, self._report_full)
+        self._threads_ended: Final = asyncio.Event()
+        # Set when either thread gives up. The other one then starts no further write.
+        self._is_aborted = False
+        self._has_reported_failure = False
         self._reported_tick = 0
         self._next_reader_check_ns = 0
-        self._thread = threading.Thread(target=self._run, name="sprawl-committer", daemon=True)
+        self._commit_thread: Final = threading.Thread(
+            target=self._run, args=(self._write_commits,), name="sprawl-committer", daemon=True
+        )
+        self._job_thread: Final = threading.Thread(
+            target=self._run_job_thread, name="sprawl-log-jobs", daemon=True
+        )
 
     def start(self) -> None:
-        """Start the thread, which immediately commits whatever the source has."""
+        """Start the threads, which immediately write whatever is pending."""
         self._loop.add_reader(self._signal.fileno(), self._report_native_commits)
-        self._thread.start()
+        self._commit_thread.start()
+        self._job_thread.start()
 
     @property
     def wake(self) -> Callable[[], None]:
@@ -171,6 +181,7 @@ class Committer:
             ours,
             commits=ours.commits + commits,
             log_bytes=ours.log_bytes + log_bytes,
+            full=self._full_disk.failed_writes,
             sum_ns=ours.sum_ns + sum_ns,
             seconds_log2=[sum(both) for both in zip(ours.seconds_log2, seconds_log2, strict=True)],
         )
@@ -194,7 +205,7 @@ class Committer:
         state: Mapping[bytes, bytes] | None = None,
         state_deletes: Sequence[bytes] = (),
     ) -> None:
-        """Queue one transaction of index values and state records, to run between commits.
+        """Queue one transaction of index values and state records.
 
         ``deletes`` are index keys to delete, and ``state_deletes`` state keys. ``then`` is called
         on the loop after the sync.
@@ -224,7 +235,7 @@ class Committer:
         await self.submit_states(states, deletes)
 
     async def execute(self, action: Callable[[], None]) -> None:
-        """Run ``action`` on the committer thread between commits."""
+        """Run ``action`` on the job thread, after the jobs that are already queued."""
         await self._run_job(partial(_single_step, action))
 
     async def flush_journal(self) -> None:
@@ -259,7 +270,7 @@ class Committer:
     async def _run_unless_full(self, begin: Callable[[], Iterator[None]]) -> bool:
         """Run a job and return whether it completed.
 
-        On a full disk it is abandoned, so that it blocks neither commits nor jobs that free space.
+        On a full disk it is abandoned, so that it does not block the jobs that free space.
         So is a rewrite that another one has overtaken.
         """
         is_complete = True
@@ -275,58 +286,66 @@ class Committer:
         return is_complete
 
     async def stop(self) -> bool:
-        """Finish pending commits and jobs, run their callbacks and stop the thread.
+        """Finish pending commits and jobs, run their callbacks and stop the threads.
 
         Return False if a full or failed disk left work undone. Call this after the last append.
         """
-        if self._thread.ident is None:
+        if self._job_thread.ident is None:
             # Startup was aborted before `start`, but queued jobs must still be written.
             self.start()
+        self._request_stop()
+        await self._threads_ended.wait()
+        self._job_thread.join()
+        self._loop.remove_reader(self._signal.fileno())
+        return not self._is_aborted
+
+    # --- Both threads ---
+
+    def _run(self, work: Callable[[], bool]) -> None:
+        """Run a thread's loop. If it fails or leaves work undone, stop the other thread too."""
+        failure: SprawlError | None = None
+        try:
+            if work():
+                return
+        except SprawlError as error:
+            failure = error
+        except BaseException as error:  # noqa: BLE001 - whatever ends this thread ends the node
+            failure = DiskFailed(f"the committer failed: {type(error).__name__}: {error}")
+            failure.__cause__ = error
+        self._is_aborted = True
+        self._request_stop()
+        if failure is not None:
+            self._call_on_loop(self._report_failure, failure)
+
+    def _request_stop(self) -> None:
         self._stop.set()
         self._signal.call()
-        await self._thread_ended.wait()
-        self._thread.join()
-        self._loop.remove_reader(self._signal.fileno())
-        return self._is_drained
+        self._job_wakeup.set()
 
-    # --- Committer thread ---
+    def _report_full(self, is_full: bool) -> None:
+        self._call_on_loop(self._on_full, is_full)
+        self._job_wakeup.set()
 
-    def _run(self) -> None:
-        try:
-            self._is_drained = self._work()
-        except SprawlError as error:
-            self._call_on_loop(self._on_failed, error)
-        except BaseException as error:  # noqa: BLE001 - whatever ends this thread ends the node
-            failure = DiskFailed(f"the committer thread failed: {type(error).__name__}: {error}")
-            failure.__cause__ = error
-            self._call_on_loop(self._on_failed, failure)
-        finally:
-            self._call_on_loop(self._thread_ended.set)
+    def _call_on_loop(self, callback: Callable[..., object], *arguments: object) -> None:
+        self._loop.call_soon_threadsafe(self._call_in_order, callback, arguments)
 
-    def _work(self) -> bool:
-        """Process commits and jobs until stopped. Return False if work was left undone."""
-        while True:
-            self._restore_reserve()
-            is_stopping = self._stop.is_set()
-            if self._jobs or is_stopping:
-                commit = self._source.take_commit(COMMIT_BYTES_MAX)
-            else:
-                # Release the previous commit's memory before sleeping.
-                commit = None
-                timeout_s = DISK_FULL_RETRY_S if self._is_full else READER_CHECK_INTERVAL_S
-                commit = self._source.wait_for_commit(self._signal, COMMIT_BYTES_MAX, timeout_s)
-            if commit is not None and not self._retry_while_disk_full(
-                partial(self._put, commit), self._run_jobs_until_full
-            ):
+    # --- Commit thread ---
+
+    def _write_commits(self) -> bool:
+        """Write commits until stopped. Return False if some were left unwritten."""
+        while not self._is_aborted:
+            self._full_disk.restore_reserve()
+            if not self._stop.is_set():
+                commit = self._source.wait_for_commit(
+                    self._signal, COMMIT_BYTES_MAX, _COMMIT_WAIT_S
+                )
+            elif self._is_aborted or (commit := self._source.take_commit(COMMIT_BYTES_MAX)) is None:
+                break
+            if commit is not None and not self._full_disk.retry(partial(self._put, commit)):
                 return False
-            # Larger commits create more work. With one step each, deletion would fall behind.
-            written = 0 if commit is None else commit.end_lsn - commit.first_lsn
-            for _ in range(1 + written // COMMIT_BYTES_PER_JOB_STEP):
-                if self._jobs and not self._retry_while_disk_full(self._run_job_step):
-                    return False
-            self._release_dead_readers_if_due()
-            if is_stopping and commit is None and not self._jobs:
-                return self._retry_while_disk_full(self._store_journal)
+            # Release the commit's memory before sleeping.
+            del commit
+        return not self._is_aborted
 
     def _put(self, commit: Commit) -> None:
         began_ns = self._clock.monotonic_ns()
@@ -341,14 +360,36 @@ class Committer:
         stats.sum_ns += took_ns
         stats.seconds_log2[min(took_ns.bit_length(), _LATENCY_BUCKETS - 1)] += 1
 
+    # --- Job thread ---
+
+    def _run_job_thread(self) -> None:
+        self._run(self._run_jobs)
+        self._commit_thread.join()
+        self._loop.call_soon_threadsafe(self._report_native_commits)
+        self._loop.call_soon_threadsafe(self._threads_ended.set)
+
+    def _run_jobs(self) -> bool:
+        """Run jobs until stopped, and then store the last commits. Return False if work is left."""
+        while True:
+            self._job_wakeup.clear()
+            if is_stopping := self._stop.is_set():
+                self._commit_thread.join()
+            if self._is_aborted:
+                return False
+            self._full_disk.restore_reserve()
+            self._release_dead_readers_if_due()
+            if self._jobs:
+                if not self._full_disk.retry(self._run_job_step):
+                    return False
+            elif is_stopping:
+                return self._full_disk.retry(self._store_journal)
+            else:
+                is_full = self._full_disk.is_full
+                self._job_wakeup.wait(DISK_FULL_RETRY_S if is_full else READER_CHECK_INTERVAL_S)
+
     def _store_journal(self) -> None:
         self._log_writer.flush_journal()
         self._store.files.store_appended()
-
-    def _run_jobs_until_full(self) -> None:
-        with suppress(DiskFull):
-            while self._jobs:
-                self._run_job_step()
 
     def _run_job_step(self) -> None:
         """Run one step of the oldest job. After an error the job restarts from the beginning."""
@@ -365,56 +406,19 @@ class Committer:
             self._stats.jobs += 1
             self._call_on_loop(job.then)
 
-    def _retry_while_disk_full(
-        self, write: Callable[[], None], between_tries: Callable[[], None] = lambda: None
-    ) -> bool:
-        """Retry ``write`` while the disk is full. Return False if stopped before it succeeds."""
-        while True:
-            try:
-                write()
-            except DiskFull:
-                if self._store.return_reclaimable_space():
-                    continue
-                self._stats.full += 1
-                self._set_full(True)
-                if not self._store.reserve.is_released:
-                    self._store.reserve.release()
-                    continue
-                if self._stop.wait(DISK_FULL_RETRY_S):
-                    return False
-                between_tries()
-            else:
-                return True
-
-    def _restore_reserve(self) -> None:
-        """Try to restore a released reserve. The disk counts as full until that succeeds."""
-        if self._store.reserve.is_released:
-            with suppress(DiskFull):
-                self._store.return_reclaimable_space()
-                self._store.reserve.restore()
-            self._set_full(self._store.reserve.is_released)
-
-    def _set_full(self, is_full: bool) -> None:
-        if is_full != self._is_full:
-            self._is_full = is_full
-            self._call_on_loop(self._on_full, is_full)
-
     def _release_dead_readers_if_due(self) -> None:
         now_ns = self._clock.monotonic_ns()
         if now_ns >= self._next_reader_check_ns:
             self._next_reader_check_ns = now_ns + int(READER_CHECK_INTERVAL_S * SECOND_NS)
             self._store.environment.release_dead_readers()
 
+    # --- Event loop ---
+
     def _submit(self, job: _Job) -> None:
         if len(self._jobs) >= LOG_JOBS_MAX:
             raise Unavailable(f"the committer queue is full: {len(self._jobs)} jobs waiting")
         self._jobs.append(job)
-        self._signal.call()
-
-    def _call_on_loop(self, callback: Callable[..., object], *arguments: object) -> None:
-        self._loop.call_soon_threadsafe(self._call_in_order, callback, arguments)
-
-    # --- Event loop ---
+        self._job_wakeup.set()
 
     def _call_in_order(
         self, callback: Callable[..., object], arguments: tuple[object, ...]
@@ -422,16 +426,21 @@ class Committer:
         try:
             self._report_native_commits()
         finally:
-            callback(*arguments)
+            if not self._has_reported_failure:
+                callback(*arguments)
+
+    def _report_failure(self, failure: SprawlError) -> None:
+        self._has_reported_failure = True
+        self._on_failed(failure)
 
     def _report_native_commits(self) -> None:
-        """Report the newest commit that native code wrote directly to the journal."""
+        """Report the newest commit that native code has written."""
         if (newest := self._signal.take_synced()) is not None:
             self._report_durable(*newest)
 
     def _report_durable(self, end_lsn: int, tick: int) -> None:
         """Call ``on_durable``, unless a later commit has already been reported."""
-        if tick > self._reported_tick:
+        if tick > self._reported_tick and not self._has_reported_failure:
             self._reported_tick = tick
             self._on_durable(end_lsn, tick)
 

@@ -109,17 +109,6 @@ class Journal:
             portable.evict_from_cache(self.path)
         self.boot_number, self._salt = boot_number, salt
 
-    def erase(self) -> None:
-        """Overwrite all records with zeros. The journal must have been flushed and rewound."""
-        with translating_errors(f"erasing {self.path}"):
-            with self.path.open("rb") as file:
-                first = os.pread(file.fileno(), _PAGE_BYTES, _PAGE_BYTES)
-            # The end mark proves that the last extent was synced.
-            is_end_mark = not any(first[_RECORD_HEAD_BYTES:])
-            start = (2 if is_end_mark else 1) * _PAGE_BYTES
-            self._file.write(start, bytes(self._file_bytes - start))
-            portable.evict_from_cache(self.path)
-
     def commit_writer(self, extents: ExtentWriter) -> CommitWriter:
         """Return the writer of this boot's commits. Call it once, after ``begin``."""
         return CommitWriter(

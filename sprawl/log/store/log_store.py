@@ -1,6 +1,6 @@
 """Open the three parts of a stored log, and run the transactions that span them.
 
-Every call may block, so write on the committer thread and read on pool threads, never on the event
+Every call may block, so write in a committer job and read on pool threads, never on the event
 loop. A write is synced when it returns, and a read transaction ends with the call that opened it.
 See ``environment`` for the errors.
 """
@@ -132,6 +132,10 @@ class LogStore:
     def verify_open_files(self) -> None:
         """Raise DiskFailed if a file that is open for writing has been deleted or replaced."""
         self.files.space.open_files.verify()
+
+    def expect_reads(self) -> None:
+        """Keep appends in the page cache, because all of them will be read. Does not block."""
+        self.files.space.write_policy.expects_reads = True
 
     # --- Space ---
 

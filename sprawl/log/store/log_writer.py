@@ -1,7 +1,8 @@
 """Make commits durable: small ones in the journal, and large ones directly in a log file.
 
 Native code (``CommitWriter``) does the writing. This module supplies it with commits and with its
-first file. Everything here runs on the committer thread.
+first file. The committer's job thread flushes and erases the journal, and its commit thread does the
+rest.
 
 ```
  put ── small, fits ──► journal: one write, one fdatasync
@@ -29,7 +30,6 @@ class JournaledWriter:
 
     def __init__(self, store: LogStore, journal: Journal) -> None:
         self._store: Final = store
-        self._journal: Final = journal
         self._native: Final = journal.commit_writer(store.files.space.writer)
         with translating_errors(f"opening the log under {store.path}"):
             for path in (journal.path, store.path / DATA_NAME):
@@ -46,9 +46,8 @@ class JournaledWriter:
 
     def erase_journal(self) -> None:
         """Move the journal's commits to the store, and overwrite its records."""
-        self.flush_journal()
+        self._store.files.write_with_file(self._native.erase)
         self._store.files.store_appended()
-        self._journal.erase()
 
     def write_engine_commits(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
@@ -72,7 +71,7 @@ class JournaledWriter:
 
 
 class EngineSource:
-    """Supplies the committer with the engine's unwritten appends. Runs on its thread."""
+    """Supplies the committer with the engine's unwritten appends. Runs on the commit thread."""
 
     def __init__(self, engine: Engine, writer: JournaledWriter) -> None:
         self._engine = engine

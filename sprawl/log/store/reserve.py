@@ -19,7 +19,7 @@ _FILE_NAME: Final = "reserve"
 
 
 class SpaceReserve:
-    """The reserve in the log's ``folder``. Use it on the thread that writes the log."""
+    """The reserve in the log's ``folder``. Not thread-safe."""
 
     def __init__(self, folder: Path) -> None:
         self.is_released = False

@@ -10,6 +10,7 @@ import secrets
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import pairwise
+from operator import itemgetter
 from typing import Final, TypeVar
 
 from sprawl._native import ExtentReader, parse_extent
@@ -157,6 +158,7 @@ class FileStore:
         self, ranges: Sequence[tuple[int, int]], read: Callable[[ExtentReader], T]
     ) -> T:
         space = self.space
+        space.write_policy.record_read(sum(map(itemgetter(1), ranges)))
         release_count, values = space.release_count, self.extents.values(ranges)
         while True:
             try:

@@ -40,6 +40,7 @@ from sprawl.log.store.files.layout import (
     file_number,
     read_file_header,
 )
+from sprawl.log.store.files.write_policy import WritePolicy
 from sprawl.log.store.filesystem import NO_SPACE_ERRNOS, sync_folder
 from sprawl.log.store.open_files import OpenFiles
 from sprawl.log.store.payloads import Range
@@ -110,6 +111,7 @@ class FileSpace:
         self.folder: Final = folder
         self.descriptors: Final = LogFiles(folder, LOG_OPEN_FILES_MAX)
         self.writer: Final = ExtentWriter(file_bytes, is_volatile=is_volatile)
+        self.write_policy: Final = WritePolicy(file_bytes)
         self.release_count = 0
         """Increases after extents have left LMDB, and before their space is reused."""
         self.used_bytes = sum(live_bytes.values())
@@ -219,13 +221,14 @@ class FileSpace:
     # --- New files ---
 
     def prepare_append_file(self) -> Path | None:
-        """Give the writer its next file, if it needs one. Return its path unless it is recycled."""
+        """Give the writer its next file, if it needs one. Return its path if it should be cached."""
         with self._io_lock:
             if not self.writer.needs_file:
                 return None
             # The first file of a boot is never preallocated, because most logs are small.
             is_busy = bool(self._append_numbers)
             spare = self._take_spare() if is_busy else None
+            is_direct = not self._is_volatile and self.write_policy.choose_direct_io()
             new = self.create_file(ExtentKind.APPEND, spare)
             try:
                 has_room = self.reclaimable_bytes() + 2 * self._file_bytes <= self._headroom_bytes
@@ -238,11 +241,13 @@ class FileSpace:
                 self.open_files.add(self.path(new.number))
                 if self._thread is not None:
                     write_active_list(self.folder.parent, self._append_numbers.copy())
-                self.writer.set_next_file(self.path(new.number), new.number, new.salt)
+                self.writer.set_next_file(
+                    self.path(new.number), new.number, new.salt, is_direct=is_direct
+                )
             except OSError:
                 self.delete_new_file(new.number)
                 raise
-            return self.path(new.number) if spare is None else None
+            return self.path(new.number) if spare is None and not is_direct else None
 
     def create_file(self, kind: ExtentKind, spare: Path | None = None) -> NewFile:
         """Write the header of a new file, or of a recycled ``spare``. Call ``publish_file`` next."""
@@ -370,6 +375,7 @@ class FileSpace:
         if extent.file_number not in self._append_numbers:
             file.is_open = False
             return []
+        self.write_policy.record_append(extent.file_bytes)
         file.unwritten = max(file.unwritten[0], extent.end_offset), file.unwritten[1]
         left = self._append_numbers[: self._append_numbers.index(extent.file_number)]
         del self._append_numbers[: len(left)]

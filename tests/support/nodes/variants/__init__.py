@@ -41,6 +41,11 @@ PROGRAMS: Final = {
     "compacting": ["-m", "tests.support.nodes.variants.compacting"],
     # Empties the trash at once, and rewrites the bucket on request.
     "reclaiming": ["-m", "tests.support.nodes.variants.reclaiming"],
+    # Writes every other log file with direct I/O, starting with the first.
+    "direct-writes": _patched(
+        "from itertools import cycle; from sprawl.log.store.files.write_policy import WritePolicy; "
+        "WritePolicy.choose_direct_io = cycle([True, False]).__next__"
+    ),
     # The wall clock is a day ahead.
     "ahead": _patched(
         "import time; from sprawl.clock import SystemClock; "

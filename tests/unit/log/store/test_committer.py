@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -67,21 +67,21 @@ class BlockableStore(LogStore):
         self.errors: deque[Exception] = deque()
         self.is_full = False
         self.puts: list[tuple[int, int]] = []
+        # Unlike a real commit, `append` runs a transaction.
+        self._transaction_lock = threading.Lock()
         super().__init__(*arguments, **options)
 
     def append(self, lsn: int, parts: Sequence[Buffer]) -> None:
         self._begin_write()
-        self.payloads.append(lsn, parts)
+        with self._transaction_lock:
+            self.payloads.append(lsn, parts)
         self.puts.append((len(parts), 0))
 
     def put_index(self, items: Sequence[Item] = (), **changes: Any) -> None:
         self._begin_write()
-        super().put_index(items, **changes)
+        with self._transaction_lock:
+            super().put_index(items, **changes)
         self.puts.append((0, len(items)))
-
-    def drop_window(self, window: int, end_lsn: int) -> Iterator[None]:
-        self._begin_write()
-        yield from super().drop_window(window, end_lsn)
 
     def _begin_write(self) -> None:
         self.is_waiting.set()
@@ -156,6 +156,7 @@ class Storage:
 @pytest.fixture
 async def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Storage]:
     monkeypatch.setattr("sprawl.log.store.committer.DISK_FULL_RETRY_S", 0.01)
+    monkeypatch.setattr("sprawl.log.store.full_disk.DISK_FULL_RETRY_S", 0.01)
     storage = Storage(tmp_path)
     yield storage
     storage.store.may_go.set()
@@ -221,7 +222,7 @@ async def test_idle_committer_does_not_poll(storage: Storage) -> None:
     assert storage.source.takes <= looks + 1
 
 
-async def test_stop_drains_pending_work_and_ends_the_thread(storage: Storage) -> None:
+async def test_stop_drains_pending_work_and_ends_the_threads(storage: Storage) -> None:
     storage.committer.start()
     storage.store.may_go.clear()
     storage.publish()
@@ -232,8 +233,9 @@ async def test_stop_drains_pending_work_and_ends_the_thread(storage: Storage) ->
     await asyncio.sleep(0)
     storage.store.may_go.set()
     assert await ended
-    assert storage.called[-2:] == [("durable", tick), ("indexed", None)]
-    assert not storage.committer._thread.is_alive()
+    assert set(storage.called) == {("durable", tick - 1), ("durable", tick), ("indexed", None)}
+    assert not storage.committer._commit_thread.is_alive()
+    assert not storage.committer._job_thread.is_alive()
     assert dict(storage.store.index.items())[b"k"] == b"v"
 
 
@@ -253,7 +255,7 @@ async def test_index_writes_use_their_own_transaction(storage: Storage) -> None:
     assert storage.store.puts[-2:] == [(0, 2), (0, 1)]
 
 
-async def test_commits_proceed_during_a_window_deletion(storage: Storage) -> None:
+async def test_a_window_deletion_runs_all_its_steps(storage: Storage) -> None:
     count = 5 * LOG_DELETES_MAX
     storage.committer.start()
     await storage.until_called("durable", storage.publish(b"x" * 10 * count))
@@ -262,26 +264,32 @@ async def test_commits_proceed_during_a_window_deletion(storage: Storage) -> Non
         [(n.to_bytes(9), b"") for n in range(count)], lambda: storage.note("indexed")
     )
     await storage.until_called("indexed")
-    storage.store.may_go.clear()
-    dropping = asyncio.create_task(storage.committer.drop_window(0, 10 * count))
-    dropping.add_done_callback(lambda _: storage.note("dropped"))
-    await storage.until_waiting()
-    tick = storage.publish(b"z")
-    storage.store.may_go.set()
-    await storage.until_called("dropped")
-    assert storage.called[-2:] == [("durable", tick), ("dropped", None)]
-    assert storage.store.payloads.bounds() == (10 * count, 10 * count + 2)
+    await storage.committer.drop_window(0, 10 * count)
+    assert storage.store.payloads.bounds() == (10 * count, 10 * count + 1)
 
 
-async def test_a_large_commit_is_followed_by_several_job_steps(storage: Storage) -> None:
-    for _ in range(4):
-        storage.committer.submit((), lambda: storage.note("job"), state={b"k": b"v"})
-    for _ in range(70):
-        last = storage.source.publish(b"x" * 65_000)
+async def test_commits_proceed_during_a_job(storage: Storage) -> None:
     storage.committer.start()
-    await storage.until_called("durable", last)
-    # A commit of almost 4 MiB allows four steps, and each of these jobs takes two.
-    assert [name for name, _ in storage.called[:4]] == ["durable", "job", "job", "durable"]
+    barrier = threading.Barrier(2, timeout=DEADLINE_S)
+
+    def block() -> None:
+        barrier.wait()
+        barrier.wait()
+
+    job = asyncio.create_task(storage.committer.execute(block))
+    await asyncio.to_thread(barrier.wait)
+    await storage.until_called("durable", storage.publish())
+    await asyncio.to_thread(barrier.wait)
+    await job
+
+
+async def test_jobs_proceed_during_a_commit(storage: Storage) -> None:
+    storage.committer.start()
+    storage.store.may_go.clear()
+    storage.publish()
+    await storage.until_waiting()
+    await storage.committer.execute(lambda: None)
+    assert not storage.called
 
 
 async def test_jobs_are_bounded(storage: Storage) -> None:
@@ -327,6 +335,46 @@ async def test_job_is_restarted_after_a_full_disk(storage: Storage) -> None:
     await storage.until_called("indexed")
     assert sorted(storage.called, key=str) == [("full", False), ("full", True), ("indexed", None)]
     assert dict(storage.store.index.items())[b"k"] == b"v"
+
+
+async def test_the_disk_is_full_until_both_threads_have_written(storage: Storage) -> None:
+    has_space = threading.Event()
+
+    def write() -> None:
+        if not has_space.is_set():
+            raise DiskFull("no room")
+
+    storage.committer.start()
+    job = asyncio.create_task(storage.committer.execute(write))
+    await storage.until_called("full", True)
+    storage.store.errors.append(DiskFull("no room"))
+    for _ in range(2):
+        await storage.until_called("durable", storage.publish())
+    assert storage.store.reserve.is_released
+    assert ("full", False) not in storage.called
+    has_space.set()
+    await job
+    await storage.until_called("full", False)
+
+
+async def test_a_commit_that_ends_after_a_failed_job_is_not_reported(storage: Storage) -> None:
+    error = DiskFailed("fdatasync: Input/output error")
+
+    def fail() -> None:
+        raise error
+
+    storage.committer.start()
+    storage.store.may_go.clear()
+    storage.publish()
+    await storage.until_waiting()
+    job = asyncio.create_task(storage.committer.execute(fail))
+    await storage.until_called("failed", error)
+    storage.publish()
+    storage.store.may_go.set()
+    assert not await storage.committer.stop()
+    assert storage.called == [("failed", error)]
+    assert storage.store.payloads.bounds() == (0, 100)
+    job.cancel()
 
 
 async def test_stop_on_a_full_disk_reports_unwritten_data(storage: Storage) -> None:

@@ -3,6 +3,7 @@
 import resource
 import shutil
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -11,13 +12,14 @@ import pytest
 from sprawl._native import build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
-from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX
+from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX, MIB
 from sprawl.log.index.floors import DROPPING_STATE, floor_states
 from sprawl.log.recovery.lost_entries import corruption_state
 from sprawl.log.recovery.scan import corrupt_ranges, scan_log
 from sprawl.log.recovery.tail import open_journal, recovering
 from sprawl.log.store.boot_records import BootHistory, boot_state
 from sprawl.log.store.files.layout import ExtentKind, file_name
+from sprawl.log.store.files.write_policy import WritePolicy
 from sprawl.log.store.journal import JOURNAL_NAME
 from sprawl.log.store.log_store import JOURNAL_STATE, LogStore
 from sprawl.log.store.log_writer import JournaledWriter
@@ -76,6 +78,11 @@ def storage(tmp_path: Path) -> Iterator[Storage]:
     storage = Storage(directory)
     yield storage
     storage.close()
+
+
+@pytest.fixture(params=[False, True], ids=["buffered", "direct"])
+def write_mode(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(WritePolicy, "choose_direct_io", lambda _: request.param)
 
 
 def recovered(directory: Path, starts: BootHistory = CRASHED) -> bytes:
@@ -249,13 +256,58 @@ def test_corrupt_first_record_is_isolated(storage: Storage, count: int) -> None:
         assert found.windows[0].first_lsn == 0
 
 
-def test_full_disk_loses_no_data(storage: Storage) -> None:
+@pytest.mark.medium
+@pytest.mark.usefixtures("write_mode")
+def test_commits_of_any_size_are_readable_and_recovered(storage: Storage) -> None:
+    """The largest exceeds the buffer for direct writes."""
+    for count in (1, 9, 2):
+        storage.put()
+        storage.put(count, b"%d" % count * (MIB // 2))
+        assert recovered(storage.crash(f"crash-{count}")) == storage.log
+        storage.flush()
+        assert storage.store.payloads.read(0, len(storage.log)) == storage.log
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("action", ["flush_journal", "erase_journal"])
+def test_another_thread_may_flush_or_erase_between_commits(storage: Storage, action: str) -> None:
+    def repeat() -> None:
+        for _ in range(10):
+            synced_lsn = len(storage.log)
+            getattr(storage.writer, action)()
+            storage.store.files.store_appended()
+            assert storage.store.payloads.bounds()[1] >= synced_lsn
+
+    storage.put()
+    with ThreadPoolExecutor(1) as pool:
+        job = pool.submit(repeat)
+        while not job.done():
+            storage.put()
+        job.result()
+    assert recovered(storage.crash()) == storage.log
+
+
+def test_nothing_is_written_after_a_failed_flush(storage: Storage) -> None:
+    storage.put()
+    (storage.store.path / "files" / file_name(1)).unlink()
+    native, before = storage.writer._native, storage.path.read_bytes()
+    for write in (native.flush, native.erase, lambda: native.put(len(storage.log), [b"more"])):
+        with pytest.raises(OSError, match="was deleted"):
+            write()
+    assert storage.path.read_bytes() == before
+
+
+@pytest.mark.usefixtures("write_mode")
+@pytest.mark.parametrize("free_bytes", [PAGE, PAGE + 1], ids=["aligned", "unaligned"])
+def test_full_disk_loses_no_data(storage: Storage, free_bytes: int) -> None:
     storage.put(value=bytes(JOURNAL_RECORD_BYTES_MAX))
     storage.put(value=bytes(20_000))
     large = envelopes(1, storage.count + 1, bytes(JOURNAL_RECORD_BYTES_MAX))
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     # The header of the next extent fits, but not its data.
-    resource.setrlimit(resource.RLIMIT_FSIZE, (JOURNAL_RECORD_BYTES_MAX + 3 * PAGE, before[1]))
+    resource.setrlimit(
+        resource.RLIMIT_FSIZE, (JOURNAL_RECORD_BYTES_MAX + 2 * PAGE + free_bytes, before[1])
+    )
     try:
         with pytest.raises(DiskFull):
             storage.flush()
