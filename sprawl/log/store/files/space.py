@@ -140,6 +140,7 @@ class FileSpace:
         self._append_numbers: Final[list[int]] = []
         self._spares: Final[list[_Spare]] = []
         self._headroom_bytes = 0
+        self._requested_ns: int | None = None
         self._stop: Final = threading.Event()
         self._thread: threading.Thread | None = None
 
@@ -247,7 +248,16 @@ class FileSpace:
             except OSError:
                 self.delete_new_file(new.number)
                 raise
-            return self.path(new.number) if spare is None and not is_direct else None
+            grows_fast = is_busy and self._record_file_request()
+            return self.path(new.number) if grows_fast and spare is None and not is_direct else None
+
+    def _record_file_request(self) -> bool:
+        """Return whether the next file is likely to be full before its unused part is truncated."""
+        before_ns, self._requested_ns = self._requested_ns, self._clock.monotonic_ns()
+        if before_ns is None:
+            return False
+        # The active file has to fill first.
+        return 2 * (self._requested_ns - before_ns) < LOG_RECLAIM_DELAY_S * SECOND_NS
 
     def create_file(self, kind: ExtentKind, spare: Path | None = None) -> NewFile:
         """Write the header of a new file, or of a recycled ``spare``. Call ``publish_file`` next."""
