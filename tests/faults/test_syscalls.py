@@ -13,7 +13,7 @@ from tests.faults.faults import SyscallError, SyscallKill, SyscallTrace
 from tests.faults.harness import LEVEL, Harness, note_result, per_form
 from tests.faults.history import now, read_events
 from tests.faults.order import Order, check_order, dsync_files
-from tests.faults.stored_log import log_files, traced_paths
+from tests.faults.stored_log import traced_paths
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("strace")]
 _EXIT_S = 60
@@ -67,30 +67,6 @@ def test_a_failed_sync_stops_the_node_without_acknowledging(harness: Harness, nt
 @pytest.mark.P5
 def test_a_failed_sync_of_a_log_file_stops_the_node(harness: Harness) -> None:
     fail_sync(harness, 1, is_large=True)
-
-
-@pytest.mark.P5
-@pytest.mark.parametrize(
-    ("calls", "name"), [("pwritev", ""), ("fdatasync", ""), ("fdatasync", "data.mdb")]
-)
-def test_a_failed_direct_write_or_transaction_stops_the_node(
-    harness: Harness, calls: str, name: str
-) -> None:
-    harness.node.program = "direct-writes"
-    # Small windows, so that the first transaction comes soon.
-    harness.node.settings["SPRAWL_STORAGE_MEMORY_MAX_SIZE"] = str(16 << 20)
-    workload = harness.begin(**_LARGE)
-    workload.wait_for(10)
-    paths = [harness.directory / "log" / name] if name else log_files(harness.directory)
-    fault = SyscallError(harness.history, harness.folder / "trace", calls, "EIO", "1", paths)
-    with fault.active(harness.node):
-        assert harness.node.wait(_EXIT_S) > 0
-    text = harness.node.log.read_text()
-    assert "Input/output error" in text and "Traceback" not in text, text[-2_000:]
-    harness.node.start()
-    workload.wait_for(10)
-    report = harness.check_history(workload)
-    assert report.is_good, report.lines()
 
 
 def fail_sync(harness: Harness, nth: int, *, is_large: bool = False) -> None:

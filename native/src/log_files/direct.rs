@@ -23,56 +23,26 @@ impl FileRange {
 #[cfg(all(target_os = "linux", target_endian = "little"))]
 mod linux {
     use super::FileRange;
+    use crate::log_files::aio::{Context, Request, REQUESTS_MAX};
     use crate::log_files::aligned::{AlignedBuffer, BUFFER_BYTES};
     use sprawl_core::disk::extent::PAGE_LEN;
     use std::io::{Error, ErrorKind};
     use std::os::fd::AsRawFd;
-    use std::ptr::null_mut;
 
-    const READS_MAX: usize = 96;
     /// From `linux/fs.h`; the `libc` crate does not have it for every C library.
     const RWF_NOWAIT: libc::c_long = 8;
 
-    /// `struct iocb` of `linux/aio_abi.h`. Opcode 0 is a read.
-    #[repr(C)]
-    #[derive(Default)]
-    struct Request {
-        data: u64,
-        key_and_flags: u64,
-        opcode: u16,
-        priority: i16,
-        descriptor: u32,
-        buffer: u64,
-        length: u64,
-        offset: u64,
-        unused: [u64; 2],
-    }
-
-    /// `struct io_event` of `linux/aio_abi.h`.
-    #[repr(C)]
-    #[derive(Clone, Copy, Default)]
-    struct Completion {
-        data: u64,
-        request: u64,
-        result: i64,
-        unused: i64,
-    }
-
     /// An AIO context and the aligned buffer that it reads into.
     pub struct DirectReader {
-        context: libc::c_ulong,
+        /// Dropped before `buffer`.
+        context: Context,
         buffer: AlignedBuffer,
     }
 
     impl DirectReader {
         /// Returns `None` if `io_setup` fails.
         pub fn new() -> Option<Self> {
-            let mut context: libc::c_ulong = 0;
-            // SAFETY: the kernel writes one integer to `context`.
-            if unsafe { libc::syscall(libc::SYS_io_setup, READS_MAX, &raw mut context) } != 0 {
-                return None;
-            }
-            Some(Self { context, buffer: AlignedBuffer::new() })
+            Some(Self { context: Context::new()?, buffer: AlignedBuffer::new() })
         }
 
         /// Fills `out` with the concatenated ranges. Returns `None` if they are too large or too
@@ -94,7 +64,7 @@ mod linux {
                 starts.push(used + skipped);
                 used += length;
             }
-            if used > BUFFER_BYTES || requests.len() > READS_MAX || !self.run(&mut requests) {
+            if used > BUFFER_BYTES || requests.len() > REQUESTS_MAX || !self.run(&mut requests) {
                 return None;
             }
             for (range, start) in ranges.iter().zip(starts) {
@@ -108,42 +78,10 @@ mod linux {
         /// Submits the requests and waits for all of them. Returns whether each has read at least
         /// the number of bytes in its `data`.
         fn run(&mut self, requests: &mut [Request]) -> bool {
-            let pointers: Vec<*mut Request> = requests.iter_mut().map(std::ptr::from_mut).collect();
             // SAFETY: each request refers to its own part of the buffer, which nothing else uses
-            // until the loop below has seen its completion.
-            let submitted = unsafe {
-                libc::syscall(libc::SYS_io_submit, self.context, pointers.len(), pointers.as_ptr())
-            };
-            let mut pending = usize::try_from(submitted).unwrap_or(0);
-            let mut is_complete = pending == pointers.len();
-            let mut completions = [Completion::default(); READS_MAX];
-            while pending > 0 {
-                let (found, no_timeout) = (completions.as_mut_ptr(), null_mut::<libc::timespec>());
-                // SAFETY: `completions` has room for `pending` elements.
-                let count = unsafe {
-                    libc::syscall(libc::SYS_io_getevents, self.context, pending, pending, found, no_timeout)
-                };
-                if let Ok(count) = usize::try_from(count) {
-                    is_complete &= completions[..count].iter().all(|one| one.result >= one.data as i64);
-                    pending -= count;
-                } else if Error::last_os_error().kind() != ErrorKind::Interrupted {
-                    self.destroy_context();
-                    return false;
-                }
-            }
-            is_complete
-        }
-
-        /// Waits for any reads in flight. Later submissions fail.
-        fn destroy_context(&mut self) {
-            // SAFETY: the call takes no pointers.
-            unsafe { libc::syscall(libc::SYS_io_destroy, std::mem::take(&mut self.context)) };
-        }
-    }
-
-    impl Drop for DirectReader {
-        fn drop(&mut self) {
-            self.destroy_context();
+            // until `wait` has returned.
+            let is_submitted = unsafe { self.context.submit(requests) };
+            self.context.wait().unwrap_or(false) && is_submitted
         }
     }
 

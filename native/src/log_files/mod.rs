@@ -2,9 +2,13 @@
 //!
 //! `sprawl_core::disk` has the format. `sprawl.log.store.files` decides which files exist, and keeps
 //! the map from log positions to extents in LMDB.
+#[cfg(all(target_os = "linux", target_endian = "little"))]
+mod aio;
+#[cfg(all(target_os = "linux", target_endian = "little"))]
 mod aligned;
 mod descriptors;
 mod direct;
+mod direct_writer;
 mod format;
 mod reader;
 mod rewrite;

@@ -125,8 +125,6 @@ mod macos {
 
     pub fn evict(_: &File, _: Range<u64>) {}
 
-    pub fn request_huge_pages(_: &mut [u8]) {}
-
     pub fn set_direct(_: &File, _: bool) -> Result<()> {
         Err(std::io::ErrorKind::Unsupported.into())
     }
@@ -144,9 +142,7 @@ mod macos {
     }
 }
 #[cfg(target_os = "macos")]
-pub use macos::{
-    evict, punch_hole, reopen_direct, request_huge_pages, set_direct, start_writeback, will_need,
-};
+pub use macos::{evict, punch_hole, reopen_direct, set_direct, start_writeback, will_need};
 
 /// Creates a zeroed `bytes` object of each length, and lets `fill` write to them without the GIL.
 pub fn fill_bytes<T: Send>(

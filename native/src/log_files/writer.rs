@@ -1,5 +1,5 @@
 //! Appends extents to log files.
-use super::aligned::{AlignedBuffer, BUFFER_BYTES};
+use super::direct_writer::DirectWriter;
 use super::{os_error, sync_linked, sys};
 use crate::commits::locked;
 use crate::slice::View;
@@ -33,15 +33,15 @@ pub(super) struct FileWriter {
     offset: u64,
     /// Whether `file` bypasses the page cache.
     is_direct: bool,
-    /// The buffer for direct writes, which consecutive direct files pass on.
-    staging: Option<AlignedBuffer>,
+    /// Created by the first direct write, and passed on to the next file.
+    direct: Option<DirectWriter>,
 }
 
 impl FileWriter {
     /// Opens a file that has its header and no extents.
     pub(super) fn open(path: &Path, kind: ExtentKind, number: u64, salt: u64) -> Result<Self> {
         let file = OpenOptions::new().write(true).open(path)?;
-        Ok(Self { file, kind, number, salt, offset: PAGE_LEN as u64, is_direct: false, staging: None })
+        Ok(Self { file, kind, number, salt, offset: PAGE_LEN as u64, is_direct: false, direct: None })
     }
 
     pub(super) fn next_extent(&self, lsn: u64, spans: Vec<Span>) -> Extent {
@@ -75,37 +75,19 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Like `write`, but bypasses the page cache. The device may still cache the data.
-    fn write_direct(&mut self, extent: &Extent, data: &[&[u8]]) -> Result<()> {
-        let (header, end) = (extent.encode(), extent.offset + extent.file_len());
-        let staging = self.staging.get_or_insert_with(AlignedBuffer::new);
-        let (mut start, mut used) = (extent.offset, 0);
-        for mut part in file_parts(extent, &header, data) {
-            while !part.is_empty() {
-                let head;
-                (head, part) = part.split_at(part.len().min(BUFFER_BYTES - used));
-                staging[used..][..head.len()].copy_from_slice(head);
-                used += head.len();
-                if used == BUFFER_BYTES || start + used as u64 == end {
-                    sys::write_all_vectored_at(&self.file, &mut [IoSlice::new(&staging[..used])], start)?;
-                    (start, used) = (start + used as u64, 0);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes a commit's extent in the file's mode.
+    /// Writes a commit's extent in the file's mode. Falls back from direct to buffered writes.
     fn write_commit(&mut self, extent: &Extent, data: &[&[u8]], starts_writeback: bool) -> Result<()> {
         if self.is_direct {
-            match self.write_direct(extent, data) {
-                // The file system needs a larger alignment, or a short write has ended within a block.
-                Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-                    sys::set_direct(&self.file, false)?;
-                    self.is_direct = false;
+            self.direct = self.direct.take().or_else(DirectWriter::new);
+            if let Some(direct) = &mut self.direct {
+                match direct.write(&self.file, file_parts(extent, &extent.encode(), data), extent.offset) {
+                    // The file system needs a larger alignment, or a size limit is within a block.
+                    Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
+                    result => return result,
                 }
-                result => return result,
             }
+            sys::set_direct(&self.file, false)?;
+            self.is_direct = false;
         }
         self.write(extent, data, starts_writeback)
     }
@@ -237,7 +219,7 @@ impl ExtentWriter {
         if active.as_ref().is_none_or(is_full) {
             let next = locked(&self.standby).file.take();
             if let Some(mut next) = next {
-                next.staging = active.take().and_then(|full| full.staging).filter(|_| next.is_direct);
+                next.direct = active.take().and_then(|full| full.direct);
                 *active = Some(next);
             }
         }

@@ -302,7 +302,7 @@ def test_nothing_is_written_after_a_failed_flush(storage: Storage) -> None:
 def test_full_disk_loses_no_data(storage: Storage, free_bytes: int) -> None:
     storage.put(value=bytes(JOURNAL_RECORD_BYTES_MAX))
     storage.put(value=bytes(20_000))
-    large = envelopes(1, storage.count + 1, bytes(JOURNAL_RECORD_BYTES_MAX))
+    large = envelopes(1, storage.count + 1, bytes(MIB * 3 // 4))
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     # The header of the next extent fits, but not its data.
     resource.setrlimit(

@@ -1,0 +1,91 @@
+"""Rows P1, P5 and D1 for commits that take several concurrent direct writes."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.faults.churn import VOLUME_BYTES
+from tests.faults.faults import DiskFull, PowerCut, SyscallError
+from tests.faults.harness import FORM, Harness, per_form
+from tests.faults.stored_log import log_files
+from tests.faults.workload import Workload
+from tests.support.system.volume import Volume
+
+pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
+
+
+def begin(harness: Harness) -> Workload:
+    harness.node.program = "direct-writes"
+    # Small windows make the job thread write often.
+    harness.node.settings["SPRAWL_STORAGE_MEMORY_MAX_SIZE"] = str(16 << 20)
+    workload = harness.begin(body_bytes=700_000, producers=2, readers=1, pace_s=0.1, answer_s=2)
+    workload.wait_for(3)
+    return workload
+
+
+def verify(harness: Harness, workload: Workload) -> None:
+    workload.wait_for(3)
+    report = harness.check_history(workload)
+    assert report.is_good, report.lines()
+    assert "corrupt" not in harness.node.log.read_text()
+
+
+@pytest.mark.P1
+@pytest.mark.needs("power-cut")
+@pytest.mark.skipif(FORM == "test", reason="a longer form")
+def test_a_power_cut_loses_no_direct_write(tmp_path: Path, seed: int) -> None:
+    with (
+        Volume(tmp_path / "volume", VOLUME_BYTES) as volume,
+        Harness(tmp_path, volume.path / "data", seed) as harness,
+    ):
+        workload = begin(harness)
+        for _ in range(per_form(0, 3, 30)):
+            workload.wait_for(harness.draw.randint(1, 8))
+            with PowerCut(harness.history, volume).active(harness.node):
+                harness.node.start()
+        verify(harness, workload)
+
+
+@pytest.mark.D1
+@pytest.mark.needs("power-cut")
+def test_direct_writes_resume_after_a_full_disk(tmp_path: Path, seed: int) -> None:
+    with (
+        Volume(tmp_path / "volume", VOLUME_BYTES) as volume,
+        Harness(tmp_path, volume.path / "data", seed) as harness,
+    ):
+        workload = begin(harness)
+        with DiskFull(harness.history, harness.draw.randrange(1 << 20)).active(volume):
+            workload.wait_until(lambda: workload.statuses.get(507, 0) > 3)
+        verify(harness, workload)
+
+
+@pytest.mark.P5
+@pytest.mark.needs("strace")
+@pytest.mark.parametrize(
+    ("call", "target"),
+    [("io_getevents", "any"), ("pwritev", "log"), ("fdatasync", "log"), ("fdatasync", "lmdb")],
+)
+def test_one_io_error_on_either_thread_stops_the_node(
+    harness: Harness, call: str, target: str
+) -> None:
+    workload, directory = begin(harness), harness.directory
+    paths = {"any": [], "log": log_files(directory), "lmdb": [directory / "log/data.mdb"]}[target]
+    fault = SyscallError(harness.history, harness.folder / "trace", call, "EIO", "1", paths)
+    with fault.active(harness.node):
+        assert harness.node.wait(60) > 0
+    text = harness.node.log.read_text()
+    assert "Input/output error" in text and "Traceback" not in text, text[-2_000:]
+    harness.node.start()
+    verify(harness, workload)
+
+
+@pytest.mark.P5
+@pytest.mark.needs("strace")
+@pytest.mark.parametrize(("call", "error"), [("io_submit", "EAGAIN"), ("pwritev", "EINVAL")])
+def test_a_rejected_direct_write_is_completed_another_way(
+    harness: Harness, call: str, error: str
+) -> None:
+    workload, trace = begin(harness), harness.folder / "trace"
+    with SyscallError(harness.history, trace, call, error, "1").active(harness.node):
+        workload.wait_until(lambda: "INJECTED" in trace.read_text())
+    verify(harness, workload)
