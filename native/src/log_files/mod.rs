@@ -2,8 +2,13 @@
 //!
 //! `sprawl_core::disk` has the format. `sprawl.log.store.files` decides which files exist, and keeps
 //! the map from log positions to extents in LMDB.
+#[cfg(all(target_os = "linux", target_endian = "little"))]
+mod aio;
+#[cfg(all(target_os = "linux", target_endian = "little"))]
+mod aligned;
 mod descriptors;
 mod direct;
+mod direct_writer;
 mod format;
 mod reader;
 mod rewrite;
@@ -14,6 +19,7 @@ pub use descriptors::LogFiles;
 pub use direct::{DirectReader, FileRange};
 pub use format::register;
 pub use reader::ExtentReader;
+pub use sys::evict;
 pub use writer::ExtentWriter;
 
 use pyo3::exceptions::PyOSError;
