@@ -1130,6 +1130,12 @@ class Engine:
     def add_unsent(self, bytes: int) -> None:
         """Adjust the count of unsent bytes in large responses. Negative when clients read them."""
 
+    def extend_tick(self) -> bool:
+        """Keep the tick open for more publishes. Return False if ``end_tick`` must be called now."""
+
+    def has_commit_in_flight(self) -> bool:
+        """Return whether a tick has ended that is not yet synced and committed."""
+
     def end_tick(self, now_ns: int, may_defer: bool = False) -> tuple[list[int], list[int], bool]:
         """Seal pending batches and end the tick.
 

@@ -713,8 +713,12 @@ LOG_MAP_BYTES_MIN: Final = 64 * GIB
 COMMIT_BYTES_MAX: Final = 4 * MIB
 # Log bytes of a commit for each additional maintenance transaction that may follow it.
 COMMIT_BYTES_PER_JOB_STEP: Final = 1 * MIB
-# Interval between a single node's commits while all publishes are at level `memory`.
+# Interval between commits that nothing waits for, such as a single node's at level `memory`.
 MEMORY_COMMIT_INTERVAL_S: Final = 0.02
+# Concurrent HTTP publishers from which a commit may be delayed, so that more of them share it.
+COMMIT_DELAY_PUBLISHERS_MIN: Final = 8
+# The longest such delay.
+COMMIT_DELAY_S_MAX: Final = 0.002
 # Size of the write-ahead journal, which takes small commits and is replayed after a crash.
 JOURNAL_BYTES: Final = 4 * MIB
 # Log bytes in the journal at which they move to a log file. Publishes wait for that write.

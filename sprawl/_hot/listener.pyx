@@ -152,7 +152,7 @@ cdef class Listener:
         mark, quorum = self.port.engine.synced_mark, self.port.engine.replicated_mark
         if mark != self.released_mark or quorum != self.released_quorum:
             self.released_mark, self.released_quorum = mark, quorum
-            held, self.port.held = self.port.held, []
+            held = self.port.take_held()
             for protocol in held:
                 protocol.commit_advanced()
             if held and self.port.engine.is_dirty():
@@ -205,6 +205,8 @@ cdef class Listener:
         if not is_patient:
             until_ns = read_clock(CLOCK_MONOTONIC) + <long long>PUBLISH_TIMEOUT_S * SECOND_NS
         self.commit_callbacks.append((mark, callback, until_ns))
+        # The write may extend retention, so a deferred start offset must not commit after it.
+        self.port.defer_until_ns = 0
         self.port.schedule()
 
     cdef void expire_commit_callbacks(self, long long now):

@@ -15,6 +15,13 @@ cdef class Port:
     # The monotonic time until which commits that nothing waits for are deferred.
     cdef long long defer_until_ns
     cdef bint has_defer_timer
+    # The loop time by which an extended tick ends, or 0 if the tick has not been extended.
+    cdef double extend_until_s
+    cdef bint has_extension_timer
+    # The length of ``held`` before the last commit released its responses.
+    cdef Py_ssize_t expected_count
+    # The length of ``held`` before the last poll, or -1 if responses have been released since.
+    cdef Py_ssize_t polled_count
     cdef NodeTime time
     cdef unsigned long long next_id
     cdef object wake_committer
@@ -56,6 +63,9 @@ cdef class Port:
 
     cdef long long now(self) noexcept
     cdef void schedule(self)
+    cdef void commit_tick(self, long long now_ns)
+    cdef bint extend_tick(self)
+    cdef list take_held(self)
     cdef bint fetch(self, object reader, object callback)
     cdef void scan_soon(self, ConnectionCallbacks connection)
     cdef void schedule_scan(self)

@@ -2,7 +2,7 @@
 """State shared by the connections of one port, and the end of each tick.
 
 A tick is one iteration of the event loop. All of its publishes are sealed together, and then the
-waiting readers are woken.
+waiting readers are woken. With many concurrent publishers, a tick may span several iterations.
 """
 
 from sprawl._hot.callbacks cimport ConnectionCallbacks
@@ -12,8 +12,12 @@ from sprawl._hot.watches cimport Watches
 from collections import deque
 from functools import partial
 
-from sprawl.limits import MEMORY_COMMIT_INTERVAL_S
+from sprawl.limits import COMMIT_DELAY_PUBLISHERS_MIN, COMMIT_DELAY_S_MAX, MEMORY_COMMIT_INTERVAL_S
 
+cdef Py_ssize_t PUBLISHERS_MIN = COMMIT_DELAY_PUBLISHERS_MIN
+cdef double EXTENSION_S = COMMIT_DELAY_S_MAX
+# uvloop rounds timers to milliseconds, so one up to this long would not wait at all.
+cdef double TIMER_S_MIN = 0.0005
 cdef long long DEFER_NS = <long long>(MEMORY_COMMIT_INTERVAL_S * <double>SECOND_NS)
 # The number of page reads that may scan for a match per loop iteration.
 cdef int SCANS_PER_TURN = 2
@@ -83,25 +87,72 @@ cdef class Port:
                     self.loop.call_exception_handler({"message": "writing a response failed", "exception": error})
                     connection.dismiss()
         cdef long long started = read_clock(CLOCK_MONOTONIC)
-        cdef bint may_defer = started < self.defer_until_ns
-        woken, created, has_commit = self.engine.end_tick(self.now(), may_defer)
-        if has_commit:
-            if not may_defer:
-                self.defer_until_ns = started + DEFER_NS
-            self.wake_committer()
-        if may_defer and not self.has_defer_timer and self.engine.is_dirty():
-            self.has_defer_timer = True
-            self.loop.call_later((self.defer_until_ns - started) / <double>SECOND_NS, self._end_deferral)
-        if created:
-            self.watches.add_topics(created)
-        if woken:
-            self.watches.wake_readers(woken)
+        if not self.extend_tick():
+            self.commit_tick(started)
         if self.start_key_lookups is not None and self.engine.has_key_lookups():
             self.start_key_lookups()
         if self.send_remote_requests is not None:
             self.send_remote_requests()
         cdef long long elapsed = read_clock(CLOCK_MONOTONIC) - started
         self.tick_time.add(elapsed)
+
+    cdef void commit_tick(self, long long now_ns):
+        """Seal the tick's batches, pass them to the committer and wake the readers."""
+        cdef bint may_defer = now_ns < self.defer_until_ns
+        self.extend_until_s = self.polled_count = 0
+        woken, created, has_commit = self.engine.end_tick(self.now(), may_defer)
+        if has_commit:
+            if not may_defer:
+                self.defer_until_ns = now_ns + DEFER_NS
+            self.wake_committer()
+        if may_defer and not self.has_defer_timer and self.engine.is_dirty():
+            self.has_defer_timer = True
+            self.loop.call_later((self.defer_until_ns - now_ns) / <double>SECOND_NS, self._end_deferral)
+        if created:
+            self.watches.add_topics(created)
+        if woken:
+            self.watches.wake_readers(woken)
+
+    cdef bint extend_tick(self):
+        """Keep the tick open if more publishes are likely to join it, and return whether it is.
+
+        The tick waits for the commit in flight. It then polls for the next requests of that commit's
+        clients, until all are back or a poll finds none. It never sleeps to wait for a request.
+        """
+        cdef Py_ssize_t count = len(self.held)
+        if self.is_draining or (not count and self.polled_count >= 0):
+            return False
+        if max(count, self.expected_count) < PUBLISHERS_MIN:
+            return False
+        cdef double now_s = self.loop.time()
+        if not self.extend_until_s:
+            self.extend_until_s = now_s + EXTENSION_S
+        if self.extend_until_s - now_s <= TIMER_S_MIN or not self.engine.extend_tick():
+            return False
+        if self.engine.has_commit_in_flight():
+            if not self.engine.is_dirty():
+                return False
+            if not self.has_extension_timer:
+                self.has_extension_timer = True
+                self.loop.call_later(self.extend_until_s - now_s, self._check_extension)
+            return True
+        if self.polled_count < count < self.expected_count:
+            self.polled_count = count
+            self.schedule()
+            return True
+        return False
+
+    def _check_extension(self):
+        self.has_extension_timer = False
+        if self.extend_until_s:
+            self.schedule()
+
+    cdef list take_held(self):
+        """Take the connections that wait for a commit, because one has completed."""
+        held, self.held = self.held, []
+        if held:
+            self.expected_count, self.polled_count = len(held), -1
+        return held
 
     def _end_deferral(self):
         self.has_defer_timer = False

@@ -106,6 +106,16 @@ impl Engine {
         self.lock().edge.log.is_dirty()
     }
 
+    fn extend_tick(&self) -> bool {
+        let mut inner = self.lock();
+        inner.shared.clear();
+        inner.edge.log.can_extend_tick()
+    }
+
+    fn has_commit_in_flight(&self) -> bool {
+        self.lock().edge.log.has_commit_in_flight()
+    }
+
     #[pyo3(signature = (now_ns, may_defer=false))]
     fn end_tick(&self, now_ns: i64, may_defer: bool) -> (Vec<u32>, Vec<u32>, bool) {
         let mut inner = self.lock();

@@ -1,7 +1,6 @@
 """Small responses wait for the end of the tick, and still precede any later write or close."""
 
 import asyncio
-import re
 import ssl
 from contextlib import suppress
 from types import SimpleNamespace
@@ -13,39 +12,10 @@ from sprawl._hot.timing import NodeTime
 from sprawl._hot.tls import TlsConnection
 from sprawl._native import Engine
 from sprawl.edge.transport.connection_limits import ConnectionCaps
+from tests.support.fakes.http_client import Client
 from tests.support.security.tls import Authority
 
 PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx"
-
-
-class Client(asyncio.Transport):
-    """A connection that records what the server writes before it closes."""
-
-    def __init__(self, listener):
-        super().__init__({"peername": ("127.0.0.1", 1)})
-        self.received = b""
-        self.is_closed = False
-        self.protocol = listener.factory()
-        self.protocol.connection_made(self)
-
-    @property
-    def offsets(self):
-        return [int(offset) for offset in re.findall(rb'"offset":(\d+)', self.received)]
-
-    def write(self, data):
-        assert not self.is_closed
-        self.received += data
-
-    def close(self):
-        self.is_closed = True
-
-    abort = write_eof = close
-
-    def is_closing(self):
-        return self.is_closed
-
-    def set_write_buffer_limits(self, high=None, low=None):
-        pass
 
 
 @pytest.fixture

@@ -80,7 +80,7 @@ fn content_hash(record: &NewRecord<'_>) -> u64 {
 }
 
 pub(super) struct OpenBatch {
-    handle: u32,
+    pub(super) handle: u32,
     builder: Builder,
     base: u64,
     append_ns: i64,
@@ -90,6 +90,11 @@ pub(super) struct OpenBatch {
 }
 
 impl OpenBatch {
+    /// Returns the log bytes that the batch would take if it were sealed now.
+    pub(super) fn entry_len(&self) -> usize {
+        ENVELOPE_LEN + self.builder.encoded_len()
+    }
+
     fn has_room(&self, bytes_max: usize) -> bool {
         self.builder.encoded_len() < bytes_max && self.builder.count() < PENDING_RECORDS
     }

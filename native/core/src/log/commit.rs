@@ -1,26 +1,60 @@
 //! Ends ticks, and makes batches visible once they are durable. See `docs/design/storage.md`.
 
+use super::append::OpenBatch;
+use super::disk::durability_level::Level;
 use super::partitions::visibility::VisibilityUpdate;
 use super::replication::Replication;
 use super::storage::Storage;
 use super::Log;
+use crate::limits::JOURNAL_RECORD_BYTES_MAX;
+
+/// The size at which a tick ends, so that its commit is likely to fit in the journal.
+const EXTENDED_TICK_BYTES_MAX: usize = JOURNAL_RECORD_BYTES_MAX / 2;
 
 impl Log {
     /// Seals pending batches, ends the tick, and returns the watched partitions that changed.
     pub fn end_tick(&mut self, now_ns: i64) -> Vec<u32> {
         self.seal(now_ns);
-        self.storage.end_disk_tick(&mut self.replication);
+        self.storage.end_disk_tick::<false>(&mut self.replication);
         self.storage.partitions.take_woken()
     }
 
-    /// Like [`Log::end_tick`], but leaves appends at level `memory` to a later tick's commit if
-    /// nothing waits for them. [`Log::is_dirty`] then stays true.
+    /// Like [`Log::end_tick`], but leaves what nothing waits for to a later tick's commit: appends
+    /// at level `memory`, and start offsets for size limits. [`Log::is_dirty`] then stays true.
     pub fn end_tick_lazily(&mut self, now_ns: i64) -> Vec<u32> {
         self.seal(now_ns);
         if self.replication.has_replicas() || !self.storage.disk.has_deferrable_tick(&self.storage.memory) {
-            self.storage.end_disk_tick(&mut self.replication);
+            self.storage.end_disk_tick::<true>(&mut self.replication);
         }
         self.storage.partitions.take_woken()
+    }
+
+    /// Returns whether the tick may stay open, so that more publishes share its commit.
+    ///
+    /// It may if it has only small unsealed batches that become visible after an fsync. In
+    /// particular, it has no entries of another leader, so two nodes never wait for each other.
+    #[must_use]
+    pub fn can_extend_tick(&self) -> bool {
+        let Self { storage, replication, .. } = self;
+        let mut bytes = 0;
+        let can_wait = |batch: &OpenBatch| {
+            bytes += batch.entry_len();
+            let topic = storage.partitions[batch.handle].topic;
+            bytes <= EXTENDED_TICK_BYTES_MAX && storage.level_of(topic, replication) != Level::Memory
+        };
+        storage.disk.commits.as_ref().is_some_and(|commits| {
+            commits.ended_lsn() == storage.memory.ring().head_lsn()
+                && replication.replicas.as_ref().is_none_or(|it| it.quorum_tick() < commits.tick())
+        }) && !storage.partitions.has_woken()
+            && !replication.start_offsets.is_urgent
+            && self.pending.iter().all(can_wait)
+    }
+
+    /// Returns whether a tick has ended that is not yet synced and committed.
+    #[must_use]
+    pub fn has_commit_in_flight(&self) -> bool {
+        let commits = self.storage.disk.commits.as_ref();
+        commits.is_some_and(|commits| self.storage.synced_mark(&self.replication) < commits.tick() - 1)
     }
 
     /// Records an fsync up to `end_lsn` and tick `mark`. Makes the committed batches visible and
@@ -58,9 +92,11 @@ impl Log {
 
 impl Storage {
     /// Ends the open tick after everything in it was sealed.
-    fn end_disk_tick(&mut self, replication: &mut Replication) {
+    fn end_disk_tick<const IS_LAZY: bool>(&mut self, replication: &mut Replication) {
         if replication.has_replicas() {
-            self.append_proposed_starts(replication);
+            if !IS_LAZY || replication.start_offsets.is_urgent {
+                self.append_proposed_starts(replication);
+            }
             self.relocate_if_blocking(replication);
         }
         self.disk.close_tick(self.memory.ring().head_lsn(), self.partitions.counters.records);

@@ -103,6 +103,7 @@ impl Log {
             self.seal_partition(handle);
             let start_offset = self.storage.partitions[handle].start_offset();
             self.retention.retire_in_memory(handle, now_ns, &mut self.storage, &mut self.replication);
+            self.replication.start_offsets.expedite(&mut self.storage.disk);
             self.storage.partitions.notify_if_trimmed(handle, start_offset);
         }
     }

@@ -235,6 +235,7 @@ impl Log {
             || self.storage.partitions.has_woken()
             || self.remote.has_requests()
             || self.storage.disk.commits.as_ref().is_some_and(CommitProgress::is_used)
+            || self.replication.start_offsets.has_proposed()
     }
 }
 

@@ -212,3 +212,47 @@ def test_nothing_is_deferred_behind_a_backlog_or_with_two_nodes(pair):
     assert leader.dispatcher.can_defer_flush()
     leader.set_status(is_pair=True)
     assert not leader.dispatcher.can_defer_flush()
+
+
+def test_a_tick_with_another_leaders_entries_is_not_extended(pair):
+    leader, follower = pair
+    follower.engine.end_tick(NOW_NS)
+    assert follower.engine.extend_tick()
+    leader.publish(1)
+    (append,), _, _ = leader.flush()
+    follower.dispatcher.receive(PEER, append, NOW_NS)
+    assert not follower.engine.extend_tick()
+
+
+@pytest.mark.parametrize("level", ["quorum", "quorum-disk"])
+def test_a_tick_is_extended_only_if_its_responses_wait_for_an_fsync(pair, level):
+    leader, _ = pair
+    leader.log.copies, leader.log.takes_quorum = 3, True
+    leader.engine.topic_put("t", {"durability": level})
+    leader.publish(1)
+    leader.engine.publish_json("t", b'{"payload": "x"}', NOW_NS)
+    assert leader.engine.extend_tick() == (level == "quorum-disk")
+
+
+def commit(leader, follower):
+    """Replicate and sync the leader's entries, and deliver the ack."""
+    for sender, receiver in ((leader, follower), (follower, leader)):
+        sender.engine.end_tick(NOW_NS)
+        sender.engine.synced(*sender.engine.take_commit(1 << 30)[2:])
+        assert leader.engine.has_commit_in_flight()
+        for message in sender.flush()[0]:
+            receiver.dispatcher.receive(PEER, message, NOW_NS)
+    assert not leader.engine.has_commit_in_flight()
+
+
+def test_a_start_offset_for_a_count_limit_may_wait_for_a_later_tick(pair):
+    leader, follower = pair
+    leader.log.has_members_below_level_9 = False
+    leader.engine.topic_put("t", {"retention": {"count": 1}})
+    leader.publish(1, 1, 1)
+    commit(leader, follower)
+    assert not leader.engine.end_tick(NOW_NS, may_defer=True)[2]
+    assert leader.engine.is_dirty()
+    commit(leader, follower)
+    assert leader.engine.topic_get("t")["partitions"][0]["low_offset"] == 2
+    assert not leader.engine.is_dirty()

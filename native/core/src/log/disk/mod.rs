@@ -147,6 +147,11 @@ impl CommitProgress {
         self.tick
     }
 
+    /// Returns the LSN at which the open tick began.
+    pub(super) fn ended_lsn(&self) -> u64 {
+        self.ended.back().map_or(self.taken_lsn, |(_, lsn)| *lsn)
+    }
+
     /// Returns the end LSN of the newest sealed window.
     pub(super) fn sealed_lsn(&self) -> u64 {
         self.sealed_lsn
@@ -355,7 +360,7 @@ impl DiskTier {
     /// Returns whether the open tick has only a few appends, and nothing waits for their commit.
     pub(super) fn has_deferrable_tick(&self, memory: &MemoryTier) -> bool {
         let Some(commits) = &self.commits else { return false };
-        let ended_lsn = commits.ended.back().map_or(commits.taken_lsn, |(_, lsn)| *lsn);
+        let ended_lsn = commits.ended_lsn();
         commits.is_used && !commits.is_awaited && memory.ring().head_lsn() - ended_lsn < DEFERRED_BYTES_MAX
     }
 

@@ -312,6 +312,11 @@ impl Replicas {
         self.awaiting_majority.done() < self.quorum_tick
     }
 
+    /// Returns the newest tick with a `quorum` response.
+    pub fn quorum_tick(&self) -> u64 {
+        self.quorum_tick
+    }
+
     /// Records that a `quorum` response waits for `tick`.
     pub fn await_replication(&mut self, tick: u64) {
         self.quorum_tick = tick;

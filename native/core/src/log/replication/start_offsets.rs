@@ -39,8 +39,10 @@ impl StartOffset {
 /// The start offsets that are not committed yet.
 #[derive(Default)]
 pub(crate) struct StartOffsets {
-    /// Offsets to append at the end of this tick, by topic id and partition.
+    /// Offsets to append at the end of a tick, by topic id and partition.
     proposed: BTreeMap<(u64, u16), u64>,
+    /// Whether they must be appended in this tick, even if it ends lazily.
+    pub(crate) is_urgent: bool,
     /// Per slot, the uncommitted records with their sequences, in log order.
     uncommitted: BTreeMap<u16, VecDeque<(u64, StartOffset)>>,
 
@@ -54,9 +56,24 @@ impl StartOffsets {
         self.uncommitted.entry(slot).or_default().push_back((sequence, start));
     }
 
-    /// Takes the next offset that was proposed in this tick, with its topic id and partition.
+    /// Returns whether any proposed offset has not been appended yet.
+    #[inline]
+    pub(crate) fn has_proposed(&self) -> bool {
+        !self.proposed.is_empty()
+    }
+
+    /// Makes this tick append the proposed offsets.
+    pub(crate) fn expedite(&mut self, disk: &mut DiskTier) {
+        if self.has_proposed() {
+            self.is_urgent = true;
+            disk.touch();
+        }
+    }
+
+    /// Takes the next proposed offset, with its topic id and partition.
     #[inline]
     pub(crate) fn pop_proposed(&mut self) -> Option<((u64, u16), u64)> {
+        self.is_urgent = false;
         self.proposed.pop_first()
     }
 
@@ -108,14 +125,28 @@ impl Replication {
         partitions: &Partitions,
         disk: &mut DiskTier,
     ) {
+        if self.propose_start_lazily(handle, offset, topics, partitions) {
+            self.start_offsets.expedite(disk);
+        }
+    }
+
+    /// Like [`Replication::propose_start`], but `Log::end_tick_lazily` may leave the offset to a
+    /// later tick. Returns whether it was queued.
+    pub(crate) fn propose_start_lazily(
+        &mut self,
+        handle: u32,
+        offset: u64,
+        topics: &Topics,
+        partitions: &Partitions,
+    ) -> bool {
         let partition = &partitions[handle];
         if offset <= partition.committed_start || !self.decides_start(handle, partitions) {
-            return;
+            return false;
         }
         let id = (topics.get(partition.topic).id, partition.number);
         let proposed = self.start_offsets.proposed.entry(id).or_default();
         *proposed = offset.max(*proposed);
-        disk.touch();
+        true
     }
 
     /// Proposes the start offsets that advanced here without a record, before this node became

@@ -116,7 +116,7 @@ impl Retention {
         }
         if let Some(excess) = self.excess_to_propose(handle, now_ns, storage, replication) {
             let start = storage.partitions.plan_in_memory(handle, excess, &storage.topics, &storage.memory);
-            replication.propose_start(handle, start, &storage.topics, &storage.partitions, &mut storage.disk);
+            replication.propose_start_lazily(handle, start, &storage.topics, &storage.partitions);
         }
     }
 
