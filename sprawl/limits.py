@@ -711,8 +711,12 @@ CHUNK_BYTES: Final = 1 * MIB
 LOG_MAP_BYTES_MIN: Final = 64 * GIB
 # Log bytes of one commit; what is above waits for the next one.
 COMMIT_BYTES_MAX: Final = 4 * MIB
-# Interval between a single node's commits while all publishes are at level `memory`.
+# Interval between commits that nothing waits for, such as a single node's at level `memory`.
 MEMORY_COMMIT_INTERVAL_S: Final = 0.02
+# Concurrent HTTP publishers from which a commit may be delayed, so that more of them share it.
+COMMIT_DELAY_PUBLISHERS_MIN: Final = 8
+# The longest such delay.
+COMMIT_DELAY_S_MAX: Final = 0.002
 # Size of the write-ahead journal, which takes small commits and is replayed after a crash.
 JOURNAL_BYTES: Final = 4 * MIB
 # Log bytes in the journal at which they move to a log file. Publishes wait for that write.
