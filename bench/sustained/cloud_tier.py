@@ -32,8 +32,7 @@ WARMUP_S = 4.0
 VERIFIED_BYTES = 512 * MIB
 # The size of the upload whose CPU time is measured, per second of the run.
 UPLOAD_BYTES_PER_S = 64 * MIB
-# Distinct payloads of Kafka's producer tool. With fewer, segments would compress far too well.
-TOOL_PAYLOADS_COUNT = 32_768
+TOOL_RECORDS_COUNT = 3_000_000
 
 
 def _directory_bucket(run: Run) -> dict[str, str]:
@@ -91,10 +90,12 @@ def to_directory(run: Run, *, load: Load) -> Sample:
 
 
 def producer_tool(run: Run, *, has_cloud: bool) -> Sample:
-    """Run Kafka's producer tool with random letters, which compress only by entropy coding."""
+    """Run Kafka's producer tool with random text, which compresses only by entropy coding."""
     settings = SMALL_DISK | _directory_bucket(run) if has_cloud else LARGE_QUOTA
     with _start(run, settings) as (cluster, topic):
-        sample = kafka_tools.produce(run, cluster.servers, topic, TOOL_PAYLOADS_COUNT)
+        options = kafka_tools.LARGE_BATCHES
+        kafka_tools.warm_up(run, cluster.servers, topic, options)
+        sample = kafka_tools.produce(run, cluster.servers, topic, TOOL_RECORDS_COUNT, options)
         return sample | (_tier_stats(run, cluster.nodes[0]) if has_cloud else {})
 
 

@@ -27,13 +27,13 @@ def compiler_seconds(servers: Sequence[Server]) -> float:
 
 
 def repeat_until_warm(servers: Sequence[Server], step: Callable[[], object]) -> None:
-    """Call ``step``, which lasts ``STEP_S`` under load, until the compilers are nearly idle."""
+    """Call ``step``, which applies load for a few seconds, until the compilers are nearly idle."""
     for _ in range(STEPS_MAX):
         compiler_s, total_s = compiler_seconds(servers), cpu_seconds(servers)
         step()
         if compiler_seconds(servers) - compiler_s <= WARM_SHARE * (cpu_seconds(servers) - total_s):
             return
-    raise Invalid(f"the JVM was still compiling after {STEPS_MAX * STEP_S:g} s of load")
+    raise Invalid(f"the JVM was still compiling after {STEPS_MAX} rounds of load")
 
 
 def warm_up(servers: Sequence[Server], addresses: Sequence[str], load: Load) -> Sample:

@@ -35,7 +35,7 @@ class KafkaCluster:
     servers: Sequence[Server]
     ports: Sequence[int]
 
-    def create_topic(self, partitions: int, retention_bytes: int | None = None) -> Topic:
+    def create_topic(self, partitions: int, retention_bytes: int | None = None, name: str = NAME) -> Topic:
         """Create the benchmark topic with a replica on every broker."""
         replicas = len(self.ports)
         configs = {"min.insync.replicas": replicas // 2 + 1}
@@ -43,10 +43,10 @@ class KafkaCluster:
             # Kafka deletes only whole segments.
             configs |= {"retention.bytes": retention_bytes, "segment.bytes": retention_bytes}
         topic = {
-            "name": NAME,
+            "name": name,
             "num_partitions": partitions,
             "replication_factor": replicas,
-            "configs": [{"name": name, "value": str(value)} for name, value in configs.items()],
+            "configs": [{"name": key, "value": str(value)} for key, value in configs.items()],
         }
         with Wire(self.ports[0]) as wire:
             until(lambda: len(wire.metadata().brokers) == replicas)
@@ -54,7 +54,7 @@ class KafkaCluster:
             [created] = wire.call(CREATE_TOPICS, 4, request).topics
         if created.error_code:
             raise Invalid(f"Kafka did not create the topic: {created.error_message}")
-        return Topic.find(self.ports[0], replicas)
+        return Topic.find(self.ports[0], replicas, name)
 
     def has_reclaimed_space(self) -> bool:
         """Return True if every broker has deleted the first segment of a partition."""

@@ -90,10 +90,10 @@ class SprawlCluster:
     def servers(self) -> list[Server]:
         return [node.server for node in self.nodes]
 
-    def create_topic(self, **config: object) -> Topic:
+    def create_topic(self, *, name: str = NAME, **config: object) -> Topic:
         """Create the benchmark topic with these fields of ``PUT /v1/topics/{topic}``."""
-        self.nodes[0].request("PUT", f"/v1/topics/{NAME}", config)
-        return Topic.find(self.nodes[0].kafka_port, min(len(self.nodes), REPLICAS_MAX))
+        self.nodes[0].request("PUT", f"/v1/topics/{name}", config)
+        return Topic.find(self.nodes[0].kafka_port, min(len(self.nodes), REPLICAS_MAX), name)
 
     def http_addresses(self, topic: Topic) -> list[str]:
         """Return the HTTP address of each partition's leader."""

@@ -20,24 +20,25 @@ class Topic:
     """The Kafka port of each partition's leader."""
 
     ports: tuple[int, ...]
+    name: str = NAME
 
     @classmethod
-    def find(cls, port: int, replicas: int) -> "Topic":
+    def find(cls, port: int, replicas: int, name: str = NAME) -> "Topic":
         """Wait until every partition has a leader and ``replicas`` in-sync replicas."""
         ports: list[int] = []
 
         def is_ready() -> bool:
             with Wire(port) as wire:
-                metadata = wire.metadata(NAME, allow_auto_topic_creation=False)
+                metadata = wire.metadata(name, allow_auto_topic_creation=False)
             brokers = {broker.node_id: broker.port for broker in metadata.brokers}
             partitions = sorted(metadata.topics[0].partitions, key=lambda one: one.partition_index)
             ports[:] = [brokers.get(one.leader_id, 0) for one in partitions]
             is_in_sync = all(len(one.isr_nodes) == replicas for one in partitions)
             is_led = bool(ports) and all(ports)
-            return is_in_sync and is_led and min(cls(tuple(ports)).offsets(LATEST)) >= 0
+            return is_in_sync and is_led and min(cls(tuple(ports), name).offsets(LATEST)) >= 0
 
         until(is_ready)
-        return cls(tuple(ports))
+        return cls(tuple(ports), name)
 
     @property
     def addresses(self) -> list[str]:
@@ -52,7 +53,7 @@ class Topic:
                 for index, leader in enumerate(self.ports)
                 if leader == port
             ]
-            request = {"replica_id": -1, "topics": [{"name": NAME, "partitions": partitions}]}
+            request = {"replica_id": -1, "topics": [{"name": self.name, "partitions": partitions}]}
             with Wire(port) as wire:
                 [response] = wire.call(LIST_OFFSETS, 6, request).topics
             found |= {one.partition_index: one.offset for one in response.partitions}
