@@ -35,7 +35,9 @@ class KafkaCluster:
     servers: Sequence[Server]
     ports: Sequence[int]
 
-    def create_topic(self, partitions: int, retention_bytes: int | None = None, name: str = NAME) -> Topic:
+    def create_topic(
+        self, partitions: int, retention_bytes: int | None = None, name: str = NAME
+    ) -> Topic:
         """Create the benchmark topic with a replica on every broker."""
         replicas = len(self.ports)
         configs = {"min.insync.replicas": replicas // 2 + 1}
