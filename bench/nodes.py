@@ -142,7 +142,11 @@ def is_in_sync(node: Node) -> bool:
 def is_spread(port: int, nodes: int) -> bool:
     """Return whether ``nodes`` nodes store slots, and every slot has its preferred leader."""
     status, data = send_request(port, "GET", "/v1/cluster", timeout_s=FAILOVER_TIMEOUT_S)
-    members = json.loads(data)["members"] if status == 200 else []
+    return status == 200 and has_spread_leaders(json.loads(data)["members"], nodes)
+
+
+def has_spread_leaders(members: list[dict[str, Any]], nodes: int) -> bool:
+    """Like ``is_spread``, for the ``members`` of ``GET /v1/cluster``."""
     if len(members) != nodes or any(
         m["incoming"] or m["outgoing"] or not m["leads"] for m in members
     ):

@@ -25,6 +25,7 @@ COLUMNS = (
 REMARKS = {
     "verified": "{:,.0f} messages read back",
     "deleted": "{:,.0f} deleted by retention",
+    "latency_rate": "end-to-end latency at {:,.0f} messages/s",
     "rejected": "{:,.0f} rejected",
     "generator_limited": "limited by the load generator",
     "disk_read_share": "{:.2f} bytes read from disk per byte delivered",

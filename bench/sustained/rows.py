@@ -15,6 +15,7 @@ from bench.sustained import (
     join,
     kafka_tools,
     peers,
+    production,
     publish,
     tier_move,
 )
@@ -69,6 +70,7 @@ SYNCED = "fsync before the acknowledgement"
 QUORUM_SYNCED = "fsync on two of three nodes before the acknowledgement"
 WRITTEN_BEHIND = "acknowledged from memory, written to disk in the background"
 PAGE_CACHE = "acknowledged from the page cache, without fsync"
+REPLICATED_PAGE_CACHE = "in the page cache of all in-sync replicas (three), without fsync"
 UNSTORED = "stores nothing"
 
 _sprawl_produce = partial(
@@ -258,10 +260,15 @@ ROWS = {
                 "sprawl": Side(
                     partial(_sprawl_produce, durability="quorum-disk", nodes=3), QUORUM_SYNCED
                 ),
-                "kafka": Side(
-                    partial(_kafka_produce, nodes=3),
-                    "in the page cache of all in-sync replicas (three), without fsync",
-                ),
+                "kafka": Side(partial(_kafka_produce, nodes=3), REPLICATED_PAGE_CACHE),
+            },
+        ),
+        Row(
+            "production",
+            "three nodes with TLS, tokens, lz4 and three consumer groups, against Kafka",
+            {
+                "sprawl": Side(production.kafka_and_sprawl, QUORUM_SYNCED, part="sprawl"),
+                "kafka": Side(production.kafka_and_sprawl, REPLICATED_PAGE_CACHE, part="kafka"),
             },
         ),
         Row(

@@ -3,15 +3,17 @@
 import json
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any
 
-from bench.nodes import is_spread, send_request, until
+from bench.nodes import has_spread_leaders, until
 from bench.peers.measure import Invalid, binary_of
 from bench.peers.process import Launch, Server, returns_200
 from bench.peers.systems import SYSTEMS
+from bench.sustained.credentials import HOST, Credentials
 from bench.sustained.topic import NAME, Topic
 from tests.support.ports import free_ports
 
@@ -20,6 +22,17 @@ DISK_QUOTA_BYTES = 12 << 30
 # The settings of a node whose log only grows.
 LARGE_QUOTA = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(48 << 30)}
 REPLICAS_MAX = 3
+
+
+def _security_flags(directory: Path) -> dict[str, Path]:
+    """Return the flags for TLS and tokens for clients, and mutual TLS between nodes."""
+    return {
+        "tlsCert": directory / "tls.crt",
+        "tlsKey": directory / "tls.key",
+        "authFile": directory / "auth.conf",
+        "clusterSecretFile": directory / "cluster.secret",
+        "clusterTlsDir": directory,
+    }
 
 
 class Node:
@@ -31,7 +44,9 @@ class Node:
         cores: Sequence[int],
         settings: Mapping[str, str],
         wrapper: Sequence[str],
+        credentials: Credentials | None = None,
     ) -> None:
+        self.credentials = credentials
         self.port, self.kafka_port, self.cluster_port, self.health_port = free_ports(4)
         flags = {
             "httpAddr": "127.0.0.1",
@@ -40,6 +55,7 @@ class Node:
             "kafkaPort": self.kafka_port,
             "bindPort": self.cluster_port,
             "healthPort": self.health_port,
+            **(_security_flags(credentials.directory) if credentials else {}),
         }
         command = [*wrapper, binary_of(SYSTEMS["sprawl"]), *(f"-{k}={v}" for k, v in flags.items())]
         ready = f"http://127.0.0.1:{self.health_port}/ready"
@@ -59,14 +75,30 @@ class Node:
     def request(self, method: str, path: str, body: object = None) -> Any:
         """Send a request and return its JSON response, or raise ``Invalid``."""
         data = "" if body is None else json.dumps(body)
-        status, response = send_request(self.port, method, path, data, timeout_s=60)
+        connection, headers = HTTPConnection(HOST, self.port, timeout=60), {}
+        if (credentials := self.credentials) is not None:
+            connection = HTTPSConnection(
+                HOST, self.port, timeout=60, context=credentials.tls_context
+            )
+            headers["Authorization"] = f"Bearer {credentials.admin_token}"
+        try:
+            with closing(connection):
+                connection.request(method, path, data, headers)
+                received = connection.getresponse()
+                status, response = received.status, received.read()
+        except (OSError, HTTPException) as error:
+            raise Invalid(f"{method} {path} failed: {error!r}") from error
         if not 200 <= status < 300:
             raise Invalid(f"{method} {path} returned {status}: {response[:300]!r}")
         return json.loads(response)
 
     def is_settled(self, count: int) -> bool:
         """Return whether ``count`` nodes have their share of the replicas and leaders."""
-        if not is_spread(self.port, count):
+        try:
+            members = self.request("GET", "/v1/cluster")["members"]
+        except Invalid:
+            return False
+        if not has_spread_leaders(members, count):
             return False
         slots = self.request("GET", "/v1/slots")["slots"]
         return all(len(row["isr"]) == min(count, REPLICAS_MAX) for row in slots)
@@ -92,8 +124,9 @@ class SprawlCluster:
 
     def create_topic(self, *, name: str = NAME, **config: object) -> Topic:
         """Create the benchmark topic with these fields of ``PUT /v1/topics/{topic}``."""
-        self.nodes[0].request("PUT", f"/v1/topics/{name}", config)
-        return Topic.find(self.nodes[0].kafka_port, min(len(self.nodes), REPLICAS_MAX), name)
+        node, replicas = self.nodes[0], min(len(self.nodes), REPLICAS_MAX)
+        node.request("PUT", f"/v1/topics/{name}", config)
+        return Topic.find(node.kafka_port, replicas, name, node.credentials)
 
     def http_addresses(self, topic: Topic) -> list[str]:
         """Return the HTTP address of each partition's leader."""
@@ -113,13 +146,16 @@ def start_sprawl(
     cores: Sequence[int],
     settings: Mapping[str, str] | None = None,
     wrapper: Sequence[str] = (),
+    credentials: Credentials | None = None,
 ) -> Iterator[SprawlCluster]:
     """Start ``count`` nodes and yield them once their replicas and leaders have settled."""
     variables = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(DISK_QUOTA_BYTES // count), **(settings or {})}
     nodes: list[Node] = []
     with ExitStack() as stack:
         for index in range(count):
-            nodes.append(Node(directory / f"sprawl-{index}", cores, variables, wrapper))
+            nodes.append(
+                Node(directory / f"sprawl-{index}", cores, variables, wrapper, credentials)
+            )
             stack.callback(nodes[-1].kill)
             variables = variables | {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{nodes[0].cluster_port}"}
         until(lambda: count == 1 or all(node.is_settled(count) for node in nodes))

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 
 from bench.nodes import until
 from bench.peers.measure import Invalid, run_load
+from bench.sustained.credentials import Credentials, connect
 from bench.sustained.meter import Load
-from tests.support.kafka.wire import LIST_OFFSETS, Wire
+from tests.support.kafka.wire import LIST_OFFSETS
 
 NAME = "t"
 PARTITIONS = 6
@@ -21,24 +22,31 @@ class Topic:
 
     ports: tuple[int, ...]
     name: str = NAME
+    credentials: Credentials | None = None
 
     @classmethod
-    def find(cls, port: int, replicas: int, name: str = NAME) -> "Topic":
+    def find(
+        cls, port: int, replicas: int, name: str = NAME, credentials: Credentials | None = None
+    ) -> "Topic":
         """Wait until every partition has a leader and ``replicas`` in-sync replicas."""
         ports: list[int] = []
 
         def is_ready() -> bool:
-            with Wire(port) as wire:
+            with connect(port, credentials) as wire:
                 metadata = wire.metadata(name, allow_auto_topic_creation=False)
             brokers = {broker.node_id: broker.port for broker in metadata.brokers}
             partitions = sorted(metadata.topics[0].partitions, key=lambda one: one.partition_index)
             ports[:] = [brokers.get(one.leader_id, 0) for one in partitions]
             is_in_sync = all(len(one.isr_nodes) == replicas for one in partitions)
             is_led = bool(ports) and all(ports)
-            return is_in_sync and is_led and min(cls(tuple(ports), name).offsets(LATEST)) >= 0
+            return (
+                is_in_sync
+                and is_led
+                and min(cls(tuple(ports), name, credentials).offsets(LATEST)) >= 0
+            )
 
         until(is_ready)
-        return cls(tuple(ports), name)
+        return cls(tuple(ports), name, credentials)
 
     @property
     def addresses(self) -> list[str]:
@@ -54,7 +62,7 @@ class Topic:
                 if leader == port
             ]
             request = {"replica_id": -1, "topics": [{"name": self.name, "partitions": partitions}]}
-            with Wire(port) as wire:
+            with connect(port, self.credentials) as wire:
                 [response] = wire.call(LIST_OFFSETS, 6, request).topics
             found |= {one.partition_index: one.offset for one in response.partitions}
         return [found[index] for index in range(len(self.ports))]

@@ -1,0 +1,122 @@
+"""Measure a production setup: three nodes, TLS, tokens, lz4 and three consumer groups.
+
+``ProductionLoad.java`` runs Kafka's Java clients. Half of a sample measures the peak rate at which
+all groups receive the records. The other half measures the end-to-end latency at half of Kafka's
+peak rate, so Kafka always runs first. The brokers and the clients share both cores.
+"""
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from bench.peers.measure import Invalid, Sample
+from bench.peers.process import Server
+from bench.sustained import jvm
+from bench.sustained.checks import check_count
+from bench.sustained.credentials import Credentials
+from bench.sustained.kafka_cluster import start_kafka, write_properties
+from bench.sustained.meter import BOTH_CORES, MIB, Run, anonymous_bytes, cpu_seconds, usage
+from bench.sustained.sprawl_cluster import start_sprawl
+from bench.sustained.topic import LATEST, NAME, PARTITIONS, Topic
+from tests.support.kafka.apache import java_command
+
+NODES_COUNT = 3
+GROUPS_COUNT = 3
+RECORD_BYTES = 1024
+# Retention per partition.
+RETENTION_BYTES = 64 * MIB
+# All other client settings are the defaults, which include acks=all and idempotence.
+CLIENT_PROPERTIES = {"compression.type": "lz4", "auto.offset.reset": "earliest"}
+CLIENT_JVM = ("-Xms512m", "-Xmx512m", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
+CLIENT_SOURCE = Path(__file__).with_name("ProductionLoad.java")
+PEAK_RATE = 0
+
+
+class _Clients:
+    """A running ``ProductionLoad``."""
+
+    def __init__(self, process: subprocess.Popen[bytes], log: Path) -> None:
+        self._process = process
+        self.sent = 0
+        self._log = log
+
+    def run(self, rate: float, seconds: float) -> Sample:
+        """Produce at ``rate``, and return the report once all groups have verified the records."""
+        commands, reports = self._process.stdin, self._process.stdout
+        assert commands is not None and reports is not None
+        with suppress(BrokenPipeError):
+            commands.write(f"{rate} {seconds}\n".encode())
+        if not (line := reports.readline()):
+            raise Invalid(f"the clients failed: {self._log.read_text()[-600:]}")
+        report: Sample = json.loads(line)
+        self.sent += report["count"]
+        return report
+
+
+@contextmanager
+def _start_clients(run: Run, topic: Topic) -> Iterator[_Clients]:
+    assert topic.credentials is not None
+    config, log = run.directory / "client.properties", run.directory / "clients.log"
+    properties = {"bootstrap.servers": topic.addresses[0], **CLIENT_PROPERTIES}
+    write_properties(config, topic.credentials.client_properties() | properties)
+    arguments = (config, topic.name, GROUPS_COUNT, RECORD_BYTES)
+    command = java_command(str(CLIENT_SOURCE), *arguments, jvm=CLIENT_JVM)
+    pipe = subprocess.PIPE
+    with (
+        log.open("w") as errors,
+        subprocess.Popen(command, bufsize=0, stdin=pipe, stdout=pipe, stderr=errors) as process,
+    ):
+        try:
+            yield _Clients(process, log)
+        finally:
+            process.kill()
+
+
+def _measure(run: Run, servers: Sequence[Server], topic: Topic, kafka_peak: float | None) -> Sample:
+    os.sync()
+    with _start_clients(run, topic) as clients:
+        # The clients' own JVM warms up first.
+        clients.run(PEAK_RATE, run.seconds)
+        jvm.repeat_until_warm(servers, lambda: clients.run(PEAK_RATE, jvm.STEP_S))
+        cpu_s, compiler_s = cpu_seconds(servers), jvm.compiler_seconds(servers)
+        peak = clients.run(PEAK_RATE, run.seconds / 2)
+        cpu_s, compiler_s = cpu_seconds(servers) - cpu_s, jvm.compiler_seconds(servers) - compiler_s
+        sample = usage(
+            peak["count"], RECORD_BYTES, peak["seconds"], cpu_s, anonymous_bytes(servers)
+        )
+        rate = (kafka_peak or sample["value"]) / 2
+        # A lower rate takes other code paths, which the JVMs compile first.
+        jvm.repeat_until_warm(servers, lambda: clients.run(rate, jvm.STEP_S))
+        paced = clients.run(rate, run.seconds / 2)
+    check_count(sum(topic.offsets(LATEST)), clients.sent)
+    return sample | {
+        **{name: paced[name] for name in ("p50_us", "p99_us", "p999_us")},
+        "latency_rate": rate,
+        "compiler_cpu_s": compiler_s,
+        "verified": GROUPS_COUNT * clients.sent,
+    }
+
+
+def _kafka(run: Run, credentials: Credentials) -> Sample:
+    with start_kafka(run.directory, NODES_COUNT, credentials=credentials) as cluster:
+        topic = cluster.create_topic(PARTITIONS, RETENTION_BYTES)
+        cluster.authorize_application()
+        return _measure(run, cluster.servers, topic, None)
+
+
+def _sprawl(run: Run, credentials: Credentials, kafka_peak: float) -> Sample:
+    with start_sprawl(run.directory, NODES_COUNT, BOTH_CORES, credentials=credentials) as cluster:
+        topic = cluster.create_topic(
+            partitions=PARTITIONS, durability="quorum-disk", retention={"bytes": RETENTION_BYTES}
+        )
+        return _measure(run, cluster.servers, topic, kafka_peak)
+
+
+def kafka_and_sprawl(run: Run) -> dict[str, Sample]:
+    """Return the samples ``kafka`` and ``sprawl``."""
+    credentials = Credentials(run.directory / "credentials", NAME)
+    kafka = _kafka(run, credentials)
+    return {"kafka": kafka, "sprawl": _sprawl(run, credentials, kafka["value"])}
