@@ -2667,6 +2667,37 @@ class LoadedRecords:
     """The result of a ``RecordRead``, for ``Subscription.feed``."""
 
 @final
+class ReadPlan:
+    """Selects the batches of many partitions for one disk read, in log order."""
+
+    def __new__(cls, wants: Sequence[ReadRequest], page_bytes_max: int, bytes_max: int) -> ReadPlan:
+        """Create an empty plan. Its first batch may exceed both limits."""
+
+    def next_seek(self) -> ReadRequest | None:
+        """Return the first partition that has no batch yet, unless the plan is full."""
+
+    def seek(self, base: int, end: int, lsn: int, length: int) -> bool:
+        """Add that partition's first batch. Return False if it lacks the offset or does not fit."""
+
+    def add_window(
+        self, first_lsn: int, end_lsn: int, items: Sequence[tuple[_Buffer, _Buffer]]
+    ) -> bool:
+        """Add batches from a window's partition index. Return whether to add the next window.
+
+        Raises LogDamaged.
+        """
+
+    def ranges(self, gap_bytes_max: int) -> list[tuple[int, int]]:
+        """Return the ascending positions and lengths of the batches, joined across small gaps."""
+
+@final
+class PageSet:
+    """The verified pages of a ``ReadPlan``. They share one buffer."""
+
+    def pages(self) -> list[Page]:
+        """Return the page of each partition that has batches."""
+
+@final
 class PageLoader:
     """Reads pages from the log files into pooled buffers, without the GIL."""
 
@@ -2689,6 +2720,11 @@ class PageLoader:
 
         Return None if any is absent or corrupt, or has another length or base offset. Raises OSError.
         """
+
+    def load_plan(
+        self, plan: ReadPlan, reader: ExtentReader, *, is_direct: bool = False
+    ) -> PageSet | None:
+        """Like ``load``, for all pages of a plan."""
 
     @staticmethod
     def prefetch(ranges: Sequence[tuple[int, int]], reader: ExtentReader) -> None:
@@ -3090,8 +3126,14 @@ class KafkaFetch:
     def confirm_leadership(self) -> None:
         """Report offsets beyond the log as out of range, instead of as a possible leader change."""
 
+    def read_plan(self, count_max: int) -> ReadPlan | None:
+        """Return one disk read for up to ``count_max`` partitions, if ``wants`` would omit some."""
+
+    def feed_all(self, pages: PageSet) -> bool:
+        """Supply pages. Return False unless they serve the first partition that needs one."""
+
     def wants(self) -> list[tuple[int, ReadRequest]]:
-        """List the reads from lower tiers, each with an index for ``feed``."""
+        """List the first few reads from lower tiers, each with an index for ``feed``."""
 
     def feed(self, index: int, page: Page | None) -> None:
         """Supply a page, or None if it could not be read."""

@@ -10,7 +10,7 @@ use crate::errors::to_py;
 use crate::named_tuples::LastBatch;
 use crate::slice::{Slice, View};
 
-fn corrupt(corruption: Corruption) -> PyErr {
+pub fn corrupt(corruption: Corruption) -> PyErr {
     to_py(corruption.into())
 }
 

@@ -5,6 +5,7 @@ use crate::engine::Engine;
 use crate::named_tuples::{
     KafkaOffsets, KafkaSearchStep, OversizedRequest, ProduceVerification, ReadRequest,
 };
+use crate::read_plan::{PageSet, ReadPlan};
 use crate::reader::{read_request, Page};
 use crate::slice::Slice;
 use crate::socket_io::{commit_buffer, offer_buffer, with_received, write_available};
@@ -206,6 +207,14 @@ impl KafkaFetch {
 
     fn confirm_leadership(&mut self) {
         self.inner.confirm_leadership();
+    }
+
+    fn read_plan(&self, count_max: usize) -> Option<ReadPlan> {
+        self.inner.read_plan(&mut self.engine.get().lock().edge, count_max).map(|inner| ReadPlan { inner })
+    }
+
+    fn feed_all(&mut self, pages: &PageSet) -> bool {
+        self.inner.feed_all(&mut self.engine.get().lock().edge, &pages.inner)
     }
 
     fn wants(&self) -> Vec<(usize, ReadRequest)> {

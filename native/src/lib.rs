@@ -26,6 +26,7 @@ mod log_files;
 mod named_tuples;
 mod page_loader;
 mod partition_info;
+mod read_plan;
 mod reader;
 mod record_read;
 mod remote_reads;
@@ -78,6 +79,8 @@ mod _native {
     use super::log_files::{ExtentReader, ExtentWriter, LogFiles};
     #[pymodule_export]
     use super::page_loader::PageLoader;
+    #[pymodule_export]
+    use super::read_plan::{PageSet, ReadPlan};
     #[pymodule_export]
     use super::reader::{Page, Reader};
     #[pymodule_export]

@@ -1,14 +1,22 @@
-//! Reads a page of batches from the log files in one call without the GIL.
+//! Reads pages of batches from the log files in one call without the GIL.
 use crate::commits::locked;
 use crate::log_files::{os_error, DirectReader, ExtentReader};
 use crate::named_tuples::ReadRequest;
+use crate::read_plan::{PageSet, ReadPlan};
 use crate::reader::{want_of, Page};
 use pyo3::prelude::*;
 use sprawl_core::arena::{Chunk, Slice, Tail};
 use sprawl_core::edge::read::page::{self, Want};
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
+use sprawl_core::limits::KAFKA_TURN_BYTES_MAX;
 use std::io::Result;
 use std::sync::{Arc, Mutex};
+
+/// Entries below this size are read together if they are this close. Copying that many bytes costs
+/// about as much as a system call.
+const COALESCED_ENTRY_BYTES: usize = 4096;
+/// The most entries in one such read, which keeps its buffer in the CPU cache.
+const COALESCED_ENTRIES_MAX: usize = 64;
 
 /// The position and length of a log entry.
 type EntryRange = (u64, usize);
@@ -47,6 +55,17 @@ impl PageLoader {
         Ok(page.map_err(os_error)?.map(Page::from_disk))
     }
 
+    #[pyo3(signature = (plan, reader, *, is_direct=false))]
+    fn load_plan(
+        &self,
+        py: Python<'_>,
+        plan: &ReadPlan,
+        reader: &ExtentReader,
+        is_direct: bool,
+    ) -> PyResult<Option<PageSet>> {
+        py.detach(|| self.load_pages(plan, reader, is_direct)).map_err(os_error)
+    }
+
     #[staticmethod]
     fn prefetch(py: Python<'_>, ranges: Vec<(u64, u64)>, reader: &ExtentReader) {
         py.detach(|| ranges.iter().for_each(|&(lsn, length)| reader.will_need(lsn, length)));
@@ -63,6 +82,29 @@ impl PageLoader {
 }
 
 impl PageLoader {
+    /// Like `load_page`, for all pages of a plan. They share one buffer.
+    fn load_pages(&self, plan: &ReadPlan, reader: &ExtentReader, is_direct: bool) -> Result<Option<PageSet>> {
+        let batches = plan.inner.pages().flat_map(|page| &page.batches);
+        let (entries, base_offsets): (Vec<_>, Vec<_>) =
+            batches.map(|batch| ((batch.lsn, batch.length), batch.offsets.start)).unzip();
+        let Some(bytes) = self.load_entries(&entries, &base_offsets, reader, is_direct)? else {
+            return Ok(None);
+        };
+        let (mut pages, mut start, mut expanded_bytes) = (Vec::new(), 0, 0);
+        for planned in plan.inner.pages() {
+            let end = start + planned.batches.iter().map(|batch| batch.length).sum::<usize>();
+            let page =
+                page::Page::from_slice(&planned.want, planned.end(), &bytes.sub(start..end), Vec::new());
+            let Ok(page) = page else { return Ok(None) };
+            (start, expanded_bytes) = (end, expanded_bytes + page.expanded_bytes());
+            pages.push(Arc::new(page));
+            if expanded_bytes >= KAFKA_TURN_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(Some(PageSet { inner: pages }))
+    }
+
     /// Returns `None` unless every entry is present, intact and the one that the index lists.
     fn load_page(
         &self,
@@ -73,6 +115,21 @@ impl PageLoader {
         reader: &ExtentReader,
         is_direct: bool,
     ) -> Result<Option<page::Page>> {
+        let Some(bytes) = self.load_entries(entries, base_offsets, reader, is_direct)? else {
+            return Ok(None);
+        };
+        let lsns = base_offsets.iter().zip(entries).map(|(base, (lsn, _))| (*base, *lsn));
+        Ok(page::Page::from_slice(want, end, &bytes, Vec::new()).ok().map(|page| page.with_lsns(lsns)))
+    }
+
+    /// Returns the concatenated entries if they match the index. Their checksums are not verified.
+    fn load_entries(
+        &self,
+        entries: &[EntryRange],
+        base_offsets: &[u64],
+        reader: &ExtentReader,
+        is_direct: bool,
+    ) -> Result<Option<Slice>> {
         let size: usize = entries.iter().map(|(_, length)| length).sum();
         // A small page must not hold a large buffer for as long as a reader keeps it.
         let capacity = size.next_multiple_of(self.buffer_bytes);
@@ -92,11 +149,7 @@ impl PageLoader {
         if is_pooled {
             self.add_to_pool(buffer.chunk());
         }
-        if !is_present? || !matches_index(&bytes, entries, base_offsets) {
-            return Ok(None);
-        }
-        let lsns = base_offsets.iter().zip(entries).map(|(base, (lsn, _))| (*base, *lsn));
-        Ok(page::Page::from_slice(want, end, &bytes, Vec::new()).ok().map(|page| page.with_lsns(lsns)))
+        Ok((is_present? && matches_index(&bytes, entries, base_offsets)).then_some(bytes))
     }
 
     /// Fills `out` from the device. Returns `None` if the page cache has the entries, or on failure.
@@ -137,14 +190,46 @@ fn adjacent_runs(entries: &[EntryRange]) -> impl Iterator<Item = EntryRange> + '
     runs.map(|run| (run[0].0, run.iter().map(|(_, length)| length).sum()))
 }
 
-/// Fills `out` with the entries. Returns false if any is absent.
+/// Fills `out` with the entries, which it reads in log order. Returns false if any is absent.
 fn read_entries(reader: &ExtentReader, entries: &[EntryRange], mut out: &mut [u8]) -> Result<bool> {
+    let (mut parts, mut scratch) = (Vec::new(), Vec::new());
     for (lsn, length) in adjacent_runs(entries) {
-        let (part, rest) = out.split_at_mut(length);
-        if reader.read_at(lsn, part)?.is_some() {
-            return Ok(false);
+        let part;
+        (part, out) = out.split_at_mut(length);
+        parts.push((lsn, part));
+    }
+    parts.sort_unstable_by_key(|(lsn, _)| *lsn);
+    let groups = parts.chunk_by_mut(|(lsn, part), (next_lsn, next)| {
+        let gap = next_lsn.checked_sub(lsn + part.len() as u64);
+        gap.is_some_and(|gap| (gap as usize).max(part.len()).max(next.len()) < COALESCED_ENTRY_BYTES)
+    });
+    for group in groups.flat_map(|group| group.chunks_mut(COALESCED_ENTRIES_MAX)) {
+        if read_coalesced(reader, group, &mut scratch)? {
+            continue;
         }
-        out = rest;
+        for (lsn, part) in group {
+            if reader.read_at(*lsn, part)?.is_some() {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Fills ascending, disjoint parts with one read. Returns false if there is only one, or if any
+/// byte in or between them is absent.
+fn read_coalesced(
+    reader: &ExtentReader,
+    parts: &mut [(u64, &mut [u8])],
+    scratch: &mut Vec<u8>,
+) -> Result<bool> {
+    let [(start, _), .., (last_lsn, ref last)] = *parts else { return Ok(false) };
+    scratch.resize((last_lsn - start) as usize + last.len(), 0);
+    if reader.read_at(start, scratch)?.is_some() {
+        return Ok(false);
+    }
+    for (lsn, part) in parts {
+        part.copy_from_slice(&scratch[(*lsn - start) as usize..][..part.len()]);
     }
     Ok(true)
 }

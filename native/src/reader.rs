@@ -318,8 +318,8 @@ impl Page {
         Self { inner: Arc::clone(&self.inner).committed(partition), is_cold: self.is_cold }
     }
 
-    pub fn from_disk(page: page::Page) -> Self {
-        Self { inner: Arc::new(page), is_cold: false }
+    pub fn from_disk(page: impl Into<Arc<page::Page>>) -> Self {
+        Self { inner: page.into(), is_cold: false }
     }
 }
 

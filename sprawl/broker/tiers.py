@@ -7,6 +7,7 @@ from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.stats import CloudStats, TransactionWrites
+from sprawl.log.read.page_reader import PageReader
 from sprawl.log.stats import DiskStats
 from sprawl.native_types import PartitionTransaction
 
@@ -16,6 +17,10 @@ BlockingTransactions = Callable[[], Awaitable[Sequence[PartitionTransaction]]]
 
 class Disk(Protocol):
     """The disk tier operations that the broker uses."""
+
+    @property
+    def reader(self) -> PageReader:
+        """The reader of messages that were evicted from memory."""
 
     def stats(self) -> DiskStats:
         """Return the tier's current statistics without blocking."""

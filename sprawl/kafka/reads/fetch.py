@@ -2,18 +2,25 @@
 
 import asyncio
 import time
+from functools import partial
 from typing import Final
 
 from sprawl._native import KafkaConnection, KafkaFetch, KafkaFetchResponse
 from sprawl.edge.services import Services
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
 from sprawl.kafka.reads.replica_selector import ReplicaSelector
+from sprawl.log.read.disk_loader import LoadedPlan
+from sprawl.log.read.page_reader import PageReader
 
 # Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
 # a slow check keeps it from being repeated for every publish.
 _CHEAP_CHECK_S: Final = 0.000_1
 _PAUSE_FACTOR: Final = 100
 _PAUSE_S_MAX: Final = 0.1
+# The partitions of one disk read. Many make it sequential, but the client has a cost for each
+# partition of a response, so a few are faster while scattered reads are cheap.
+_SEQUENTIAL_PARTITIONS_MAX: Final = 1_024
+_SCATTERED_PARTITIONS_MAX: Final = 8
 
 
 async def complete_fetch(
@@ -32,6 +39,34 @@ async def complete_fetch(
         peers = services.broker.peers
         if peers is None or await peers.confirm_leadership(time.monotonic()):
             fetch.confirm_leadership()
+    tier = services.broker.disk_tier
+    if tier is None or not (loaded := await _read_together(tier.reader, pages, connection, fetch)):
+        return await _respond_from_separate_reads(services, pages, connection, fetch)
+    response = fetch.respond(connection, services.broker.view.now_ns())
+    count_max = _SCATTERED_PARTITIONS_MAX if loaded.is_cheap else _SEQUENTIAL_PARTITIONS_MAX
+    if (following := fetch.read_plan(count_max)) is not None:
+        pages.prefetch_set(connection, partial(tier.reader.read_plan, following))
+    return response
+
+
+async def _read_together(
+    reader: PageReader, pages: ReadAhead, connection: KafkaConnection, fetch: KafkaFetch
+) -> LoadedPlan | None:
+    """Supply the pages of many partitions with one disk read. Return None if there is none."""
+
+    def feed(loaded: LoadedPlan | None) -> LoadedPlan | None:
+        return loaded if loaded is not None and fetch.feed_all(loaded.page_set) else None
+
+    if (prefetched := pages.take_set(connection)) and (loaded := feed(await prefetched)):
+        return loaded
+    plan = fetch.read_plan(_SEQUENTIAL_PARTITIONS_MAX)
+    return None if plan is None else feed(await reader.read_plan(plan))
+
+
+async def _respond_from_separate_reads(
+    services: Services, pages: ReadAhead, connection: KafkaConnection, fetch: KafkaFetch
+) -> KafkaFetchResponse:
+    """Respond from memory and from a few pages, which may come from the disk, peers or the cloud."""
     # By topic id and partition.
     from_disk: dict[tuple[int, int], PageRead] = {}
     reads = [(index, want, pages.page(want)) for index, want in fetch.wants()]

@@ -5,14 +5,16 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from sprawl._native import Page
+from sprawl._native import KafkaConnection, Page
 from sprawl.limits import (
     DISK_LARGE_PAGE_BYTES,
     DISK_PAGE_BYTES,
     KAFKA_READ_AHEAD_AGE_S_MAX,
     KAFKA_READ_AHEAD_BYTES_MAX,
     KAFKA_READ_AHEAD_S,
+    KAFKA_TURN_BYTES_MAX,
 )
+from sprawl.log.read.disk_loader import LoadedPlan
 from sprawl.log.read.pages import LARGE_PAGE
 from sprawl.native_types import ReadRequest
 
@@ -38,6 +40,11 @@ class _Pending(NamedTuple):
     expiry: asyncio.TimerHandle
 
 
+class _PendingSet(NamedTuple):
+    future: asyncio.Future[LoadedPlan | None]
+    expiry: asyncio.TimerHandle
+
+
 class ReadAhead:
     """A bounded set of pages for the next requests of all connections. Each is taken at most once."""
 
@@ -46,6 +53,7 @@ class ReadAhead:
     ) -> None:
         self._read_page: Final = read_page
         self._pending: dict[_Position, _Pending] = {}
+        self._pending_sets: dict[KafkaConnection, _PendingSet] = {}
         self._free_bytes = KAFKA_READ_AHEAD_BYTES_MAX
 
     def prefetch(self, want: ReadRequest, previous: PageRead | None = None) -> None:
@@ -68,6 +76,25 @@ class ReadAhead:
         if position in self._pending and (read := self._take(position)).is_reusable:
             return read
         return self._read(want)
+
+    def prefetch_set(
+        self, connection: KafkaConnection, read: Callable[[], asyncio.Future[LoadedPlan | None]]
+    ) -> None:
+        """Start reading all pages of a connection's next response, unless the limit is reached."""
+        self.take_set(connection)
+        if self._free_bytes >= KAFKA_TURN_BYTES_MAX:
+            loop = asyncio.get_running_loop()
+            expiry = loop.call_later(KAFKA_READ_AHEAD_S, self.take_set, connection)
+            self._pending_sets[connection] = _PendingSet(read(), expiry)
+            self._free_bytes -= KAFKA_TURN_BYTES_MAX
+
+    def take_set(self, connection: KafkaConnection) -> asyncio.Future[LoadedPlan | None] | None:
+        """Take the read that ``prefetch_set`` started, unless it has expired."""
+        if (pending := self._pending_sets.pop(connection, None)) is None:
+            return None
+        pending.expiry.cancel()
+        self._free_bytes += KAFKA_TURN_BYTES_MAX
+        return pending.future
 
     def _keep(self, position: _Position, read: PageRead, size_bytes: int) -> None:
         if position not in self._pending and self._free_bytes > 0:

@@ -227,6 +227,19 @@ class Windows:
         start = bisect_right(windows, lsn, key=_END_LSN)
         return windows[start : bisect_left(windows, end_lsn, start, key=_FIRST_LSN)]
 
+    def around(self, lsn: int, *, before: int, after: int) -> tuple[Window, ...]:
+        """Return the window that covers a log position, and up to that many on each side."""
+        windows = self._windows
+        at = bisect_right(windows, lsn, key=_END_LSN)
+        return windows[max(at - before, 0) : at + 1 + after]
+
+    @contextmanager
+    def partition_items(self, window: Window) -> Iterator[list[tuple[bytes, memoryview]]]:
+        """Yield the unverified pairs of a window's partition section, valid within the block."""
+        section = section_key(window.first_lsn, Section.PARTITIONS)
+        with self._index.view() as index:
+            yield list(_items_from(index, section, section))
+
     def cache_indexes(self, windows: Iterable[Window]) -> None:
         """Copy the partition sections of ``windows`` to memory, except for incomplete ones.
 

@@ -4,12 +4,21 @@ import resource
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
-from sprawl._native import ExtentReader, LoadedRecords, Page, PageLoader, RecordRead
+from sprawl._native import (
+    ExtentReader,
+    LoadedRecords,
+    Page,
+    PageLoader,
+    PageSet,
+    ReadPlan,
+    RecordRead,
+)
 from sprawl.errors import SprawlError
 from sprawl.limits import DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX, KIB
 from sprawl.log.index.windows import IndexedBatch, Windows
+from sprawl.log.read.planning import fill_plan
 from sprawl.log.read.read_policy import LogRange, ReadPolicy
 from sprawl.log.read.window_cache import WindowCache
 from sprawl.log.store.payloads import PayloadStore
@@ -19,6 +28,18 @@ from sprawl.native_types import ReadRequest
 _RUSAGE_THREAD: Final[int | None] = getattr(resource, "RUSAGE_THREAD", None)
 # Passing over the extents of this many log bytes costs about as much as seeking past them.
 _GAP_BYTES_MAX: Final = 128 * KIB
+# The device reads the bytes of a smaller gap between two batches anyway.
+_BLOCK_BYTES: Final = 4 * KIB
+# The unit of ``ru_inblock``.
+_SECTOR_BYTES: Final = 512
+
+
+class LoadedPlan(NamedTuple):
+    """The result of a read that serves many partitions."""
+
+    page_set: PageSet
+    is_cheap: bool
+    """Whether it found plenty of large batches in the page cache, where order matters little."""
 
 
 class DiskLoader:
@@ -26,6 +47,7 @@ class DiskLoader:
 
     def __init__(self, store: PayloadStore, windows: Windows) -> None:
         self._store: Final = store
+        self._windows: Final = windows
         self._cache: Final = WindowCache(store, windows)
         self._native: Final = PageLoader(DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX)
         self._policy: Final = ReadPolicy()
@@ -63,6 +85,16 @@ class DiskLoader:
             self._policy.record_device_read(now_s)
         return page
 
+    def load_plan(self, plan: ReadPlan) -> LoadedPlan | None:
+        """Select and read the batches of many partitions.
+
+        Return None if there are none or any cannot be read. A page read then finds the cause.
+        """
+        with suppress(SprawlError):
+            if entry_bytes := fill_plan(plan, self._windows):
+                return self._read_planned(plan, entry_bytes)
+        return None
+
     def load_records(self, request: RecordRead) -> LoadedRecords:
         """Read single records. Those that cannot be read are left to a page read, which says why."""
         with suppress(SprawlError):
@@ -73,6 +105,24 @@ class DiskLoader:
         """Free the buffers that are kept for reuse, and the cached windows."""
         self._native.release_buffers()
         self._cache.clear()
+
+    def _read_planned(self, plan: ReadPlan, entry_bytes: int) -> LoadedPlan | None:
+        ranges = plan.ranges(_BLOCK_BYTES)
+        blocks_before, now_s = _device_blocks_read(), time.monotonic()
+        is_direct = self._policy.should_bypass_cache(ranges, now_s)
+        ahead = [] if is_direct else self._policy.plan(ranges, list, now_s)
+
+        def read(reader: ExtentReader) -> PageSet | None:
+            if ahead:
+                PageLoader.prefetch(ahead, reader)
+            return self._native.load_plan(plan, reader, is_direct=is_direct)
+
+        pages = self._store.with_extents(plan.ranges(_GAP_BYTES_MAX), read)
+        if device_bytes := (_device_blocks_read() - blocks_before) * _SECTOR_BYTES:
+            self._policy.record_device_read(now_s)
+        size = sum(length for _, length in ranges)
+        is_cheap = entry_bytes >= _BLOCK_BYTES and size > max(DISK_PAGE_BYTES, 4 * device_bytes)
+        return None if pages is None else LoadedPlan(pages, is_cheap)
 
     def _read_cached(
         self, lsn: int, end_lsn: int, read: Callable[[ExtentReader], Page | None]

@@ -11,12 +11,12 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Final, TypeVar
 
-from sprawl._native import LoadedRecords, Page, RecordRead
+from sprawl._native import LoadedRecords, Page, ReadPlan, RecordRead
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BUFFERS_IDLE_S
 from sprawl.log.index.windows import IndexCorrupted, Window
 from sprawl.log.open_log import OpenLog
-from sprawl.log.read.disk_loader import DiskLoader
+from sprawl.log.read.disk_loader import DiskLoader, LoadedPlan
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage, page_of, read_page, read_parts
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned, is_corrupt
@@ -89,9 +89,12 @@ class PageReader:
             self._loop.call_soon_threadsafe(self._on_local_read, request, future, done)
 
         self._pool.submit(self._read_local, request, is_last=False).add_done_callback(finished)
-        self._has_read_since_check = True
-        if self._idle_check is None:
-            self._release_buffers_if_idle()
+        self._keep_buffers()
+
+    def read_plan(self, plan: ReadPlan) -> asyncio.Future[LoadedPlan | None]:
+        """Start reading many partitions from disk. If the result is None, use ``read`` for each."""
+        self._keep_buffers()
+        return self._pool.run(partial(self._loader.load_plan, plan))
 
     def read_any(
         self, request: ReadRequest | RecordRead, done: Callable[[Page | LoadedRecords | None], None]
@@ -125,6 +128,11 @@ class PageReader:
             bytes_max,
             report=report,
         )
+
+    def _keep_buffers(self) -> None:
+        self._has_read_since_check = True
+        if self._idle_check is None:
+            self._release_buffers_if_idle()
 
     def _release_buffers_if_idle(self) -> None:
         if self._has_read_since_check:

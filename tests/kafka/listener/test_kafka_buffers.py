@@ -12,7 +12,7 @@ import pytest
 from sprawl.limits import KAFKA_TURN_BYTES_MAX, MEMORY_BYTES_MIN, UNSENT_BYTES_MAX
 from tests.support.api.tiers import metric
 from tests.support.kafka.extended_records import fetch_all, produce, raw_batch
-from tests.support.kafka.nodes import connect, http, kafka_node
+from tests.support.kafka.nodes import connect, evict, http, kafka_node
 from tests.support.kafka.wire import (
     FETCH,
     PRODUCE,
@@ -28,12 +28,6 @@ from tests.support.polling import until
 GZIP = 1
 # Around the sizes from which a request is read in place, and of the shared read buffer.
 SIZES = (10, 40_000, 900_000, 100, 300_000, 33_000, 700_000)
-
-
-def evict(node, topic):
-    http(node, "POST", "/store/tiers", json={"topic": topic, "tier": "disk"})
-    described = lambda: http(node, "GET", f"/v1/topics/{topic}")["partitions"]  # noqa: E731
-    until(lambda: not any(one["tiers"]["memory"]["messages"] for one in described()))
 
 
 def test_shared_copied_and_re_encoded_batches_are_the_same_from_every_tier(node, wire, topic):

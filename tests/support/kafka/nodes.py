@@ -10,6 +10,7 @@ from tests.support.api.calls import retry_unavailable
 from tests.support.kafka.wire import Wire
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.three_nodes import start_spread
+from tests.support.polling import until
 from tests.support.ports import free_port
 
 
@@ -47,6 +48,12 @@ def http(node, method, path, **options):
     )
     assert response.is_success, response.text
     return response.json() if response.content else None
+
+
+def evict(node, topic):
+    http(node, "POST", "/store/tiers", json={"topic": topic, "tier": "disk"})
+    described = lambda: http(node, "GET", f"/v1/topics/{topic}")["partitions"]  # noqa: E731
+    until(lambda: not any(one["tiers"]["memory"]["messages"] for one in described()))
 
 
 def kcat(node, *arguments, stdin=""):

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from sprawl.kafka.reads import read_ahead
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
-from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX
+from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX, KAFKA_TURN_BYTES_MAX
 from sprawl.log.read.pages import LARGE_PAGE
 from sprawl.native_types import ReadRequest
 
@@ -73,3 +73,15 @@ async def test_unused_pages_are_limited_and_expire(monkeypatch):
         pages.prefetch(want(offset))
     await asyncio.sleep(0.01)
     assert await pages.page(want(0)).future == KAFKA_READ_AHEAD_BYTES_MAX // DISK_PAGE_BYTES
+
+
+async def test_page_sets_share_the_limit_and_expire(monkeypatch):
+    monkeypatch.setattr(read_ahead, "KAFKA_READ_AHEAD_S", 0)
+    reads = count()
+    pages, sets_max = reading(reads), KAFKA_READ_AHEAD_BYTES_MAX // KAFKA_TURN_BYTES_MAX
+    for connection in range(100):
+        pages.prefetch_set(connection, reads.__next__)
+    pages.prefetch(want(0))
+    assert [pages.take_set(one) for one in (1, 1, sets_max)] == [1, None, None]
+    await asyncio.sleep(0.01)
+    assert (pages.take_set(0), next(reads)) == (None, sets_max)

@@ -108,12 +108,17 @@ impl<'a> PartitionEntries<'a> {
         offset: u64,
         bytes_max: u64,
     ) -> (Vec<PartitionEntry>, bool) {
-        let start = partition_point(self.count, |at| {
+        self.take(self.position(topic_id, partition, offset), topic_id, partition, bytes_max)
+    }
+
+    /// Returns the index of the first entry that ends after `offset` or is of a later partition.
+    #[inline]
+    pub fn position(&self, topic_id: u64, partition: u16, offset: u64) -> usize {
+        partition_point(self.count, |at| {
             let entry = self.get(at);
             (entry.topic_id, entry.partition) < (topic_id, partition)
                 || ((entry.topic_id, entry.partition) == (topic_id, partition) && entry.end() <= offset)
-        });
-        self.take(start, topic_id, partition, bytes_max)
+        })
     }
 
     /// Like [`Self::find`], but starts at the first batch appended at or after `since_ns`.

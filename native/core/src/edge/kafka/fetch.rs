@@ -1,7 +1,8 @@
 //! Fetch, versions 4 to 18.
 //!
-//! The driver waits until [`Fetch::is_ready`] or the timeout, loads the pages that
-//! [`Fetch::wants`] lists, and has the connection respond. Each step checks this node's role again.
+//! The driver waits until [`Fetch::is_ready`] or the timeout, loads the pages of
+//! [`Fetch::read_plan`] or else of [`Fetch::wants`], and has the connection respond. Each step checks
+//! this node's role again.
 
 use super::epochs::Epochs;
 use super::error::ErrorCode;
@@ -16,13 +17,16 @@ use super::produce::Caller;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
 use crate::access::Denial;
 use crate::edge::read::page::{Page, Want};
+use crate::edge::read::read_plan::{PlannedPage, ReadPlan};
+use crate::edge::read::reader::Reader;
 use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
 use crate::limits::{FETCH_WAIT_S_MAX, KAFKA_TURN_BYTES_MAX};
 use crate::log::{Isolation, Start};
+use hashbrown::HashMap;
 use std::sync::Arc;
 
-/// The number of partitions that one request reads from disk or the bucket.
+/// The number of partitions that one request reads separately, from disk or the bucket.
 const PAGES_MAX: usize = 4;
 /// The first version that gets gap markers. kafka-go, which stops at version 10, would deliver them.
 const GAP_MARKER_VERSION: i16 = 11;
@@ -129,6 +133,15 @@ impl Partition {
             edge.log.resolve(position.handle, Start::Earliest)..=edge.log.partition(position.handle).end;
         let is_in_range = u64::try_from(self.offset).is_ok_and(|offset| range.contains(&offset));
         is_in_range.then_some(position).ok_or(self.role.read_error(ErrorCode::OffsetOutOfRange))
+    }
+
+    /// Returns the read from a lower tier that the partition needs.
+    fn want(&self, edge: &mut Edge, isolation: Isolation) -> Option<Want> {
+        let position = self.locate(edge).ok()?;
+        if self.preferred_replica.is_some() || !Reader::is_evicted(&edge.log, &position) {
+            return None;
+        }
+        batch_reader(position, isolation).want(&edge.log)
     }
 }
 
@@ -304,15 +317,40 @@ impl Fetch {
         }
     }
 
-    /// Lists the reads from lower tiers that the response needs, each with an index for [`Fetch::feed`].
-    pub fn wants(&self, edge: &mut Edge) -> Vec<(usize, Want)> {
-        let wants = self.partitions().enumerate().filter_map(|(index, partition)| {
-            let position = partition.locate(edge).ok()?;
-            if partition.preferred_replica.is_some() || edge.log.is_remote(position.handle) {
-                return None;
-            }
-            Some((index, batch_reader(position, self.isolation).want(&edge.log)?))
+    /// Returns one disk read for up to `count_max` partitions, if too many need one for [`Fetch::wants`].
+    pub fn read_plan(&self, edge: &mut Edge, count_max: usize) -> Option<ReadPlan> {
+        let pages = self.partitions().filter_map(|partition| {
+            let want = partition.want(edge, self.isolation)?;
+            let readable_end = self.isolation.end(edge.log.partition(partition.position.ok()?.handle));
+            Some(PlannedPage::new(Want { end: want.end.min(readable_end), ..want }, partition.bytes_max))
         });
+        let pages: Vec<_> = pages.take(count_max).collect();
+        (pages.len() > PAGES_MAX).then(|| ReadPlan::new(pages, self.response_bytes_max(edge)))
+    }
+
+    /// Supplies the pages of a plan, which may be that of the previous request. Returns false, and
+    /// uses none of them, unless they serve the first partition that needs a page.
+    pub fn feed_all(&mut self, edge: &mut Edge, pages: &[Arc<Page>]) -> bool {
+        // A request may repeat a partition, whose first page has priority.
+        let pages: HashMap<_, _> = pages.iter().rev().map(|page| (page.partition_id(), page)).collect();
+        let page_of = |partition: &Partition| {
+            let ReadPosition { topic_id, number, next, .. } = partition.position.ok()?;
+            pages.get(&(topic_id, number)).copied().filter(|page| page.covers(topic_id, number, next))
+        };
+        let first = self.partitions().find(|partition| partition.want(edge, self.isolation).is_some());
+        if first.and_then(page_of).is_none() {
+            return false;
+        }
+        for partition in self.topics.iter_mut().flat_map(|(_, all)| all) {
+            partition.page = page_of(partition).cloned();
+        }
+        true
+    }
+
+    /// Lists the first few reads from lower tiers, each with an index for [`Fetch::feed`].
+    pub fn wants(&self, edge: &mut Edge) -> Vec<(usize, Want)> {
+        let partitions = self.partitions().enumerate();
+        let wants = partitions.filter_map(|(index, one)| Some((index, one.want(edge, self.isolation)?)));
         wants.take(PAGES_MAX).collect()
     }
 
@@ -326,13 +364,20 @@ impl Fetch {
         }
     }
 
+    fn response_bytes_max(&self, edge: &Edge) -> usize {
+        if edge.unsent.is_used_up() {
+            self.bytes_max.min(SLICE_BYTES)
+        } else {
+            self.bytes_max
+        }
+    }
+
     pub(super) fn respond(&mut self, edge: &mut Edge, consumer: &mut Consumer, now_ns: i64) -> FetchResponse {
         if !self.rack.is_empty() {
             self.reject_stalled_partitions(edge);
         }
         let (format, session_id) = (self.format, self.session_id.unwrap_or(0));
-        let bytes_max =
-            if edge.unsent.is_used_up() { self.bytes_max.min(SLICE_BYTES) } else { self.bytes_max };
+        let bytes_max = self.response_bytes_max(edge);
         edge.scanned = 0;
         // The response probably resembles the previous one, and growing a buffer would copy it.
         let mut out = FetchResponse::with_capacity(consumer.encoded_bytes + consumer.encoded_bytes / 8);

@@ -8,5 +8,6 @@ pub mod encode_cache;
 pub mod hidden_ranges;
 pub mod page;
 pub mod query_params;
+pub mod read_plan;
 pub mod reader;
 pub mod reader_partition;

@@ -55,6 +55,7 @@ pub struct Page {
     /// The log entries as they were read.
     stored: Slice,
     entries: Vec<Entry>,
+    expanded_bytes: usize,
     /// Offset ranges that are unreadable because of corruption.
     gaps: Vec<(u64, u64)>,
     hidden: HiddenRanges,
@@ -161,6 +162,7 @@ impl Page {
             end,
             stored: bytes.sub(0..at),
             entries,
+            expanded_bytes,
             gaps,
             hidden: hidden.into(),
             removed: removed.into(),
@@ -247,6 +249,12 @@ impl Page {
     #[must_use]
     pub fn size(&self) -> usize {
         self.stored.len()
+    }
+
+    /// Returns the bytes that were decompressed or expanded to build the page.
+    #[must_use]
+    pub fn expanded_bytes(&self) -> usize {
+        self.expanded_bytes
     }
 
     /// Returns the offsets that are known to be markers, or aborted records that the page omits.
