@@ -1,5 +1,7 @@
 """Warm up a JVM, so that its just-in-time compiler does not count as the cost of the workload."""
 
+import math
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -26,11 +28,19 @@ def compiler_seconds(servers: Sequence[Server]) -> float:
     return ticks * TICK_S
 
 
-def repeat_until_warm(servers: Sequence[Server], step: Callable[[], object]) -> None:
-    """Call ``step``, which applies load for a few seconds, until the compilers are nearly idle."""
+def repeat_until_warm(
+    servers: Sequence[Server], step: Callable[[], object], seconds_max: float = math.inf
+) -> None:
+    """Call ``step``, which applies load for a few seconds, until the compilers are nearly idle.
+
+    It also returns after ``seconds_max``. The caller must then report the compilers' CPU time.
+    """
+    end_s = time.monotonic() + seconds_max
     for _ in range(STEPS_MAX):
         compiler_s, total_s = compiler_seconds(servers), cpu_seconds(servers)
         step()
+        if time.monotonic() >= end_s:
+            return
         if compiler_seconds(servers) - compiler_s <= WARM_SHARE * (cpu_seconds(servers) - total_s):
             return
     raise Invalid(f"the JVM was still compiling after {STEPS_MAX} rounds of load")

@@ -26,6 +26,8 @@ RECORD_BYTES = 1024
 # The record counts of a full run. A shorter run scales them down.
 RECORDS_COUNT = 1_500_000
 WARMUP_RECORDS_COUNT = 500_000
+# The longest warm-up, as a multiple of the run.
+WARMUP_RUNS_MAX = 2
 # With fewer distinct payloads, batches and segments would compress far too well.
 PAYLOADS_COUNT = 32_768
 PRINTABLE = (string.ascii_letters + string.digits + string.punctuation).encode()
@@ -65,18 +67,21 @@ def produce(
     load = ("--num-records", count, "--throughput", -1, "--payload-file", _payload_file(run))
     os.sync()
     start, cpu_s = sum(topic.offsets(LATEST)), cpu_seconds(servers)
+    compiler_s = jvm.compiler_seconds(servers)
     output = _run_tool("producer-perf-test", topic, *load, *options)
     cpu_s = cpu_seconds(servers) - cpu_s
     summary = re.search(rf"^{count} records sent, ([\d.]+) records/sec.*99th", output, re.MULTILINE)
     if not summary or "Exception" in output or sum(topic.offsets(LATEST)) - start < count:
         raise Invalid(f"the producer did not write {count} records: {output[-600:]}")
-    return usage(count, RECORD_BYTES, count / float(summary[1]), cpu_s, anonymous_bytes(servers))
+    sample = usage(count, RECORD_BYTES, count / float(summary[1]), cpu_s, anonymous_bytes(servers))
+    return sample | {"compiler_cpu_s": jvm.compiler_seconds(servers) - compiler_s}
 
 
 def _consume(servers: Sequence[Server], topic: Topic) -> Sample:
     count = sum(topic.offsets(LATEST))
     os.sync()
     cpu_s = cpu_seconds(servers)
+    compiler_s = jvm.compiler_seconds(servers)
     output = _run_tool("consumer-perf-test", topic, "--num-records", count, "--timeout", 60_000)
     cpu_s = cpu_seconds(servers) - cpu_s
     lines = (line.split(", ") for line in output.splitlines())
@@ -86,7 +91,8 @@ def _consume(servers: Sequence[Server], topic: Topic) -> Sample:
         raise Invalid(f"the consumer did not read {count} records: {output[-600:]}")
     # This excludes the time that the consumer took to join its group.
     seconds = float(report["fetch.time.ms"]) / 1e3
-    return usage(count, RECORD_BYTES, seconds, cpu_s, anonymous_bytes(servers))
+    sample = usage(count, RECORD_BYTES, seconds, cpu_s, anonymous_bytes(servers))
+    return sample | {"compiler_cpu_s": jvm.compiler_seconds(servers) - compiler_s}
 
 
 def warm_up(
@@ -94,7 +100,9 @@ def warm_up(
 ) -> None:
     """Run the producer tool once, and again for as long as a server's JVM is compiling."""
     jvm.repeat_until_warm(
-        servers, lambda: produce(run, servers, topic, WARMUP_RECORDS_COUNT, options)
+        servers,
+        lambda: produce(run, servers, topic, WARMUP_RECORDS_COUNT, options),
+        WARMUP_RUNS_MAX * run.seconds,
     )
 
 

@@ -33,6 +33,9 @@ CLIENT_PROPERTIES = {"compression.type": "lz4", "auto.offset.reset": "earliest"}
 CLIENT_JVM = ("-Xms512m", "-Xmx512m", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
 CLIENT_SOURCE = Path(__file__).with_name("ProductionLoad.java")
 PEAK_RATE = 0
+# The longest further warm-up of the brokers, as a multiple of the run. Three JVMs on two cores may
+# still be compiling then, which ``compiler_cpu_s`` shows.
+WARMUP_RUNS_MAX = 4
 
 
 class _Clients:
@@ -80,7 +83,9 @@ def _measure(run: Run, servers: Sequence[Server], topic: Topic, kafka_peak: floa
     with _start_clients(run, topic) as clients:
         # The clients' own JVM warms up first.
         clients.run(PEAK_RATE, run.seconds)
-        jvm.repeat_until_warm(servers, lambda: clients.run(PEAK_RATE, jvm.STEP_S))
+        jvm.repeat_until_warm(
+            servers, lambda: clients.run(PEAK_RATE, jvm.STEP_S), WARMUP_RUNS_MAX * run.seconds
+        )
         cpu_s, compiler_s = cpu_seconds(servers), jvm.compiler_seconds(servers)
         peak = clients.run(PEAK_RATE, run.seconds / 2)
         cpu_s, compiler_s = cpu_seconds(servers) - cpu_s, jvm.compiler_seconds(servers) - compiler_s
@@ -89,7 +94,7 @@ def _measure(run: Run, servers: Sequence[Server], topic: Topic, kafka_peak: floa
         )
         rate = (kafka_peak or sample["value"]) / 2
         # A lower rate takes other code paths, which the JVMs compile first.
-        jvm.repeat_until_warm(servers, lambda: clients.run(rate, jvm.STEP_S))
+        clients.run(rate, jvm.STEP_S)
         paced = clients.run(rate, run.seconds / 2)
     check_count(sum(topic.offsets(LATEST)), clients.sent)
     return sample | {
