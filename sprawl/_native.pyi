@@ -216,6 +216,14 @@ class ExtentReader:
         With ``allow_stale``, span hashes are not verified.
         """
 
+    def read_joined(
+        self, ranges: Sequence[tuple[int, int]], yield_point: Callable[[], None] | None
+    ) -> Slice:
+        """Read each (LSN, length) into one buffer. Raises LogDamaged if a part is absent or stale.
+
+        ``yield_point`` is called between reads.
+        """
+
     def span_at(self, lsn: int) -> tuple[int, int] | None:
         """Return the LSN and end LSN of the span that covers ``lsn``."""
 
@@ -2840,6 +2848,15 @@ def write_progress(subscriptions: Sequence[Subscription], all: bool, now_ns: int
     must share an engine.
     """
 
+def set_time_slice(duration_ns: int) -> bool:
+    """Request a time slice for this thread, or the default with 0. Return False if that fails.
+
+    Since Linux 6.12, a thread with a shorter slice can preempt it. Its CPU share is unchanged.
+    """
+
+def are_buffers_equal(left: _Buffer, right: _Buffer) -> bool:
+    """Compare read-only buffers with memcmp. On memoryviews, ``==`` compares item by item."""
+
 def build_segments(
     parts: Sequence[_Buffer],
     topics: Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]],
@@ -2849,6 +2866,7 @@ def build_segments(
     aborted: Sequence[tuple[int, int, int, int]] = ...,
     start_offsets: Sequence[tuple[int, int, int]] = ...,
     classes: Sequence[tuple[int, int]] = ...,
+    yield_point: Callable[[], None] | None = None,
 ) -> tuple[list[_Cover], list[tuple[bytes, Slice]]]:
     """Convert a window to Parquet and return its coverage and (manifest, file) pairs.
 
@@ -2859,7 +2877,7 @@ def build_segments(
     other slots are verified and omitted. Markers get no rows, nor do the transactional batches in
     ``aborted``, which comes from ``Engine.aborted_batches``, nor the records below
     ``start_offsets`` (topic id, partition, offset). ``classes`` has (topic id, retention class); a
-    class with at least 1 MiB gets its own files.
+    class with at least 1 MiB gets its own files. ``yield_point`` is called between chunks of work.
 
     The output is deterministic, and keys depend on the leader ``epoch`` (0 if there was no earlier
     leader). Releases the GIL from 64 KiB. Raises LogDamaged for a corrupt envelope, an unlisted

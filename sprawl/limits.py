@@ -815,13 +815,16 @@ WORKER_NICENESS: Final = 5
 WORKER_STARVED_S: Final = 5.0
 # Time after which that worker returns to idle priority.
 WORKER_BOOST_S: Final = 3_600.0
-# Time after which an idle-priority thread's work is repeated at a higher priority, and for which
-# later work then skips idle priority.
-WORKER_THREAD_STARVED_S: Final = 2.0
-WORKER_THREAD_BOOST_S: Final = 60.0
+# The share of one CPU that paced work uses, and how long it runs between sleeps.
+WORKER_PACED_CPU_PERCENT: Final = 25
+WORKER_PACED_BURST_NS: Final = 150_000
+# The time slice of bulk work. It exceeds the kernel's default, so other threads can preempt it.
+WORKER_BULK_SLICE_NS: Final = 10_000_000
 # Free memory that the cloud worker keeps for reuse, and the idle time after which it releases it.
 WORKER_HEAP_RETAINED_BYTES: Final = 256 * MIB
 WORKER_HEAP_IDLE_S: Final = 5.0
+# The interval at which a busy worker releases it too.
+WORKER_HEAP_TRIM_S: Final = 30.0
 
 # --- The load predictor. ---
 
@@ -1033,6 +1036,10 @@ CLOUD_UPLOAD_BUFFER_BYTES: Final = 200 * MIB
 CLOUD_UNCOMMITTED_WINDOWS_MAX: Final = 32
 # A segment that uploads within this time allows one more concurrent window, a slower one one less.
 CLOUD_FAST_PUT_S: Final = 4
+# Time after which a backlog of paced uploads continues at full speed.
+CLOUD_PACED_S_MAX: Final = 30
+# A smaller window or object is processed too quickly to need pacing.
+CLOUD_PACED_BYTES_MIN: Final = 1 * MIB
 # The log's growth over this time is the forecast for which uploads start early.
 CLOUD_GROWTH_PERIOD_S: Final = 3.0
 # Largest headroom in which publishers are always throttled, and the time in which they may use it

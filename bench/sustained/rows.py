@@ -162,6 +162,8 @@ SYNCED_SINGLES = {
 }
 
 _upload_cpu = partial(cloud_tier.upload_cpu, load=PRODUCE)
+_requested_move = partial(tier_move.moving_and_resting, is_requested=True)
+_upload_by_age = partial(tier_move.moving_and_resting, is_requested=False)
 _THROUGH_MINIO = {
     name: partial(cloud_tier.through_minio, load=PRODUCE, delay_s=delay_s)
     for name, delay_s in (("sprawl", 0.03), ("sprawl-no-delay", 0))
@@ -299,12 +301,14 @@ ROWS = {
             {name: Side(take, SYNCED, part="read") for name, take in _THROUGH_MINIO.items()},
         ),
         Row(
+            "tier-upload",
+            "synced publishes at a fixed rate while aged windows are uploaded, against no upload",
+            {name: Side(_upload_by_age, SYNCED, part=name) for name in ("sprawl", "sprawl-idle")},
+        ),
+        Row(
             "tier-move",
             "synced publishes at a fixed rate during a move to the cloud tier, against no move",
-            {
-                name: Side(tier_move.moving_and_resting, SYNCED, part=name)
-                for name in ("sprawl", "sprawl-idle")
-            },
+            {name: Side(_requested_move, SYNCED, part=name) for name in ("sprawl", "sprawl-idle")},
         ),
         Row(
             "backlog-read",

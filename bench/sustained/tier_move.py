@@ -4,6 +4,8 @@ Each cycle fills a second topic, moves it to a local MinIO, and then rests for a
 took. The open-loop load runs in short intervals, whose latencies are pooled for each side. An
 interval counts as part of the move only if windows still await upload at its end.
 
+A requested move runs at full speed. Otherwise the windows are uploaded by age, which is paced.
+
 MinIO stands for a remote service. It stays off the load generator's CPU, and runs at idle priority
 so that it does not delay the node on the CPU that they share.
 """
@@ -30,17 +32,20 @@ BACKLOG_BYTES = 768 * MIB
 RETAINED_MESSAGES = 10_000
 # Lets the node finish the deletions that follow a move.
 SETTLE_S = 1.0
+# Longer than it takes to fill a backlog.
+UPLOAD_AGE_S = 4
 IDLE_PRIORITY = ("chrt", "--idle", "0")
 
 
 class Mover:
     """Runs the cycles on one node."""
 
-    def __init__(self, node: Node, backlog_bytes: int) -> None:
+    def __init__(self, node: Node, backlog_bytes: int, *, is_requested: bool) -> None:
         self.moving, self.resting = Intervals(), Intervals()
         self.probe = Probe(node, [node.server])
         self.move_s = 0.0
         self._backlog_bytes = backlog_bytes
+        self._is_requested = is_requested
         self._filled = 0
         self._node = node
         self._addresses = [f"127.0.0.1:{node.port}"]
@@ -48,14 +53,18 @@ class Mover:
     def cycle(self) -> None:
         """Fill a backlog, probe while it moves, and probe equally long at rest."""
         count = self._backlog_bytes // FILL.size
+        due_s = time.monotonic() + UPLOAD_AGE_S
         fill = run_load(
             FILL.command(self._addresses, "--random", self._filled, "--messages", count)
         )
         check(fill)
         self._filled += fill["sent"]
         os.sync()
+        tier = "cloud" if self._is_requested else "disk"
+        self._node.request("POST", "/store/tiers", {"topic": "bulk", "tier": tier})
+        if not self._is_requested:
+            time.sleep(max(0, due_s - time.monotonic()))
         start_s, before = time.monotonic(), len(self.moving.reports)
-        self._node.request("POST", "/store/tiers", {"topic": "bulk", "tier": "cloud"})
         while True:
             report = self.probe.measure_interval()
             if self._node.metrics()["cloud_waiting_windows"] == 0:
@@ -71,17 +80,19 @@ class Mover:
             self.resting.reports.append(self.probe.measure_interval())
 
 
-def moving_and_resting(run: Run) -> dict[str, Sample]:
+def moving_and_resting(run: Run, *, is_requested: bool) -> dict[str, Sample]:
     """Return the samples ``sprawl`` (during moves) and ``sprawl-idle`` (between them)."""
     backlog_bytes = BACKLOG_BYTES if run.is_full else BACKLOG_BYTES // 2
     with minio(cores=ONE_CORE, wrapper=IDLE_PRIORITY) as settings:
         del settings["SPRAWL_STORAGE_CLOUD_UPLOAD_RATE"]
+        if not is_requested:
+            settings["SPRAWL_STORAGE_DISK_TO_CLOUD_AGE"] = str(UPLOAD_AGE_S)
         with start_sprawl(run.directory, 1, BOTH_CORES, settings) as cluster:
             [node] = cluster.nodes
             topic = cluster.create_topic(durability="disk", retention={"count": RETAINED_MESSAGES})
             # Retention deletes each backlog once the next one is written.
             node.request("PUT", "/v1/topics/bulk", {"retention": {"bytes": backlog_bytes}})
-            mover = Mover(node, backlog_bytes)
+            mover = Mover(node, backlog_bytes, is_requested=is_requested)
             mover.probe.measure_interval()
             while mover.moving.seconds < run.seconds:
                 mover.cycle()

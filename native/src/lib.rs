@@ -31,6 +31,7 @@ mod record_read;
 mod remote_reads;
 mod replicas;
 mod routing;
+mod scheduling;
 mod segment;
 mod slice;
 mod snapshots;
@@ -115,6 +116,7 @@ mod _native {
         super::journal::register(module)?;
         super::log_files::register(module)?;
         super::routing::register(module)?;
+        super::scheduling::register(module)?;
         super::segment::register(module)?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))
     }

@@ -12,6 +12,7 @@ use sprawl_core::segment::{
 use crate::codec::released;
 use crate::errors::to_py;
 use crate::named_tuples::CloudSpan;
+use crate::scheduling::call_yield_point;
 use crate::slice::{Slice, View};
 
 fn to_py_error(error: SegmentError) -> PyErr {
@@ -82,7 +83,7 @@ fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
 #[pyfunction]
 #[pyo3(signature = (
     parts, topics, covered = Vec::new(), epoch = 0, slots = None, aborted = Vec::new(),
-    start_offsets = Vec::new(), classes = Vec::new(),
+    start_offsets = Vec::new(), classes = Vec::new(), yield_point = None,
 ))]
 #[allow(clippy::too_many_arguments, reason = "a single call from Python")]
 fn build_segments(
@@ -95,6 +96,7 @@ fn build_segments(
     mut aborted: Vec<(u64, u16, u64, u64)>,
     start_offsets: Vec<(u64, u16, u64)>,
     mut classes: Vec<(u64, u8)>,
+    yield_point: Option<Py<PyAny>>,
 ) -> PyResult<PySegments<'_>> {
     let slices: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
     let total = slices.iter().map(|slice| slice.len()).sum();
@@ -113,12 +115,18 @@ fn build_segments(
         start_offsets: &start_offsets,
         classes: &classes,
     };
-    let build = || segment::build_replicated(&slices, &topics, &under, &Bounds::default());
+    let pause = || call_yield_point(yield_point.as_ref());
+    let build = || segment::build_replicated(&slices, &topics, &under, &Bounds::default(), &pause);
     let built = released(py, total, build).map_err(to_py_error)?;
     let segments = built.segments.into_iter();
     let segments =
         segments.map(|one| (PyBytes::new(py, &one.manifest.encode()), Slice { inner: one.data.into() }));
     Ok((to_covers(&built.covers), segments.collect()))
+}
+
+#[pyfunction]
+fn are_buffers_equal(py: Python<'_>, left: View, right: View) -> bool {
+    released(py, left.len(), || *left == *right)
 }
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -286,5 +294,6 @@ impl SegmentManifest {
 
 /// Adds the functions of this file to `sprawl._native`.
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(are_buffers_equal, module)?)?;
     module.add_function(wrap_pyfunction!(build_segments, module)?)
 }

@@ -59,6 +59,7 @@ from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload.builder import SegmentBuilder
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.cloud.upload.early_uploader import EarlyUploader
+from sprawl.cloud.upload.pacing import UploadPacing
 from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import WindowTracker
@@ -67,7 +68,6 @@ from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
 from sprawl.native_types import ReadRequest
-from sprawl.worker.work import SPARE, CpuShare
 
 _log: Final = logging.getLogger("sprawl.log")
 # With the leadership transfer and the drain, this has to fit in the 30 s of service managers.
@@ -120,8 +120,6 @@ class CloudTier:
         self.place: Final[StoreLocation] = remote.place
         self.catalogue: Final = catalogue
         self.throttle: Final = PublishThrottle(engine)
-        self.upload_cpu_share: CpuShare = SPARE
-        """The priority of building and uploading. ``DiskPressure`` raises it."""
         self._worker: Final = remote.worker
         self._engine: Final = engine
         self._disk: Final = disk
@@ -222,6 +220,7 @@ class CloudTier:
             window_queries=window_queries,
             peers=peers,
         )
+        self._pacing: Final = UploadPacing(self._planner, remote)
         self._builder: Final = SegmentBuilder(
             log,
             remote=remote,
@@ -230,7 +229,7 @@ class CloudTier:
             peers=peers,
             transactions=self._transaction_scanner,
             is_upgrading=membership.is_upgrading,
-            cpu_share=lambda: self.upload_cpu_share,
+            pacing=self._pacing,
         )
         self._upload_steps: Final = UploadSteps(
             log,
@@ -248,6 +247,7 @@ class CloudTier:
             session=self.session,
             tracker=self._window_tracker,
             steps=self._upload_steps,
+            pacing=self._pacing,
             deferred=self._deferred_slots,
             coordinator=self._coordinator_client,
             early_uploader=self.early_uploader,
@@ -289,6 +289,7 @@ class CloudTier:
                 log,
                 self._planner,
                 flush=self._release_log,
+                expedite=self.expedite_uploads,
                 compact_keys=compact_keys,
                 is_writable=self._owns_bucket,
             ),
@@ -415,6 +416,10 @@ class CloudTier:
             last = next((one for one in windows if one.end_lsn >= until_lsn), windows[-1])
             self.early_uploader.request(last.end_lsn)
 
+    def expedite_uploads(self) -> None:
+        """Stop pacing until all due windows are uploaded."""
+        self._scheduler.notify(plan.Expedited())
+
     def release_windows(self, end_lsn: int) -> str:
         """Upload and drop the windows below ``end_lsn`` now. Return why uploads fail, or ""."""
         self._window_tracker.reclaim(end_lsn)
@@ -490,6 +495,7 @@ class CloudTier:
                 await asyncio.sleep(POLL_INTERVAL_S)
         await asyncio.gather(
             self._uploader.run(),
+            self._pacing.run(),
             self._resolve_permits(),
             self.early_uploader.run(),
             self._metadata_writer.run(),

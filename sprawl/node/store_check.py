@@ -28,7 +28,7 @@ from sprawl.node.tasks import Tasks
 from sprawl.settings import Settings
 from sprawl.worker.heap import RETAINING_HEAP
 from sprawl.worker.host import Worker
-from sprawl.worker.priority import THREADED_WORKER_SHARE
+from sprawl.worker.work import FULL
 
 
 class StoreCheck:
@@ -45,7 +45,7 @@ class StoreCheck:
             spawn=self._spawn,
             clock=clock,
             rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter
-            share=THREADED_WORKER_SHARE,
+            share=FULL,
             environment=RETAINING_HEAP,
         )
         self._check_task = asyncio.create_task(self._check(), name="node.first-contact")

@@ -8,7 +8,7 @@ import threading
 import time
 from typing import Final
 
-from sprawl.limits import WORKER_HEAP_IDLE_S, WORKER_HEAP_RETAINED_BYTES
+from sprawl.limits import WORKER_HEAP_IDLE_S, WORKER_HEAP_RETAINED_BYTES, WORKER_HEAP_TRIM_S
 
 RETAINING_HEAP: Final = {
     "MALLOC_MMAP_MAX_": "0",
@@ -18,10 +18,14 @@ RETAINING_HEAP: Final = {
 
 
 class HeapTrimmer:
-    """Returns free memory to the system every ``WORKER_HEAP_IDLE_S``, unless the heap is in use."""
+    """Returns free memory to the system when the heap is idle, and every ``WORKER_HEAP_TRIM_S``.
+
+    glibc itself trims only the top of the heap, so the holes below it would stay resident.
+    """
 
     def __init__(self) -> None:
         self._is_in_use = False
+        self._untrimmed_s = 0.0
         if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
             self._trim = trim
             threading.Thread(target=self._run, name="worker-trim", daemon=True).start()
@@ -30,9 +34,15 @@ class HeapTrimmer:
         """Record that large buffers are being allocated."""
         self._is_in_use = True
 
+    def tick(self) -> None:
+        """Trim the heap if that is due. Runs every ``WORKER_HEAP_IDLE_S``."""
+        self._untrimmed_s += WORKER_HEAP_IDLE_S
+        if not self._is_in_use or self._untrimmed_s >= WORKER_HEAP_TRIM_S:
+            self._trim(0)
+            self._untrimmed_s = 0.0
+        self._is_in_use = False
+
     def _run(self) -> None:
         while True:
             time.sleep(WORKER_HEAP_IDLE_S)
-            if not self._is_in_use:
-                self._trim(0)
-            self._is_in_use = False
+            self.tick()

@@ -5,6 +5,7 @@
 mod descriptors;
 mod direct;
 mod format;
+mod joined;
 mod reader;
 mod rewrite;
 mod sys;

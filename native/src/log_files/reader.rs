@@ -185,7 +185,7 @@ impl ExtentReader {
 
     /// Like `read_at`, but also rejects the old entries that a lost write leaves in a recycled file.
     /// It reads the whole of every span that it touches, unless that was verified recently.
-    fn read_fresh(&self, lsn: u64, out: &mut [u8]) -> Result<Option<Absent>> {
+    pub(super) fn read_fresh(&self, lsn: u64, out: &mut [u8]) -> Result<Option<Absent>> {
         if let Some(absent) = self.read_at(lsn, out)? {
             return Ok(Some(absent));
         }

@@ -22,12 +22,14 @@ class Preparation:
         planner: UploadPlanner,
         *,
         flush: Callable[[], Awaitable[None]],
+        expedite: Callable[[], None],
         compact_keys: Callable[[], Awaitable[None]] | None,
         is_writable: Callable[[], bool],
     ) -> None:
         self._local_log: Final = log
         self._planner: Final = planner
         self._flush: Final = flush
+        self._expedite: Final = expedite
         self._compact_keys: Final = compact_keys
         self._is_writable: Final = is_writable
         self._requested: Final = asyncio.Event()
@@ -60,6 +62,7 @@ class Preparation:
         # A build from before the request may have rows that were removed since.
         evicted_lsn = engine.tail_lsn()
         while planner.is_uploading and planner.covered_lsn < evicted_lsn:
+            self._expedite()
             await self._wait("waiting for running uploads")
         if self._compact_keys is None or not self._leads_compacted_partition():
             return

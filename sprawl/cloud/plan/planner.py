@@ -37,6 +37,7 @@ from sprawl.cloud.store.layout import object_day, object_name
 from sprawl.cloud.store.objects import ObjectInfo, Upload
 from sprawl.limits import (
     CLOUD_MISMATCHES_MAX,
+    CLOUD_PACED_S_MAX,
     CLOUD_RETRY_S_MAX,
     CLOUD_RETRY_S_MIN,
     CLOUD_TRANSIENT_RETRY_S,
@@ -95,6 +96,10 @@ class Requested(Struct, frozen=True):
     """The sealed log windows below ``end_lsn`` should be uploaded now, regardless of age."""
 
     end_lsn: int
+
+
+class Expedited(Struct, frozen=True):
+    """The uploads that are due should run at full speed."""
 
 
 class Covered(Struct, frozen=True):
@@ -203,7 +208,17 @@ Result = (
     Built | Listed | UploadsListed | Done | OwnSlotsCommitted | PartlyCommitted | Mismatch | Failed
 )
 _RoleChange = Elected | Deposed | Assigned | OrphansRemoved
-Event = Sealed | Requested | Covered | DropsAllowed | WindowsDeleted | Resumed | Tick | _RoleChange
+Event = (
+    Sealed
+    | Requested
+    | Expedited
+    | Covered
+    | DropsAllowed
+    | WindowsDeleted
+    | Resumed
+    | Tick
+    | _RoleChange
+)
 
 
 class UploadPlanner:
@@ -230,6 +245,9 @@ class UploadPlanner:
         """Whether the current permit includes all slots assigned to this node."""
         self._droppable_below_lsn = sys.maxsize
         self._requested_lsn = 0
+        self._backlog_since_ns: int | None = None
+        """When uploads became due, or None if all due windows are uploaded."""
+        self._is_expedited = False
         self._pipeline: Final = UploadPipeline()
         self._is_dropping = False
         self._has_drop_failed = False
@@ -269,6 +287,16 @@ class UploadPlanner:
         return not self._pipeline.is_idle
 
     @property
+    def is_paced(self) -> bool:
+        """Whether uploads may run slowly, because nothing waits for them and the backlog is recent."""
+        if self._backlog_since_ns is None or self._is_expedited:
+            return False
+        done_count = self._count_below(max(self._covered_lsn, self._uploaded_lsn))
+        is_requested = self._count_below(self._requested_lsn) > done_count
+        backlog_ns = self._now_ns - self._backlog_since_ns
+        return not is_requested and 0 <= backlog_ns < CLOUD_PACED_S_MAX * SECOND_NS
+
+    @property
     def droppable(self) -> LocalWindow | None:
         """The oldest window, if it is uploaded, not kept for replicas and not being dropped."""
         if self._is_dropping or not self._windows:
@@ -302,6 +330,8 @@ class UploadPlanner:
                     self._covered_lsn = max(self._covered_lsn, event.window.end_lsn)
             case Requested():
                 self._requested_lsn = max(self._requested_lsn, event.end_lsn)
+            case Expedited():
+                self._is_expedited = True
             case Covered():
                 self._covered_lsn = max(self._covered_lsn, event.end_lsn)
             case DropsAllowed():
@@ -330,6 +360,7 @@ class UploadPlanner:
         ``permit_windows_max`` is None if uploads need no permit. Otherwise it is the most windows
         that one permit may cover, and with 0 no further upload starts.
         """
+        self._track_backlog()
         is_backing_off = self._now_ns < self._retry_at_ns
         oldest = self.droppable
         if oldest is not None and not (is_backing_off and self._has_drop_failed):
@@ -468,6 +499,13 @@ class UploadPlanner:
             self._failure_count, self._error, self._transient_since_ns = 0, None, None
 
     # --- Planning ---
+
+    def _track_backlog(self) -> None:
+        if self.is_uploading or ((waiting := self._windows_to_upload()) and self._is_due(waiting)):
+            if self._backlog_since_ns is None:
+                self._backlog_since_ns = self._now_ns
+        else:
+            self._backlog_since_ns, self._is_expedited = None, False
 
     def _plan_next(self, permit_windows_max: int | None) -> None:
         """Plan a cleanup step or further uploads, whichever is due."""

@@ -1,4 +1,4 @@
-"""Keep the disk from filling: upload earlier, at a higher priority, and slow publishers down.
+"""Keep the disk from filling: upload earlier, at full speed, and slow publishers down.
 
 Start with ``monitor``.
 """

@@ -1,8 +1,8 @@
-"""Watch the log's growth against the disk limit, and respond in three stages.
+"""Watch the log's growth against the disk limit, and respond in two stages.
 
-1. If the recent growth would pass the warning threshold, uploads start early.
-2. If it would use up the headroom, or little is left, uploads get the node's CPU priority.
-3. From then on, publishers are limited to a rate that falls with the headroom.
+1. If the recent growth would pass the warning threshold, uploads start early and are not paced.
+2. If it would use up the headroom, or little is left, publishers are limited to a rate that falls
+   with the headroom.
 """
 
 import asyncio
@@ -21,7 +21,6 @@ from sprawl.limits import (
     THROTTLE_ZONE_S,
 )
 from sprawl.log.cleanup.disk_limit import DiskLimit
-from sprawl.worker.work import FULL, SOME, SPARE, CpuShare
 
 _RECHECK_S: Final = 0.5
 
@@ -29,14 +28,15 @@ _RECHECK_S: Final = 0.5
 class Uploads(Protocol):
     """The parts of ``CloudTier`` that respond to a filling disk."""
 
-    upload_cpu_share: CpuShare
-
     @property
     def throttle(self) -> PublishThrottle:
         """The limit on publishers."""
 
     def make_room(self, *, ahead_bytes: int = 0) -> None:
         """Upload the oldest window early, or as many windows as will free ``ahead_bytes``."""
+
+    def expedite_uploads(self) -> None:
+        """Stop pacing until all due windows are uploaded."""
 
 
 def publish_rate_limit(headroom_bytes: int, zone_bytes: int) -> int:
@@ -49,7 +49,7 @@ def publish_rate_limit(headroom_bytes: int, zone_bytes: int) -> int:
 
 
 class DiskPressure:
-    """Sets the timing and priority of uploads, and the publish rate limit, from disk usage."""
+    """Sets the timing and speed of uploads, and the publish rate limit, from disk usage."""
 
     def __init__(self, uploads: Uploads, engine: Engine, limit: DiskLimit) -> None:
         self._uploads: Final = uploads
@@ -74,11 +74,11 @@ class DiskPressure:
             # A throttled log grows slowly, so its growth alone would request too few uploads.
             backlog = THROTTLE_UPLOAD_ZONES * self._zone_bytes() if is_short else 0
             uploads.make_room(ahead_bytes=max(shortfall + 1, backlog))
-        uploads.upload_cpu_share = FULL if is_short else SOME if shortfall >= 0 else SPARE
+        if is_filling := is_short or shortfall >= 0:
+            uploads.expedite_uploads()
         uploads.throttle.set_limit(self._rate_limit if is_short else None)
         if self._timer is not None:
             self._timer.cancel()
-        is_filling = is_short or shortfall >= 0
         self._timer = self._loop.call_later(_RECHECK_S, self.update) if is_filling else None
 
     def _recent_growth(self) -> int:

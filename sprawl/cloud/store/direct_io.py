@@ -1,22 +1,26 @@
 """Write and read large files without the page cache, where the file system allows it.
 
 Filling the page cache can cost as much CPU time as building a segment, and evicts the log. The bytes
-after the last whole chunk still use the cache, as does everything on macOS.
+after the last whole block still use the cache, as does everything on macOS.
 """
 
 import errno
 import fcntl
 import mmap
 import os
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from io import FileIO
 from typing import Final
 
-from sprawl.limits import MIB
+from sprawl.limits import KIB, MIB
+from sprawl.worker.pacing import yield_point
 
-# A multiple of every device's block size. Anonymous mappings are aligned to a page.
+# The size of a huge page, which the kernel pins and transfers as one piece.
 _CHUNK_BYTES: Final = 2 * MIB
+# A multiple of every device's block size. Anonymous mappings are aligned to a page.
+_BLOCK_BYTES: Final = 64 * KIB
 _O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
 
 
@@ -24,32 +28,41 @@ def write_all(file: FileIO, data: memoryview) -> None:
     """Write ``data`` to an empty file, without syncing it."""
     if len(data) >= _CHUNK_BYTES:
         with _bypassing_cache(file) as buffer:
-            while len(data) - (at := file.tell()) >= _CHUNK_BYTES:
-                buffer[:] = data[at : at + _CHUNK_BYTES]
-                file.write(buffer)
+            while count := _transfer_size(len(data) - (at := file.tell())):
+                buffer[:count] = data[at : at + count]
+                file.write(buffer[:count])
+                yield_point()
     while (at := file.tell()) < len(data):
         file.write(data[at:])
 
 
-def read_chunks(file: FileIO) -> Iterator[bytes]:
-    """Yield the contents of a file that was just opened."""
+def read_chunks(file: FileIO) -> Iterator[bytes | memoryview]:
+    """Yield the contents of a file that was just opened. Each chunk overwrites the previous one."""
     if (size := os.fstat(file.fileno()).st_size) >= _CHUNK_BYTES:
         with _bypassing_cache(file) as buffer:
-            while size - file.tell() >= _CHUNK_BYTES and (count := file.readinto(buffer)):
+            while count := file.readinto(buffer[: _transfer_size(size - file.tell())]):
                 yield buffer[:count]
     while chunk := file.read(_CHUNK_BYTES):
         yield chunk
 
 
+def _transfer_size(remaining_bytes: int) -> int:
+    return min(_CHUNK_BYTES, remaining_bytes - remaining_bytes % _BLOCK_BYTES)
+
+
 @contextmanager
-def _bypassing_cache(file: FileIO) -> Iterator[mmap.mmap]:
+def _bypassing_cache(file: FileIO) -> Iterator[memoryview]:
     """Yield an aligned buffer. The block ends early, without an error, if direct I/O is rejected."""
     flags = fcntl.fcntl(file, fcntl.F_GETFL)
     try:
         with _ignoring_einval():
             fcntl.fcntl(file, fcntl.F_SETFL, flags | _O_DIRECT)
-        with _ignoring_einval(), mmap.mmap(-1, _CHUNK_BYTES, flags=mmap.MAP_PRIVATE) as buffer:
-            yield buffer
+        buffer = mmap.mmap(-1, _CHUNK_BYTES, flags=mmap.MAP_PRIVATE)
+        if sys.platform == "linux":
+            with suppress(OSError):
+                buffer.madvise(mmap.MADV_HUGEPAGE)
+        with _ignoring_einval():
+            yield memoryview(buffer)
     finally:
         fcntl.fcntl(file, fcntl.F_SETFL, flags)
 

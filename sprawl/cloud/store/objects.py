@@ -16,9 +16,11 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
+from sprawl._native import are_buffers_equal
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import StoreRefused, TooLarge
 from sprawl.limits import OBJECT_BYTES_MAX, OBJECT_KEY_BYTES_MAX
+from sprawl.worker.pacing import yield_point
 
 Bytes = bytes | bytearray | memoryview
 
@@ -145,13 +147,13 @@ class Store(ObjectStore, BulkTransfers, UnfinishedUploads, Protocol):
         """Close all connections. No call may be in progress."""
 
 
-def is_concatenation(chunks: Iterable[bytes], data: Bytes) -> bool:
+def is_concatenation(chunks: Iterable[Bytes], data: Bytes) -> bool:
     """Return whether ``chunks`` add up to exactly ``data``. Consumes all of them."""
-    view, at, is_equal = memoryview(data), 0, True
+    view, at, is_equal = memoryview(data).toreadonly(), 0, True
     for chunk in chunks:
-        # ``startswith`` uses memcmp, whereas == on a memoryview compares item by item.
-        is_equal &= chunk.startswith(view[at : at + len(chunk)])
+        is_equal &= are_buffers_equal(memoryview(chunk).toreadonly(), view[at : at + len(chunk)])
         at += len(chunk)
+        yield_point()
     return is_equal and at == len(view)
 
 

@@ -11,6 +11,7 @@ disables those retries, streams bodies, limits upload bandwidth and adds ``If-No
 ``put_object`` cannot send and which may be unsigned. Multipart uploads are never used.
 """
 
+import base64
 import contextlib
 import email.utils
 import hashlib
@@ -69,6 +70,7 @@ from sprawl.limits import (
     STORE_RETRY_S_MAX,
     STORE_RETRY_S_MIN,
 )
+from sprawl.worker.pacing import yield_point
 
 _log: Final = logging.getLogger("sprawl.log.cloud")
 _T = TypeVar("_T")
@@ -190,6 +192,7 @@ class _Pool(VerifiedPool):
                 raise _DeadlineExceeded
             chunk = memoryview(body)[at : at + STORE_CHUNK_BYTES]
             self._bandwidth.take(len(chunk))
+            yield_point()
             yield chunk
 
 
@@ -202,7 +205,9 @@ class _Client(Minio):
     def put_buffer(self, bucket: str, key: str, data: Bytes, sha256: bytes | None) -> None:
         """Upload an object in one request. ``sha256`` is the digest of ``data``, if known."""
         headers: Any = {"Content-Type": "application/octet-stream"}
-        if sha256 is not None and not self._base_url.is_https:
+        if self._base_url.is_https:
+            headers["Content-MD5"] = _content_md5(data)
+        elif sha256 is not None:
             headers[_SHA256_HEADER] = sha256.hex()
         self._put_object(bucket, key, cast("bytes", data), headers)
 
@@ -673,6 +678,15 @@ class S3Store:
         for secret in self._role_provider.secrets if self._role_provider else static:
             text = text.replace(secret, "***") if secret else text
         return " ".join(text.split())[:_MESSAGE_CHARS_MAX]
+
+
+def _content_md5(data: Bytes) -> str:
+    """Compute a Content-MD5 header in chunks, so that the work can be paced."""
+    md5 = hashlib.md5(usedforsecurity=False)
+    for at in range(0, len(data), STORE_CHUNK_BYTES):
+        md5.update(memoryview(data)[at : at + STORE_CHUNK_BYTES])
+        yield_point()
+    return base64.b64encode(md5.digest()).decode()
 
 
 def _has_no_listener(error: Exception) -> bool:

@@ -21,6 +21,7 @@ from sprawl.cloud.plan.window_queries import ALL_SLOTS, INTERNAL_TOPIC_ID_MAX, W
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import build_name
 from sprawl.cloud.upload.coordinator_client import HeldPermit
+from sprawl.cloud.upload.pacing import UploadPacing
 from sprawl.errors import LogDamaged, NotFound, ObjectNotFound, Unavailable
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD_OBJECT_TIMEOUT_S
 from sprawl.log.catalogue.manifest_records import Record, slot_records
@@ -28,7 +29,7 @@ from sprawl.log.index.windows import Window
 from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.store.payloads import Corruption, LogBytes, Range, StoredRanges
 from sprawl.worker.frames import Body
-from sprawl.worker.work import SPARE, CpuShare, Response
+from sprawl.worker.work import Response
 
 _log: Final = logging.getLogger("sprawl.log")
 # Topics looked up per acquisition of the engine lock.
@@ -71,10 +72,7 @@ class _BuildResponse(msgspec.Struct):
 
 
 class SegmentBuilder:
-    """Converts sealed log windows to Parquet, then uploads and verifies them, in the worker.
-
-    ``cpu_share`` returns the current priority of that work.
-    """
+    """Converts sealed log windows to Parquet, then uploads and verifies them, in the worker."""
 
     def __init__(
         self,
@@ -86,7 +84,7 @@ class SegmentBuilder:
         peers: Callable[[], Peers | None],
         transactions: TransactionScanner,
         is_upgrading: Callable[[], bool],
-        cpu_share: Callable[[], CpuShare] = lambda: SPARE,
+        pacing: UploadPacing,
     ) -> None:
         self._object_store: Final = remote
         self._recorder: Final = recorder
@@ -99,7 +97,7 @@ class SegmentBuilder:
         self._peers: Final = peers
         self._transactions: Final = transactions
         self._is_upgrading: Final = is_upgrading
-        self._cpu_share: Final = cpu_share
+        self._pacing: Final = pacing
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
@@ -169,7 +167,7 @@ class SegmentBuilder:
             "prefix": self._recorder.prefix.path,
             "window": window.first_lsn,
             "key": built.key,
-            "cpu_share": self._cpu_share(),
+            "pacing_generation": self._pacing.generation_for(built.size_bytes),
         }
         # Allow for the transfer time on a slow link.
         timeout_s = CLOUD_OBJECT_TIMEOUT_S + built.size_bytes / CLOUD_OBJECT_BYTES_PER_S
@@ -251,7 +249,7 @@ class SegmentBuilder:
         fields = {
             "window": window.first_lsn,
             "keep": [one.first_lsn for one in keep],
-            "cpu_share": self._cpu_share(),
+            "pacing_generation": self._pacing.generation_for(window.used_bytes),
             **{name: len(value) for name, value in sections.items()},
             **scope,
         }

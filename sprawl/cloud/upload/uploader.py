@@ -21,6 +21,7 @@ from sprawl.cloud.upload.coordinator_client import (
     PermitRevoked,
 )
 from sprawl.cloud.upload.early_uploader import EarlyUploader
+from sprawl.cloud.upload.pacing import UploadPacing
 from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError
@@ -54,6 +55,7 @@ class Uploader:
         session: BucketSession,
         tracker: WindowTracker,
         steps: UploadSteps,
+        pacing: UploadPacing,
         deferred: DeferredSlots,
         coordinator: CoordinatorClient,
         early_uploader: EarlyUploader,
@@ -67,6 +69,7 @@ class Uploader:
         self._binding: Final = session.binding
         self._window_tracker: Final = tracker
         self._steps: Final = steps
+        self._pacing: Final = pacing
         self._deferred: Final = deferred
         self._coordinator: Final = coordinator
         self._early_uploader: Final = early_uploader
@@ -93,6 +96,7 @@ class Uploader:
     async def _start_due_effects(self) -> None:
         """Update the planner, start its effects, and wait for the next change."""
         session = self._session
+        self._pacing.update()
         # Also during an outage, because the index check from startup soon becomes stale.
         await self._window_tracker.report_sealed()
         await self._window_tracker.report_covered()

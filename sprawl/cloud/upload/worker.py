@@ -4,13 +4,15 @@ Built objects stay in the worker until they are verified, so their bytes never e
 process. A request for any other object, for example after a worker restart, raises ObjectNotFound.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+import os
+import threading
+from collections.abc import Mapping
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
-from sprawl._native import SegmentManifest, Slice, build_segments, state_pack
+from sprawl._native import SegmentManifest, build_segments, state_pack
 from sprawl.clock import SystemClock
 from sprawl.cloud.read.worker import SegmentReadHandlers
 from sprawl.cloud.store.layout import manifest_key, pack_values, topics_key
@@ -19,16 +21,11 @@ from sprawl.cloud.store.transaction_index import BuildTransactions, encode_index
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.cloud.upload.log_reader import read_stored_ranges
 from sprawl.errors import ObjectDamaged, ObjectNotFound
-from sprawl.limits import MANIFEST_PART_BYTES, MIB, REVISION_SLOT_BYTES_MAX, SLOTS_COUNT
+from sprawl.limits import MANIFEST_PART_BYTES, REVISION_SLOT_BYTES_MAX, SLOTS_COUNT
 from sprawl.log.store.payloads import StoredRanges
 from sprawl.worker.heap import HeapTrimmer
-from sprawl.worker.priority import PriorityRunner
-from sprawl.worker.work import FULL, SOME, SPARE, Call, CpuShare, Handler, Response
-
-T = TypeVar("T")
-
-# Less data than this is processed too quickly to delay the node.
-_LOW_PRIORITY_BYTES_MIN: Final = MIB
+from sprawl.worker.pacing import Pacer, native_yield_point
+from sprawl.worker.work import Call, Handler, Response
 
 Topics = list[tuple[int, str | None, list[tuple[int, int]]]]
 """Per topic: id, name (None if purged), and TTL history as (effective from in ns, seconds)."""
@@ -71,7 +68,7 @@ class _BuildRequest(msgspec.Struct):
     aborted_bytes: int = 0
     transactions_bytes: int | None = None
     has_file_ranges: bool = False
-    cpu_share: CpuShare = FULL
+    pacing_generation: int = 0
     covered: list[tuple[int, int]] = []
     epoch: int = 0
     slots: list[int] | None = None
@@ -83,7 +80,7 @@ class _TransferRequest(msgspec.Struct):
     prefix: str
     window: int
     key: str
-    cpu_share: CpuShare = FULL
+    pacing_generation: int = 0
 
 
 class _BuiltObject(msgspec.Struct):
@@ -97,7 +94,9 @@ class SegmentBuildHandlers:
     def __init__(self, objects: ObjectHandlers) -> None:
         self._object_handlers: Final = objects
         self._clock = SystemClock()
-        self._priority_runner: Final = PriorityRunner(self._clock)
+        self._pacer: Final = Pacer()
+        # Revisions delay the commits of uploads, so they are limited in number instead of paced.
+        self._rewrite_limit: Final = threading.Semaphore(max(1, (os.cpu_count() or 1) // 2))
         self._builds: Final[dict[int, dict[str, _BuiltObject]]] = {}
 
     def handlers(self) -> Mapping[str, Handler]:
@@ -107,6 +106,7 @@ class SegmentBuildHandlers:
             "segments.put": self.put,
             "segments.check": self.check,
             "segments.revise": self.revise,
+            "segments.expedite": self.expedite,
         }
 
     def build(self, call: Call) -> Response:
@@ -133,15 +133,17 @@ class SegmentBuildHandlers:
         stored = (
             msgspec.msgpack.decode(rest, type=StoredRanges) if request.has_file_ranges else None
         )
-
-        def encode() -> tuple[Sequence[object], list[tuple[bytes, Slice]]]:
-            entries = read_stored_ranges(stored) if stored else [rest]
-            return build_segments(
-                entries, topics, request.covered, request.epoch, request.slots, aborted, *retention
+        with self._pacer.bulk_work(request.pacing_generation):
+            covers, built = build_segments(
+                [read_stored_ranges(stored) if stored else rest],
+                topics,
+                request.covered,
+                request.epoch,
+                request.slots,
+                aborted,
+                *retention,
+                native_yield_point(),
             )
-
-        size = sum(length for _, length in stored.ranges) if stored else len(rest)
-        covers, built = self._run_with_cpu_share(request.cpu_share, size, encode)
         objects: dict[str, _BuiltObject] = {}
         for encoded, data in built:
             manifest = SegmentManifest(encoded)
@@ -170,22 +172,27 @@ class SegmentBuildHandlers:
         request, built = self._find_object(call)
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
         key = request.prefix + request.key
-        put = partial(store.put_unverified, key, built.data, deadline, sha256=built.sha256)
-        self._run_transfer(request, built, put)
+        with self._pacer.bulk_work(request.pacing_generation):
+            store.put_unverified(key, built.data, deadline, sha256=built.sha256)
         return Response()
 
     def check(self, call: Call) -> Response:
         """Read an uploaded object back, report the result in ``is_equal``, and free it if equal."""
         request, built = self._find_object(call)
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
-        compare = partial(store.has_content, request.prefix + request.key, built.data, deadline)
         try:
-            is_equal = self._run_transfer(request, built, compare)
+            with self._pacer.bulk_work(request.pacing_generation):
+                is_equal = store.has_content(request.prefix + request.key, built.data, deadline)
         except ObjectNotFound:
             is_equal = False
         if is_equal and (objects := self._builds.get(request.window, {})).get(request.key) is built:
             objects.pop(request.key, None)
         return Response({"is_equal": is_equal})
+
+    def expedite(self, call: Call) -> Response:
+        """Stop pacing the requests up to ``generation``."""
+        self._pacer.expedite(msgspec.convert(call.members["generation"], int))
+        return Response()
 
     def revise(self, call: Call) -> Response:
         """Copy a segment to ``key`` without some rows, verify it and return its manifest.
@@ -204,9 +211,8 @@ class SegmentBuildHandlers:
         )
         has_live_rows = any(live for _, _, live, _ in old.usage(removals)[0])
         data = store.get(prefix + old.key, deadline) if has_live_rows else b""
-        manifest, data = self._run_with_cpu_share(
-            SOME, len(data), partial(old.rewrite, data, topics, obsolete, key, removals)
-        )
+        with self._rewrite_limit, self._pacer.bulk_work():
+            manifest, data = old.rewrite(data, topics, obsolete, key, removals)
         new = SegmentManifest(manifest)
         slot_bytes = max(sum(map(len, parts)) for _, parts in new.slots(MANIFEST_PART_BYTES))
         if obsolete and new.records == old.records:
@@ -225,16 +231,6 @@ class SegmentBuildHandlers:
         if (built := self._builds.get(request.window, {}).get(request.key)) is None:
             raise ObjectNotFound(f"{request.key} is not part of the worker's current builds")
         return request, built
-
-    def _run_transfer(
-        self, request: _TransferRequest, built: _BuiltObject, work: Callable[[], T]
-    ) -> T:
-        # A transfer has a deadline and often holds the GIL, so it must not be starved.
-        share = SOME if request.cpu_share == SPARE else request.cpu_share
-        return self._run_with_cpu_share(share, len(built.data), work)
-
-    def _run_with_cpu_share(self, share: CpuShare, size: int, work: Callable[[], T]) -> T:
-        return self._priority_runner.run(share if size >= _LOW_PRIORITY_BYTES_MIN else FULL, work)
 
 
 def _pack_transaction_index(request: _BuildRequest, entries: bytes) -> bytes:

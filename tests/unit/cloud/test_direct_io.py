@@ -38,7 +38,7 @@ def test_round_trip(tmp_path, open_file, size):
         write_all(file, memoryview(data))
     assert path.read_bytes() == data
     with open_file(path) as file:
-        assert b"".join(read_chunks(file)) == data
+        assert b"".join(map(bytes, read_chunks(file))) == data
 
 
 def test_other_errors_are_raised(tmp_path):

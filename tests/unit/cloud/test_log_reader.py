@@ -21,7 +21,7 @@ async def log(tmp_path):
     await storage.tier.evict_memory()
     (window,) = storage.tier.windows.all
     stored = storage.tier.store.payloads.locate([(window.first_lsn, window.end_lsn)])
-    data, entries = b"".join(read_stored_ranges(stored)), []
+    data, entries = bytes(read_stored_ranges(stored)), []
     assert data == storage.tier.store.payloads.read(0, window.end_lsn)
     while data:
         length = int.from_bytes(data[:4], "little")
@@ -41,7 +41,7 @@ async def test_a_stale_entry_in_a_recycled_file_is_rejected(log):
         at = file.read().find(newest)
         recycled = encode_file_header(*read_file_header(path)[:4], is_first_use=False)
         os.pwrite(file.fileno(), recycled, 0)
-        assert b"".join(read_stored_ranges(stored)).endswith(newest)
+        assert bytes(read_stored_ranges(stored)).endswith(newest)
         os.pwrite(file.fileno(), older, at)
     with pytest.raises(LogDamaged, match="log positions"):
         read_stored_ranges(stored)

@@ -25,6 +25,7 @@ from sprawl.cloud.plan.planner import (
     Done,
     Drop,
     Effect,
+    Expedited,
     Failed,
     List,
     Listed,
@@ -45,6 +46,7 @@ from sprawl.cloud.upload.window_tracker import local_window
 from sprawl.limits import (
     CLOUD_FAST_PUT_S,
     CLOUD_MISMATCHES_MAX,
+    CLOUD_PACED_S_MAX,
     CLOUD_RETRY_S_MAX,
     CLOUD_RETRY_S_MIN,
     CLOUD_UPLOAD_BUFFER_BYTES,
@@ -297,6 +299,23 @@ def test_full_disk_or_request_triggers_an_early_upload() -> None:
     asked.receive(Sealed(window(0)), START)
     asked.receive(Requested(100), START)
     assert asked.take() == Build(window(0))
+
+
+def test_request_pressure_or_an_old_backlog_ends_pacing_until_uploads_catch_up() -> None:
+    for event, delay_s in ((Requested(100), 0), (Expedited(), 0), (Tick(), CLOUD_PACED_S_MAX)):
+        planner, now = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000), START + 100 * SECOND
+        planner.receive(Sealed(window(0)), now)
+        effect, states = planner.take(), [planner.is_paced]
+        now += delay_s * SECOND
+        planner.receive(event, now)
+        states.append(planner.is_paced)
+        while effect is not None:
+            result = build_result(window(0)) if isinstance(effect, Build) else Done()
+            planner.complete(effect, result, now)
+            effect = planner.take()
+        planner.receive(Sealed(window(1)), now)
+        assert planner.take() == Build(window(1))
+        assert [*states, planner.is_paced] == [True, False, True], event
 
 
 def test_cleaned_bytes_do_not_count_towards_the_backlog() -> None:

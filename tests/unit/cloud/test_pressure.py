@@ -8,7 +8,6 @@ from sprawl._native import Engine
 from sprawl.cloud.pressure.monitor import DiskPressure
 from sprawl.cloud.pressure.throttle import PublishThrottle
 from sprawl.limits import MIB
-from sprawl.worker.work import FULL, SOME, SPARE, CpuShare
 
 WINDOW_BYTES = 25 * MIB
 
@@ -20,7 +19,7 @@ class Node:
 
     def __init__(self) -> None:
         self.now_s, self.lsn, self.dropped_bytes, self.ahead_bytes = 0.0, 0, 0, 0
-        self.upload_cpu_share: CpuShare = SPARE
+        self.is_expedited = False
         self.throttle = PublishThrottle(cast("Any", self), lambda: self.now_s)
         self.engine = Engine(
             memory_bytes_max=16 * MIB,
@@ -47,6 +46,9 @@ class Node:
     def make_room(self, *, ahead_bytes: int = 0) -> None:
         self.ahead_bytes = ahead_bytes
 
+    def expedite_uploads(self) -> None:
+        self.is_expedited = True
+
     def publish(self, size: int, replicated_bytes_per_s: int = 0) -> float:
         """Append ``size`` bytes once they are admitted, and return the time that they waited."""
         ticket, started_s = None, self.now_s
@@ -63,12 +65,12 @@ async def test_response_escalates_and_ends() -> None:
     for lsn in (0, 100, 420, 500):
         node.lsn = lsn * MIB
         node.pressure.update()
-        stages.append((node.ahead_bytes > 0, node.upload_cpu_share, node.engine.is_throttling))
-    assert stages == [(False, SPARE, False)] * 2 + [(True, SOME, False), (True, FULL, True)]
-    node.dropped_bytes = node.lsn
+        stages.append((node.ahead_bytes > 0, node.is_expedited, node.engine.is_throttling))
+    assert stages == [(False, False, False)] * 2 + [(True, True, False), (True, True, True)]
+    node.dropped_bytes, node.is_expedited = node.lsn, False
     node.pressure.update()
     node.throttle.grant()
-    assert (node.upload_cpu_share, node.engine.is_throttling) == (SPARE, False)
+    assert (node.is_expedited, node.engine.is_throttling) == (False, False)
 
 
 @pytest.mark.parametrize("upload_bytes_per_s", [3 * MIB, 30 * MIB, 300 * MIB])

@@ -8,6 +8,7 @@ use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 
 use super::schema::{Index, LISTED_HEADERS_MAX, PACKED_NAME, RAW_NAME};
 use super::value_column::ValueColumn;
+use super::YieldPoint;
 use crate::batch::{Header, RecordRef};
 use crate::envelope::Envelope;
 
@@ -165,6 +166,7 @@ impl Rows {
         &mut self,
         file: &mut SerializedFileWriter<W>,
         topics: &[(ByteArray, ByteArray)],
+        yield_point: YieldPoint<'_>,
     ) -> Result<()> {
         let blob = Bytes::from(std::mem::take(&mut self.blob));
         let view = |spans: &[Span]| -> Vec<ByteArray> {
@@ -175,7 +177,7 @@ impl Rows {
             self.topics.iter().map(|&topic| pick(&topics[topic as usize]).clone()).collect()
         };
         let value_column = file.schema_descr().column(Index::Value as usize);
-        let mut group = file.next_row_group()?;
+        let mut group = GroupWriter { writer: file.next_row_group()?, yield_point };
         let out = &mut group;
         put::<ByteArrayType, W>(out, &named(|topic| &topic.0), None, None)?;
         put::<ByteArrayType, W>(out, &named(|topic| &topic.1), None, None)?;
@@ -188,7 +190,7 @@ impl Rows {
         nullable::<Int64Type, W>(out, &self.expiry_us)?;
         nullable::<Int64Type, W>(out, &self.ttl_s)?;
         put::<ByteArrayType, W>(out, &view(&self.keys.values), Some(&self.keys.levels), None)?;
-        self.values.write(out, value_column)?;
+        self.values.write(&mut out.writer, value_column, yield_point)?;
         for column in [&self.content_types, &self.idempotency_keys] {
             put::<ByteArrayType, W>(out, &view(&column.values), Some(&column.levels), None)?;
         }
@@ -199,7 +201,7 @@ impl Rows {
             let repeats = Some(&self.header_repeats[..]);
             put::<ByteArrayType, W>(out, &view(&column.values), Some(&column.levels), repeats)?;
         }
-        group.close()?;
+        group.writer.close()?;
         self.clear(blob);
         Ok(())
     }
@@ -238,20 +240,27 @@ pub(super) fn sequence_at(base: i32, index: i32) -> i32 {
     base.wrapping_add(index) & i32::MAX
 }
 
+/// A row group that is being written, with a yield point before each column.
+struct GroupWriter<'a, W: Write + Send> {
+    writer: SerializedRowGroupWriter<'a, W>,
+    yield_point: YieldPoint<'a>,
+}
+
 fn put<T: DataType, W: Write + Send>(
-    group: &mut SerializedRowGroupWriter<'_, W>,
+    group: &mut GroupWriter<'_, W>,
     values: &[T::T],
     levels: Option<&[i16]>,
     repeats: Option<&[i16]>,
 ) -> Result<()> {
-    let column = group.next_column()?;
+    (group.yield_point)();
+    let column = group.writer.next_column()?;
     let mut column = column.ok_or_else(|| ParquetError::General("the schema has no more columns".into()))?;
     column.typed::<T>().write_batch(values, levels, repeats)?;
     column.close()
 }
 
 fn nullable<T: DataType, W: Write + Send>(
-    group: &mut SerializedRowGroupWriter<'_, W>,
+    group: &mut GroupWriter<'_, W>,
     column: &Nullable<T::T>,
 ) -> Result<()> {
     put::<T, W>(group, &column.values, Some(&column.levels), None)

@@ -6,6 +6,7 @@
 //! content type, idempotency key and producer fields. Data is checked against the manifest before
 //! it is decoded.
 
+mod checksums;
 mod columns;
 mod expiry_runs;
 mod manifest;
@@ -31,6 +32,9 @@ use crate::problem::{Code, Problem};
 /// Version of the file format and naming scheme. Readers accept the current and the previous
 /// version.
 pub const VERSION: u8 = 1;
+
+/// A function that a build calls between chunks of work. It may sleep to pace the build.
+pub type YieldPoint<'a> = &'a (dyn Fn() + Sync);
 
 /// An error for an invalid segment, manifest or input window.
 #[derive(Clone, Debug, PartialEq, Eq)]

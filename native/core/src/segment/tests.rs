@@ -603,6 +603,7 @@ fn uploaded_sequences_are_omitted() {
             &topics(),
             &UploadContext { epoch, covered, ..UploadContext::default() },
             &Bounds::default(),
+            &|| (),
         )
         .unwrap()
     };
@@ -624,7 +625,8 @@ fn object_keys_differ_between_leader_epochs() {
     let log = window(&[batch_spec(0, 3)]);
     let built = |epoch: u64| {
         let under = UploadContext { epoch, ..UploadContext::default() };
-        let mut segments = build_replicated(&[&log], &topics(), &under, &Bounds::default()).unwrap().segments;
+        let mut segments =
+            build_replicated(&[&log], &topics(), &under, &Bounds::default(), &|| ()).unwrap().segments;
         let Segment { data, manifest } = segments.remove(0);
         (manifest.key, data)
     };
@@ -704,7 +706,7 @@ proptest! {
         let (log, aborted, committed) = with_transactions(&plain, &fates);
         let under = UploadContext { aborted: &aborted, ..UploadContext::default() };
         let bounds = Bounds { group_rows, partitions: 5, ..Bounds::default() };
-        let built = build_replicated(&[&log], &topics(), &under, &bounds).unwrap();
+        let built = build_replicated(&[&log], &topics(), &under, &bounds, &|| ()).unwrap();
         let parts = built.segments.iter().flat_map(|segment| {
             let encoded = segment.manifest.slots(part_bytes).unwrap().into_iter().flat_map(|(_, parts)| parts);
             encoded.map(|part| Segment { data: segment.data.clone(), manifest: Manifest::parse(&part).unwrap() })

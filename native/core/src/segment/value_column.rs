@@ -17,6 +17,7 @@ use parquet::schema::types::ColumnDescPtr;
 use zstd::bulk::Compressor;
 
 use super::writer_properties::ZSTD_LEVEL;
+use super::YieldPoint;
 
 /// A page ends after this many bytes or rows.
 const PAGE_BYTES: usize = 512 * 1024;
@@ -98,6 +99,7 @@ impl ValueColumn {
         &mut self,
         group: &mut SerializedRowGroupWriter<'_, W>,
         column: ColumnDescPtr,
+        yield_point: YieldPoint<'_>,
     ) -> Result<()> {
         if self.rows > 0 {
             self.finish_page();
@@ -106,6 +108,7 @@ impl ValueColumn {
         let is_compressed = self.is_compressible(&mut compressor)?;
         let (mut parts, mut uncompressed_bytes, mut rows) = (Vec::new(), 0, 0);
         for (range, count) in &self.pages {
+            yield_point();
             let body = &self.buffer[range.clone()];
             let stored = if is_compressed { Cow::Owned(compressor.compress(body)?) } else { body.into() };
             let header = page_header(body.len(), stored.len(), *count);
@@ -113,7 +116,7 @@ impl ValueColumn {
             rows += count;
             parts.extend([header.into(), stored]);
         }
-        let chunk = Chunk { current: &[], rest: &parts };
+        let chunk = Chunk { current: &[], rest: &parts, yield_point };
         let zstd = Compression::ZSTD(ZstdLevel::try_new(ZSTD_LEVEL)?);
         let metadata = ColumnChunkMetaData::builder(column)
             .set_compression(if is_compressed { zstd } else { Compression::UNCOMPRESSED })
@@ -189,12 +192,14 @@ fn put_varint(out: &mut Vec<u8>, mut value: usize) {
 struct Chunk<'a> {
     current: &'a [u8],
     rest: &'a [Cow<'a, [u8]>],
+    yield_point: YieldPoint<'a>,
 }
 
 impl Read for Chunk<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while let ([], [next, rest @ ..]) = (self.current, self.rest) {
             (self.current, self.rest) = (next, rest);
+            (self.yield_point)();
         }
         self.current.read(out)
     }

@@ -8,16 +8,16 @@ use std::ops::Range;
 
 use parquet::data_type::ByteArray;
 use parquet::file::writer::SerializedFileWriter;
-use sha2::{Digest, Sha256};
-use xxhash_rust::xxh3::{xxh3_64, Xxh3};
+use xxhash_rust::xxh3::Xxh3;
 
+use super::checksums::{sha256, xxh3};
 use super::columns::{Rows, Shared};
 use super::expiry_runs::{self, Run};
 use super::manifest::{Cover, Group, Manifest, PartitionRange};
 use super::removal::{Removal, Removals};
 use super::schema::schema;
 use super::writer_properties::properties;
-use super::{SegmentError, VERSION};
+use super::{SegmentError, YieldPoint, VERSION};
 use crate::batch::{self, Header};
 use crate::disk::truncated_ranges;
 use crate::envelope::{
@@ -35,6 +35,9 @@ const DAY_NS: i64 = 86_400 * 1_000_000_000;
 const FOOTER_TAIL_LEN: usize = 8;
 /// A retention class with fewer log bytes in a window is not worth its own object.
 const CLASS_BYTES_MIN: usize = 1024 * 1024;
+/// The work between two yield points: log bytes that are verified or converted, and rows.
+const YIELD_BYTES: usize = 128 * 1024;
+const YIELD_ROWS: usize = 512;
 
 /// Metadata of a topic that has batches in the window.
 #[derive(Clone, Copy, Debug)]
@@ -173,7 +176,7 @@ struct Source {
 /// A corrupt envelope or batch, an unlisted topic, out-of-order offsets or sequences, or more than
 /// `SEGMENT_PARTS_MAX` files.
 pub fn build(parts: &[&[u8]], topics: &[Topic<'_>], bounds: &Bounds) -> Result<Segments, SegmentError> {
-    build_replicated(parts, topics, &UploadContext::default(), bounds)
+    build_replicated(parts, topics, &UploadContext::default(), bounds, &|| ())
 }
 
 /// Like [`build`], but includes the leader epoch in the keys and omits data that is already
@@ -183,11 +186,12 @@ pub fn build_replicated(
     topics: &[Topic<'_>],
     under: &UploadContext<'_>,
     bounds: &Bounds,
+    yield_point: YieldPoint<'_>,
 ) -> Result<Segments, SegmentError> {
     let log = if let [only] = parts { Cow::Borrowed(*only) } else { Cow::Owned(parts.concat()) };
     let mut topics: Vec<&Topic<'_>> = topics.iter().collect();
     topics.sort_by_key(|topic| (topic.name, topic.id));
-    let (sources, covers) = sources(&log, &topics, under, None)?;
+    let (sources, covers) = sources(&log, &topics, under, None, yield_point)?;
     let stem = covers_stem(&covers, under.epoch);
     let texts = |topic: &&Topic<'_>| {
         let id = ids::topic_id_text(topic.id);
@@ -196,11 +200,25 @@ pub fn build_replicated(
     let texts: Vec<_> = topics.iter().map(texts).collect();
     let capacity = sources.iter().map(|source| source.length).sum::<usize>().min(bounds.file_bytes);
     let removals = &under.removals();
-    let mut files =
-        Files { texts: &texts, topics: &topics, removals, bounds, capacity, done: Vec::new(), open: None };
+    let mut files = Files {
+        texts: &texts,
+        topics: &topics,
+        removals,
+        bounds,
+        capacity,
+        yield_point,
+        done: Vec::new(),
+        open: None,
+    };
     let mut scratch = Vec::new();
     let mut rows = Rows::default();
+    let mut converted_bytes = 0;
     for source in &sources {
+        converted_bytes += source.length;
+        if converted_bytes >= YIELD_BYTES {
+            converted_bytes = 0;
+            yield_point();
+        }
         files.put(source, &log[source.at..source.at + source.length], |_| true, &mut rows, &mut scratch)?;
     }
     files.finish(&mut rows)?;
@@ -226,6 +244,7 @@ fn sources(
     topics: &[&Topic<'_>],
     under: &UploadContext<'_>,
     void: Option<&[(u64, u64)]>,
+    yield_point: YieldPoint<'_>,
 ) -> Result<(Vec<Source>, Vec<Cover>), SegmentError> {
     let ranks: HashMap<u64, u32> = topics.iter().enumerate().map(|(rank, t)| (t.id, rank as u32)).collect();
     let (mut sources, mut covers, mut at) = (Vec::new(), BTreeMap::<u16, Cover>::new(), 0);
@@ -233,6 +252,9 @@ fn sources(
         let fault = |what: &str| SegmentError::new(format!("envelope at byte {at} of the window: {what}"));
         let checked = Envelope::check(&log[at..]).map_err(|error| fault(&error.reason))?;
         let (envelope, length) = checked.ok_or_else(|| fault("it is incomplete"))?;
+        if at % YIELD_BYTES + length >= YIELD_BYTES {
+            yield_point();
+        }
         let Envelope { slot, epoch, sequence, .. } = envelope;
         if !under.includes(slot) {
             at += length;
@@ -242,7 +264,7 @@ fn sources(
         let is_unnamed = envelope.kind == KIND_BATCH && !ranks.contains_key(&envelope.topic_id);
         if void.is_none() && (envelope.kind == KIND_TRUNCATION || is_unnamed) {
             let void = truncated_ranges(0, &[log], &[]).map_err(|corruption| fault(&corruption.reason))?;
-            return self::sources(log, topics, under, Some(&void));
+            return self::sources(log, topics, under, Some(&void), yield_point);
         }
         let is_stale = |void: &[(u64, u64)]| void.binary_search(&(at as u64, (at + length) as u64)).is_ok();
         let has_no_sequence = envelope.kind == KIND_TRUNCATION || is_local(envelope.kind);
@@ -361,6 +383,7 @@ struct Files<'a> {
     bounds: &'a Bounds,
     /// The expected size of a file.
     capacity: usize,
+    yield_point: YieldPoint<'a>,
     done: Vec<Segment>,
     open: Option<Open>,
 }
@@ -393,7 +416,7 @@ impl Files<'_> {
         let header = *records.header();
         let topic_ttl_s = given_ttl_s(&envelope, &bytes[ENVELOPE_LEN..], || topic.ttl_s(envelope.append_ns));
         let shared = Shared { topic: source.topic, envelope: &envelope, header: &header, topic_ttl_s };
-        let (bounds, texts) = (self.bounds, self.texts);
+        let (bounds, texts, yield_point) = (self.bounds, self.texts, self.yield_point);
         let removal = self.removals.get(&(envelope.topic_id, envelope.partition));
         let start_offset = removal.map_or(0, |removal| removal.start_offset);
         let open = self.file_for(source.file, &envelope, rows)?;
@@ -420,7 +443,9 @@ impl Files<'_> {
             open.newest_ns = open.newest_ns.max(envelope.append_ns);
             rows.push(&shared, (record.offset - header.base_offset) as i32, &record);
             if rows.len() >= bounds.group_rows || rows.bytes() >= bounds.group_bytes {
-                open.flush(rows, texts)?;
+                open.flush(rows, texts, yield_point)?;
+            } else if rows.len() % YIELD_ROWS == 0 {
+                yield_point();
             }
         }
         // Never split a batch across files, so that one manifest knows its last expiry.
@@ -454,10 +479,10 @@ impl Files<'_> {
     fn finish(&mut self, rows: &mut Rows) -> Result<(), SegmentError> {
         let Some(mut open) = self.open.take() else { return Ok(()) };
         if rows.len() > 0 {
-            open.flush(rows, self.texts)?;
+            open.flush(rows, self.texts, self.yield_point)?;
         }
         open.hide_removed(self.removals);
-        self.done.push(open.close()?);
+        self.done.push(open.close(self.yield_point)?);
         Ok(())
     }
 }
@@ -564,9 +589,14 @@ impl Open {
         }
     }
 
-    fn flush(&mut self, rows: &mut Rows, texts: &[(ByteArray, ByteArray)]) -> Result<(), SegmentError> {
+    fn flush(
+        &mut self,
+        rows: &mut Rows,
+        texts: &[(ByteArray, ByteArray)],
+        yield_point: YieldPoint<'_>,
+    ) -> Result<(), SegmentError> {
         let (at, count) = (self.writer.bytes_written() as u64, rows.len() as u32);
-        rows.write(&mut self.writer, texts)?;
+        rows.write(&mut self.writer, texts, yield_point)?;
         self.groups.push(Group {
             ordinal: self.groups.len() as u32,
             rows: count,
@@ -592,7 +622,7 @@ impl Open {
         }
     }
 
-    fn close(self) -> Result<Segment, SegmentError> {
+    fn close(self, yield_point: YieldPoint<'_>) -> Result<Segment, SegmentError> {
         let Self { writer, mut groups, partitions, expiry_runs, row, .. } = self;
         let mut data = writer.into_inner()?;
         data.shrink_to_fit();
@@ -601,7 +631,7 @@ impl Open {
             u32::from_le_bytes([data[tail], data[tail + 1], data[tail + 2], data[tail + 3]]) as usize;
         let footer_at = tail - footer_len;
         for group in &mut groups {
-            group.sum = xxh3_64(&data[group.at as usize..(group.at + group.length) as usize]);
+            group.sum = xxh3(&data[group.at as usize..(group.at + group.length) as usize], yield_point);
         }
         debug_assert!(groups.last().is_none_or(|group| group.at + group.length <= footer_at as u64));
         let mut ranges: Vec<_> = partitions.into_iter().zip(expiry_runs).collect();
@@ -611,9 +641,9 @@ impl Open {
         let manifest = Manifest {
             key: String::new(),
             size: data.len() as u64,
-            sha256: Sha256::digest(&data).into(),
+            sha256: sha256(&data, yield_point),
             footer_at: footer_at as u64,
-            footer_sum: xxh3_64(&data[footer_at..]),
+            footer_sum: xxh3(&data[footer_at..], yield_point),
             records: row,
             oldest_ns: partitions.iter().map(|range| range.oldest_ns).min().unwrap_or(0),
             newest_ns: partitions.iter().map(|range| range.newest_ns).max().unwrap_or(0),

@@ -85,6 +85,8 @@ PROGRAMS: Final = {
     "half-recorded": ["-m", "tests.support.nodes.variants.half_recorded"],
     # Leaves every upload but the first uncommitted.
     "stalled-commit": ["-m", "tests.support.nodes.variants.stalled_commit"],
+    # Paced uploads sleep until they are expedited.
+    "stalled-pacing": ["-m", "tests.support.nodes.variants.stalled_pacing"],
     # Write and open the frozen data in tests/compat.
     "release": [str(_ROOT / "tests/compat/release_node.py")],
     # The "compacting" variant under the name that it has in the source tree of 0.2.0.

@@ -4,10 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use parquet::data_type::ByteArray;
-use sha2::{Digest, Sha256};
 
 use super::{
-    expiry_runs, Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic,
+    expiry_runs, sha256, Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic,
 };
 use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
@@ -37,7 +36,7 @@ pub fn rewrite(
         return Err(SegmentError::new(format!("{} cannot lose obsolete and removed rows at once", old.key)));
     }
     let has_live_rows = old.usage(removals).0.iter().any(|group| group.live > 0);
-    if has_live_rows && <[u8; 32]>::from(Sha256::digest(&data)) != old.sha256 {
+    if has_live_rows && sha256(&data, &|| ()) != old.sha256 {
         return Err(SegmentError::new(format!("{} does not match the SHA-256 in its manifest", old.key)));
     }
     let mut topics: Vec<&Topic<'_>> = topics.iter().collect();
@@ -61,6 +60,7 @@ pub fn rewrite(
         removals: &Removals::new(),
         bounds: &bounds,
         capacity: data.len(),
+        yield_point: &|| (),
         done: Vec::new(),
         open: Some(Open::new(FileKey::default(), data.len())?),
     };
