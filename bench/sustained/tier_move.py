@@ -34,7 +34,15 @@ RETAINED_MESSAGES = 10_000
 SETTLE_S = 1.0
 # Longer than it takes to fill a backlog.
 UPLOAD_AGE_S = 4
-IDLE_PRIORITY = ("chrt", "--idle", "0")
+# Small enough to be uploaded before pacing ends.
+AGED_BACKLOG_BYTES = 192 * MIB
+# With autogroups, a process's priority counts only within its session, so that is lowered too.
+_IDLE_SCRIPT = '[ ! -e /proc/self/autogroup ] || echo 19 >/proc/self/autogroup; chrt --idle 0 "$@"'
+IDLE_PRIORITY = ("setsid", "--wait", "sh", "-c", _IDLE_SCRIPT, "sh")
+
+
+def _sealed_windows(metrics: dict[str, float]) -> float:
+    return metrics["disk_windows"] + metrics["disk_windows_dropped_total"]
 
 
 class Mover:
@@ -62,12 +70,15 @@ class Mover:
         os.sync()
         tier = "cloud" if self._is_requested else "disk"
         self._node.request("POST", "/store/tiers", {"topic": "bulk", "tier": tier})
+        windows_count = _sealed_windows(self._node.metrics())
         if not self._is_requested:
             time.sleep(max(0, due_s - time.monotonic()))
         start_s, before = time.monotonic(), len(self.moving.reports)
         while True:
             report = self.probe.measure_interval()
-            if self._node.metrics()["cloud_waiting_windows"] == 0:
+            metrics = self._node.metrics()
+            # Windows that were sealed during the move stay in memory, and are not part of it.
+            if metrics["cloud_waiting_windows"] <= max(0, _sealed_windows(metrics) - windows_count):
                 break
             if time.monotonic() - start_s > DEADLINE_S:
                 raise Invalid(f"the move did not finish within {DEADLINE_S} s")
@@ -86,6 +97,7 @@ def moving_and_resting(run: Run, *, is_requested: bool) -> dict[str, Sample]:
     with minio(cores=ONE_CORE, wrapper=IDLE_PRIORITY) as settings:
         del settings["SPRAWL_STORAGE_CLOUD_UPLOAD_RATE"]
         if not is_requested:
+            backlog_bytes = AGED_BACKLOG_BYTES
             settings["SPRAWL_STORAGE_DISK_TO_CLOUD_AGE"] = str(UPLOAD_AGE_S)
         with start_sprawl(run.directory, 1, BOTH_CORES, settings) as cluster:
             [node] = cluster.nodes

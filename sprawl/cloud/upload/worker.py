@@ -123,7 +123,7 @@ class SegmentBuildHandlers:
             self._builds.pop(window, None)
         body = memoryview(call.body).toreadonly()
         packed, body = body[: request.retention_bytes], body[request.retention_bytes :]
-        retention = msgspec.msgpack.decode(packed, type=_Retention) if packed else ([], [])
+        starts, classes = msgspec.msgpack.decode(packed, type=_Retention) if packed else ([], [])
         states_end = request.topics_bytes + request.states_bytes
         topics = msgspec.json.decode(body[: request.topics_bytes], type=Topics)
         aborted_end = states_end + request.aborted_bytes
@@ -141,7 +141,8 @@ class SegmentBuildHandlers:
                 request.epoch,
                 request.slots,
                 aborted,
-                *retention,
+                starts,
+                classes,
                 native_yield_point(),
             )
         objects: dict[str, _BuiltObject] = {}
