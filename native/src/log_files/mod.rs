@@ -10,6 +10,7 @@ mod descriptors;
 mod direct;
 mod direct_writer;
 mod format;
+mod joined;
 mod reader;
 mod rewrite;
 mod sys;
