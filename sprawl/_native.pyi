@@ -626,10 +626,6 @@ class Link:
     def unsent_bytes(self) -> int:
         """The queued bytes that ``take`` has not returned yet."""
 
-    @property
-    def missed_heartbeats(self) -> int:
-        """The number of heartbeats since the last pong."""
-
     def credit(self, channel: int) -> int:
         """Return a channel's flow-control credit in bytes. If positive, one body may exceed it."""
 
@@ -661,11 +657,11 @@ class Link:
     def take(self, bulk_bytes: int) -> bytes:
         """Encrypt and return all urgent frames, then bulk records until they reach ``bulk_bytes``."""
 
-    def heartbeat(self, *, is_leaderless: bool) -> bool:
-        """Queue a ping, and return False if the peer has been silent for too long."""
+    def ping(self) -> None:
+        """Queue a ping."""
 
-    def suspect(self) -> None:
-        """Ping a peer that may be down, and shorten its timeout until it responds."""
+    def take_activity(self) -> int:
+        """Return and reset the flags that sprawl/cluster/links/heartbeats.py names."""
 
 @final
 class Dispatcher:

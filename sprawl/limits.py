@@ -1146,6 +1146,12 @@ LINK_SUSPECT_HEARTBEATS_MAX: Final = 2
 # Unanswered heartbeats that indicate a one-way partition. This takes at most 1.6 s, within the 2 s
 # in which a node without a quorum must reject publishes.
 LINK_UNACKED_HEARTBEATS_MAX: Final = 3
+# Delay of a timer that shows that this node was stalled, and may have unread responses.
+LINK_STALL_S: Final = 0.2
+# Consecutive late heartbeats that count against no peer. An overloaded node still detects failures.
+LINK_LATE_HEARTBEATS_MAX: Final = 3
+# Heartbeats between two rounds of load gossip. A round adds to the time to detect a hung disk.
+LOAD_GOSSIP_HEARTBEATS: Final = 3
 # Seconds between two tries to connect; doubled each time.
 LINK_RETRY_S_MIN: Final = 0.05
 LINK_RETRY_S_MAX: Final = 2.0

@@ -74,11 +74,6 @@ impl Link {
         self.inner.unsent_bytes()
     }
 
-    #[getter]
-    fn missed_heartbeats(&self) -> u32 {
-        self.inner.missed_heartbeats()
-    }
-
     fn credit(&self, channel: u8) -> PyResult<i64> {
         Ok(self.inner.credit(channel_of(channel)?))
     }
@@ -142,12 +137,11 @@ impl Link {
         })
     }
 
-    #[pyo3(signature = (*, is_leaderless))]
-    fn heartbeat(&mut self, is_leaderless: bool) -> bool {
-        self.inner.heartbeat(is_leaderless)
+    fn ping(&mut self) {
+        self.inner.ping();
     }
 
-    fn suspect(&mut self) {
-        self.inner.suspect();
+    fn take_activity(&mut self) -> u8 {
+        self.inner.take_activity()
     }
 }

@@ -152,7 +152,7 @@ def diagnose(
     problems = [
         *outages.values(),
         *_link_problems(unlinked),
-        *(problem for name, load in loads.items() for problem in _node_problems(name, load)),
+        *(problem for name, load in loads.items() for problem in node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
         *(
             _limit_problem(name, warning, names_user=names_users)
@@ -213,7 +213,8 @@ def _link_problems(unlinked: Mapping[str, set[str]]) -> Iterator[Problem]:
             yield _problem("link_down", f"the node has no link to {', '.join(later)}", name)
 
 
-def _node_problems(node_id: str, load: Load) -> Iterator[Problem]:
+def node_problems(node_id: str, load: Load) -> Iterator[Problem]:
+    """Yield the problems that a node reports about itself, except for its limits."""
     # A full disk also stops a node from leading, and has its own problem code.
     if load.is_stuck and load.disk_state not in ("refusing", "full"):
         detail = (

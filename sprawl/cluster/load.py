@@ -1,4 +1,4 @@
-"""The load report that a node returns when a peer polls it.
+"""The load report that a node gossips, and returns when a peer polls it.
 
 It is a msgpack array. Add new fields at the end, so that all versions can read each other.
 """
@@ -63,7 +63,7 @@ class Load(Struct, frozen=True, array_like=True):
         clock_ahead_s: How far the node's time is ahead of the requester's. The requester sets this
             and ``round_trip_s``.
         appended_per_s: Total for the slots that the node leads, as is ``appended_bytes_per_s``.
-        slots: The busiest of those slots. The requester fills this in from gossiped ``Rates``.
+        slots: The busiest of those slots. In gossip they are part of ``Rates`` instead.
         is_in_sync: The node has all committed data of its slots and keeps serving.
         is_stuck: The node must not lead: its disk hangs or its clock is wrong.
         is_store_unreachable: The node gives up its slots because only its peers can use the object store.
@@ -120,7 +120,7 @@ class Load(Struct, frozen=True, array_like=True):
 
 
 class Reports(NamedTuple):
-    """Each node's most recent load, and the nodes that are connected and respond to polls."""
+    """Each node's most recent load, and the nodes that are connected."""
 
     loads: Mapping[str, Load]
     responsive: frozenset[str]

@@ -9,6 +9,7 @@ from functools import partial
 from socket import socket
 from typing import Final, cast
 
+from sprawl.clock import until_next_tick
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.edge.services import Services
 from sprawl.edge.transport.interfaces import Spawn
@@ -98,7 +99,7 @@ class KafkaServer:
 
     async def _check_timeouts(self) -> None:
         while True:
-            await asyncio.sleep(1)
+            await asyncio.sleep(until_next_tick(1))
             self._log_lines_left, now_s = _LOG_LINES_PER_S, time.monotonic()
             for connection in tuple(self._connections):
                 connection.check_timeouts(now_s)

@@ -13,7 +13,7 @@ from sprawl.limits import LIMIT_WARN_PERCENT
 Usage = tuple[int, str]
 """The amount in use, and its largest user, such as ``topic orders``, or "" if that is unknown."""
 
-# Every peer polls the warnings once a second.
+# Every load report and status request reads the warnings.
 _WARNINGS_CACHE_S: Final = 1.0
 # A measurement that takes this much CPU time is reused for a multiple of that time.
 _SLOW_MEASUREMENT_S: Final = 0.002

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from sprawl.clock import Clock
+from sprawl.clock import Clock, until_next_tick
 from sprawl.errors import SettingsError
 from sprawl.node.tasks import Tasks
 from sprawl.security.auth_file import parse_text, read_rules, read_text
@@ -88,7 +88,7 @@ class Authentication:
         """Poll the contents, because timestamps and file watches miss swapped symbolic links."""
         last_error = ""
         while True:
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(until_next_tick(_POLL_S))
             try:
                 await self._reload()
                 last_error = ""
@@ -101,7 +101,7 @@ class Authentication:
         if await asyncio.to_thread(read_text, self._path) == self._text:
             return
         # An editor that saves in place truncates the file first, so let it finish.
-        await asyncio.sleep(_POLL_S)
+        await asyncio.sleep(until_next_tick(_POLL_S))
         self._text = await asyncio.to_thread(read_text, self._path)
         self._use_rules((await asyncio.to_thread(parse_text, self._path, self._text)).values())
 

@@ -293,7 +293,7 @@ class Node:
         while True:
             if predictor is not None:
                 predictor.observe(load.latest)
-            await asyncio.sleep(SAMPLE_INTERVAL_S)
+            await asyncio.sleep(until_next_tick(SAMPLE_INTERVAL_S))
             was_known = is_known
             try:
                 load.sample()

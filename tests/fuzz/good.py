@@ -42,6 +42,7 @@ from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.handshake import Acceptor, Dialer
 from sprawl.cluster.links.hello import Rejection
 from sprawl.cluster.links.hello import encode_rejection as link_refusal
+from sprawl.cluster.load_gossip import Exchange, LoadReport, encode_exchange
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.reads import messages as read_messages
@@ -214,6 +215,11 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)
     return {
         "load": {"stuck-2": load.encode_load(structs.replace(stuck, is_store_unreachable=True))},
+        "load_reports": {
+            "one": encode_exchange(
+                Exchange(9, (LoadReport("a", 1, 7, stuck, encode_rates(Rates())),), {"b": 3})
+            )
+        },
         "rates": {
             "busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots)),
             "utilized": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots, 70)),

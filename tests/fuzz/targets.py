@@ -44,6 +44,7 @@ from sprawl.cluster.links.handshake import _digest as digest
 from sprawl.cluster.links.handshake import _hmac_tag as tag
 from sprawl.cluster.links.hello import Greeting
 from sprawl.cluster.load import decode_load
+from sprawl.cluster.load_gossip import decode_exchange
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.reads import messages as read_messages
@@ -470,6 +471,7 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "command": command,
     "snapshot": snapshot,
     "load": lambda data: _is_read(decode_load, LinkBroken, data),
+    "load_reports": lambda data: _is_read(decode_exchange, LinkBroken, data),
     "leader_moves": lambda data: _is_read(decode_moves, LinkBroken, data),
     "rates": lambda data: decode_rates(data) is not None,
     "join_request": lambda data: _is_read(join_protocol.decode_request, LinkBroken, data),

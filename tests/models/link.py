@@ -10,6 +10,7 @@ from typing import Final
 
 from sprawl.cluster.links.channels import CHANNELS_END, Channel
 from sprawl.cluster.links.handshake import Keys
+from sprawl.cluster.links.heartbeats import IN_USE, PONG, RECEIVED
 from sprawl.errors import LinkBroken, TooLarge
 from sprawl.limits import (
     LINK_BODY_BYTES_MAX,
@@ -18,8 +19,6 @@ from sprawl.limits import (
     LINK_KEY_RECORDS_MAX,
     LINK_PART_BYTES,
     LINK_REQUESTS_MAX,
-    LINK_SILENT_HEARTBEATS_MAX,
-    LINK_SUSPECT_HEARTBEATS_MAX,
 )
 from tests.models.link_frames import HEAD, Frame, Kind, decode_frames, frame_header
 from tests.models.link_records import Opener, Sealer
@@ -78,9 +77,7 @@ class Link:
         # Our requests without a response, including those that timed out locally.
         self._pending_count = 0
         self.is_credited = False
-        self._has_received = True
-        self._is_suspected = False
-        self._silent_heartbeats = self._missed_heartbeats = 0
+        self._activity = RECEIVED
         for channel, granted in CREDIT.items():
             if channel <= channel_max:
                 self._urgent.add(frame_header(Kind.CREDIT, channel, granted, 0), b"")
@@ -90,20 +87,13 @@ class Link:
         """The queued bytes that ``take`` has not returned yet."""
         return self._urgent.bytes + self._bulk.bytes
 
-    @property
-    def missed_heartbeats(self) -> int:
-        """The number of heartbeats since the last pong.
-
-        Other traffic does not count: it can continue for seconds after the peer stopped receiving.
-        """
-        return self._missed_heartbeats
-
     def credit(self, channel: int) -> int:
         """Return a channel's flow-control credit in bytes. If positive, one body may exceed it."""
         return self._credit[channel]
 
     def send(self, channel: int, body: bytes) -> bool:
         """Queue a one-way message. Return False if the channel has no flow-control credit."""
+        self._record_message(channel)
         if self._credit[channel] <= 0:
             return False
         self._add(Kind.MESSAGE, channel, 0, body)
@@ -136,7 +126,7 @@ class Link:
         The caller must process the messages before the next ``take``, which may return their
         credit. Raises LinkBroken, after which the connection must be closed.
         """
-        self._has_received = True
+        self._activity |= RECEIVED
         found = []
         for record in self._opener.open(data):
             for frame in decode_frames(record):
@@ -155,6 +145,7 @@ class Link:
                         )
                     self._requests[frame_id] = channel, cost
                 elif kind == Kind.MESSAGE:
+                    self._record_message(channel)
                     self._settle(channel, self._charge(channel, frame.body))
                 else:
                     self._on_response()
@@ -173,31 +164,18 @@ class Link:
             parts += bulk.take()
         return self._sealer.seal(b"".join(parts)) if parts else b""
 
-    def heartbeat(self, *, is_leaderless: bool) -> bool:
-        """Queue a ping, and return False if the peer has been silent for too long.
-
-        Call this at a fixed interval. ``is_leaderless``, which is set while no Raft leader is known,
-        shortens the timeout.
-        """
-        self._missed_heartbeats += 1
+    def ping(self) -> None:
+        """Queue a ping."""
         self._urgent.add(frame_header(Kind.PING, _CONTROL, 0, 0), b"")
-        if self._has_received:
-            self._has_received = self._is_suspected = False
-            self._silent_heartbeats = 0
-            return True
-        self._silent_heartbeats += 1
-        is_leaderless |= self._is_suspected
-        return self._silent_heartbeats < (
-            LINK_SUSPECT_HEARTBEATS_MAX if is_leaderless else LINK_SILENT_HEARTBEATS_MAX
-        )
 
-    def suspect(self) -> None:
-        """Ping a peer that may be down, and shorten its timeout until it responds."""
-        if self._is_suspected:
-            # Repeated suspicion must not discard a response that has already arrived.
-            return
-        self._has_received, self._is_suspected = False, True
-        self._urgent.add(frame_header(Kind.PING, _CONTROL, 0, 0), b"")
+    def take_activity(self) -> int:
+        """Return the activity flags for the time since the last call."""
+        activity, self._activity = self._activity, 0
+        return activity | (IN_USE if self._pending_count else 0)
+
+    def _record_message(self, channel: int) -> None:
+        if channel != Channel.RAFT:
+            self._activity |= IN_USE
 
     def _add(self, kind: Kind, channel: int, frame_id: int, body: bytes) -> None:
         queue, size = self._queues[channel], len(body)
@@ -236,7 +214,7 @@ class Link:
         elif kind == Kind.PING:
             self._urgent.add(frame_header(Kind.PONG, _CONTROL, number, 0), b"")
         elif kind == Kind.PONG:
-            self._missed_heartbeats = 0
+            self._activity |= PONG
 
     def _charge(self, channel: int, body: bytes) -> int:
         """Charge a received frame to the peer's flow-control credit; return its cost in bytes."""

@@ -73,10 +73,6 @@ pub const LINK_CREDIT_BYTES: u64 = 4 * 1024 * 1024;
 pub const LINK_BULK_CREDIT_BYTES: u64 = 16 * 1024 * 1024;
 /// Requests of one peer that are pending at once.
 pub const LINK_REQUESTS_MAX: usize = 4_096;
-/// Silent heartbeat intervals after which a link is closed.
-pub const LINK_SILENT_HEARTBEATS_MAX: u32 = 7;
-/// The same limit for a peer that is already suspected.
-pub const LINK_SUSPECT_HEARTBEATS_MAX: u32 = 2;
 /// Members of a cluster (an index of one fits 16 bits with room for "none").
 pub const MEMBERS_COUNT_MAX: usize = 1_024;
 /// Bytes of a node id (its length is one byte in the slot table).

@@ -11,6 +11,7 @@ from typing import Final
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.access import may_use_transactions
 from sprawl.broker.transactions.service import Transactions
+from sprawl.clock import until_next_tick
 from sprawl.delivery.transactions.records import TransactionRecord
 from sprawl.errors import SprawlError
 from sprawl.security import rights
@@ -33,7 +34,7 @@ class RevocationMonitor:
         """Check the open transactions periodically, until cancelled."""
         table = self._coordinator.table
         while True:
-            await asyncio.sleep(_CHECK_INTERVAL_S)
+            await asyncio.sleep(until_next_tick(_CHECK_INTERVAL_S))
             async for name in paced(tuple(table.open_ids)):
                 if (record := table.by_id.get(name)) is not None and self._must_abort(record):
                     reason = "its credential was revoked or has lost a right that it needs"

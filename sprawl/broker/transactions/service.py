@@ -16,6 +16,7 @@ from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.monitor import OrphanMonitor
 from sprawl.broker.transactions.participant import Participant, aborted_error
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
+from sprawl.clock import until_next_tick
 from sprawl.cloud.stats import TransactionWrites
 from sprawl.cluster.control.commands import FEATURE_SHARED_TRANSACTIONS
 from sprawl.delivery.groups.offsets import Groups
@@ -200,7 +201,7 @@ class Transactions:
     async def _maintain(self) -> None:
         while True:
             for _ in range(_EXPIRY_ROUNDS):
-                await asyncio.sleep(_MAINTENANCE_INTERVAL_S)
+                await asyncio.sleep(until_next_tick(_MAINTENANCE_INTERVAL_S))
                 await self.orphans.check()
                 await self.keys.evict_sealed_receipts()
             await self.coordinator.delete_expired()
@@ -211,7 +212,7 @@ class Transactions:
             f"it keeps node {self.slots.view.node_id} from freeing space in its nearly full log"
         )
         while True:
-            await asyncio.sleep(_SPACE_CHECK_INTERVAL_S)
+            await asyncio.sleep(until_next_tick(_SPACE_CHECK_INTERVAL_S))
             with suppress(SprawlError):
                 for producer in {
                     Producer(one.producer_id, one.producer_epoch) for one in await blocking()

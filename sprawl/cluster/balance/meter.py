@@ -7,7 +7,7 @@ from operator import itemgetter
 from typing import Final, Protocol
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS, Clock
+from sprawl.clock import SECOND_NS, Clock, until_next_tick
 from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_CHECK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
@@ -59,7 +59,7 @@ class Meter:
         while True:
             total = 0.0
             for _ in range(_READINGS_COUNT):
-                await asyncio.sleep(BALANCE_CHECK_S / _READINGS_COUNT)
+                await asyncio.sleep(until_next_tick(BALANCE_CHECK_S / _READINGS_COUNT))
                 total += self._system().utilization_percent
             self.sample(total / _READINGS_COUNT)
             measured(self.rates)

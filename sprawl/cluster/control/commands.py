@@ -72,6 +72,8 @@ FEATURE_TRANSACTION_WRITERS: Final = 10
 FEATURE_OFFSET_HISTORY: Final = 10
 # Leaders report the removed rows of segments, and prepare for a full pass over the bucket.
 FEATURE_BUCKET_RECLAIM: Final = 10
+# Members gossip load reports over their links.
+FEATURE_LOAD_GOSSIP: Final = 10
 # Members report their capacity to each other.
 FEATURE_CAPACITY_REPORTS: Final = 10
 # A member that joins is assigned a Kafka broker id.

@@ -1,6 +1,6 @@
 """Estimate each peer's latency, to choose a replica for reads. No clock or I/O.
 
-A peer that missed the last poll or is out of sync has no estimate.
+A peer that does not respond or is out of sync has no estimate.
 """
 
 import math
@@ -29,8 +29,12 @@ class Latencies:
         """The expected latency in nanoseconds, by node id."""
 
     def update(self, loads: Mapping[str, Load], table: "SlotTable") -> None:
-        """Update the latency estimates from polled load reports, dropping nodes without one."""
-        others = {node_id: load for node_id, load in loads.items() if node_id != self._me}
+        """Update the latency estimates from load reports, dropping nodes without one."""
+        others = {
+            node_id: load
+            for node_id, load in loads.items()
+            if node_id != self._me and load.round_trip_s
+        }
         # Average the logarithms, so that one slow response has little effect.
         trips = {
             node_id: math.log(max(load.round_trip_s, 1e-6)) for node_id, load in others.items()

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from random import Random
 from typing import Any, Final, Protocol
 
-from sprawl.clock import SECOND_NS, Clock
+from sprawl.clock import SECOND_NS, Clock, until_next_tick
 from sprawl.cluster.addresses import parse_address
 from sprawl.cluster.gossip.member import Address, Member
 from sprawl.cluster.gossip.messages import Report, Update, decoded_state, encoded_state, is_host
@@ -38,6 +38,7 @@ from sprawl.limits import (
     GOSSIP_REJECTIONS_PER_S_MAX,
     GOSSIP_REPORT_BYTES_MAX,
     GOSSIP_SEEDS_MAX,
+    LINK_HEARTBEAT_S,
 )
 from sprawl.security import KeyRing
 
@@ -60,6 +61,9 @@ class PeerLinks(Protocol):
 
     def boot(self, node_id: str, /) -> int | None:
         """Return a connected peer's boot counter, or None."""
+
+    def probe(self, node_id: str, /) -> None:
+        """Check that the link to a peer still works."""
 
 
 class Gossip:
@@ -149,6 +153,9 @@ class Gossip:
             raise ValueError(f"{len(seeds)} seeds exceed gossip_seeds_max {GOSSIP_SEEDS_MAX}")
         self._seeds = tuple(seeds)
         self._is_running = True
+        # Probe in the same wake-up as the link heartbeats.
+        delay_ns = round(until_next_tick(LINK_HEARTBEAT_S) * SECOND_NS) - _TIMER_RESOLUTION_NS
+        self._swim.probe_phase_ns = self._clock.monotonic_ns() + delay_ns
         loop = asyncio.get_running_loop()
         for sock in self._sockets.values():
             loop.add_reader(sock.fileno(), self._read, sock)
@@ -222,6 +229,11 @@ class Gossip:
             if node_id not in known
         ]
         self._swim.merge(found, me, self._clock.monotonic_ns())
+        self._execute_effects()
+
+    def accuse(self, node_id: str) -> None:
+        """Suspect a member whose link is silent. It is declared dead unless it refutes that."""
+        self._swim.accuse(node_id, self._clock.monotonic_ns())
         self._execute_effects()
 
     def forget(self, node_id: str) -> None:
@@ -317,6 +329,9 @@ class Gossip:
             self._has_left.set()
         for member in effects.exchanges:
             self._exchange_members(member, now_ns)
+        if self._links is not None:
+            for node_id in effects.unacked:
+                self._links.probe(node_id)
         if effects.changes and not self._has_fixed_timing:
             self._choose_timing(now_ns)
         # Set the timer first, so that gossip continues even if a callback raises.

@@ -93,6 +93,9 @@ class Roster:
         self._health = health
         self._counts = counts
         self._members_by_id: dict[str, Member] = {}
+        # Derived from the members on demand, so that a probe does not visit all of them.
+        self._present: tuple[Member, ...] | None = None
+        self._present_addresses: frozenset[Address] | None = None
         self._suspicions: dict[str, Suspicion] = {}
         self._ended_ns: dict[str, int] = {}
         self._duplicate_times: list[int] = []
@@ -106,9 +109,22 @@ class Roster:
         """Return all members except the local node."""
         return list(self._members_by_id.values())
 
-    def present(self) -> list[Member]:
+    def present(self) -> tuple[Member, ...]:
         """Return the peers that are alive or suspected."""
-        return [member for member in self._members_by_id.values() if member.is_present]
+        if self._present is None:
+            self._present = tuple(m for m in self._members_by_id.values() if m.is_present)
+        return self._present
+
+    def is_present_at(self, address: Address) -> bool:
+        """Return whether a peer that is alive or suspected has this address."""
+        if self._present_addresses is None:
+            self._present_addresses = frozenset(member.address for member in self.present())
+        return address in self._present_addresses
+
+    def dead(self) -> list[Member]:
+        """Return the peers that were declared dead."""
+        ended = (self._members_by_id[node_id] for node_id in self._ended_ns)
+        return [member for member in ended if member.state == "dead"]
 
     def update_of(self, member: Member) -> Update:
         """Build the update to gossip about a member."""
@@ -129,6 +145,8 @@ class Roster:
             self._merge_own_record(reported, now_ns)
             return
         known = self._members_by_id.get(reported.node_id)
+        if known == reported and reported.state == "alive":
+            return
         if known is None:
             # Ignore an unknown member that is already dead or has left.
             if reported.is_present and self._make_space():
@@ -304,6 +322,7 @@ class Roster:
     def _store_member(self, member: Member) -> None:
         known = self._members_by_id.get(member.node_id)
         self._members_by_id[member.node_id] = member
+        self._present = self._present_addresses = None
         self.broadcasts.put(self.update_of(member))
         if known is None or replace(known, incarnation=member.incarnation) != member:
             self.changes.append(member)

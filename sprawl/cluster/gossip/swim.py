@@ -55,6 +55,7 @@ class Effects:
         duplicate_ids: Addresses of nodes that use this node's id, to be logged.
         changes: The new records of members that changed.
         exchanges: Members to exchange full state with, over a link or else by ``Swim.pull``.
+        unacked: Members that did not respond to a direct probe in time, whose links may be broken.
     """
 
     datagrams: list[tuple[Address, Datagram]] = field(default_factory=list)
@@ -62,6 +63,7 @@ class Effects:
     duplicate_ids: list[Address] = field(default_factory=list)
     changes: list[Member] = field(default_factory=list)
     exchanges: list[Member] = field(default_factory=list)
+    unacked: list[str] = field(default_factory=list)
 
 
 class Swim:
@@ -80,6 +82,8 @@ class Swim:
         self.cluster_id = cluster_id
         """This node's cluster id; empty until it is set or learned from a peer."""
         self.counts: Final[Counter[str]] = Counter()
+        self.probe_phase_ns = now_ns
+        """Probes start at whole intervals from this time, so that timers can share wake-ups."""
         self._timing = timing
         self._rng: Final = rng
         self._health: Final = Health()
@@ -115,8 +119,9 @@ class Swim:
     @property
     def has_left(self) -> bool:
         """Whether this node has left and finished broadcasting that."""
-        is_announced = self.me.node_id not in self._roster.broadcasts or not self._roster.present()
-        return self.me.state == "left" and is_announced
+        if self.me.state != "left":
+            return False
+        return self.me.node_id not in self._roster.broadcasts or self.is_alone
 
     @property
     def is_alone(self) -> bool:
@@ -132,6 +137,12 @@ class Swim:
         """Return all members sorted by id, including this node."""
         members = [self.me, *self._roster.others()]
         return tuple(sorted(members, key=lambda member: member.node_id))
+
+    def accuse(self, node_id: str, now_ns: int) -> None:
+        """Suspect a member on evidence from outside gossip, unless this node is itself slow."""
+        if not self._health.score and self.me.state != "left":
+            self._resume_broadcasts(now_ns)
+            self._roster.accuse(node_id, now_ns)
 
     def set_seeds(self, addresses: Iterable[Address]) -> None:
         """Replace the seeds, keeping the known node ids of those that remain."""
@@ -195,9 +206,7 @@ class Swim:
 
     def merge(self, updates: Iterable[Update], sender: str, now_ns: int) -> None:
         """Merge updates that ``sender`` sent in a datagram or over a link."""
-        if not self._roster.broadcasts and self._roster.next_end_ns() is None:
-            # The broadcast timer was idle; its old deadline must not be mistaken for a stall.
-            self._broadcast_ns = max(self._broadcast_ns, now_ns)
+        self._resume_broadcasts(now_ns)
         for update in updates:
             self._roster.merge(update, sender, now_ns)
 
@@ -381,6 +390,11 @@ class Swim:
 
     # --- Timers ---
 
+    def _resume_broadcasts(self, now_ns: int) -> None:
+        if not self._roster.broadcasts and self._roster.next_end_ns() is None:
+            # The broadcast timer was idle; its old deadline must not be mistaken for a stall.
+            self._broadcast_ns = max(self._broadcast_ns, now_ns)
+
     def _on_stall(self, stall_ns: int) -> None:
         """Extend deadlines after a local stall, so that peers are not blamed for it."""
         self.counts["stalls"] += 1
@@ -390,7 +404,9 @@ class Swim:
             probe.end_ns += stall_ns
 
     def _probe_next(self, now_ns: int) -> None:
-        self._probe_ns = now_ns + self._health.stretched(self._timing.probe_interval_ns)
+        interval_ns = self._timing.probe_interval_ns
+        late_ns = (now_ns - self.probe_phase_ns) % interval_ns
+        self._probe_ns = now_ns - late_ns + self._health.stretched(interval_ns)
         target = self._next_target()
         if target is None:
             return
@@ -441,6 +457,7 @@ class Swim:
 
     def _probe_indirectly(self, number: int, probe: Probe, target: Member) -> None:
         self._ping(number, target)
+        self._effects.unacked.append(target.node_id)
         others = [m for m in self._roster.present() if m is not target and m.state == "alive"]
         helpers = self._rng.sample(others, min(len(others), self._timing.helpers_count))
         probe.helpers_count = len(helpers)
@@ -477,14 +494,13 @@ class Swim:
     def _contact_absent_nodes(self, now_ns: int) -> None:
         """Contact one absent seed or dead member; while this node has no peers, all seeds too."""
         present = self._roster.present()
-        known = {member.address for member in present}
-        here = {self.me.node_id, *(member.node_id for member in present)}
         missing = [
             address
             for address, node_id in self._node_id_by_seed.items()
-            if address not in known and node_id not in here
+            if not self._roster.is_present_at(address)
+            and not ((seed := self._roster.get(node_id)) and seed.is_present)
         ]
-        dead = [m.address for m in self._roster.others() if m.state == "dead"]
+        dead = [member.address for member in self._roster.dead()]
         if not present:
             wanted = [*missing, *self._sample_one_address(dead)]
             wait_ns = min(self._timing.rejoin_interval_ns, _FIRST_RETRY_NS << self._tries_count)
@@ -513,6 +529,8 @@ class Swim:
 
     def _broadcast(self, now_ns: int) -> None:
         self._broadcast_ns = now_ns + self._timing.broadcast_interval_ns
+        if not self._roster.broadcasts and self._roster.next_end_ns() is None:
+            return
         present = self._roster.present()
         chance = GOSSIP_CONFIRMERS_COUNT / max(1, len(present))
         for member in present:
@@ -544,6 +562,10 @@ class Swim:
 
         If the receiver is a member, queued broadcasts fill the remaining space.
         """
+        if not first and not self._roster.broadcasts:
+            bare = Datagram(self.me.node_id, self.cluster_id, message)
+            self._effects.datagrams.append((address, bare))
+            return 0
         free_bytes = update_capacity(message, self.me.node_id, self.cluster_id)
         updates: list[Update] = []
         for update in first:
@@ -553,9 +575,8 @@ class Swim:
             free_bytes -= size
             updates.append(update)
         firsts_count = len(updates)
-        present = self._roster.present()
-        if any(member.address == address for member in present):
-            updates += self._roster.broadcasts.take(free_bytes, len(present) + 1)
+        if self._roster.is_present_at(address):
+            updates += self._roster.broadcasts.take(free_bytes, len(self._roster.present()) + 1)
         datagram = Datagram(self.me.node_id, self.cluster_id, message, tuple(updates))
         self._effects.datagrams.append((address, datagram))
         return firsts_count

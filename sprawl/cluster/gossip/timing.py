@@ -26,7 +26,7 @@ class GossipTiming:
         forget_after_ns: How long a member is remembered after it died or left.
     """
 
-    probe_interval_ns: int = 300 * _MILLISECOND_NS
+    probe_interval_ns: int = 400 * _MILLISECOND_NS
     ack_timeout_ns: int = 200 * _MILLISECOND_NS
     probe_timeout_ns: int = 600 * _MILLISECOND_NS
     suspicion_min_ns: int = 2 * SECOND_NS

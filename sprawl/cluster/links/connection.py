@@ -28,6 +28,7 @@ from sprawl.cluster.links.handshake import (
     rejection_error,
     take_greeting,
 )
+from sprawl.cluster.links.heartbeats import RECEIVED
 from sprawl.cluster.links.hello import Greeting, Hello, Identity, Rejection, encode_rejection
 from sprawl.errors import (
     REGISTRY,
@@ -45,6 +46,8 @@ from sprawl.limits import (
     KERNEL_UNSENT_BYTES_MAX,
     LINK_HANDSHAKE_S,
     LINK_REQUESTS_MAX,
+    LINK_SILENT_HEARTBEATS_MAX,
+    LINK_STALL_S,
     LINK_WRITE_BYTES_MAX,
 )
 
@@ -142,6 +145,7 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self._timer: asyncio.TimerHandle | None = None
         self._calls: dict[int, tuple[asyncio.Future[bytes], float]] = {}
         self._call_timer: asyncio.TimerHandle | None = None
+        self._silent_heartbeats = 0
 
     # --- Transport events ---
 
@@ -235,29 +239,32 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self._link.respond(request_id, orjson.dumps(fields, default=str), is_error=True)
         self._flush_soon()
 
-    @property
-    def missed_heartbeats(self) -> int:
-        """The number of heartbeats since the peer's last pong."""
-        return 0 if self._link is None else self._link.missed_heartbeats
+    def take_activity(self) -> int:
+        """Return the activity flags since the last heartbeat, and shrink unused buffers."""
+        assert self._link is not None, "the handshake is complete"
+        self._shrink_buffer()
+        return self._link.take_activity()
 
-    def heartbeat(self, *, is_leaderless: bool) -> None:
-        """Ping the peer, or close the connection if it has been silent for too long.
+    def ping(self) -> None:
+        """Ping the peer now."""
+        assert self._link is not None, "the handshake is complete"
+        self._link.ping()
+        self._flush_and_check()
 
-        ``is_leaderless``, which is set while no Raft leader is known, shortens that timeout.
-        """
+    def time_out(self) -> None:
+        """Close the connection because the peer is silent."""
+        self.close(ConnectionFailed("the peer does not respond to heartbeats", code=_LOST))
+
+    def keep_alive(self) -> None:
+        """Run one heartbeat of a connection that is not a link, such as that of a join request."""
         if self._link is None or self.stage is Stage.CLOSED:
             return
-        self._shrink_buffer()
-        if self._link.heartbeat(is_leaderless=is_leaderless):
-            self._flush_and_check()
+        has_received = self.take_activity() & RECEIVED
+        self._silent_heartbeats = 0 if has_received else self._silent_heartbeats + 1
+        if self._silent_heartbeats < LINK_SILENT_HEARTBEATS_MAX:
+            self.ping()
         else:
-            self.close(ConnectionFailed("the peer does not respond to heartbeats", code=_LOST))
-
-    def suspect(self) -> None:
-        """Ping a peer that may be down, and shorten its timeout until it responds."""
-        if self._link is not None and self.stage is not Stage.CLOSED:
-            self._link.suspect()
-            self._flush_and_check()
+            self.time_out()
 
     def close(self, error: SprawlError) -> None:
         """Abort the connection immediately."""
@@ -366,7 +373,14 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
     def _set_call_timer(self, deadline: float) -> None:
         if self._call_timer:
             self._call_timer.cancel()
-        self._call_timer = self._loop.call_at(deadline, self._fail_expired_calls)
+        self._call_timer = self._loop.call_at(deadline, self._on_call_timer, deadline)
+
+    def _on_call_timer(self, deadline: float) -> None:
+        if self._calls and self._loop.time() - deadline > LINK_STALL_S:
+            # This node was stalled. Read the responses that arrived meanwhile.
+            self._call_timer = self._loop.call_later(LINK_STALL_S, self._fail_expired_calls)
+        else:
+            self._fail_expired_calls()
 
     def _fail_expired_calls(self) -> None:
         """Fail the calls that have timed out, and set the timer for the next deadline."""

@@ -22,6 +22,7 @@ from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.connection import Connection, Stage
 from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, KeyMaterial, rejection_error
+from sprawl.cluster.links.heartbeats import Heartbeats
 from sprawl.cluster.links.hello import NONCE_BYTES, Hello, Identity, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.links.trust import PeerTrust
@@ -41,7 +42,7 @@ from sprawl.limits import (
     LINK_LOST_RETRY_S_MAX,
     LINK_RETRY_S_MAX,
     LINK_RETRY_S_MIN,
-    LINK_UNACKED_HEARTBEATS_MAX,
+    LINK_STALL_S,
     LINK_UNAUTHENTICATED_MAX,
     LISTEN_BACKLOG_MAX,
     MEMBERS_COUNT_MAX,
@@ -71,6 +72,8 @@ class LinkEvents:
             seconds for which it has been rejecting us.
         on_foreign_dial: Receives the address of another cluster's member that dialed this node.
         on_unresponsive: Called when ``unresponsive`` changes.
+        on_overdue: Called when ``overdue`` changes.
+        on_suspect: Receives a connected peer that has stopped responding to pings.
     """
 
     on_up: Callable[[Identity], None] = lambda _: None
@@ -80,6 +83,8 @@ class LinkEvents:
     on_id_conflict: Callable[[str, float], None] = lambda *_: None
     on_foreign_dial: Callable[[Address], None] = lambda _: None
     on_unresponsive: Callable[[], None] = lambda: None
+    on_overdue: Callable[[], None] = lambda: None
+    on_suspect: Callable[[str], None] = lambda _: None
 
 
 class Links:
@@ -99,9 +104,10 @@ class Links:
         is_removed: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self.traffic = TrafficCounter()
-        self._heartbeat_due: Final = asyncio.Event()
-        # Set while this node may be partitioned; silent peers then time out sooner.
-        self.is_leaderless = False
+        self._heartbeats: Final = Heartbeats(identity.node_id)
+        self.set_raft_roles: Final = self._heartbeats.set_raft_roles
+        self.set_suspected: Final = self._heartbeats.set_suspected
+        self.probe: Final = self._heartbeats.probe
         self._identity = identity
         self._certificates: Final = trust.certificates
         self._keys = trust.ring.derive(PURPOSE)
@@ -111,7 +117,9 @@ class Links:
         self._rng = rng
         self._is_removed = is_removed
         self._events: Final = events
+        # The values that were last reported through ``events``.
         self._unresponsive: frozenset[str] = frozenset()
+        self._overdue: frozenset[str] = frozenset()
         self._loop = asyncio.get_running_loop()
         self._message_handlers: dict[int, MessageHandler] = {}
         self._request_handlers: dict[int, RequestHandler] = {}
@@ -154,11 +162,12 @@ class Links:
     @property
     def unresponsive(self) -> frozenset[str]:
         """Peers that missed the last few heartbeats, whether or not their link is still open."""
-        missed = {node_id: peer.missed_heartbeats for node_id, peer in self._peers.items()}
-        missed |= {node_id: link.missed_heartbeats for node_id, link in self._links.items()}
-        return frozenset(
-            name for name, count in missed.items() if count > LINK_UNACKED_HEARTBEATS_MAX
-        )
+        return self._heartbeats.unresponsive
+
+    @property
+    def overdue(self) -> frozenset[str]:
+        """Peers without a link, or with a ping that was not answered within one heartbeat."""
+        return self._heartbeats.overdue
 
     def on_message(self, channel: Channel, handler: MessageHandler) -> None:
         """Register ``handler(node_id, body)`` to receive a channel's messages in order."""
@@ -217,15 +226,23 @@ class Links:
         if running := {task for task in tasks if task}:
             await asyncio.wait(running)
 
-    def heartbeat(self) -> None:
-        """Ping every peer and close links that have timed out.
+    def heartbeat(self, *, is_late: bool = False) -> None:
+        """Send the pings that are due, and close links that have timed out.
 
-        Runs periodically after ``start``.
+        Runs periodically after ``start``. ``is_late`` means that this node was stalled.
         """
-        for node_id in self._peers.keys() - self._links.keys():
-            self._peers[node_id].missed_heartbeats += 1
-        for connection in (*self._links.values(), *self._pending_connections):
-            connection.heartbeat(is_leaderless=self.is_leaderless)
+        links = dict(self._links)
+        activity = {node_id: link.take_activity() for node_id, link in links.items()}
+        actions = self._heartbeats.tick(activity, is_late=is_late)
+        for node_id in actions.ping:
+            links[node_id].ping()
+        for node_id in actions.close:
+            links[node_id].time_out()
+        for node_id in actions.suspect:
+            self._events.on_suspect(node_id)
+        for connection in tuple(self._pending_connections):
+            connection.keep_alive()
+        self._report_overdue()
         if (unresponsive := self.unresponsive) != self._unresponsive:
             self._unresponsive = unresponsive
             self._events.on_unresponsive()
@@ -257,6 +274,8 @@ class Links:
         if known and known.task:
             known.task.cancel()
         peer = self._peers[node_id] = _Peer(node_id, address)
+        if node_id not in self._links:
+            self._heartbeats.link_down(node_id)
         peer.task = self._spawn("links.dial", self._dial(peer))
 
     def forget(self, node_id: str) -> None:
@@ -266,6 +285,7 @@ class Links:
             peer.task.cancel()
         if connection := self._links.get(node_id):
             connection.close(Closed("the link is no longer needed"))
+        self._heartbeats.forget(node_id)
 
     def send(self, node_id: str, channel: Channel, body: bytes) -> bool:
         """Queue a one-way message. Return False, sending nothing, without a link or credit.
@@ -274,10 +294,6 @@ class Links:
         """
         connection = self._links.get(node_id)
         return connection is not None and connection.send(channel, body)
-
-    async def before_heartbeat(self) -> None:
-        """Wait until just before the next pings, so that periodic requests share their records."""
-        await self._heartbeat_due.wait()
 
     def flush(self, node_id: str) -> None:
         """Write a peer's queued frames now instead of at the end of this event loop iteration."""
@@ -387,7 +403,7 @@ class Links:
                 raise rejection_error(Rejection.FULL)
         elif link.peer and (link.peer.address != remote.address or link.peer.boot > remote.boot):
             # If the old process died silently, its link times out and a retry succeeds.
-            link.suspect()
+            self._heartbeats.shorten_timeout(remote.node_id)
             context = f"it is node {short_id(remote.node_id)} at {format_address(*remote.address)}, as is one at {format_address(*link.peer.address)}; "
             raise rejection_error(Rejection.ID_IN_USE, context)
         if not connection.is_dialer:
@@ -426,11 +442,13 @@ class Links:
         if older := self._links.get(node_id):
             older.close(ConnectionFailed("the peer reconnected", code="connection_lost"))
         self._links[node_id] = connection
+        self._heartbeats.link_up(node_id)
         if wanted := self._peers.get(node_id):
             wanted.up_s, wanted.is_port_closed, wanted.conflict_s = self._loop.time(), False, None
             wanted.hello_s, wanted.rejection = None, ""
         _log.info("Link to node %s is up", short_id(node_id), extra={"host": connection.host})
         self._events.on_up(connection.peer)
+        self._report_overdue()
 
     def ended(self, connection: Connection, error: SprawlError) -> None:
         """Forget a closed connection. If it was a link, report it down and trigger a redial."""
@@ -447,9 +465,12 @@ class Links:
             self._log_failure(connection.host, error)
         if is_link:
             if peer := self._peers.get(node_id):
-                peer.missed_heartbeats = connection.missed_heartbeats
+                self._heartbeats.link_down(node_id)
                 peer.is_down.set()
+            else:
+                self._heartbeats.forget(node_id)
             self._events.on_down(node_id)
+            self._report_overdue()
 
     def credited(self, connection: Connection) -> None:
         """Call ``on_credit``: a send that was blocked by flow control may be retried."""
@@ -486,6 +507,11 @@ class Links:
             self._spawn("links.request", _respond(connection, request_id, response))
 
     # --- Internals ---
+
+    def _report_overdue(self) -> None:
+        if self.overdue != self._overdue:
+            self._overdue = self.overdue
+            self._events.on_overdue()
 
     def _untrack(self, connection: Connection) -> None:
         """Stop tracking a pending connection that has become a link or has closed."""
@@ -571,11 +597,10 @@ class Links:
 
     async def _run_heartbeats(self) -> None:
         while True:
-            await asyncio.sleep(until_next_tick(LINK_HEARTBEAT_S))
-            self._heartbeat_due.set()
-            self._heartbeat_due.clear()
-            await asyncio.sleep(0)
-            self.heartbeat()
+            delay_s = until_next_tick(LINK_HEARTBEAT_S)
+            due_s = self._loop.time() + delay_s
+            await asyncio.sleep(delay_s)
+            self.heartbeat(is_late=self._loop.time() - due_s > LINK_STALL_S)
 
     def _log_failure(self, host: str, error: SprawlError) -> None:
         """Log a connection failure, rate-limited per host and cause."""
@@ -598,8 +623,6 @@ class _Peer:
         self.is_port_closed = False
         self.rejection = ""
         self.up_s = 0.0
-        # While disconnected: heartbeats since its last pong, including those on the closed link.
-        self.missed_heartbeats = 0
         # When it began rejecting us because another process uses our id.
         self.conflict_s: float | None = None
         # When it first sent a hello that has not led to a link.

@@ -7,7 +7,7 @@ import asyncio
 import logging
 from typing import Final
 
-from sprawl.clock import SECOND_NS, Clock, rfc3339
+from sprawl.clock import SECOND_NS, Clock, rfc3339, until_next_tick
 from sprawl.errors import StartError
 from sprawl.security import Certificates
 
@@ -29,7 +29,7 @@ async def watch_certificates(certificates: Certificates, clock: Clock) -> None:
     last_logged = warned = ""
     while True:
         warned = _warn_of_expiry(certificates, clock.now_ns(), warned)
-        await asyncio.sleep(_POLL_S)
+        await asyncio.sleep(until_next_tick(_POLL_S))
         try:
             if certificates.renew():
                 _log.info("cluster certificates reloaded")

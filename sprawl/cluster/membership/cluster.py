@@ -11,6 +11,8 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
+from msgspec import structs
+
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.alone import mark_alone
 from sprawl.cluster.backup_rpc import BackupRpc
@@ -21,7 +23,7 @@ from sprawl.cluster.forward import Forwarding
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.links import Channel, Identity, LinkEvents, Links, PeerTrust
-from sprawl.cluster.load import Reports
+from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.membership.admin.drain import Drainer
 from sprawl.cluster.membership.admin.operations import Admin
 from sprawl.cluster.membership.admin.removal import Remover
@@ -43,7 +45,7 @@ from sprawl.cluster.membership.quorum_gate import QuorumGate
 from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
 from sprawl.cluster.membership.read_barrier import ReadBarrier
 from sprawl.cluster.membership.router import Router
-from sprawl.cluster.rates import Rates, encode_rates
+from sprawl.cluster.rates import Rates
 from sprawl.cluster.replication import Replication
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
@@ -54,8 +56,6 @@ from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.model import short_id
 from sprawl.security import KeyRing
 
-# How often peers are polled for their load and clock. It adds to the time to detect a hung disk.
-_POLL_INTERVAL_S: Final = 1.0
 _GOSSIP_LEAVE_TIMEOUT_S: Final = 0.3
 
 
@@ -148,12 +148,13 @@ class Cluster:
         self._replication: Replication | None = None
         self._balancing: Balancing | None = None
         self._monitor: Final = PeerMonitor(
-            node.node_id,
-            load=runtime.load,
-            reports=lambda: peers.gossip.reports() if peers.gossip else {},
-            is_log_stuck=lambda: self._replication is not None and self._replication.is_stuck,
-            is_store_unreachable=lambda: log is not None and bool(log.bucket_failover_nodes),
+            links,
+            state=lambda: raft.state,
+            gossip=lambda: peers.gossip,
+            load=lambda: self._with_health(runtime.load()),
             now_ns=now_ns,
+            rng=self._rng,
+            on_update=self._on_loads,
         )
         self._tiering: Final = TieringRpc(
             node.node_id,
@@ -292,13 +293,11 @@ class Cluster:
 
     def report(self, rates: Rates) -> None:
         """Record this node's message rates for leader balancing. Storage nodes gossip them."""
-        self._monitor.own_rates = rates
-        if self._peers.gossip is not None and self._node.node_id in self._raft.state.storage_nodes:
-            self._peers.gossip.report(encode_rates(rates))
+        self._monitor.report_rates(rates)
 
     def reports(self) -> Reports:
         """Return the members' most recent load reports without contacting them."""
-        return self._monitor.latest(self._links.node_ids)
+        return self._monitor.latest()
 
     async def spread_leaders(self, slots: Sequence[int], unused: Collection[int]) -> None:
         """Even out the leaders of a topic's ``slots`` by moving ``unused`` ones. Best effort."""
@@ -401,6 +400,7 @@ class Cluster:
                 on_id_conflict=lambda *args: self._duplicate_id.on_rejected(*args),  # noqa: PLW0108
                 on_foreign_dial=lambda address: self._split_brain.on_caller(address),  # noqa: PLW0108
                 on_unresponsive=self._reapply_raft_state,
+                on_suspect=lambda node_id: self._peers.suspect(node_id),  # noqa: PLW0108
             ),
             spawn=self._spawn,
             rng=self._rng,
@@ -439,7 +439,7 @@ class Cluster:
 
     def _start_tasks(self) -> None:
         self._membership_task = self._spawn("cluster.register", self._registration.run())
-        self._spawn("cluster.monitor", self._monitor_peers())
+        self._spawn("cluster.monitor", self._monitor.run())
         prober = SeedProber(
             self._node.member,
             self._links,
@@ -468,18 +468,21 @@ class Cluster:
         self._pending_replicas = set()
         self._reapply_raft_state()
 
-    async def _monitor_peers(self) -> None:
-        while True:
-            await asyncio.sleep(_POLL_INTERVAL_S)
-            await self._links.before_heartbeat()
-            loads = await self._monitor.poll(self._links)
-            if self._monitor.update(loads):
-                self._reapply_raft_state()
-            if self._replication is not None:
-                self._replication.avoid_leaders(self._monitor.without_bucket)
-            self._router.update_latencies(loads)
-
     # --- Callbacks for the components ---
+
+    def _with_health(self, load: Load) -> Load:
+        return structs.replace(
+            load,
+            is_stuck=self._replication is not None and self._replication.is_stuck,
+            is_store_unreachable=self._log is not None and bool(self._log.bucket_failover_nodes),
+        )
+
+    def _on_loads(self, loads: Mapping[str, Load], has_stuck_changed: bool) -> None:
+        if has_stuck_changed:
+            self._reapply_raft_state()
+        if self._replication is not None:
+            self._replication.avoid_leaders(self._monitor.without_bucket)
+        self._router.update_latencies(loads)
 
     def _is_registered(self) -> bool:
         return self._registration.is_registered
@@ -509,6 +512,7 @@ class Cluster:
     # --- Events ---
 
     def _on_link_up(self, peer: Identity) -> None:
+        self._monitor.link_up(peer)
         self._duplicate_id.link_up()
         self._router.link_up(peer.node_id)
         self._registration.verify_peer(peer.node_id)
@@ -517,6 +521,7 @@ class Cluster:
         self._reapply_raft_state()
 
     def _on_link_down(self, node_id: str) -> None:
+        self._monitor.link_down(node_id)
         self._router.link_down(node_id)
         self._registration.link_down(node_id)
         if self._replication is not None:

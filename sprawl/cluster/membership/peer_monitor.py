@@ -1,143 +1,271 @@
-"""Poll peers for their load, round-trip time and clock offset, and track which can lead slots.
+"""Exchange load reports with peers, and track which nodes can lead slots.
 
 A peer that does not respond keeps its last ``stuck`` status and is given no new slots.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
+from random import Random
 from typing import Final
 
 from msgspec import structs
 
-from sprawl.clock import SECOND_NS
-from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.links.log_throttle import LogThrottle
+from sprawl.clock import until_next_tick
+from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control.commands import FEATURE_LOAD_GOSSIP
+from sprawl.cluster.gossip import Gossip
+from sprawl.cluster.links import Channel, Identity, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, Reports, decode_load
-from sprawl.cluster.rates import Rates, decode_rates
+from sprawl.cluster.load_gossip import (
+    EXCHANGE_PREFIX,
+    Exchange,
+    LoadGossip,
+    decode_exchange,
+    encode_exchange,
+    health_of,
+)
+from sprawl.cluster.membership.peer_clocks import PeerClocks, Timing
+from sprawl.cluster.rates import Rates, decode_rates, encode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
-from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_STEP_S_MAX
-
-_log: Final = logging.getLogger("sprawl.cluster")
+from sprawl.limits import LINK_HEARTBEAT_S, LOAD_GOSSIP_HEARTBEATS
 
 # Short, so that a hung peer shows up as missing instead of blocking the caller.
-_TIMEOUT_S: Final = 1.0
-# Consecutive polls that a connected peer may miss before it counts as unresponsive.
-_MISSED_POLLS_MAX: Final = 2
+_POLL_TIMEOUT_S: Final = 1.0
+_ROUND_S: Final = LOAD_GOSSIP_HEARTBEATS * LINK_HEARTBEAT_S
+# A whole round, so that the request's timer shares the next round's wake-up.
+_EXCHANGE_TIMEOUT_S: Final = _ROUND_S
 
 
 class PeerMonitor:
-    """Collects the load of all nodes and reports this node's own.
+    """Collects the load of all nodes and reports this node's own. Create it on the event loop.
+
+    Members below ``FEATURE_LOAD_GOSSIP`` are polled in every round, and exchange rates over UDP.
 
     Args:
-        reports: Returns each peer's latest gossip report.
-        is_log_stuck: Returns True if the local log accepts no writes.
-        is_store_unreachable: Returns True if peers can use the object store and this node cannot.
+        load: Returns this node's load.
         now_ns: Returns node time.
+        on_update: Receives the loads of the responsive nodes, and whether ``stuck`` has changed.
     """
 
     def __init__(
         self,
-        node_id: str,
+        links: Links,
         *,
+        state: Callable[[], ClusterState],
+        gossip: Callable[[], Gossip | None],
         load: Callable[[], Load],
-        reports: Callable[[], Mapping[str, bytes]],
-        is_log_stuck: Callable[[], bool],
-        is_store_unreachable: Callable[[], bool],
         now_ns: Callable[[], int],
+        rng: Random,
+        on_update: Callable[[Mapping[str, Load], bool], None],
     ) -> None:
         self.stuck: frozenset[str] = frozenset()
         """Nodes that last reported being unable to lead, for example because of a hung disk."""
         self.without_bucket: frozenset[str] = frozenset()
         """Nodes that cannot use the object store while others can."""
-        self.own_rates = Rates()
-        """This node's latest measured rates."""
-        self._me: Final = node_id
-        self._reports: Final = reports
-        self._available = frozenset({node_id})
+        self._me: Final = links.identity().node_id
+        self._links: Final = links
+        self._state: Final = state
+        self._gossip: Final = gossip
         self._load: Final = load
-        self._is_log_stuck: Final = is_log_stuck
-        self._is_store_unreachable: Final = is_store_unreachable
         self._now_ns: Final = now_ns
-        self._throttle: Final = LogThrottle()
-        # True if this node's clock is far from that of most peers.
-        self._is_clock_wrong = False
-        # For each connected peer, its last load and the number of polls that it has missed since.
-        self._latest_loads: dict[str, Load] = {}
-        self._missed_polls: dict[str, int] = {}
+        self._on_update: Final = on_update
+        self._loop: Final = asyncio.get_running_loop()
+        self._reports: Final = LoadGossip(self._me, links.identity().boot, rng)
+        self._clocks: Final = PeerClocks()
+        self._own_rates = Rates()
+        # The rates that peers receive. Only storage nodes have any.
+        self._shared_rates: Rates | None = None
+        self._available = frozenset({self._me})
+        self._loads: Final[dict[str, Load]] = {}
+        self._peers_with_request: Final[set[str]] = set()
+        self._is_update_scheduled = False
+
+    async def run(self) -> None:
+        """Run gossip rounds until cancelled."""
+        while True:
+            await asyncio.sleep(until_next_tick(_ROUND_S))
+            # Let the link heartbeat run first, or it would ping the peer of the pending request.
+            await asyncio.sleep(0)
+            self.run_round()
+
+    def run_round(self) -> None:
+        """Check this node's health, and exchange reports with one peer and any that need it."""
+        self.local_load()
+        older = set(filter(self._is_older, self._links.node_ids))
+        if partner := self._reports.next_partner(older | self._peers_with_request):
+            self._send_requests([partner], wants_all=True)
+        self._send_requests([*older, *self._outdated_peers()])
+        self._schedule_update()
+
+    def link_up(self, peer: Identity) -> None:
+        """Exchange reports with a new peer in the next round."""
+        self._reports.link_up(peer.node_id, peer.boot)
+
+    def link_down(self, node_id: str) -> None:
+        """Drop a disconnected peer's report."""
+        self._reports.link_down(node_id)
+        self._clocks.forget(node_id)
+        self._loads.pop(node_id, None)
 
     def local_load(self) -> Load:
-        """Return the load that this node reports to its peers."""
-        is_stuck = self._is_log_stuck() or self._is_clock_wrong
-        return structs.replace(
-            self._load(), is_stuck=is_stuck, is_store_unreachable=self._is_store_unreachable()
-        )
+        """Measure this node's load, and update its report so that gossip is never behind a poll."""
+        load = self._load()
+        if self._clocks.is_local_clock_wrong:
+            # A leader with a wrong clock would impose its time on every replica.
+            load = structs.replace(load, is_stuck=True)
+        self._reports.publish(load, self._shared_rates)
+        self._loads[self._me] = load
+        return structs.replace(load, slots=self._own_rates.slots)
 
-    async def poll(self, links: Links) -> dict[str, Load]:
+    def report_rates(self, rates: Rates) -> None:
+        """Record this node's message rates. A storage node sends them to the coordinator."""
+        state, gossip = self._state(), self._gossip()
+        self._own_rates = rates
+        self._shared_rates = rates if self._me in state.storage_nodes else None
+        if gossip is not None and self._shared_rates is not None:
+            self.local_load()
+            self._send_requests(self._outdated_peers())
+            if any(map(self._is_older, state.members)):
+                gossip.report(encode_rates(rates))
+
+    def handle_exchange(self, node_id: str, body: bytes) -> bytes:
+        """Merge a peer's report, and return those that it requests. Raises LinkBroken."""
+        request = decode_exchange(body.removeprefix(EXCHANGE_PREFIX))
+        self._merge(request)
+        return encode_exchange(self._reports.build_response(node_id, request, self._now_ns()))
+
+    async def poll(self) -> dict[str, Load]:
         """Return the load of this node and of each connected peer that responds within a second."""
-        loads = {self._me: self.local_load()}
-        requests: dict[asyncio.Future[bytes], str] = {}
-        began_ns = self._now_ns()
-        for node_id in links.node_ids:
+        loads, sent_ns = {self._me: self.local_load()}, self._now_ns()
+
+        def record(node_id: str, version: int, response: asyncio.Future[bytes]) -> None:
+            if response.cancelled():
+                return
+            with suppress(SprawlError):
+                load = decode_load(response.result())
+                timing = Timing.measure(sent_ns, load.node_time_ns, self._now_ns())
+                loads[node_id] = structs.replace(
+                    self._with_slots(node_id, load) if self._is_older(node_id) else load,
+                    **timing._asdict(),
+                )
+                # A report that has arrived since the request may be newer than the response.
+                if self._reports.version_of(node_id) == version:
+                    self._store(node_id, load)
+
+        responses = []
+        for name in self._links.node_ids:
             # Skip a peer whose link has just closed or has no credit.
             with suppress(ConnectionFailed, Unavailable):
-                requests[links.call(node_id, Channel.TABLE, LOAD_REQUEST, _TIMEOUT_S)] = node_id
-
-        def record(response: asyncio.Future[bytes]) -> None:
-            if not response.cancelled():
-                with suppress(SprawlError):
-                    load, trip_ns = decode_load(response.result()), self._now_ns() - began_ns
-                    loads[requests[response]] = _with_timing(load, began_ns, trip_ns)
-
-        for response in requests:
-            response.add_done_callback(record)
+                response = self._links.call(name, Channel.TABLE, LOAD_REQUEST, _POLL_TIMEOUT_S)
+                response.add_done_callback(partial(record, name, self._reports.version_of(name)))
+                responses.append(response)
         try:
-            if requests:
-                await asyncio.wait(requests)
+            if responses:
+                await asyncio.wait(responses)
         finally:
-            for response in requests:
+            for response in responses:
                 response.cancel()
-        for node_id, rates in self._rates().items():
-            if node_id in loads:
-                loads[node_id] = structs.replace(loads[node_id], slots=rates.slots)
-        known, peers = self._latest_loads | loads, links.node_ids
-        self._latest_loads = {name: known[name] for name in peers if name in known}
-        self._missed_polls = {
-            name: self._missed_polls.get(name, 0) + 1 for name in peers if name not in loads
-        }
         return loads
 
-    def latest(self, connected: Iterable[str]) -> Reports:
-        """Return this node's current load and the results of the recent polls."""
-        responsive = (
-            name for name in connected if self._missed_polls.get(name, 0) <= _MISSED_POLLS_MAX
-        )
-        loads = self._latest_loads | {self._me: self.local_load()}
-        return Reports(loads, frozenset((self._me, *responsive)))
+    def latest(self) -> Reports:
+        """Return this node's current load and the latest reports of its connected peers."""
+        self.local_load()
+        return Reports(dict(self._loads), frozenset((self._me, *self._links.node_ids)))
 
     def eligible_rates(self) -> dict[str, Rates]:
         """Return the message rates of the nodes that may be given slots, including this one.
 
-        Exclude nodes that report being unable to lead, cannot use the object store or missed the
-        last poll.
+        Exclude nodes that report being unable to lead, cannot use the object store or do not
+        respond.
         """
-        eligible = self._available - self.stuck
-        return {name: rates for name, rates in self._rates().items() if name in eligible}
+        eligible = sorted(self._available - self.stuck)
+        return {name: rates for name in eligible if (rates := self._rates_of(name)) is not None}
 
-    def _rates(self) -> dict[str, Rates]:
-        reported = ((node_id, decode_rates(body)) for node_id, body in self._reports().items())
-        return {name: rates for name, rates in reported if rates is not None} | {
-            self._me: self.own_rates
-        }
+    def _is_older(self, node_id: str) -> bool:
+        member = self._state().members.get(node_id)
+        return member is None or member.feature_level < FEATURE_LOAD_GOSSIP
 
-    def update(self, loads: Mapping[str, Load]) -> bool:
-        """Apply polled load reports. Return True if the set of nodes unable to lead changed."""
-        others = {node_id: load for node_id, load in loads.items() if node_id != self._me}
-        self._warn_of_clocks(others)
-        # A leader with a wrong clock would impose its time on every replica.
-        far_count = sum(abs(load.clock_ahead_s) > CLOCK_STEP_S_MAX for load in others.values())
-        self._is_clock_wrong = len(others) > 1 and 2 * far_count > len(others)
+    def _outdated_peers(self) -> list[str]:
+        table = self._state().table
+        return self._reports.outdated_peers(None if table is None else table.leader_id(0))
+
+    def _rates_of(self, node_id: str) -> Rates | None:
+        if node_id == self._me:
+            return self._own_rates
+        if (report := self._reports.reports.get(node_id)) is not None:
+            return decode_rates(report.rates)
+        gossip = self._gossip()
+        return None if gossip is None else decode_rates(gossip.reports().get(node_id, b""))
+
+    def _with_slots(self, node_id: str, load: Load) -> Load:
+        rates = self._rates_of(node_id)
+        return load if rates is None else structs.replace(load, slots=rates.slots)
+
+    def _send_requests(self, node_ids: Iterable[str], *, wants_all: bool = False) -> None:
+        for node_id in node_ids:
+            if node_id in self._peers_with_request:
+                continue
+            sent_ns, body, version = self._now_ns(), LOAD_REQUEST, None
+            if not self._is_older(node_id):
+                request = self._reports.build_request(sent_ns, wants_all=wants_all)
+                body, version = EXCHANGE_PREFIX + encode_exchange(request), self._reports.version
+            # The next round retries if the link has no credit.
+            with suppress(ConnectionFailed, Unavailable):
+                response = self._links.call(node_id, Channel.TABLE, body, _EXCHANGE_TIMEOUT_S)
+                response.add_done_callback(partial(self._on_response, node_id, sent_ns, version))
+                self._peers_with_request.add(node_id)
+
+    def _on_response(
+        self, node_id: str, sent_ns: int, version: int | None, response: asyncio.Future[bytes]
+    ) -> None:
+        """Handle the response to our report's ``version``, or to a poll if that is None."""
+        self._peers_with_request.remove(node_id)
+        try:
+            body = response.result()
+            received = decode_load(body) if version is None else decode_exchange(body)
+        except SprawlError:
+            return
+        if self._links.boot(node_id) is None:
+            return
+        timing = Timing.measure(sent_ns, received.node_time_ns, self._now_ns())
+        if self._clocks.record(node_id, timing, self._loop.time()):
+            # Find out which of the two clocks has jumped.
+            self._send_requests(self._clocks.references)
+        if isinstance(received, Load):
+            self._store(node_id, received)
+            return
+        self._reports.acknowledge(node_id, version or 0)
+        self._merge(received)
+        if (load := self._loads.get(node_id)) is not None:
+            self._store(node_id, load)
+
+    def _merge(self, exchange: Exchange) -> None:
+        for report in self._reports.merge(exchange):
+            self._store(report.node_id, report.load)
+
+    def _store(self, node_id: str, load: Load) -> None:
+        """Store a connected peer's load, with its busiest slots and round-trip time."""
+        if self._links.boot(node_id) is None:
+            return
+        before = self._loads.get(node_id)
+        self._loads[node_id] = structs.replace(
+            self._with_slots(node_id, load),
+            round_trip_s=self._clocks.round_trips_s.get(node_id, 0.0),
+        )
+        if before is None or (before is not load and health_of(before) != health_of(load)):
+            self._schedule_update()
+
+    def _schedule_update(self) -> None:
+        if not self._is_update_scheduled:
+            self._is_update_scheduled = True
+            self._loop.call_soon(self._update)
+
+    def _update(self) -> None:
+        self._is_update_scheduled = False
+        unresponsive = self._links.unresponsive
+        loads = {name: load for name, load in self._loads.items() if name not in unresponsive}
         self._available = frozenset(
             name for name, load in loads.items() if not load.is_store_unreachable
         )
@@ -146,29 +274,4 @@ class PeerMonitor:
         self.stuck = before.difference(loads).union(
             node_id for node_id, load in loads.items() if load.is_stuck
         )
-        return self.stuck != before
-
-    def _warn_of_clocks(self, others: Mapping[str, Load]) -> None:
-        """Log peers with a skewed clock, because timestamps and TTLs follow the leader's."""
-        now_s = asyncio.get_running_loop().time()
-        for node_id, load in others.items():
-            ahead_s = load.clock_ahead_s
-            differs = abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX
-            if differs and self._throttle.should_log("clock", node_id, now_s):
-                _log.warning(
-                    "The clock of node %s is %.0f s %s that of this node: timestamps and TTLs "
-                    "follow the slot leader's clock; correct the wrong clock",
-                    node_id,
-                    abs(ahead_s),
-                    "ahead of" if ahead_s > 0 else "behind",
-                )
-
-
-def _with_timing(load: Load, sent_ns: int, trip_ns: int) -> Load:
-    """Return ``load`` with the round-trip time and clock offset that the requester measured."""
-    ahead_ns = load.node_time_ns - sent_ns - trip_ns // 2
-    return structs.replace(
-        load,
-        clock_ahead_s=round(ahead_ns / SECOND_NS, 3),
-        round_trip_s=round(trip_ns / SECOND_NS, 6),
-    )
+        self._on_update(loads, self.stuck != before)

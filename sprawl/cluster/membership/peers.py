@@ -28,6 +28,8 @@ class Peers:
         self._removed: set[str] = set()
         # Members that gossip last reported as dead or left.
         self._down: Final[set[str]] = set()
+        # For each member, the peers whose links its gossip record calls into question.
+        self._suspects_by_member: Final[dict[str, frozenset[str]]] = {}
 
     @property
     def gossip(self) -> Gossip | None:
@@ -64,13 +66,20 @@ class Peers:
         for node_id in before - members:
             self._links.forget(node_id)
             self._down.discard(node_id)
+            self._suspects_by_member.pop(node_id, None)
 
     def is_removed(self, node_id: str) -> bool:
         """Return True for a former member that was removed by force or during this run."""
         return node_id in self._removed
 
+    def suspect(self, node_id: str) -> None:
+        """Have gossip suspect a peer whose link is silent, so that all members check theirs."""
+        if self._gossip is not None:
+            self._gossip.accuse(node_id)
+
     def on_gossip_change(self, member: GossipMember) -> None:
         """Record and log a change in a member's gossip state."""
+        self._update_suspects(member)
         name = short_id(member.node_id)
         if member.state == "dead":
             is_linked = member.node_id in self._links.node_ids
@@ -141,6 +150,18 @@ class Peers:
             )
             for node_id, member in sorted(state.members.items())
         )
+
+    def _update_suspects(self, member: GossipMember) -> None:
+        """Have the links ping each peer that is not alive in gossip, or is reported unreachable."""
+        by_member, suspects = self._suspects_by_member, frozenset({member.node_id})
+        if member.state == "alive":
+            unreachable = decode_link_report(member.meta) or frozenset()
+            suspects = suspects if self._node_id in unreachable else unreachable
+        if suspects:
+            by_member[member.node_id] = suspects
+        else:
+            by_member.pop(member.node_id, None)
+        self._links.set_suspected(frozenset[str]().union(*by_member.values()))
 
     def _gossip_members(self) -> tuple[GossipMember, ...]:
         return self._gossip.members() if self._gossip else ()

@@ -54,7 +54,7 @@ class QuorumGate:
     def update(self, state: ClusterState) -> None:
         """Re-evaluate the quorum now, or after the grace period if an election has just begun."""
         before, self._leader_id = self._leader_id, state.leader_id
-        self._links.is_leaderless = state.leader_id is None
+        self._links.set_raft_roles(state.leader_id, state.voters)
         if state.leader_id not in (None, state.node_id):
             self._is_transferring = False
         # With a full disk there is no election to wait for, and the slots may have failed over.

@@ -121,7 +121,7 @@ class Router:
             self._refresh_if_leader(node_id)
 
     def update_latencies(self, loads: Mapping[str, Load]) -> None:
-        """Update the latencies by which replica reads are routed, from polled load reports."""
+        """Update the latencies by which replica reads are routed, from load reports."""
         stalled = frozenset(node_id for node_id, load in loads.items() if load.is_stuck)
         before, self._unable_to_lead = self._unable_to_lead, stalled
         if before != stalled and self._substitute_leaders and self._table is not None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from sprawl.clock import SECOND_NS, rfc3339
+from sprawl.clock import SECOND_NS, rfc3339, until_next_tick
 from sprawl.pem import PemError
 from sprawl.security.certificates import Validity, allows_server_auth, read_validity
 from sprawl.tls import server_context
@@ -62,7 +62,7 @@ class ServerCertificate:
             if warning[0] and warning != last_warning:
                 _log.warning("%s; replace the file, which needs no restart", warning[0])
             last_warning = warning
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(until_next_tick(_POLL_S))
             try:
                 if await asyncio.to_thread(self.reload):
                     _log.info("TLS certificate reloaded from %s", self._cert_file)

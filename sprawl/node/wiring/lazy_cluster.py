@@ -12,6 +12,7 @@ from msgspec import structs
 
 from sprawl import limits
 from sprawl.broker.topics.lookup import listed_topics
+from sprawl.clock import until_next_tick
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, MoveRecord, Plan
 from sprawl.cluster.load import Load, Reports
@@ -207,7 +208,7 @@ class LazyCluster:
         """Poll the secret file, since the tool that rotates it may be unable to send a signal."""
         last_error = ""
         while True:
-            await asyncio.sleep(_SECRETS_POLL_S)
+            await asyncio.sleep(until_next_tick(_SECRETS_POLL_S))
             try:
                 secrets = cluster_secrets(self._settings)
                 last_error = ""

@@ -18,16 +18,12 @@ class NativeLink:
     ) -> None:
         self.native = link = _native.Link(keys.sealing, keys.opening, channel_max, key_records_max)
         self.credit, self.send, self.request = link.credit, link.send, link.request
-        self.heartbeat, self.suspect = link.heartbeat, link.suspect
+        self.ping, self.take_activity = link.ping, link.take_activity
         self._buffer = bytearray()
 
     @property
     def unsent_bytes(self) -> int:
         return self.native.unsent_bytes
-
-    @property
-    def missed_heartbeats(self) -> int:
-        return self.native.missed_heartbeats
 
     def reply(self, request_id: int, body: bytes, kind: Kind = Kind.REPLY) -> None:
         self.native.respond(request_id, body, is_error=kind is Kind.FAILURE)

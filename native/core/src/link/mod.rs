@@ -18,9 +18,7 @@ pub use channel::Channel;
 pub use cipher::KEY_LEN;
 pub use frame::{Frame, Kind, HEADER_LEN};
 
-use crate::limits::{
-    LINK_BODY_BYTES_MAX, LINK_REQUESTS_MAX, LINK_SILENT_HEARTBEATS_MAX, LINK_SUSPECT_HEARTBEATS_MAX,
-};
+use crate::limits::{LINK_BODY_BYTES_MAX, LINK_REQUESTS_MAX};
 use cipher::{Cipher, LENGTH_LEN, TAG_LEN};
 use reassembly::Reassembly;
 use send_queue::SendQueue;
@@ -34,6 +32,11 @@ const CREDIT_MAX: i64 = 1 << 40;
 
 /// The placeholder channel of pings and pongs.
 const CONTROL: Channel = Channel::RAFT;
+
+// Flags in the result of `Link::take_activity`. They must match sprawl/cluster/links/heartbeats.py.
+const RECEIVED: u8 = 1;
+const PONG: u8 = 2;
+const IN_USE: u8 = 4;
 
 /// The peer violated the protocol, so the connection must be closed.
 #[derive(Debug, PartialEq, Eq)]
@@ -74,10 +77,7 @@ pub struct Link {
     /// This node's requests without a response, including those that timed out locally.
     pending_requests_count: usize,
     is_credited: bool,
-    has_received: bool,
-    is_suspected: bool,
-    silent_heartbeats: u32,
-    missed_heartbeats: u32,
+    activity: u8,
 }
 
 impl Link {
@@ -106,10 +106,7 @@ impl Link {
             last_request_id: 0,
             pending_requests_count: 0,
             is_credited: false,
-            has_received: true,
-            is_suspected: false,
-            silent_heartbeats: 0,
-            missed_heartbeats: 0,
+            activity: RECEIVED,
         }
     }
 
@@ -117,13 +114,6 @@ impl Link {
     #[must_use]
     pub fn unsent_bytes(&self) -> usize {
         self.urgent.bytes() + self.bulk.bytes()
-    }
-
-    /// Returns the number of heartbeats since the last pong. Other traffic does not count, because
-    /// it can continue for seconds after the peer stopped receiving.
-    #[must_use]
-    pub fn missed_heartbeats(&self) -> u32 {
-        self.missed_heartbeats
     }
 
     /// Returns a channel's credit in bytes. If it is positive, one body may exceed it.
@@ -139,6 +129,7 @@ impl Link {
 
     /// Queues a one-way message. Returns `false` if the channel has no credit.
     pub fn send(&mut self, channel: Channel, body: Body) -> Result<bool, BodyTooLarge> {
+        self.record_message(channel);
         self.push_with_credit(Kind::Message, channel, 0, body)
     }
 
@@ -174,7 +165,7 @@ impl Link {
         input: &mut [u8],
         mut deliver: impl FnMut(Frame<'_>) -> Result<(), ProtocolError>,
     ) -> Result<usize, ProtocolError> {
-        self.has_received = true;
+        self.activity |= RECEIVED;
         let mut consumed = 0;
         while let Some(mut frames) = self.decryption.decrypt(&mut input[consumed..])? {
             consumed += LENGTH_LEN + frames.len() + TAG_LEN;
@@ -210,30 +201,24 @@ impl Link {
         }
     }
 
-    /// Queues a ping, and returns `false` if the peer has been silent for too long.
-    ///
-    /// Call this at a fixed interval. `is_leaderless`, which is set while no Raft leader is known,
-    /// shortens the timeout.
-    pub fn heartbeat(&mut self, is_leaderless: bool) -> bool {
-        self.missed_heartbeats = self.missed_heartbeats.saturating_add(1);
+    /// Queues a ping.
+    pub fn ping(&mut self) {
         self.urgent.push_control(Kind::Ping, CONTROL, 0);
-        self.reassembly.free_spare_buffer();
-        if self.has_received {
-            (self.has_received, self.is_suspected, self.silent_heartbeats) = (false, false, 0);
-            return true;
-        }
-        self.silent_heartbeats = self.silent_heartbeats.saturating_add(1);
-        let is_short = is_leaderless || self.is_suspected;
-        self.silent_heartbeats
-            < if is_short { LINK_SUSPECT_HEARTBEATS_MAX } else { LINK_SILENT_HEARTBEATS_MAX }
     }
 
-    /// Pings a peer that may be down, and shortens its timeout until it responds.
-    pub fn suspect(&mut self) {
-        // Repeated suspicion must not discard a response that has already arrived.
-        if !self.is_suspected {
-            (self.has_received, self.is_suspected) = (false, true);
-            self.urgent.push_control(Kind::Ping, CONTROL, 0);
+    /// Returns flags for the time since the last call, and frees an unused buffer.
+    ///
+    /// The flags state whether any bytes arrived, whether a pong did, and whether the link is in
+    /// use: it carried a message, or a request awaits its response.
+    pub fn take_activity(&mut self) -> u8 {
+        self.reassembly.free_spare_buffer();
+        std::mem::take(&mut self.activity) | if self.pending_requests_count > 0 { IN_USE } else { 0 }
+    }
+
+    /// Marks the link as in use, except for Raft, whose heartbeats continue in an idle cluster.
+    fn record_message(&mut self, channel: Channel) {
+        if channel != Channel::RAFT {
+            self.activity |= IN_USE;
         }
     }
 
@@ -271,7 +256,7 @@ impl Link {
             Kind::Part => self.reassembly.add(&frame)?,
             Kind::Credit => self.add_credit(frame.channel, frame.id)?,
             Kind::Ping => self.urgent.push_control(Kind::Pong, CONTROL, frame.id),
-            Kind::Pong => self.missed_heartbeats = 0,
+            Kind::Pong => self.activity |= PONG,
             Kind::Message | Kind::Request | Kind::Response | Kind::Error => {
                 let joined = self.reassembly.finish(&frame)?;
                 let frame = Frame { body: joined.as_deref().unwrap_or(frame.body), ..frame };
@@ -306,6 +291,7 @@ impl Link {
         let cost = (HEADER_LEN + body.len()) as u64;
         flow.charged += cost;
         if kind == Kind::Message {
+            self.record_message(channel);
             self.release_credit(channel, cost);
         } else if self.peer_requests.len() >= LINK_REQUESTS_MAX
             || self.peer_requests.insert(id, (channel, cost)).is_some()

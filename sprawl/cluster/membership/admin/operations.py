@@ -10,6 +10,7 @@ from sprawl.cluster.balance import Balancing, MoveRecord, Plan, decode_moves
 from sprawl.cluster.control.commands import FEATURE_MOVE_HISTORY, Decommission
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
+from sprawl.cluster.load_gossip import EXCHANGE_PREFIX
 from sprawl.cluster.membership.admin.drain import DRAIN_TIMEOUT_S, Drainer
 from sprawl.cluster.membership.admin.quorum_recovery import is_recovery_request
 from sprawl.cluster.membership.admin.removal import Remover
@@ -75,7 +76,7 @@ class Admin:
         self.serve_compaction: Callable[[bytes], bytes] | None = None
         """Handles the body of a peer's ``poll_compaction``. The node sets it."""
 
-    def handle(self, _: str, request: bytes) -> bytes | Awaitable[bytes]:
+    def handle(self, node_id: str, request: bytes) -> bytes | Awaitable[bytes]:
         """Serve a peer's request for history, load, topics, a drain, an eviction or a compaction."""
         if is_copies_request(request):
             return self._copies.handle(request)
@@ -87,6 +88,8 @@ class Admin:
             return self._handle_evict()
         if request.startswith(_COMPACTION_PREFIX) and self.serve_compaction is not None:
             return self.serve_compaction(request.removeprefix(_COMPACTION_PREFIX))
+        if request.startswith(EXCHANGE_PREFIX):
+            return self._monitor.handle_exchange(node_id, request)
         if request == LOAD_REQUEST:
             return encode_load(self._monitor.local_load())
         if request == _MOVES_REQUEST:
@@ -97,7 +100,7 @@ class Admin:
 
     async def loads(self) -> Mapping[str, Load]:
         """Return the current load of every member that responds, including this node."""
-        return await self._monitor.poll(self._links)
+        return await self._monitor.poll()
 
     async def topics(self) -> tuple[int, Sequence[str]]:
         """Return the cluster's topic count and some topic names, as the coordinator has them.

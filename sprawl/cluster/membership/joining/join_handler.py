@@ -129,7 +129,7 @@ class JoinHandler:
             detail = "the cluster has no leader" + (missing and f"; missing: {missing}")
             raise Unavailable(detail, code="no_leader", retry_after_s=1)
         await raft.propose(Barrier())
-        loads = await self._monitor.poll(self._links)
+        loads = await self._monitor.poll()
         if node_id in loads:
             # The sender has no link, so another process responded. A sender that kept waiting
             # would replace that process during any brief outage.

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from sprawl import portable
+from sprawl.clock import until_next_tick
 from sprawl.cluster.addresses import Address, parse_address
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
@@ -53,7 +54,7 @@ class SeedProber:
             if self._is_enabled() and found.isdisjoint((self._me.node_id, *self._links.node_ids)):
                 probes = [self._probe(seed, each) for each in await _resolve(address)]
                 found = set(filter(None, await asyncio.gather(*probes)))
-            await asyncio.sleep(_INTERVAL_S)
+            await asyncio.sleep(until_next_tick(_INTERVAL_S))
 
     async def _probe(self, seed: str, address: Address) -> str | None:
         """Return the id of the node at ``address`` if it belongs to this cluster."""

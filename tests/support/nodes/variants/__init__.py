@@ -50,7 +50,7 @@ PROGRAMS: Final = {
     "ahead-without-step-down": _patched(
         "import time; from sprawl.clock import SystemClock; "
         "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000); "
-        "from sprawl.cluster.membership import peer_monitor; peer_monitor.CLOCK_STEP_S_MAX = 1e9"
+        "from sprawl.cluster.membership import peer_clocks; peer_clocks.CLOCK_STEP_S_MAX = 1e9"
     ),
     # Creates schedules in the past, and fails to run some.
     "backdated-schedules": ["-m", "tests.support.nodes.variants.backdated_schedules"],

@@ -91,16 +91,16 @@ def tolerate_stalls() -> None:
 
 
 def _reduce_link_heartbeats() -> None:
-    """Skip most heartbeats. A longer interval would also delay polling the peers' health."""
+    """Skip most heartbeats. A longer interval would also delay the load reports."""
     from sprawl.cluster.links.links import Links
     from sprawl.limits import LINK_HEARTBEAT_S, LINK_UNACKED_HEARTBEATS_MAX
 
     send = Links.heartbeat
     turns = cycle(range(round(_STALL_S / LINK_UNACKED_HEARTBEATS_MAX / LINK_HEARTBEAT_S)))
 
-    def heartbeat(self: Links) -> None:
+    def heartbeat(self: Links, *, is_late: bool = False) -> None:
         if next(turns) == 0:
-            send(self)
+            send(self, is_late=is_late)
 
     Links.heartbeat = heartbeat  # type: ignore[method-assign]
 

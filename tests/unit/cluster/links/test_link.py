@@ -9,14 +9,13 @@ from hypothesis import strategies as st
 
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.handshake import Keys
+from sprawl.cluster.links.heartbeats import IN_USE, PONG, RECEIVED
 from sprawl.errors import LinkBroken, TooLarge
 from sprawl.limits import (
     LINK_BODY_BYTES_MAX,
     LINK_PART_BYTES,
     LINK_RECORD_BYTES_MAX,
     LINK_REQUESTS_MAX,
-    LINK_SILENT_HEARTBEATS_MAX,
-    LINK_SUSPECT_HEARTBEATS_MAX,
 )
 from tests.models.link import CREDIT, Link
 from tests.models.link_frames import HEAD, Kind, decode_frames, frame_header
@@ -236,60 +235,37 @@ def test_keys_rotate_at_the_record_limit() -> None:
     link = NativeLink(Keys(bytes(32), bytes(32)), channel_max=0, key_records_max=3)
     records = []
     for _ in range(10):
-        link.heartbeat(is_leaderless=False)
+        link.ping()
         records.append(link.take())
     assert len(set(records)) == 10
     ping = frame_header(Kind.PING, Channel.RAFT, 0, 0)
     assert Opener(bytes(32), records_max=3).open(b"".join(records)) == [ping] * 10
 
 
-def test_idle_peer_responds_to_heartbeats() -> None:
+def test_idle_peer_responds_to_a_ping() -> None:
     one, two = links()
-    for _ in range(5 * LINK_SILENT_HEARTBEATS_MAX):
-        assert one.heartbeat(is_leaderless=False)
-        carry(one, two)
-        carry(two, one)
-
-
-def test_peer_that_sends_but_cannot_receive_misses_heartbeats() -> None:
-    one, two = links()
-    carry(one, two)
-    for count in range(1, 5):
-        send(two, (Channel.RAFT, b"I lead"))
-        carry(two, one)
-        assert one.heartbeat(is_leaderless=False)
-        assert one.missed_heartbeats == count
+    one.ping()
     carry(one, two)
     carry(two, one)
-    assert one.missed_heartbeats == 0
+    assert (one.take_activity(), two.take_activity()) == (RECEIVED | PONG, RECEIVED)
+    assert one.take_activity() == 0
 
 
-def test_silent_peer_times_out() -> None:
-    one, _ = links()
-    results = [one.heartbeat(is_leaderless=False) for _ in range(LINK_SILENT_HEARTBEATS_MAX + 1)]
-    assert results == [True] * LINK_SILENT_HEARTBEATS_MAX + [False]
-
-
-def test_silent_peer_times_out_sooner_during_a_suspected_partition() -> None:
-    one, _ = links()
-    results = [one.heartbeat(is_leaderless=True) for _ in range(LINK_SUSPECT_HEARTBEATS_MAX + 1)]
-    assert results == [True] * LINK_SUSPECT_HEARTBEATS_MAX + [False]
-
-
-def test_suspected_peer_times_out_after_two_heartbeats() -> None:
+@pytest.mark.parametrize(("channel", "flag"), [(Channel.RAFT, 0), (Channel.ACKS, IN_USE)])
+def test_messages_other_than_raft_mark_both_ends_as_in_use(channel: Channel, flag: int) -> None:
     one, two = links()
-    one.suspect()
-    assert [one.heartbeat(is_leaderless=False), one.heartbeat(is_leaderless=False)] == [True, False]
-    one.suspect()
+    one.take_activity()
+    send(one, (channel, b"x"))
     carry(one, two)
-    carry(two, one)
-    assert all(one.heartbeat(is_leaderless=False) for _ in range(LINK_SILENT_HEARTBEATS_MAX))
+    assert (one.take_activity(), two.take_activity()) == (flag, RECEIVED | flag)
 
 
-def test_one_response_clears_repeated_suspicion() -> None:
+def test_link_is_in_use_until_its_request_has_a_response() -> None:
     one, two = links()
-    for _ in range(LINK_SILENT_HEARTBEATS_MAX):
-        one.suspect()
-        assert one.heartbeat(is_leaderless=False)
-        carry(one, two)
-        carry(two, one)
+    one.take_activity()
+    request_id = one.request(Channel.TABLE, b"x")
+    carry(one, two)
+    assert [one.take_activity(), one.take_activity()] == [IN_USE, IN_USE]
+    two.reply(request_id, b"")
+    carry(two, one)
+    assert one.take_activity() == RECEIVED

@@ -24,7 +24,7 @@ LARGE_SIZES = (2 * LINK_PART_BYTES, 2 * LINK_PART_BYTES + 1, len(NOISE))
 
 
 def state(link):
-    return link.unsent_bytes, link.missed_heartbeats, [link.credit(channel) for channel in Channel]
+    return link.unsent_bytes, [link.credit(channel) for channel in Channel]
 
 
 class Twins:
@@ -63,9 +63,9 @@ def step(rng, one, other):
                 lambda link: link.reply(request_id, body, Kind.FAILURE if flag else Kind.REPLY)
             )
         case 4:
-            one.call(lambda link: link.heartbeat(is_leaderless=flag))
+            one.call(lambda link: link.take_activity())
         case 5:
-            one.call(lambda link: link.suspect())
+            one.call(lambda link: link.ping())
         case 6:
             model, native = one.links
             data = native.native.take(rng.choice((0, 1, 200_000, 1 << 30)))

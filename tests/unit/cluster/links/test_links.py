@@ -37,6 +37,7 @@ from sprawl.limits import (
     LINK_HEARTBEAT_S,
     LINK_REQUESTS_MAX,
     LINK_RETRY_S_MIN,
+    LINK_STALL_S,
     LINK_UNACKED_HEARTBEATS_MAX,
     LINK_UNAUTHENTICATED_MAX,
 )
@@ -360,6 +361,14 @@ async def test_peer_stays_unresponsive_until_it_has_a_new_link(make: Make) -> No
         assert one.links.node_ids == ("two",)
 
 
+async def test_stalled_node_reads_a_response_before_it_times_the_request_out(
+    pair: tuple[Node, Node],
+) -> None:
+    response = pair[0].links.call("two", Channel.FORWARD, b"x", 0.01)
+    asyncio.get_running_loop().call_soon(time.sleep, 1.5 * LINK_STALL_S)
+    assert await response == b"one:x"
+
+
 async def test_missed_heartbeats_keep_counting_after_the_link_closes(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -372,7 +381,7 @@ async def test_missed_heartbeats_keep_counting_after_the_link_closes(
         one.links.connect("two", address)
         await until(lambda: one.links.node_ids and two.links.node_ids)
         relay.clear()
-        one.links.is_leaderless = True
+        one.links.set_raft_roles(None, frozenset({"one", "two"}))
         for _ in range(LINK_UNACKED_HEARTBEATS_MAX):
             one.links.heartbeat()
         assert ("down", "two") in one.events, "in doubt a link ends before its peer is unresponsive"

@@ -1,31 +1,114 @@
-"""Which nodes the balancer may give slots to."""
+"""Load reports between monitors on real links, and which nodes the balancer may give slots to."""
 
-from sprawl.cluster.load import Load
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+from msgspec import structs
+
+from sprawl.clock import SECOND_NS
+from sprawl.cluster.control.commands import FEATURE_LOAD_GOSSIP
+from sprawl.cluster.links import Channel
+from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.rates import Rates, encode_rates
+from tests.support.fakes.linked_nodes import Node, until
 
 IDLE = Load(0, 0, 0, 0, 0, 0, 0, 0, 0)
 
 
-def _monitor(node_id: str, *, is_store_unreachable: bool) -> PeerMonitor:
-    return PeerMonitor(
-        node_id,
-        load=lambda: IDLE,
-        reports=lambda: dict.fromkeys("ab", encode_rates(Rates())),
-        is_log_stuck=lambda: False,
-        is_store_unreachable=lambda: is_store_unreachable,
-        now_ns=lambda: 0,
-    )
-
-
-async def test_node_is_ineligible_while_it_cannot_use_the_object_store() -> None:
-    coordinator = _monitor("a", is_store_unreachable=False)
-    for is_store_unreachable, eligible in ((True, {"a"}), (False, {"a", "b"})):
-        coordinator.update(
-            {
-                "a": coordinator.local_load(),
-                "b": _monitor("b", is_store_unreachable=is_store_unreachable).local_load(),
-            }
+class Monitored(Node):
+    def __init__(self, node_id, state):
+        super().__init__(node_id)
+        self.state, self.load, self.now_ns = state, IDLE, 0
+        self.requests, self.udp_sent, self.udp_received = [], [], {}
+        gossip = SimpleNamespace(report=self.udp_sent.append, reports=lambda: self.udp_received)
+        self.monitor = PeerMonitor(
+            self.links,
+            state=lambda: state,
+            gossip=lambda: gossip,
+            load=lambda: self.load,
+            now_ns=lambda: self.now_ns,
+            rng=Random(1),
+            on_update=lambda *_: None,
         )
-        assert coordinator.eligible_rates().keys() == eligible
-        assert not coordinator.stuck
+        self.links.on_request(Channel.TABLE, self.serve)
+
+    def serve(self, node_id, body):
+        self.requests.append(body)
+        if body == LOAD_REQUEST:
+            return encode_load(self.monitor.local_load())
+        return self.monitor.handle_exchange(node_id, body)
+
+    async def run_round(self):
+        self.monitor.run_round()
+        await until(lambda: not self.monitor._peers_with_request)
+
+
+@pytest.fixture
+async def three(monkeypatch):
+    for name in ("_EXCHANGE_TIMEOUT_S", "_POLL_TIMEOUT_S"):
+        monkeypatch.setattr(f"sprawl.cluster.membership.peer_monitor.{name}", 60)
+    members = {name: SimpleNamespace(feature_level=FEATURE_LOAD_GOSSIP) for name in "abc"}
+    state = SimpleNamespace(members=members, storage_nodes=set(members), table=None)
+    a, b, c = nodes = [await Monitored(name, state).start() for name in members]
+    for node in nodes:
+        node.monitor.report_rates(Rates())
+    for one, other in ((a, b), (a, c), (b, c)):
+        one.connect(other)
+        one.monitor.link_up(other.links.identity())
+        other.monitor.link_up(one.links.identity())
+    await until(lambda: all(len(node.links.node_ids) == 2 for node in nodes))
+    yield nodes
+    for node in nodes:
+        await node.links.stop()
+
+
+async def test_node_is_ineligible_while_it_cannot_use_the_object_store(three):
+    a, b, _ = three
+    for is_store_unreachable, eligible in ((True, {"a"}), (False, {"a", "b"})):
+        b.load = structs.replace(IDLE, is_store_unreachable=is_store_unreachable)
+        await b.run_round()
+        assert a.monitor.eligible_rates().keys() == eligible
+        assert not a.monitor.stuck
+
+
+async def test_idle_round_sends_one_request(three):
+    a, b, c = three
+    for count in (2, 3, 4):
+        await a.run_round()
+        assert len(b.requests + c.requests) == count
+    assert not a.udp_sent
+
+
+async def test_problem_that_only_a_poll_saw_is_cleared(three):
+    a, b, _ = three
+    await b.run_round()
+    b.load = structs.replace(IDLE, is_stuck=True)
+    await a.monitor.poll()
+    await until(lambda: a.monitor.stuck == {"b"})
+    b.load = IDLE
+    await b.run_round()
+    assert not a.monitor.stuck
+
+
+async def test_older_member_is_polled_and_exchanges_rates_over_udp(three):
+    a, b, _ = three
+    a.state.members["b"].feature_level -= 1
+    a.udp_received["b"] = encode_rates(Rates(appended_per_s=7))
+    for _ in range(3):
+        await a.run_round()
+    assert b.requests == 3 * [LOAD_REQUEST]
+    assert a.monitor.eligible_rates()["b"].appended_per_s == 7
+    a.monitor.report_rates(Rates())
+    assert a.udp_sent == [encode_rates(Rates())]
+
+
+async def test_node_finds_in_one_round_that_its_clock_has_jumped(three):
+    a, b, _ = three
+    for now_ns in (0, 86_400 * SECOND_NS, 0):
+        a.now_ns = now_ns
+        await a.run_round()
+        await b.run_round()
+        assert a.monitor.local_load().is_stuck == bool(now_ns)
+        assert not b.monitor.local_load().is_stuck
